@@ -12,7 +12,7 @@ import (
 
 // The test reads the names from the sources, because importing the simulator would compile it.
 func TestEachPromiseHasAnExistingGuard(t *testing.T) {
-	list := findInFile(t, "../sim/judges.go", `var JudgeNames = \[\]string\{([^}]*)`)
+	list := findInFile(t, "../sim/check/check.go", `var Names = \[\]string\{([^}]*)`)
 	checkers, tests := splitNames(strings.Join(list, ",")), listTests(t)
 	var used []string
 	for _, row := range findInFile(t, "promises.md", `(?m)^\|(.*)`) {

@@ -6,6 +6,9 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // Config describes a world. Unset fields mean production defaults and no faults.
@@ -21,7 +24,7 @@ type Config struct {
 	// KeepEntries is how many log entries servers keep. A server that lags further gets a snapshot.
 	KeepEntries uint64
 	// Script lists all faults and client operations in time order. If nil, they are drawn from the seed.
-	Script []Strike
+	Script []fault.Step
 	// Record keeps every decision, for a transcript.
 	Record bool
 	// Until and UntilEvent, if set, stop the run at a time or event count, without the final checks.
@@ -60,8 +63,8 @@ func (c *Config) setDefaults() {
 }
 
 // world returns the part of c that describes the machines.
-func (c *Config) world() WorldConfig {
-	return WorldConfig{
+func (c *Config) world() world.Config {
+	return world.Config{
 		Seed: c.Seed, Servers: c.Servers, Hosts: c.Hosts, Spares: c.Spares, Settings: c.Settings, Tick: c.Tick, KeepEntries: c.KeepEntries,
 		Hardware: c.Mix.Hardware, LargeMachines: c.Mix.VMs > 0, LimitedShares: c.Mix.Shares > 0, Rates: &c.Mix.Rates,
 		Scripted: c.Script != nil, Record: c.Record || c.Script != nil, Until: c.Until, UntilEvent: c.UntilEvent, Mutant: c.Mutant, Log: c.Log,
@@ -71,10 +74,10 @@ func (c *Config) world() WorldConfig {
 // Mix holds the workload and the fault rates of a run. drawMix has the range of each field. The
 // zero Mix has no faults.
 type Mix struct {
-	Hardware
-	Rates
-	Workload
-	Schedule
+	world.Hardware
+	world.Rates
+	client.Workload
+	fault.Schedule
 
 	// Safety is the length of the phase with faults.
 	Safety time.Duration
@@ -88,5 +91,5 @@ type Mix struct {
 
 // CalmMix returns the Mix for stories: network latency, but no faults or random clients.
 func CalmMix() Mix {
-	return Mix{Rates: Rates{Latency: 500 * time.Microsecond}, Workload: Workload{Names: 8, Think: time.Second}}
+	return Mix{Rates: world.Rates{Latency: 500 * time.Microsecond}, Workload: client.Workload{Names: 8, Think: time.Second}}
 }

@@ -10,11 +10,11 @@
 //	          chance (one seed, named streams)
 //	             │
 //	queue ──► World ──► Machine ──► Daemon ──► core.Node      the same code
-//	  ▲          │         ├──────► shimProc ─► shim.Machine   as production
+//	  ▲          │         ├──────► Shim ─► shim.Machine   as production
 //	  └──────────┤         ├──────► guest
 //	             │         ├──────► Disk, clock, lease pages
 //	             ├──► network, clients, faults
-//	             └──► judges
+//	             └──► checkers
 //
 // Production code makes all decisions: [shim.Machine], and [core.Node] with Raft, the replicated
 // state, leases and the VM manager. Only their environment is simulated: disks, networks, clocks,
@@ -25,14 +25,14 @@
 //
 // # Terms
 //
-//   - A judge (judge_*.go) is a checker. Judges check events as they happen, and the whole run at
+//   - A checker (judge_*.go) is a checker. Checkers check events as they happen, and the whole run at
 //     its end.
-//   - A promise is the name of a guarantee that a judge checks.
+//   - A promise is the name of a guarantee that a checker checks.
 //   - A [Fault] is injected at a point in time, such as a partition or a crash.
-//   - A [Mishap] is a fault of a single operation, such as a lost message.
+//   - A [Failpoint] is a fault of a single operation, such as a lost message.
 //   - A [Story] is a scripted scenario, and a [Transcript] is a recorded run.
-//   - A keeper is the simulated operator of one machine.
-//   - A mutant is a planted bug, which tests the judges.
+//   - An operator is the simulated operator of one machine.
+//   - A mutant is a planted bug, which tests the checkers.
 //   - The world is at rest when it has converged to the desired state.
 //   - Real time is the world's simulated time, as opposed to the drifting clock of a machine.
 //

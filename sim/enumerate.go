@@ -5,35 +5,38 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // An enumeration repeats a small story once for every crash point that it passes, with a crash at
 // that point. The story must still complete, and the healed world must converge.
 
-// passes collects the crash points that a story passes while enumeration is on.
-type passes struct {
+// crashPoints collects the crash points that a story passes while enumeration is on.
+type crashPoints struct {
 	on   bool
 	now  int64
-	seen map[Mishap]int // how often each point was passed at now
-	list []Strike
-	last Strike
+	seen map[fault.Failpoint]int // how often each point was passed at now
+	list []fault.Step
+	last fault.Step
 }
 
 // recordPoint adds a crash point to the list. A "before" point directly after an "after" point of
 // the same process is the same state, and is skipped.
-func (p *passes) recordPoint(w *World, m *Machine, name string) {
-	if p.now != w.now {
-		p.now = w.now
+func (p *crashPoints) recordPoint(w *world.World, m *world.Machine, name string) {
+	if p.now != w.Now {
+		p.now = w.Now
 		clear(p.seen)
 	}
-	f := Mishap{Name: name, At: m.asPlace(), For: 2 * time.Second}
+	f := fault.Failpoint{Name: name, At: m.Place(), For: 2 * time.Second}
 	p.seen[f]++
 	f.Skip = p.seen[f] - 1
 	if !p.on {
 		return
 	}
-	now := Strike{time.Duration(w.now), f}
-	before, _ := p.last.Fault.(Mishap)
+	now := fault.Step{At: time.Duration(w.Now), Fault: f}
+	before, _ := p.last.Fault.(fault.Failpoint)
 	same := p.last.At == now.At && before.At == f.At && sameProcess(before.Name, name)
 	if p.last = now; same && strings.Contains(before.Name, "After") && strings.Contains(name, "Before") {
 		return
@@ -54,26 +57,26 @@ func (s *Story) Enumerate(on bool) {
 
 // CrashPoints runs a story without crashes, and returns the points that it passes while enumeration
 // is on.
-func CrashPoints(cfg Config, tell func(*Story)) (list []Strike, r Result) {
+func CrashPoints(cfg Config, tell func(*Story)) (list []fault.Step, r Result) {
 	cfg.Seed = max(cfg.Seed, 1)
-	s, points := New(cfg), &passes{seen: map[Mishap]int{}}
-	Observe(s.World, func(e CrashPointPassed) { points.recordPoint(s.World, e.Machine, e.Name) })
+	s, points := New(cfg), &crashPoints{seen: map[fault.Failpoint]int{}}
+	world.Observe(s.World, func(e world.CrashPointPassed) { points.recordPoint(s.World, e.Machine, e.Name) })
 	r = s.runStory(points, tell)
 	return points.list, r
 }
 
-// TellWithCrash runs a story with a crash at one point.
-func TellWithCrash(cfg Config, at Strike, tell func(*Story)) Result {
-	cfg.Script = []Strike{at}
-	return Tell(cfg, tell)
+// RunStoryWithCrash runs a story with a crash at one point.
+func RunStoryWithCrash(cfg Config, at fault.Step, tell func(*Story)) Result {
+	cfg.Script = []fault.Step{at}
+	return RunStory(cfg, tell)
 }
 
-// Small are the stories that are small enough to be enumerated.
-var Small = map[string]func(*Story){
+// SmallStories are the stories that are small enough to be enumerated.
+var SmallStories = map[string]func(*Story){
 	// A VM is created, and runs.
 	"create": func(s *Story) {
 		s.Enumerate(true)
-		s.Order(Create, "a", ReplaceVM())
+		s.MustDo(client.Create, "a", ReplaceVM())
 		s.AwaitRunning("a")
 		s.Enumerate(false)
 		s.healAndCheck()
@@ -81,21 +84,21 @@ var Small = map[string]func(*Story){
 	// The leader is cut off, another is elected and acknowledges a write; then the
 	// old one is back.
 	"leader": func(s *Story) {
-		s.Order(Create, "a", ReplaceVM())
+		s.MustDo(client.Create, "a", ReplaceVM())
 		s.AwaitRunning("a")
 		s.Enumerate(true)
-		s.Strike(Isolate{s.Leader().N(), 3 * time.Second})
-		s.Order(Stop, "a", nil)
-		s.Pass(3 * time.Second)
+		s.Inject(fault.Isolate{Node: s.Leader().Number(), For: 3 * time.Second})
+		s.MustDo(client.Stop, "a", nil)
+		s.Wait(3 * time.Second)
 		s.Enumerate(false)
 		s.healAndCheck()
 	},
 	// A host is cut off, its epoch is fenced, and its VM runs elsewhere.
 	"fence": func(s *Story) {
-		s.Order(Create, "a", ReplaceVM())
+		s.MustDo(client.Create, "a", ReplaceVM())
 		_, host := s.AwaitRunning("a")
-		s.Strike(Isolate{host.N(), time.Minute})
-		s.Pass(10 * time.Second)
+		s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+		s.Wait(10 * time.Second)
 		s.Enumerate(true)
 		s.Until("a runs elsewhere", 2*time.Minute, func() bool {
 			_, other := s.Running("a")
@@ -117,7 +120,7 @@ var Small = map[string]func(*Story){
 		s.removeServer(gone)
 		s.Enumerate(true)
 		s.removeServer(s.Another(s.Leader(), gone))
-		s.Pass(time.Second)
+		s.Wait(time.Second)
 		s.Enumerate(false)
 		s.healAndCheck()
 	},
@@ -125,7 +128,7 @@ var Small = map[string]func(*Story){
 
 func (s *Story) runMigration(spec *logv1.VMSpec) {
 	s.UploadImage()
-	s.Order(Create, "a", spec)
+	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")
 	if len(spec.Volumes) > 0 {
 		s.AwaitVolume()
@@ -149,15 +152,15 @@ func (s *Story) runMigration(spec *logv1.VMSpec) {
 }
 
 // removeServer removes a server, and wipes its disk as soon as another server shows the removal.
-func (s *Story) removeServer(m *Machine) {
-	s.Ask(RemoveMember, m.nodeName, nil)
-	s.Until(m.Name+" has left", 2*time.Minute, func() bool { return s.isRemoved(m.nodeName) })
-	m.wipeDisk()
+func (s *Story) removeServer(m *world.Machine) {
+	s.Submit(client.RemoveNode, m.NodeName, nil)
+	s.Until(m.Name+" has left", 2*time.Minute, func() bool { return s.IsRemoved(m.NodeName) })
+	m.WipeDisk()
 }
 
 // healAndCheck ends a small story with the final checks.
 func (s *Story) healAndCheck() {
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 	s.abortIfFailed()
 }

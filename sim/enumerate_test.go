@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/blixard/blixard/sim/fault"
 )
 
 // A process may crash at any point of a create: before and after each effect of
@@ -48,17 +50,17 @@ func TestCrashAtEveryPointOfAMigrationWithAVolume(t *testing.T) {
 
 func crashEverywhere(t *testing.T, name string) {
 	cfg := Config{Seed: 1}
-	points, r := CrashPoints(cfg, Small[name])
+	points, r := CrashPoints(cfg, SmallStories[name])
 	if r.Failure != nil {
 		t.Fatalf("without any crash: %s: %s", r.Failure.Promise, r.Failure.Text)
 	}
 	t.Logf("%d crash points", len(points))
 	passed := map[string]bool{}
 	for _, at := range points {
-		passed[at.Fault.(Mishap).Name] = true
-		r := TellWithCrash(cfg, at, Small[name])
-		if !slices.Contains(r.Struck, at.String()) {
-			t.Errorf("%s: it did not happen: %v", at, r.Struck)
+		passed[at.Fault.(fault.Failpoint).Name] = true
+		r := RunStoryWithCrash(cfg, at, SmallStories[name])
+		if !slices.Contains(r.Injected, at.String()) {
+			t.Errorf("%s: it did not happen: %v", at, r.Injected)
 		}
 		if f := r.Failure; f != nil {
 			t.Errorf("%s: %s: %s\n  %s", at, f.Promise, f.Text, strings.Join(f.Last, "\n  "))
@@ -76,7 +78,7 @@ func crashEverywhere(t *testing.T, name string) {
 }
 
 func TestCrashPointsAreDifferent(t *testing.T) {
-	points, _ := CrashPoints(Config{Seed: 1}, Small["create"])
+	points, _ := CrashPoints(Config{Seed: 1}, SmallStories["create"])
 	if len(points) < 50 {
 		t.Errorf("only %d", len(points))
 	}

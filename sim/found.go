@@ -5,6 +5,8 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // Found creates the cluster as in production: the first node founds it, and the others join one by
@@ -12,24 +14,24 @@ import (
 func (s *Simulation) Found() {
 	founders := s.initialMembers()
 	for _, m := range founders {
-		m.powerOn()
-		m.nodeName, m.namesUsed = m.Name, 1
+		m.PowerOn()
+		m.NodeName, m.NamesUsed = m.Name, 1
 	}
 	if err := s.Bootstrap(); err != nil {
-		s.failRun("a cluster can be founded", "%v", err)
+		s.FailRun("a cluster can be founded", "%v", err)
 		return
 	}
 	for _, m := range founders[1:] {
-		op := s.Clients.Do(&Operation{Verb: AddMember, Name: m.Name, machine: m})
-		if s.isOver() {
+		op := s.Clients.Do(&client.Operation{Verb: client.AddNode, Name: m.Name, Machine: m})
+		if s.IsOver() {
 			return
 		}
 		if op.Unknown || op.Error != nil {
-			s.failRun("a node can be added", "%v: %v", op, op.Error)
+			s.FailRun("a node can be added", "%v: %v", op, op.Error)
 			return
 		}
-		if err := m.joinCluster(op.Node, s.serverList()); err != nil {
-			s.failRun("an admitted node can join", "%v", err)
+		if err := m.JoinCluster(op.Node, s.ServerList()); err != nil {
+			s.FailRun("an admitted node can join", "%v", err)
 			return
 		}
 	}
@@ -40,31 +42,31 @@ func (s *Simulation) Found() {
 		limit = 10 * time.Minute
 	}
 	if !s.RunUntil(limit, s.isFormed) {
-		s.failRun("a cluster forms", "not all servers vote or not all hosts have an epoch after %v:\n%s", limit, s.describeNodes())
+		s.FailRun("a cluster forms", "not all servers vote or not all hosts have an epoch after %v:\n%s", limit, s.DescribeNodes())
 	}
 	for i := range s.config.Mix.Files {
-		if s.isOver() {
+		if s.IsOver() {
 			return
 		}
-		if op := s.Clients.Do(&Operation{Verb: Announce, Name: fileName(i)}); !s.isOver() && (op.Unknown || op.Error != nil) {
-			s.failRun("a file can be uploaded", "%v: %v", op, op.Error)
+		if op := s.Clients.Do(&client.Operation{Verb: client.Announce, Name: client.FileName(i)}); !s.IsOver() && (op.Unknown || op.Error != nil) {
+			s.FailRun("a file can be uploaded", "%v: %v", op, op.Error)
 		}
 	}
 	if s.config.Mix.Files > 0 {
-		if op := s.Clients.Do(&Operation{Verb: AddNetwork, Name: theNetwork}); !s.isOver() && (op.Unknown || op.Error != nil) {
-			s.failRun("a network can be made", "%v: %v", op, op.Error)
+		if op := s.Clients.Do(&client.Operation{Verb: client.CreateNetwork, Name: client.NetworkName}); !s.IsOver() && (op.Unknown || op.Error != nil) {
+			s.FailRun("a network can be made", "%v: %v", op, op.Error)
 		}
-		for _, name := range theVolumes {
-			if op := s.Clients.Do(&Operation{Verb: AddVolume, Name: name + ":1024"}); !s.isOver() && (op.Unknown || op.Error != nil) {
-				s.failRun("a volume can be made", "%v: %v", op, op.Error)
+		for _, name := range client.VolumeNames {
+			if op := s.Clients.Do(&client.Operation{Verb: client.CreateVolume, Name: name + ":1024"}); !s.IsOver() && (op.Unknown || op.Error != nil) {
+				s.FailRun("a volume can be made", "%v: %v", op, op.Error)
 			}
 		}
 	}
 }
 
 // initialMembers are the machines that are in the cluster from the start.
-func (s *Simulation) initialMembers() []*Machine {
-	return slices.DeleteFunc(slices.Clone(s.machines), func(m *Machine) bool { return m.spare })
+func (s *Simulation) initialMembers() []*world.Machine {
+	return slices.DeleteFunc(slices.Clone(s.Machines), func(m *world.Machine) bool { return m.Spare })
 }
 
 // isFormed reports whether every server votes and every host has a lease. The check runs after every
@@ -74,7 +76,7 @@ func (s *Simulation) isFormed() bool {
 	if v == nil {
 		return false
 	}
-	state := v.daemon.node.View()
+	state := v.Daemon.Node.View()
 	if n := state.Node(s.lastUnready); n != nil && !s.isNodeReady(n) {
 		return false
 	}
@@ -91,9 +93,9 @@ func (s *Simulation) isFormed() bool {
 }
 
 func (s *Simulation) isNodeReady(node *logv1.Node) bool {
-	m := s.byID(node.Id)
-	return m != nil && m.daemon != nil &&
+	m := s.ByID(node.Id)
+	return m != nil && m.Daemon != nil &&
 		(!m.Server || node.Server == logv1.ServerState_SERVER_STATE_VOTER) &&
-		(!m.Host || m.daemon.node.Status().Granted &&
+		(!m.Host || m.Daemon.Node.Status().Granted &&
 			node.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !node.Host.GetSuspect())
 }

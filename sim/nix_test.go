@@ -6,6 +6,9 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 func nixVM(inline string) *logv1.VMSpec {
@@ -15,35 +18,35 @@ func nixVM(inline string) *logv1.VMSpec {
 		}}}}
 }
 
-// Builds are copied between hosts: losing each host of ten NixOS VMs once causes no further
+// Builds are copied between hosts: losing each host of ten nixos VMs once causes no further
 // evaluation.
 func TestNixBuildsOnce(t *testing.T) {
 	s := newStory(t, Config{Hosts: 1})
 	for i := range 10 {
 		spec := nixVM("{ }")
 		spec.Prebuild = 1
-		s.Order(Create, fmt.Sprintf("vm%d", i), spec)
+		s.MustDo(client.Create, fmt.Sprintf("vm%d", i), spec)
 	}
 	for i := range 10 {
 		s.AwaitRunning(fmt.Sprintf("vm%d", i))
 	}
-	if s.counts["Evaluated"] != 10 {
-		t.Fatalf("%d evaluations for ten VMs", s.counts["Evaluated"])
+	if s.Counts["Evaluated"] != 10 {
+		t.Fatalf("%d evaluations for ten VMs", s.Counts["Evaluated"])
 	}
-	s.Until("runners held ready", time.Minute, func() bool { return s.counts["Prepared"] >= 10 })
+	s.Until("runners held ready", time.Minute, func() bool { return s.Counts["Prepared"] >= 10 })
 	s.RunFor(20 * time.Second) // the counter may count a VM twice, so wait for all reports
 	moved := 0
 	for n := range 4 {
-		m := s.machines[n]
-		m.dirs.Scan(func(string, *vmDir) bool { moved++; return true })
-		s.Strike(PowerLoss{N(n + 1), 90 * time.Second})
+		m := s.Machines[n]
+		m.Dirs.Scan(func(string, *world.Dir) bool { moved++; return true })
+		s.Inject(fault.PowerLoss{Node: world.Number(n + 1), For: 90 * time.Second})
 		s.RunFor(3 * time.Minute)
-		s.Strike(NixCollect{N(n + 1)})
+		s.Inject(fault.NixCollect{Node: world.Number(n + 1)})
 	}
 	s.Heal()
-	s.Rest()
-	if s.counts["Evaluated"] != 10 || moved < 10 {
-		t.Fatalf("%d evaluations when %d VMs had moved", s.counts["Evaluated"], moved)
+	s.CheckEnd()
+	if s.Counts["Evaluated"] != 10 || moved < 10 {
+		t.Fatalf("%d evaluations when %d VMs had moved", s.Counts["Evaluated"], moved)
 	}
 }
 
@@ -51,14 +54,14 @@ func TestNixBuildsOnce(t *testing.T) {
 // previous build are never collected.
 func TestNixUpdateAndRollback(t *testing.T) {
 	s := newStory(t, Config{})
-	s.Order(Create, "a", nixVM("{ a = 1; }"))
+	s.MustDo(client.Create, "a", nixVM("{ a = 1; }"))
 	uid, host := s.AwaitRunning("a")
-	runner := func() string { d, _ := host.dirs.Get(uid); return d.guest.runner }
+	runner := func() string { d, _ := host.Dirs.Get(uid); return d.Guest.Runner }
 	first := runner()
 
 	next := nixVM("{ a = 2; }")
 	next.OnUpdate = logv1.OnUpdate_ON_UPDATE_RESTART
-	s.Order(Update, "a", next)
+	s.MustDo(client.Update, "a", next)
 	if n, _ := s.Live(uid); n != 1 || runner() != first {
 		t.Fatal("the update disturbed it before it was built")
 	}
@@ -66,19 +69,19 @@ func TestNixUpdateAndRollback(t *testing.T) {
 	second := runner()
 	s.AwaitRunning("a")
 
-	s.Strike(NixCollect{N(host.Index)})
-	s.Order(Rollback, "a", nil)
+	s.Inject(fault.NixCollect{Node: world.Number(host.Index)})
+	s.MustDo(client.Rollback, "a", nil)
 	s.AwaitRunning("a")
-	s.Strike(NixCollect{N(host.Index)})
-	if s.counts["Evaluated"] != 2 {
-		t.Fatalf("%d evaluations: the rollback built something", s.counts["Evaluated"])
+	s.Inject(fault.NixCollect{Node: world.Number(host.Index)})
+	if s.Counts["Evaluated"] != 2 {
+		t.Fatalf("%d evaluations: the rollback built something", s.Counts["Evaluated"])
 	}
 	// The old spec takes effect at the next start.
 	if runner() != second {
 		t.Fatal("the rollback restarted it")
 	}
-	s.Order(Restart, "a", nil)
+	s.MustDo(client.Restart, "a", nil)
 	s.Until("the older one", time.Minute, func() bool { n, _ := s.Live(uid); return n == 1 && runner() == first })
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }

@@ -3,35 +3,38 @@ package sim
 import (
 	"fmt"
 	"time"
+
+	"github.com/blixard/blixard/sim/coverage"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // Result is the outcome of a run.
 type Result struct {
-	Seed      uint64         `json:"seed"`
-	Profile   string         `json:"profile"`
-	Mutant    string         `json:"mutant,omitempty"`
-	Hash      uint64         `json:"hash"`
-	Events    uint64         `json:"events"`
-	Steps     uint64         `json:"steps"`
-	Founded   time.Duration  `json:"founded"` // how long it took to found the cluster
-	Simulated time.Duration  `json:"simulated"`
-	Faults    map[string]int `json:"faults"`
-	Judged    map[string]int `json:"judged"`
-	Struck    []string       `json:"struck,omitempty"`
-	Failure   *Failure       `json:"failure,omitempty"`
-	Used      UsedFields     `json:"used,omitempty"`
+	Seed      uint64          `json:"seed"`
+	Profile   string          `json:"profile"`
+	Mutant    string          `json:"mutant,omitempty"`
+	Hash      uint64          `json:"hash"`
+	Events    uint64          `json:"events"`
+	Steps     uint64          `json:"steps"`
+	Founded   time.Duration   `json:"founded"` // how long it took to found the cluster
+	Simulated time.Duration   `json:"simulated"`
+	Faults    map[string]int  `json:"faults"`
+	Checks    map[string]int  `json:"checks"`
+	Injected  []string        `json:"injected,omitempty"`
+	Failure   *world.Failure  `json:"failure,omitempty"`
+	Used      coverage.Fields `json:"used,omitempty"`
 }
 
 // Result returns the outcome so far.
 func (s *Simulation) Result() Result {
 	r := Result{
-		Seed: s.config.Seed, Profile: s.config.Profile, Mutant: s.config.Mutant, Steps: s.steps,
-		Founded: time.Duration(s.foundedAt), Simulated: time.Duration(s.now),
-		Faults: s.counts, Judged: s.Checkers.Counts(), Failure: s.failure, Used: s.Checkers.Used(),
+		Seed: s.config.Seed, Profile: s.config.Profile, Mutant: s.config.Mutant, Steps: s.Steps,
+		Founded: time.Duration(s.foundedAt), Simulated: time.Duration(s.Now),
+		Faults: s.Counts, Checks: s.Checkers.Counts(), Failure: s.Failure, Used: s.Checkers.Used(),
 	}
 	r.Hash, r.Events = s.Progress()
-	for _, step := range s.Faults.struck {
-		r.Struck = append(r.Struck, step.String())
+	for _, step := range s.Faults.Steps {
+		r.Injected = append(r.Injected, step.String())
 	}
 	return r
 }

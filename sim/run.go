@@ -3,14 +3,21 @@ package sim
 import (
 	"runtime/debug"
 	"time"
+
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/drill"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // A Simulation is a world with its clients, faults and checkers.
 type Simulation struct {
-	*World
-	Clients  *Pool
-	Faults   *Injector
-	Checkers *Checkers
+	*world.World
+	Clients  *client.Pool
+	Faults   *fault.Injector
+	Checkers *check.Checkers
 
 	config      Config
 	foundedAt   int64
@@ -20,11 +27,11 @@ type Simulation struct {
 // New returns a simulation whose machines are off. The caller must close the simulation.
 func New(cfg Config) *Simulation {
 	cfg.setDefaults()
-	w := NewWorld(cfg.world())
-	clients := NewPool(w, &cfg.Mix.Workload)
+	w := world.New(cfg.world())
+	clients := client.NewPool(w, &cfg.Mix.Workload)
 	return &Simulation{
 		World: w, Clients: clients, config: cfg,
-		Faults: NewInjector(w, clients, &cfg.Mix.Schedule, cfg.Script), Checkers: NewCheckers(w, clients, cfg.Patience),
+		Faults: fault.NewInjector(w, clients, &cfg.Mix.Schedule, cfg.Script), Checkers: check.New(w, clients, cfg.Patience),
 	}
 }
 
@@ -32,29 +39,29 @@ func New(cfg Config) *Simulation {
 func Run(cfg Config) Result {
 	s := New(cfg)
 	defer s.Close()
-	s.runPhases()
+	s.Run()
 	return s.Result()
 }
 
-// runPhases founds the cluster, runs clients among faults, heals the world, and checks that it converges.
-func (s *Simulation) runPhases() {
+// Run founds the cluster, runs clients among faults, heals the world, and checks that it converges.
+func (s *Simulation) Run() {
 	defer func() {
 		if r := recover(); r != nil {
-			s.failRun(panicked, "%v\n%s", r, debug.Stack())
+			s.FailRun(world.Panicked, "%v\n%s", r, debug.Stack())
 		}
 	}()
-	if s.Found(); s.isOver() {
+	if s.Found(); s.IsOver() {
 		return
 	}
-	s.Clients.createInitialVMs()
-	if s.runSafetyPhase(); s.isOver() {
+	s.Clients.CreateInitialVMs()
+	if s.runSafetyPhase(); s.IsOver() {
 		return
 	}
 	mix := s.config.Mix
 	if mix.Quorum != 0 && s.Faults.HealQuorum(mix.Quorum) {
 		s.Checkers.CheckQuorum()
 	}
-	if s.isOver() {
+	if s.IsOver() {
 		return
 	}
 	s.Faults.Heal()
@@ -62,26 +69,26 @@ func (s *Simulation) runPhases() {
 		s.runDisaster(mix.Disaster, true)
 		if s.Clients.HasArchives() {
 			s.RunUntil(2*time.Minute, s.isFormed)
-			s.Clients.uploadArchives()
+			s.Clients.UploadArchives()
 		}
 	}
 	s.Checkers.CheckEnd()
-	if mix.Drill != "" && !s.isOver() {
-		runDrill(mix.Drill, s.World, s.Clients, s.Faults, s.Checkers)
+	if mix.Drill != "" && !s.IsOver() {
+		drill.Run(mix.Drill, s.World, s.Clients, s.Faults, s.Checkers)
 	}
 }
 
 // runSafetyPhase runs the phase with faults. If a disaster follows, a backup is taken at a random time.
 func (s *Simulation) runSafetyPhase() {
-	s.phase, s.foundedAt = safety, s.now
-	s.traceText(nil, "faults begin")
+	s.Phase, s.foundedAt = world.Safety, s.Now
+	s.TraceText(nil, "faults begin")
 	s.Clients.Start()
 	s.Checkers.StartWatcher()
 	s.Faults.Start()
 	mix := s.config.Mix
 	if mix.Disaster != 0 {
 		s.Faults.ExpectRestore()
-		s.runLater(uniformDelay(newStream(mix.Disaster, "backup"), 0, mix.Safety), s.takeBackup)
+		s.RunLater(chance.Uniform(chance.Stream(mix.Disaster, "backup"), 0, mix.Safety), s.TakeBackup)
 	}
 	s.RunFor(mix.Safety)
 }

@@ -1,4 +1,4 @@
-package sim
+package sim_test
 
 import (
 	"cmp"
@@ -13,6 +13,10 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/report"
 )
 
 var (
@@ -39,9 +43,9 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func configOf(t *testing.T, profile string, seed uint64) Config {
+func configOf(t *testing.T, profile string, seed uint64) sim.Config {
 	t.Helper()
-	cfg, err := Profile(profile, seed)
+	cfg, err := sim.Profile(profile, seed)
 	if err == nil && *until != "" {
 		if cfg.UntilEvent, err = strconv.ParseUint(*until, 10, 64); err != nil {
 			cfg.Until, err = time.ParseDuration(*until)
@@ -56,11 +60,11 @@ func configOf(t *testing.T, profile string, seed uint64) Config {
 	return cfg
 }
 
-func runSeed(t *testing.T, profile string, seed uint64) Result {
+func runSeed(t *testing.T, profile string, seed uint64) sim.Result {
 	t.Helper()
-	run := Run
+	run := sim.Run
 	if *oneSeed == 0 && seed%20 == 0 {
-		run = Twice
+		run = sim.RunTwice
 	}
 	r := run(configOf(t, profile, seed))
 	if r.Failure != nil {
@@ -70,17 +74,17 @@ func runSeed(t *testing.T, profile string, seed uint64) Result {
 }
 
 // reportFailure fails the test with a report, and writes the run's HTML page.
-func reportFailure(t *testing.T, cfg Config, r Result) {
+func reportFailure(t *testing.T, cfg sim.Config, r sim.Result) {
 	t.Helper()
 	var b strings.Builder
-	r.Report(&b, gitCommit())
+	report.WriteFailure(r, &b, gitCommit())
 	cfg.Log = nil
-	film := RecordFilm(cfg)
-	film.Commit = gitCommit()
+	timeline := report.Record(cfg)
+	timeline.Commit = gitCommit()
 	name := filepath.Join(os.TempDir(), fmt.Sprintf("blixard-sim-%d.html", r.Seed))
 	page, err := os.Create(name)
 	if err == nil {
-		err = errors.Join(film.Page(page), page.Close())
+		err = errors.Join(timeline.WritePage(page), page.Close())
 	}
 	t.Errorf("%sshown: %s (%v)", b.String(), name, cmp.Or(err, errors.New("open it in a browser")))
 }
@@ -100,7 +104,7 @@ func TestSeeds(t *testing.T) {
 	if *oneSeed != 0 {
 		r := runSeed(t, cmp.Or(*profile, "swarm"), *oneSeed)
 		t.Logf("trace hash: %016x", r.Hash)
-		t.Logf("%v simulated, %d events, faults %v, judged %v", r.Simulated, r.Events, r.Faults, r.Judged)
+		t.Logf("%v simulated, %d events, faults %v, judged %v", r.Simulated, r.Events, r.Faults, r.Checks)
 		return
 	}
 	n := *seeds
@@ -160,14 +164,14 @@ func TestTranscripts(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			story, err := ParseTranscript(string(text))
+			story, err := sim.ParseTranscript(string(text))
 			if err != nil {
 				t.Fatal(err)
 			}
 			if *words {
 				story.Config.Log = os.Stdout
 			}
-			if r := Run(story.Config); r.Failure != nil {
+			if r := sim.Run(story.Config); r.Failure != nil {
 				reportFailure(t, story.Config, r)
 			}
 		})
@@ -177,7 +181,7 @@ func TestTranscripts(t *testing.T) {
 // seedTapes returns the fuzzer's initial corpus.
 func seedTapes() (list [][]byte) {
 	for seed := range uint64(12) {
-		r := newStream(seed, "tape")
+		r := chance.Stream(seed, "tape")
 		b := make([]byte, 60*(1+seed%4))
 		for i := range b {
 			b[i] = byte(r.IntN(256))
@@ -199,15 +203,15 @@ func FuzzChoices(f *testing.F) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		cfg := FromBytes(b)
+		cfg := sim.FromBytes(b)
 		cfg.Mutant = *planted
-		r := Run(cfg)
+		r := sim.Run(cfg)
 		if r.Failure == nil {
 			return
 		}
 		var text strings.Builder
-		r.Report(&text, gitCommit())
-		t.Errorf("%s\nas a transcript:\n%s", text.String(), Transcript{Config: cfg, Breaks: r.Failure.Promise})
+		report.WriteFailure(r, &text, gitCommit())
+		t.Errorf("%s\nas a transcript:\n%s", text.String(), sim.Transcript{Config: cfg, Breaks: r.Failure.Promise})
 	})
 }
 
@@ -215,20 +219,20 @@ func FuzzChoices(f *testing.F) {
 func TestTapeYieldsValidTranscript(t *testing.T) {
 	seen := map[string]bool{}
 	for i, b := range seedTapes() {
-		cfg := FromBytes(b)
-		text := Transcript{Config: cfg}.String()
-		back, err := ParseTranscript(text)
+		cfg := sim.FromBytes(b)
+		text := sim.Transcript{Config: cfg}.String()
+		back, err := sim.ParseTranscript(text)
 		if err != nil {
 			t.Fatalf("%v:\n%s", err, text)
 		}
-		r, again := Run(cfg), Run(back.Config)
+		r, again := sim.Run(cfg), sim.Run(back.Config)
 		if r.Hash != again.Hash {
 			t.Errorf("tape %d: its transcript is another world:\n%s", i, text)
 		}
 		for name := range r.Faults {
 			seen[name] = true
 		}
-		for verb := range r.Judged {
+		for verb := range r.Checks {
 			seen[verb] = true
 		}
 		if len(cfg.Script) < len(b)/20 {
@@ -240,7 +244,7 @@ func TestTapeYieldsValidTranscript(t *testing.T) {
 	}
 	// FromBytes must terminate for inputs of any length.
 	for n := range 200 {
-		FromBytes(make([]byte, n))
-		FromBytes([]byte(strings.Repeat("\xff", n)))
+		sim.FromBytes(make([]byte, n))
+		sim.FromBytes([]byte(strings.Repeat("\xff", n)))
 	}
 }

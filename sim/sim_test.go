@@ -7,6 +7,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/fault"
 )
 
 // Hundreds of hosts and a thousand VMs, for a few seconds of faults: the smallest
@@ -15,18 +18,18 @@ func TestLargeClusterConverges(t *testing.T) {
 	if testing.Short() {
 		t.Skip("long")
 	}
-	c := Large(1)
+	c := largeProfile(1)
 	c.Servers, c.Hosts, c.Spares = 3, 200, 2
 	c.scaleUp(1000)
 	c.Mix.Safety, c.Mix.Quorum = 10*time.Second, 0
-	SoonAtRest(&c)
+	QuickConvergence(&c)
 	r := Run(c)
 	if f := r.Failure; f != nil {
 		t.Fatalf("%s: %s\n%s", f.Promise, f.Text, strings.Join(f.Last, "\n"))
 	}
-	t.Logf("%v simulated, %d events, faults %v, judged %v", r.Simulated, r.Events, r.Faults, r.Judged)
-	if r.Judged["copies"] < 500 || r.Judged["histories"]+r.Judged["witness"] == 0 {
-		t.Errorf("that is not large: %v", r.Judged)
+	t.Logf("%v simulated, %d events, faults %v, judged %v", r.Simulated, r.Events, r.Faults, r.Checks)
+	if r.Checks["copies"] < 500 || r.Checks["histories"]+r.Checks["witness"] == 0 {
+		t.Errorf("that is not large: %v", r.Checks)
 	}
 }
 
@@ -54,33 +57,17 @@ func TestUntilGivesPrefixOfRun(t *testing.T) {
 	}
 }
 
-func TestReportSufficesToRepeatFailure(t *testing.T) {
-	r := Result{Seed: 7, Profile: "base:Drop", Hash: 0xabc, Struck: []string{"1s (Drop n1>n2)"}, Failure: &Failure{
-		Promise: "never two copies", Text: "VM 1-2 has 2", At: 3 * time.Second, Event: 99, Last: []string{"2s n1 orders"},
-	}}
-	var b strings.Builder
-	r.Report(&b, "c0ffee")
-	for _, want := range []string{
-		"BROKEN: never two copies", "VM 1-2 has 2", "1s (Drop n1>n2)", "2s n1 orders", "seed 7", "commit c0ffee", "event 99", "at 3s",
-		"go test ./sim -run TestSeeds -seed=7 -profile=base:Drop -v",
-	} {
-		if !strings.Contains(b.String(), want) {
-			t.Errorf("the report does not say %q:\n%s", want, b.String())
-		}
-	}
-}
-
 // The second run stops at the first difference, and reports it.
-func TestTwiceFindsDivergence(t *testing.T) {
-	cfg := Calm(5)
+func TestSecondRunFindsDivergence(t *testing.T) {
+	cfg := calmProfile(5)
 	cfg.Until = 5 * time.Second
-	if r := Twice(cfg); r.Failure != nil {
+	if r := RunTwice(cfg); r.Failure != nil {
 		t.Fatalf("%s: %s", r.Failure.Promise, r.Failure.Text)
 	}
 	_, marks := Marks(cfg)
-	other := Calm(5)
+	other := calmProfile(5)
 	other.Until = 5 * time.Second
-	other.Script = []Strike{{3 * time.Second, DiskSlow{2, 9, time.Second}}}
+	other.Script = []fault.Step{{At: 3 * time.Second, Fault: fault.DiskSlow{Node: 2, Times: 9, For: time.Second}}}
 	_, marksToo := Marks(other)
 	r := runAgainst(other, marks)
 	if r.Failure == nil || r.Failure.Promise != repeatable || len(r.Failure.Last) == 0 {
@@ -108,7 +95,7 @@ func TestPageListsCheckers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range JudgeNames {
+	for _, name := range check.Names {
 		if !strings.Contains(string(page), "\n| "+name+" | ") {
 			t.Errorf("%s is missing", name)
 		}

@@ -5,6 +5,9 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 func vmWithMemory(mib uint64) *logv1.VMSpec {
@@ -18,9 +21,9 @@ func (s *story) awaitMemory(name string, mib, boot uint64) {
 	s.t.Helper()
 	uid, host := s.AwaitRunning(name)
 	s.Until(name+" has its memory", time.Minute, func() bool {
-		d, ok := host.dirs.Get(uid)
+		d, ok := host.Dirs.Get(uid)
 		st := s.View().VM(name).GetStatus()
-		return ok && d.guest != nil && d.guest.memoryMiB == mib && d.guest.bootMiB == boot && st.MemoryMib == mib && st.BootedMemoryMib == boot
+		return ok && d.Guest != nil && d.Guest.MemoryMiB == mib && d.Guest.BootMiB == boot && st.MemoryMib == mib && st.BootedMemoryMib == boot
 	})
 }
 
@@ -29,53 +32,53 @@ func (s *story) awaitMemory(name string, mib, boot uint64) {
 func TestBalloonResizesRunningGuest(t *testing.T) {
 	s := newStory(t, Config{})
 	s.UploadImage()
-	s.Order(Create, "a", vmWithMemory(1024))
+	s.MustDo(client.Create, "a", vmWithMemory(1024))
 	s.awaitMemory("a", 1024, 1024)
 	uid, host := s.AwaitRunning("a")
-	d, _ := host.dirs.Get(uid)
-	before := d.guest
+	d, _ := host.Dirs.Get(uid)
+	before := d.Guest
 	accounts := func(mib uint64) {
 		t.Helper()
 		if got := s.View().VM("a").Placement.MemoryMib; got != mib {
 			t.Errorf("accounted are %d MiB, want %d", got, mib)
 		}
 	}
-	s.Order(Update, "a", vmWithMemory(256))
+	s.MustDo(client.Update, "a", vmWithMemory(256))
 	s.awaitMemory("a", 256, 1024)
 	accounts(1024)
-	s.Strike(Crash{N(host.Index), time.Second})
-	s.Order(Update, "a", vmWithMemory(512))
+	s.Inject(fault.Crash{Node: world.Number(host.Index), After: time.Second})
+	s.MustDo(client.Update, "a", vmWithMemory(512))
 	s.awaitMemory("a", 512, 1024)
-	s.Order(Update, "a", vmWithMemory(2048))
+	s.MustDo(client.Update, "a", vmWithMemory(2048))
 	s.awaitMemory("a", 1024, 1024)
 	accounts(2048)
-	if d.guest != before {
+	if d.Guest != before {
 		t.Error("it was started anew")
 	}
-	s.Order(Update, "a", vmWithMemory(128))
+	s.MustDo(client.Update, "a", vmWithMemory(128))
 	s.awaitMemory("a", 128, 1024)
 	accounts(2048)
-	s.Order(Restart, "a", nil)
+	s.MustDo(client.Restart, "a", nil)
 	s.awaitMemory("a", 128, 128)
 	accounts(128)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // The status reports a guest that ignores its balloon, until the spec matches again.
 func TestStatusReportsIgnoredBalloon(t *testing.T) {
-	s := newStory(t, Config{Mix: &Mix{Rates: Rates{Latency: time.Millisecond, Greedy: 1}}})
+	s := newStory(t, Config{Mix: &Mix{Rates: world.Rates{Latency: time.Millisecond, Greedy: 1}}})
 	s.UploadImage()
-	s.Order(Create, "a", vmWithMemory(1024))
+	s.MustDo(client.Create, "a", vmWithMemory(1024))
 	s.AwaitRunning("a")
-	s.Order(Update, "a", vmWithMemory(256))
+	s.MustDo(client.Update, "a", vmWithMemory(256))
 	s.Until("it says so", time.Minute, func() bool {
 		return s.View().VM("a").GetStatus().GetMemoryMessage() != ""
 	})
-	s.Order(Update, "a", vmWithMemory(1024))
+	s.MustDo(client.Update, "a", vmWithMemory(1024))
 	s.Until("nothing is left to say", time.Minute, func() bool {
 		return s.View().VM("a").GetStatus().GetMemoryMessage() == ""
 	})
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }

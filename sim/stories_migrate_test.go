@@ -5,6 +5,9 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // awaitMigration waits until a VM's migration has a state.
@@ -23,13 +26,13 @@ const (
 )
 
 // migrationStory returns a story in which the live migration of VM a has just begun.
-func migrationStory(t *testing.T) (s *story, memory uint64, from *Machine) {
+func migrationStory(t *testing.T) (s *story, memory uint64, from *world.Machine) {
 	s = newStory(t, Config{})
-	s.Order(Announce, fileName(0), nil)
-	s.Order(Create, "a", ImageVM())
+	s.MustDo(client.Announce, client.FileName(0), nil)
+	s.MustDo(client.Create, "a", ImageVM())
 	_, from = s.AwaitRunning("a")
 	memory = s.Memory("a")
-	s.Order(MoveVM, "a", nil)
+	s.MustDo(client.MigrateVM, "a", nil)
 	return s, memory, from
 }
 
@@ -41,22 +44,24 @@ func TestLiveMigrationKeepsMemory(t *testing.T) {
 	if s.Memory("a") != memory || to == from {
 		t.Errorf("it runs on %s with memory %d; before on %s with %d", to.Name, s.Memory("a"), from.Name, memory)
 	}
-	if from.dirs.Len() != 0 {
+	if from.Dirs.Len() != 0 {
 		t.Errorf("%s has files of it", from.Name)
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // After any failure before the handover, the guest continues on the source.
 func TestFailedMigrationKeepsGuestRunning(t *testing.T) {
-	for name, strike := range map[string]func(*story, *Machine){
-		"the stream breaks":  func(s *story, from *Machine) { s.Strike(Mishap{Name: "StreamBreaks", At: from.asPlace()}) },
-		"at its end":         func(s *story, from *Machine) { s.Strike(Mishap{Name: "LastPieceLost", At: from.asPlace()}) },
-		"its user cancels":   func(s *story, from *Machine) { s.Order(StayVM, "a", nil) },
-		"its target is lost": func(s *story, from *Machine) { s.byID(s.View().VM("a").Migration.Other.NodeId).powerOff() },
-		"the target is cut off": func(s *story, from *Machine) {
-			s.Strike(Isolate{N(s.byID(s.View().VM("a").Migration.Other.NodeId).Index), time.Minute})
+	for name, strike := range map[string]func(*story, *world.Machine){
+		"the stream breaks": func(s *story, from *world.Machine) { s.Inject(fault.Failpoint{Name: "StreamBreaks", At: from.Place()}) },
+		"at its end": func(s *story, from *world.Machine) {
+			s.Inject(fault.Failpoint{Name: "LastPieceLost", At: from.Place()})
+		},
+		"its user cancels":   func(s *story, from *world.Machine) { s.MustDo(client.CancelMigration, "a", nil) },
+		"its target is lost": func(s *story, from *world.Machine) { s.ByID(s.View().VM("a").Migration.Other.NodeId).PowerOff() },
+		"the target is cut off": func(s *story, from *world.Machine) {
+			s.Inject(fault.Isolate{Node: world.Number(s.ByID(s.View().VM("a").Migration.Other.NodeId).Index), For: time.Minute})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -68,7 +73,7 @@ func TestFailedMigrationKeepsGuestRunning(t *testing.T) {
 				t.Errorf("it runs on %s with memory %d; before on %s with %d", host.Name, s.Memory("a"), from.Name, memory)
 			}
 			s.Heal()
-			s.Rest()
+			s.CheckEnd()
 		})
 	}
 }
@@ -78,7 +83,7 @@ func TestFailedMigrationKeepsGuestRunning(t *testing.T) {
 func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
 	s, memory, from := migrationStory(t)
 	s.awaitMigration("a", sendingState)
-	s.Strike(Crash{N(from.Index), time.Second})
+	s.Inject(fault.Crash{Node: world.Number(from.Index), After: time.Second})
 	s.Until("it has ended", 3*time.Minute, func() bool {
 		v := s.View()
 		if v == nil {
@@ -91,12 +96,12 @@ func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
 		t.Errorf("it runs with memory %d; before with %d", s.Memory("a"), memory)
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 func TestStalledMigrationTimesOut(t *testing.T) {
 	s, memory, from := migrationStory(t)
-	s.Strike(Mishap{Name: "StreamSlow", At: from.asPlace(), For: time.Hour})
+	s.Inject(fault.Failpoint{Name: "StreamSlow", At: from.Place(), For: time.Hour})
 	s.Until("it has ended", 3*time.Minute, func() bool {
 		v := s.View()
 		return v != nil && v.VM("a").GetMigration().GetState() == failedState
@@ -110,7 +115,7 @@ func TestStalledMigrationTimesOut(t *testing.T) {
 func TestLostMigrationSourceRestartsVM(t *testing.T) {
 	s, memory, from := migrationStory(t)
 	s.awaitMigration("a", sendingState)
-	from.powerOff()
+	from.PowerOff()
 	s.Until("a runs elsewhere", 3*time.Minute, func() bool {
 		_, host := s.Running("a")
 		return host != nil && host != from
@@ -119,16 +124,16 @@ func TestLostMigrationSourceRestartsVM(t *testing.T) {
 		t.Error("it has the memory of a guest that was never handed over")
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 func TestDrainMigratesLive(t *testing.T) {
 	s := newStory(t, Config{})
-	s.Order(Announce, fileName(0), nil)
-	s.Order(Create, "a", ImageVM())
+	s.MustDo(client.Announce, client.FileName(0), nil)
+	s.MustDo(client.Create, "a", ImageVM())
 	_, from := s.AwaitRunning("a")
 	memory := s.Memory("a")
-	s.Do(&Operation{Verb: Drain, Name: from.nodeName, drain: &logv1.DrainOp{Name: from.nodeName}})
+	s.Do(&client.Operation{Verb: client.Drain, Name: from.NodeName, Drain: &logv1.DrainOp{Name: from.NodeName}})
 	s.Until("a runs elsewhere", 2*time.Minute, func() bool {
 		_, host := s.Running("a")
 		return host != nil && host != from
@@ -140,55 +145,59 @@ func TestDrainMigratesLive(t *testing.T) {
 
 func TestOfflineMigrationStartsVMElsewhere(t *testing.T) {
 	s := newStory(t, Config{})
-	s.Order(Announce, fileName(0), nil)
-	s.Order(Create, "a", ImageVM())
+	s.MustDo(client.Announce, client.FileName(0), nil)
+	s.MustDo(client.Create, "a", ImageVM())
 	_, from := s.AwaitRunning("a")
-	s.Order(LeaveVM, "a", nil)
+	s.MustDo(client.MigrateOffline, "a", nil)
 	s.awaitMigration("a", doneState)
 	if _, to := s.AwaitRunning("a"); to == from {
 		t.Errorf("it runs on %s again", to.Name)
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A drain is cancelled, or a host fails, during a migration. One copy of the guest runs in the end,
 // on another host if the drain continues.
 func TestInterruptedDrainLeavesOneCopy(t *testing.T) {
 	for name, c := range map[string]struct {
-		disturb func(s *story, from, to *Machine)
+		disturb func(s *story, from, to *world.Machine)
 		empties bool
 	}{
-		"called off": {func(s *story, from, _ *Machine) {
-			s.Do(&Operation{Verb: Restore, Name: from.nodeName})
+		"called off": {func(s *story, from, _ *world.Machine) {
+			s.Do(&client.Operation{Verb: client.RestoreNode, Name: from.NodeName})
 		}, false},
-		"called off, and its user wants it to stay": {func(s *story, from, _ *Machine) {
-			s.Do(&Operation{Verb: Restore, Name: from.nodeName})
-			s.Do(&Operation{Verb: StayVM, Name: "a"})
+		"called off, and its user wants it to stay": {func(s *story, from, _ *world.Machine) {
+			s.Do(&client.Operation{Verb: client.RestoreNode, Name: from.NodeName})
+			s.Do(&client.Operation{Verb: client.CancelMigration, Name: "a"})
 		}, false},
-		"the target's daemon dies": {func(s *story, _, to *Machine) { s.Strike(Crash{N(to.Index), time.Second}) }, true},
-		"the target loses power":   {func(_ *story, _, to *Machine) { to.powerOff() }, true},
-		"the source's daemon dies": {func(s *story, from, _ *Machine) { s.Strike(Crash{N(from.Index), time.Second}) }, true},
-		"the target is drained too": {func(s *story, _, to *Machine) {
-			s.Do(&Operation{Verb: Drain, Name: to.nodeName, drain: &logv1.DrainOp{Name: to.nodeName}})
+		"the target's daemon dies": {func(s *story, _, to *world.Machine) {
+			s.Inject(fault.Crash{Node: world.Number(to.Index), After: time.Second})
+		}, true},
+		"the target loses power": {func(_ *story, _, to *world.Machine) { to.PowerOff() }, true},
+		"the source's daemon dies": {func(s *story, from, _ *world.Machine) {
+			s.Inject(fault.Crash{Node: world.Number(from.Index), After: time.Second})
+		}, true},
+		"the target is drained too": {func(s *story, _, to *world.Machine) {
+			s.Do(&client.Operation{Verb: client.Drain, Name: to.NodeName, Drain: &logv1.DrainOp{Name: to.NodeName}})
 		}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStory(t, Config{})
-			s.Order(Announce, fileName(0), nil)
-			s.Order(Create, "a", ImageVM())
+			s.MustDo(client.Announce, client.FileName(0), nil)
+			s.MustDo(client.Create, "a", ImageVM())
 			_, from := s.AwaitRunning("a")
 			memory := s.Memory("a")
-			s.Do(&Operation{Verb: Drain, Name: from.nodeName, drain: &logv1.DrainOp{Name: from.nodeName}})
+			s.Do(&client.Operation{Verb: client.Drain, Name: from.NodeName, Drain: &logv1.DrainOp{Name: from.NodeName}})
 			s.awaitMigration("a", sendingState)
-			to := s.byID(s.View().VM("a").Migration.Other.NodeId)
+			to := s.ByID(s.View().VM("a").Migration.Other.NodeId)
 			c.disturb(s, from, to)
 			s.Until("its move has ended", 3*time.Minute, func() bool {
 				v := s.View()
 				return v != nil && v.VM("a").GetMigration().GetOther() == nil && v.VM("a").Placement != nil
 			})
 			s.Heal()
-			s.Rest()
+			s.CheckEnd()
 			_, host := s.AwaitRunning("a")
 			if c.empties && host == from {
 				t.Errorf("it is still on %s, which is drained", from.Name)

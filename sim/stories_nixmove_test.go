@@ -6,24 +6,28 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // The target copies the build without an evaluation. Both hosts have a GC root during the migration,
 // and the source releases its root afterwards.
 func TestNixMigrationMovesGCRoot(t *testing.T) {
 	s := newStory(t, Config{})
-	s.Order(Announce, fileName(0), nil)
-	s.Order(Create, "a", MigratableNixVM())
+	s.MustDo(client.Announce, client.FileName(0), nil)
+	s.MustDo(client.Create, "a", MigratableNixVM())
 	uid, from := s.AwaitRunning("a")
-	memory, evaluations := s.Memory("a"), s.counts["Evaluated"]
-	dir, _ := from.dirs.Get(uid)
-	runner := dir.guest.runner
-	s.Order(MoveVM, "a", nil)
+	memory, evaluations := s.Memory("a"), s.Counts["Evaluated"]
+	dir, _ := from.Dirs.Get(uid)
+	runner := dir.Guest.Runner
+	s.MustDo(client.MigrateVM, "a", nil)
 	s.awaitMigration("a", sendingState)
-	to := s.byID(s.View().VM("a").Migration.Other.NodeId)
-	for _, m := range []*Machine{from, to} {
-		s.Strike(NixCollect{m.N()})
-		if !m.nix.paths[runner] || len(m.nix.roots[uid]) == 0 {
+	to := s.ByID(s.View().VM("a").Migration.Other.NodeId)
+	for _, m := range []*world.Machine{from, to} {
+		s.Inject(fault.NixCollect{Node: m.Number()})
+		if !m.Nix.Paths[runner] || len(m.Nix.Roots[uid]) == 0 {
 			t.Errorf("%s does not hold what its side of the move needs", m.Name)
 		}
 	}
@@ -31,43 +35,47 @@ func TestNixMigrationMovesGCRoot(t *testing.T) {
 	if _, now := s.AwaitRunning("a"); now != to || s.Memory("a") != memory {
 		t.Errorf("it runs on %s with memory %d; it went to %s with %d", now.Name, s.Memory("a"), to.Name, memory)
 	}
-	s.Strike(NixCollect{from.N()})
-	s.Strike(NixCollect{to.N()})
-	if from.nix.paths[runner] || !to.nix.paths[runner] {
-		t.Errorf("after the move the source has it: %t; the target: %t", from.nix.paths[runner], to.nix.paths[runner])
+	s.Inject(fault.NixCollect{Node: from.Number()})
+	s.Inject(fault.NixCollect{Node: to.Number()})
+	if from.Nix.Paths[runner] || !to.Nix.Paths[runner] {
+		t.Errorf("after the move the source has it: %t; the target: %t", from.Nix.Paths[runner], to.Nix.Paths[runner])
 	}
-	if s.counts["Evaluated"] != evaluations {
-		t.Errorf("%d evaluations, and %d before the move", s.counts["Evaluated"], evaluations)
+	if s.Counts["Evaluated"] != evaluations {
+		t.Errorf("%d evaluations, and %d before the move", s.Counts["Evaluated"], evaluations)
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // moveOffline returns a story in which the VM a is shutting down for a move with its disk.
-func moveOffline(t *testing.T) (s *story, from, to *Machine) {
+func moveOffline(t *testing.T) (s *story, from, to *world.Machine) {
 	s, spec := newStory(t, Config{}), nixVMWithDisk()
-	s.Order(Announce, fileName(0), nil)
-	s.Order(Create, "a", spec)
+	s.MustDo(client.Announce, client.FileName(0), nil)
+	s.MustDo(client.Create, "a", spec)
 	_, from = s.AwaitRunning("a")
-	s.Order(LeaveVM, "a", nil)
+	s.MustDo(client.MigrateOffline, "a", nil)
 	s.awaitMigration("a", sendingState)
-	return s, from, s.byID(s.View().VM("a").Migration.Other.NodeId)
+	return s, from, s.ByID(s.View().VM("a").Migration.Other.NodeId)
 }
 
-// judgeDisks compares the disks at each start with what the VM wrote last.
+// disksChecker compares the disks at each start with what the VM wrote last.
 func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 	const copying, switched = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, logv1.MigrationState_MIGRATION_STATE_SWITCHED
-	for name, disturb := range map[string]func(s *story, from, to *Machine){
-		"nothing":               func(*story, *Machine, *Machine) {},
-		"cancel":                func(s *story, _, _ *Machine) { s.Do(&Operation{Verb: StayVM, Name: "a"}) },
-		"stop and start":        func(s *story, _, _ *Machine) { s.Order(Stop, "a", nil); s.Order(Start, "a", nil) },
-		"crash of the source":   func(s *story, from, _ *Machine) { s.Strike(Crash{from.N(), time.Second}) },
-		"crash of the target":   func(s *story, _, to *Machine) { s.Strike(Crash{to.N(), time.Second}) },
-		"the source is cut off": func(s *story, from, _ *Machine) { s.Strike(Isolate{from.N(), 40 * time.Second}) },
-		"the target is cut off": func(s *story, _, to *Machine) { s.Strike(Isolate{to.N(), 40 * time.Second}) },
+	for name, disturb := range map[string]func(s *story, from, to *world.Machine){
+		"nothing":             func(*story, *world.Machine, *world.Machine) {},
+		"cancel":              func(s *story, _, _ *world.Machine) { s.Do(&client.Operation{Verb: client.CancelMigration, Name: "a"}) },
+		"stop and start":      func(s *story, _, _ *world.Machine) { s.MustDo(client.Stop, "a", nil); s.MustDo(client.Start, "a", nil) },
+		"crash of the source": func(s *story, from, _ *world.Machine) { s.Inject(fault.Crash{Node: from.Number(), After: time.Second}) },
+		"crash of the target": func(s *story, _, to *world.Machine) { s.Inject(fault.Crash{Node: to.Number(), After: time.Second}) },
+		"the source is cut off": func(s *story, from, _ *world.Machine) {
+			s.Inject(fault.Isolate{Node: from.Number(), For: 40 * time.Second})
+		},
+		"the target is cut off": func(s *story, _, to *world.Machine) {
+			s.Inject(fault.Isolate{Node: to.Number(), For: 40 * time.Second})
+		},
 	} {
 		for _, state := range []logv1.MigrationState{sendingState, copying, switched} {
-			t.Run(fmt.Sprint(name, " ", stepNames[state]), func(t *testing.T) {
+			t.Run(fmt.Sprint(name, " ", check.StepNames[state]), func(t *testing.T) {
 				s, from, to := moveOffline(t)
 				disk := s.View().VM("a").Disks[0].Uid
 				s.awaitMigration("a", state)
@@ -80,7 +88,7 @@ func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 					t.Errorf("the VM runs on %s with %v after %v", host.Name, vm.Disks, vm.Migration)
 				}
 				s.Heal()
-				s.Rest()
+				s.CheckEnd()
 			})
 		}
 	}
@@ -90,24 +98,24 @@ func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 func TestDeleteRightAfterTheSwitchRemovesBothCopies(t *testing.T) {
 	s, _, to := moveOffline(t)
 	s.awaitMigration("a", logv1.MigrationState_MIGRATION_STATE_SWITCHED)
-	s.Strike(Crash{to.N(), 10 * time.Second})
-	s.Order(Delete, "a", nil)
+	s.Inject(fault.Crash{Node: to.Number(), After: 10 * time.Second})
+	s.MustDo(client.Delete, "a", nil)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 func TestOfflineMoveReleasesMemoryOfReplacedSpec(t *testing.T) {
 	s, spec := newStory(t, Config{}), nixVMWithDisk()
 	spec.MemoryMib = 1024
-	s.Order(Announce, fileName(0), nil)
-	s.Order(Create, "a", spec)
+	s.MustDo(client.Announce, client.FileName(0), nil)
+	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")
-	s.Order(Update, "a", nixVMWithDisk())
+	s.MustDo(client.Update, "a", nixVMWithDisk())
 	s.Until("the smaller spec is built", 5*time.Minute, func() bool { return s.View().VM("a").Status.BuiltGeneration == 2 })
-	s.Order(LeaveVM, "a", nil)
-	s.Strike(Crash{s.MigrationPeer("a").N(), 8 * time.Second})
-	s.KillVM(s.byID(s.View().VM("a").Placement.NodeId), "a") // the source restarts the VM with the smaller spec
-	s.Until("the move ends", 5*time.Minute, func() bool { return s.Move("a").GetState() == doneState })
+	s.MustDo(client.MigrateOffline, "a", nil)
+	s.Inject(fault.Crash{Node: s.MigrationPeer("a").Number(), After: 8 * time.Second})
+	s.KillVM(s.ByID(s.View().VM("a").Placement.NodeId), "a") // the source restarts the VM with the smaller spec
+	s.Until("the move ends", 5*time.Minute, func() bool { return s.Migration("a").GetState() == doneState })
 	s.AwaitRunning("a")
 	if got, want := s.View().VM("a").Placement.MemoryMib, nixVMWithDisk().MemoryMib; got != want {
 		t.Errorf("the target reserves %d MiB, want %d", got, want)

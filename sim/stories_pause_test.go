@@ -7,11 +7,14 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm"
 )
 
 // awaitPaused waits until a VM is paused and reported as paused.
-func (s *story) awaitPaused(name string) (uid string, host *Machine) {
+func (s *story) awaitPaused(name string) (uid string, host *world.Machine) {
 	s.t.Helper()
 	s.Until(name+" is paused", 2*time.Minute, func() bool {
 		v := s.View()
@@ -19,13 +22,13 @@ func (s *story) awaitPaused(name string) (uid string, host *Machine) {
 			return false
 		}
 		vm := v.VM(name)
-		host = s.byID(vm.GetPlacement().GetNodeId())
+		host = s.ByID(vm.GetPlacement().GetNodeId())
 		if host == nil || vm.GetStatus().GetPhase() != logv1.Phase_PHASE_PAUSED {
 			return false
 		}
 		uid = vm.Uid
-		d, ok := host.dirs.Get(uid)
-		return ok && d.guest != nil && d.guest.paused
+		d, ok := host.Dirs.Get(uid)
+		return ok && d.Guest != nil && d.Guest.Paused
 	})
 	return uid, host
 }
@@ -33,73 +36,73 @@ func (s *story) awaitPaused(name string) (uid string, host *Machine) {
 // The same guest resumes, even if the daemon crashed during the pause.
 func TestPauseSurvivesDaemonCrash(t *testing.T) {
 	s := newStory(t, Config{})
-	s.Order(Create, "a", ReplaceVM())
+	s.MustDo(client.Create, "a", ReplaceVM())
 	uid, host := s.AwaitRunning("a")
-	guest := func() *guest { d, _ := host.dirs.Get(uid); return d.guest }
+	guest := func() *world.Guest { d, _ := host.Dirs.Get(uid); return d.Guest }
 	before := guest()
-	s.Order(PauseVM, "a", nil)
+	s.MustDo(client.PauseVM, "a", nil)
 	s.awaitPaused("a")
-	s.Strike(Crash{N(host.Index), time.Second})
-	s.Pass(time.Minute)
-	if guest() != before || !before.paused {
+	s.Inject(fault.Crash{Node: world.Number(host.Index), After: time.Second})
+	s.Wait(time.Minute)
+	if guest() != before || !before.Paused {
 		t.Error("the guest was disturbed, or went on by itself")
 	}
-	s.Order(ResumeVM, "a", nil)
-	if again, _ := s.AwaitRunning("a"); again != uid || guest() != before || before.paused {
+	s.MustDo(client.ResumeVM, "a", nil)
+	if again, _ := s.AwaitRunning("a"); again != uid || guest() != before || before.Paused {
 		t.Error("another guest went on")
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 func TestFailedPauseIsRetried(t *testing.T) {
 	s := newStory(t, Config{})
-	s.Order(Create, "a", ReplaceVM())
+	s.MustDo(client.Create, "a", ReplaceVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(Mishap{Name: "PauseFails", At: host.asPlace()})
-	s.Order(PauseVM, "a", nil)
+	s.Inject(fault.Failpoint{Name: "PauseFails", At: host.Place()})
+	s.MustDo(client.PauseVM, "a", nil)
 	s.Until("it says so", 30*time.Second, func() bool {
 		return s.View() != nil && s.View().VM("a").GetStatus().GetReason() == "PauseFailed"
 	})
 	s.awaitPaused("a")
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A paused VM that is placed elsewhere is paused there too. A Stop ends the pause, so the guest can
 // shut down at once.
 func TestPauseSurvivesHostLoss(t *testing.T) {
 	s := newStory(t, Config{})
-	s.Order(Create, "a", ReplaceVM())
+	s.MustDo(client.Create, "a", ReplaceVM())
 	s.AwaitRunning("a")
-	s.Order(PauseVM, "a", nil)
+	s.MustDo(client.PauseVM, "a", nil)
 	uid, host := s.awaitPaused("a")
-	s.Strike(PowerLoss{N(host.Index), 5 * time.Minute})
+	s.Inject(fault.PowerLoss{Node: world.Number(host.Index), For: 5 * time.Minute})
 	s.Until("it is elsewhere", 2*time.Minute, func() bool {
 		v := s.View()
-		return v != nil && v.VM("a").GetPlacement() != nil && v.VM("a").Placement.NodeId != host.id
+		return v != nil && v.VM("a").GetPlacement() != nil && v.VM("a").Placement.NodeId != host.ID
 	})
 	if again, there := s.awaitPaused("a"); again != uid || there == host {
 		t.Errorf("%s on %s", again, there.Name)
 	}
-	s.Order(Stop, "a", nil)
+	s.MustDo(client.Stop, "a", nil)
 	s.Until("it is stopped", 30*time.Second, func() bool {
 		n, _ := s.Live(uid)
 		return n == 0 && s.View() != nil && s.View().VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_STOPPED
 	})
-	s.Order(Start, "a", nil)
+	s.MustDo(client.Start, "a", nil)
 	s.AwaitRunning("a")
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A VM that a full disk has paused is shown as paused, with the reason, until it runs again. A
 // user's pause outlasts the shortage.
 func TestFullDiskPausesVM(t *testing.T) {
 	s := newStory(t, Config{})
-	s.Order(Create, "a", ReplaceVM())
+	s.MustDo(client.Create, "a", ReplaceVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(GuestDiskFull{Node: N(host.Index), For: time.Minute})
+	s.Inject(fault.GuestDiskFull{Node: world.Number(host.Index), For: time.Minute})
 	s.awaitPaused("a")
 	if st := s.View().VM("a").Status; st.Reason != vmm.DiskFull || st.Message == "" {
 		t.Errorf("the status is %v", st)
@@ -118,15 +121,15 @@ func TestFullDiskPausesVM(t *testing.T) {
 	if !slices.Equal(events, []string{"VMPaused", "VMResumed"}) {
 		t.Errorf("the events are %v", events)
 	}
-	s.Strike(GuestDiskFull{Node: N(host.Index), For: time.Minute})
+	s.Inject(fault.GuestDiskFull{Node: world.Number(host.Index), For: time.Minute})
 	s.awaitPaused("a")
-	s.Order(PauseVM, "a", nil)
-	s.Pass(2 * time.Minute)
+	s.MustDo(client.PauseVM, "a", nil)
+	s.Wait(2 * time.Minute)
 	if st := s.View().VM("a").Status; st.Phase != logv1.Phase_PHASE_PAUSED || st.Reason != "Paused" {
 		t.Errorf("after its user has paused it, the status is %v", st)
 	}
-	s.Order(ResumeVM, "a", nil)
+	s.MustDo(client.ResumeVM, "a", nil)
 	s.AwaitRunning("a")
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }

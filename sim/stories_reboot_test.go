@@ -8,20 +8,23 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // rebootStory cuts the power of a host with a WaitVM, and waits until the short lease window has
 // passed. Every third simulated machine has no hardware ids.
-func rebootStory(t *testing.T, index int) (s *story, host *Machine) {
+func rebootStory(t *testing.T, index int) (s *story, host *world.Machine) {
 	s = newStory(t, Config{Servers: 3, Hosts: 1})
-	host = s.machines[index-1]
+	host = s.Machines[index-1]
 	vm := WaitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(Create, "db", vm)
+	s.MustDo(client.Create, "db", vm)
 	s.AwaitRunning("db")
-	s.Strike(PowerLoss{host.N(), 10 * time.Second})
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: 10 * time.Second})
 	s.Until("its fence", 2*time.Minute, func() bool {
-		return s.View() != nil && s.View().Node(host.id).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
+		return s.View() != nil && s.View().Node(host.ID).GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
 	})
 	s.RunFor(10 * time.Second)
 	return s, host
@@ -32,7 +35,7 @@ func TestRecognisedHostRunsItsVMsAfterAReboot(t *testing.T) {
 	for _, index := range []int{1, 2} {
 		t.Run(fmt.Sprint(index), func(t *testing.T) {
 			s, host := rebootStory(t, index)
-			if h := s.View().Node(host.id).Host; h.Epoch != 2 {
+			if h := s.View().Node(host.ID).Host; h.Epoch != 2 {
 				t.Errorf("epoch %d, refused %q", h.Epoch, h.RefusedBoot)
 			}
 		})
@@ -44,43 +47,43 @@ func TestRecognisedHostRunsItsVMsAfterAReboot(t *testing.T) {
 func TestUnrecognisedHostNeedsConfirmation(t *testing.T) {
 	s, host := rebootStory(t, 3)
 	v := s.View()
-	n := v.Node(host.id)
-	if n.Host.Epoch != 1 || n.Host.RefusedBoot != host.bootID {
+	n := v.Node(host.ID)
+	if n.Host.Epoch != 1 || n.Host.RefusedBoot != host.BootID {
 		t.Fatalf("epoch %d, refused boot %q", n.Host.Epoch, n.Host.RefusedBoot)
 	}
 	explained, _ := v.Explain("db")
 	for where, said := range map[string]string{
-		"vm explain": explained.Summary, "vm get": v.Shown(v.VM("db")).Status.Message, "node get": v.Unready(n), "cluster status": host.daemon.node.Status().Refusal,
+		"vm explain": explained.Summary, "vm get": v.Shown(v.VM("db")).Status.Message, "node get": v.Unready(n), "cluster status": host.Daemon.Node.Status().Refusal,
 	} {
 		if said = text.Sentence(said); !strings.Contains(said, "confirm-off "+host.Name) || strings.Contains(said, "not responded") || strings.Contains(said, "lost") {
 			t.Errorf("%s: %s", where, said)
 		}
 	}
-	s.Do(&Operation{Verb: ConfirmOff, Name: host.Name, epoch: 1})
+	s.Do(&client.Operation{Verb: client.ConfirmOff, Name: host.Name, Epoch: 1})
 	s.checkNoFailure()
 	if _, at := s.AwaitRunning("db"); at != host {
 		t.Errorf("it runs on %s", at.Name)
 	}
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A host that has rebooted gets no VM before its next epoch, though its last one is not fenced yet:
 // the VM would have to wait for a boot that is over.
 func TestRebootedHostGetsNoVMBeforeItsNextEpoch(t *testing.T) {
 	s := newStory(t, Config{Servers: 3, Hosts: 1})
-	host := s.machines[2]
-	s.Strike(PowerLoss{host.N(), 4 * time.Second})
-	s.Until("the new boot asks", 20*time.Second, func() bool { return host.daemon != nil && host.daemon.node.Status().Refusal != "" })
+	host := s.Machines[2]
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: 4 * time.Second})
+	s.Until("the new boot asks", 20*time.Second, func() bool { return host.Daemon != nil && host.Daemon.Node.Status().Refusal != "" })
 	s.RunFor(time.Second)
 	vm := WaitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(Create, "db", vm)
+	s.MustDo(client.Create, "db", vm)
 	if p := s.View().VM("db").Placement; p != nil {
 		t.Fatalf("it is placed in epoch %d", p.Epoch)
 	}
-	begin := s.now
+	begin := s.Now
 	s.AwaitRunning("db")
-	if took := time.Duration(s.now - begin); took > 40*time.Second {
+	if took := time.Duration(s.Now - begin); took > 40*time.Second {
 		t.Errorf("it runs after %v", took)
 	}
 }
@@ -89,15 +92,15 @@ func TestRebootedHostGetsNoVMBeforeItsNextEpoch(t *testing.T) {
 // operator who confirms before a restore that no VM is alive must count it.
 func TestShimWithoutGuestCountsAsLiveVM(t *testing.T) {
 	s := newStory(t, Config{Servers: 3, Hosts: 1})
-	host := s.machines[1]
-	s.InjectMishapFor(host, "ShimSlow", 20*time.Second)
+	host := s.Machines[1]
+	s.ArmFailpointFor(host, "ShimSlow", 20*time.Second)
 	vm := WaitVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(Create, "db", vm)
+	s.MustDo(client.Create, "db", vm)
 	s.Until("its shim is started", 10*time.Second, func() bool {
 		started := false
-		host.dirs.Scan(func(_ string, d *vmDir) bool {
-			started = d.shim != nil
+		host.Dirs.Scan(func(_ string, d *world.Dir) bool {
+			started = d.Shim != nil
 			return !started
 		})
 		return started
@@ -105,10 +108,10 @@ func TestShimWithoutGuestCountsAsLiveVM(t *testing.T) {
 	if n, _ := s.Live(s.View().VM("db").Uid); n != 0 {
 		t.Fatal("the shim is not slow")
 	}
-	for _, m := range s.machines {
-		m.stopDaemon(true)
+	for _, m := range s.Machines {
+		m.StopDaemon(true)
 	}
-	if n := s.countLiveVMs(); n != 1 {
+	if n := s.CountLiveVMs(); n != 1 {
 		t.Errorf("%d VMs are alive, or will be", n)
 	}
 }

@@ -6,16 +6,18 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
 )
 
 // A VM that cannot be started on a host is tried on each other one, and stays on the last.
 func TestVMIsTriedWhereItHasNotFailed(t *testing.T) {
 	s := newStory(t, Config{Servers: 3})
-	for _, m := range s.machines {
-		s.InjectMishap(m, "ForkFails")
-		s.InjectMishap(m, "ForkFails")
+	for _, m := range s.Machines {
+		s.ArmFailpoint(m, "ForkFails")
+		s.ArmFailpoint(m, "ForkFails")
 	}
-	s.Order(Create, "web", ReplaceVM())
+	s.MustDo(client.Create, "web", ReplaceVM())
 	_, at := s.AwaitRunning("web")
 	vm := s.View().VM("web")
 	if len(vm.StartFailures) != 2 {
@@ -26,7 +28,7 @@ func TestVMIsTriedWhereItHasNotFailed(t *testing.T) {
 			t.Errorf("it runs on %s, where it failed: %v", at.Name, vm.StartFailures)
 		}
 	}
-	s.Rest()
+	s.CheckEnd()
 }
 
 // The order to try a VM elsewhere reaches its host too late: the VM has started, and stays.
@@ -34,20 +36,20 @@ func TestVMThatHasStartedIsNotRemoved(t *testing.T) {
 	s := newStory(t, Config{Servers: 3})
 	host := s.Another(s.Leader())
 	vm := ReplaceVM()
-	for _, m := range s.machines {
+	for _, m := range s.Machines {
 		if m != host {
-			s.Order(Cordon, m.Name, nil)
+			s.MustDo(client.Cordon, m.Name, nil)
 		}
 	}
-	s.InjectMishap(host, "ForkFails")
-	s.InjectMishap(host, "ForkFails")
-	s.Ask(Create, "web", vm)
+	s.ArmFailpoint(host, "ForkFails")
+	s.ArmFailpoint(host, "ForkFails")
+	s.Submit(client.Create, "web", vm)
 	s.Until("it is placed", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("web").GetPlacement() != nil })
-	s.Until("its host has heard of it", 10*time.Second, func() bool { return host.dirs.Len() == 1 })
-	for _, m := range s.machines {
+	s.Until("its host has heard of it", 10*time.Second, func() bool { return host.Dirs.Len() == 1 })
+	for _, m := range s.Machines {
 		if m != host {
-			s.Order(Uncordon, m.Name, nil)
-			s.Strike(OneWay{m.N(), host.N(), 8 * time.Second})
+			s.MustDo(client.Uncordon, m.Name, nil)
+			s.Inject(fault.OneWay{From: m.Number(), To: host.Number(), For: 8 * time.Second})
 		}
 	}
 	s.Until("it is to leave", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("web").Placement.GetLeaving() })
@@ -62,19 +64,19 @@ func TestVMThatHasStartedIsNotRemoved(t *testing.T) {
 // A host whose disk is nearly full is the emptiest, and gets no VM until the disk has free space again.
 func TestFullHostAttractsNoVMs(t *testing.T) {
 	s := newStory(t, Config{Servers: 3})
-	full := s.machines[1]
-	s.Strike(HostFull{full.N(), time.Minute})
+	full := s.Machines[1]
+	s.Inject(fault.HostFull{Node: full.Number(), For: time.Minute})
 	s.Until("it reports that", 10*time.Second, func() bool {
-		return s.View() != nil && strings.Contains(text.Sentence(s.View().Unready(s.View().Node(full.id))), "nearly full")
+		return s.View() != nil && strings.Contains(text.Sentence(s.View().Unready(s.View().Node(full.ID))), "nearly full")
 	})
 	for _, name := range []string{"a", "b", "c"} {
-		s.Order(Create, name, ReplaceVM())
+		s.MustDo(client.Create, name, ReplaceVM())
 		if _, at := s.AwaitRunning(name); at == full {
 			t.Errorf("%s runs on the full host", name)
 		}
 	}
 	s.RunFor(time.Minute)
-	s.Order(Create, "d", ReplaceVM())
+	s.MustDo(client.Create, "d", ReplaceVM())
 	if _, at := s.AwaitRunning("d"); at != full {
 		t.Errorf("d runs on %s, and the emptiest host has free space again", at.Name)
 	}

@@ -5,24 +5,27 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // A Story is a world that a function drives step by step, with only the faults that it injects. A
 // wait that times out is a failure, and ends the story.
 type Story struct {
 	*Simulation
-	abort  func()  // does not return
-	points *passes // nil outside CrashPoints
+	abort  func()       // does not return
+	points *crashPoints // nil outside CrashPoints
 }
 
-// Tell founds a cluster, runs a story in it, and returns the result. A nil Mix means no random
+// RunStory founds a cluster, runs a story in it, and returns the result. A nil Mix means no random
 // faults.
-func Tell(cfg Config, tell func(*Story)) Result {
+func RunStory(cfg Config, tell func(*Story)) Result {
 	cfg.Seed = max(cfg.Seed, 1)
 	return New(cfg).runStory(nil, tell)
 }
 
-func (s *Simulation) runStory(points *passes, tell func(*Story)) (r Result) {
+func (s *Simulation) runStory(points *crashPoints, tell func(*Story)) (r Result) {
 	defer s.Close()
 	type over struct{}
 	defer func() {
@@ -40,37 +43,37 @@ func (s *Simulation) runStory(points *passes, tell func(*Story)) (r Result) {
 // Begin founds the cluster; from then on faults may strike.
 func (s *Story) Begin() {
 	s.Found()
-	s.phase = safety
+	s.Phase = world.Safety
 	s.abortIfFailed()
 }
 
 func (s *Story) abortIfFailed() {
-	if s.failure != nil {
+	if s.Failure != nil {
 		s.abort()
 	}
 }
 
 // Fail ends the story with a broken promise.
 func (s *Story) Fail(promise, format string, args ...any) {
-	s.failRun(promise, format, args...)
+	s.FailRun(promise, format, args...)
 	s.abort()
 }
 
-// Strike injects a fault now.
-func (s *Story) Strike(f Fault) { s.Faults.Strike(f) }
+// Inject injects a fault now.
+func (s *Story) Inject(f fault.Fault) { s.Faults.Inject(f) }
 
 // Heal ends every fault, and starts all machines and daemons.
 func (s *Story) Heal() { s.Faults.Heal() }
 
-// Rest waits for a healed world to converge, and runs the final checks.
-func (s *Story) Rest() { s.Checkers.CheckEnd() }
+// CheckEnd waits for a healed world to converge, and runs the final checks.
+func (s *Story) CheckEnd() { s.Checkers.CheckEnd() }
 
 // Do runs an operation, and waits for its end.
-func (s *Story) Do(op *Operation) *Operation { return s.Clients.Do(op) }
+func (s *Story) Do(op *client.Operation) *client.Operation { return s.Clients.Do(op) }
 
-// Order runs an operation, and fails the story unless it succeeds.
-func (s *Story) Order(verb Verb, name string, spec *logv1.VMSpec) *Operation {
-	op := s.Do(&Operation{Verb: verb, Name: name, Spec: spec})
+// MustDo runs an operation, and fails the story unless it succeeds.
+func (s *Story) MustDo(verb client.Verb, name string, spec *logv1.VMSpec) *client.Operation {
+	op := s.Do(&client.Operation{Verb: verb, Name: name, Spec: spec})
 	s.abortIfFailed()
 	if op.Unknown || op.Error != nil {
 		s.Fail("a story continues", "%v: %v", op, op.Error)
@@ -78,10 +81,10 @@ func (s *Story) Order(verb Verb, name string, spec *logv1.VMSpec) *Operation {
 	return op
 }
 
-// Ask starts an operation on a new client, without waiting. The result appears in the returned
+// Submit starts an operation on a new client, without waiting. The result appears in the returned
 // Operation.
-func (s *Story) Ask(verb Verb, name string, spec *logv1.VMSpec) *Operation {
-	op := &Operation{Verb: verb, Name: name, Spec: spec}
+func (s *Story) Submit(verb client.Verb, name string, spec *logv1.VMSpec) *client.Operation {
+	op := &client.Operation{Verb: verb, Name: name, Spec: spec}
 	s.Clients.Begin(op, nil)
 	return op
 }
@@ -91,18 +94,18 @@ func (s *Story) Until(what string, d time.Duration, cond func() bool) {
 	ok := s.RunUntil(d, cond)
 	s.abortIfFailed()
 	if !ok {
-		s.Fail("a story continues", "%v later not yet: %s\n%s", d, what, s.describeNodes())
+		s.Fail("a story continues", "%v later not yet: %s\n%s", d, what, s.DescribeNodes())
 	}
 }
 
-// Pass lets time pass, in which nothing may fail.
-func (s *Story) Pass(d time.Duration) {
+// Wait lets time pass, in which nothing may fail.
+func (s *Story) Wait(d time.Duration) {
 	s.RunFor(d)
 	s.abortIfFailed()
 }
 
 // AwaitRunning waits until Running returns the VM.
-func (s *Story) AwaitRunning(name string) (uid string, host *Machine) {
+func (s *Story) AwaitRunning(name string) (uid string, host *world.Machine) {
 	s.Until(name+" runs", 2*time.Minute, func() bool {
 		uid, host = s.Running(name)
 		return uid != ""
@@ -110,15 +113,12 @@ func (s *Story) AwaitRunning(name string) (uid string, host *Machine) {
 	return uid, host
 }
 
-// Machines returns all machines, n1 first.
-func (s *Story) Machines() []*Machine { return s.machines }
-
 // Elapsed returns the simulated time since the start.
-func (s *Story) Elapsed() time.Duration { return time.Duration(s.now) }
+func (s *Story) Elapsed() time.Duration { return time.Duration(s.Now) }
 
 // Another returns the first machine that is not among the arguments.
-func (s *Story) Another(than ...*Machine) *Machine {
-	for _, m := range s.machines {
+func (s *Story) Another(than ...*world.Machine) *world.Machine {
+	for _, m := range s.Machines {
 		if !slices.Contains(than, m) {
 			return m
 		}
@@ -147,7 +147,7 @@ func ImageVM() *logv1.VMSpec {
 	s := ReplaceVM()
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
 	s.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
-		Kernel: fileOf(fileName(0)), Disks: []*logv1.Disk{{Name: "data", SizeMib: 64}},
+		Kernel: client.File(client.FileName(0)), Disks: []*logv1.Disk{{Name: "data", SizeMib: 64}},
 	}}
 	return s
 }
@@ -155,7 +155,7 @@ func ImageVM() *logv1.VMSpec {
 // OpenVM is an ImageVM without a disk and without on_host_loss.
 func OpenVM() *logv1.VMSpec {
 	s := ImageVM()
-	s.GetImage().Disks, s.Labels = nil, map[string]string{leftOpen: "yes"}
+	s.GetImage().Disks, s.Labels = nil, map[string]string{client.LabelLossUnset: "yes"}
 	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	return s
 }
@@ -177,15 +177,15 @@ func WarmVM() *logv1.VMSpec {
 }
 
 // HasSavedBoot reports whether a machine has the saved boot of a VM.
-func (s *Story) HasSavedBoot(m *Machine, name string) bool {
+func (s *Story) HasSavedBoot(m *world.Machine, name string) bool {
 	v := s.View()
-	return v != nil && m.savedBoots[v.VM(name).GetUid()] != nil
+	return v != nil && m.SavedBoots[v.VM(name).GetUid()] != nil
 }
 
 // UploadingServer returns a server that is relaying an archive to a host, or nil.
-func (s *Story) UploadingServer() *Machine {
-	for _, m := range s.machines {
-		if m.daemon != nil && len(m.daemon.uploads) > 0 {
+func (s *Story) UploadingServer() *world.Machine {
+	for _, m := range s.Machines {
+		if m.Daemon != nil && len(m.Daemon.Uploads) > 0 {
 			return m
 		}
 	}
@@ -195,14 +195,14 @@ func (s *Story) UploadingServer() *Machine {
 // Snapshot returns a VM's snapshot in the leader's state, or nil.
 func (s *Story) Snapshot(name string) *logv1.VMSnapshot {
 	if v := s.View(); v != nil {
-		return v.Snapshot(snapshotName(name))
+		return v.Snapshot(client.SnapshotName(name))
 	}
 	return nil
 }
 
 // DeleteSnapshot deletes the snapshot of a VM, and waits until it is gone.
 func (s *Story) DeleteSnapshot(name string) {
-	s.Order(DropSnapshot, name, nil)
+	s.MustDo(client.DeleteSnapshot, name, nil)
 	s.Until("its snapshot is gone", time.Minute, func() bool { return s.View() != nil && s.Snapshot(name) == nil })
 }
 
@@ -210,50 +210,50 @@ func (s *Story) DeleteSnapshot(name string) {
 // yet.
 func (s *Story) NeedsIdentity(name string) bool {
 	v := s.View()
-	return v != nil && slices.ContainsFunc(s.running[v.VM(name).GetUid()], func(g *guest) bool { return g.needsIdentity })
+	return v != nil && slices.ContainsFunc(s.RunningGuests[v.VM(name).GetUid()], func(g *world.Guest) bool { return g.NeedsIdentity })
 }
 
 // VolumeVM is an ImageVM with a volume, beside its own disk.
 func VolumeVM() *logv1.VMSpec {
 	s := ImageVM()
-	s.Volumes = []*logv1.VolumeMount{{Volume: theVolumes[0]}}
+	s.Volumes = []*logv1.VolumeMount{{Volume: client.VolumeNames[0]}}
 	s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	return s
 }
 
 // CreateVolume creates the volume of a VolumeVM.
-func (s *Story) CreateVolume() { s.Order(AddVolume, theVolumes[0]+":1024", nil) }
+func (s *Story) CreateVolume() { s.MustDo(client.CreateVolume, client.VolumeNames[0]+":1024", nil) }
 
 // AwaitVolume waits until the volume of a VolumeVM is ready.
 func (s *Story) AwaitVolume() {
 	s.Until("its volume is ready", time.Minute, func() bool {
 		v := s.View()
-		return v != nil && v.Volume(theVolumes[0]).GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
+		return v != nil && v.Volume(client.VolumeNames[0]).GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY
 	})
 }
 
 // StartMigration waits until a VM runs, starts its live migration, and returns the source.
-func (s *Story) StartMigration(name string) (from *Machine) {
+func (s *Story) StartMigration(name string) (from *world.Machine) {
 	_, from = s.AwaitRunning(name)
-	s.Order(MoveVM, name, nil)
+	s.MustDo(client.MigrateVM, name, nil)
 	return from
 }
 
 // UploadImage registers the file that an ImageVM boots.
-func (s *Story) UploadImage() { s.Order(Announce, fileName(0), nil) }
+func (s *Story) UploadImage() { s.MustDo(client.Announce, client.FileName(0), nil) }
 
 // Memory identifies the boot that a VM's running guest comes from, or returns 0.
 func (s *Story) Memory(name string) uint64 {
 	if v := s.View(); v != nil {
-		for _, g := range s.running[v.VM(name).GetUid()] {
-			return g.memory
+		for _, g := range s.RunningGuests[v.VM(name).GetUid()] {
+			return g.Memory
 		}
 	}
 	return 0
 }
 
-// Move returns a VM's last migration in the leader's state, or nil.
-func (s *Story) Move(name string) *logv1.Migration {
+// Migration returns a VM's last migration in the leader's state, or nil.
+func (s *Story) Migration(name string) *logv1.Migration {
 	if v := s.View(); v != nil {
 		return v.VM(name).GetMigration()
 	}
@@ -262,55 +262,55 @@ func (s *Story) Move(name string) *logv1.Migration {
 
 // MigrationPeer returns the host of a migration on which the VM may not run: first the target, then
 // the source.
-func (s *Story) MigrationPeer(name string) *Machine {
-	return s.byID(s.Move(name).GetOther().GetNodeId())
+func (s *Story) MigrationPeer(name string) *world.Machine {
+	return s.ByID(s.Migration(name).GetOther().GetNodeId())
 }
 
-// InjectMishap arms a mishap for the next matching operation on a machine.
-func (s *Story) InjectMishap(m *Machine, name string) { s.InjectMishapFor(m, name, 0) }
+// ArmFailpoint arms a failpoint for the next matching operation on a machine.
+func (s *Story) ArmFailpoint(m *world.Machine, name string) { s.ArmFailpointFor(m, name, 0) }
 
-// InjectMishapFor is InjectMishap with a duration.
-func (s *Story) InjectMishapFor(m *Machine, name string, d time.Duration) {
-	s.Strike(Mishap{Name: name, At: m.asPlace(), For: d})
+// ArmFailpointFor is ArmFailpoint with a duration.
+func (s *Story) ArmFailpointFor(m *world.Machine, name string, d time.Duration) {
+	s.Inject(fault.Failpoint{Name: name, At: m.Place(), For: d})
 }
 
 // HandedOver reports whether a machine has handed a VM over.
-func (s *Story) HandedOver(m *Machine, name string) (handed bool) {
+func (s *Story) HandedOver(m *world.Machine, name string) (handed bool) {
 	uid := ""
 	if v := s.View(); v != nil {
 		uid = v.VM(name).GetUid()
 	}
-	d, ok := m.dirs.Get(uid)
-	return ok && d.handedOver != 0
+	d, ok := m.Dirs.Get(uid)
+	return ok && d.HandedOver != 0
 }
 
 // KillVM kills a VM's processes on this machine.
-func (s *Story) KillVM(m *Machine, name string) {
+func (s *Story) KillVM(m *world.Machine, name string) {
 	if v := s.View(); v != nil {
-		if d, ok := m.dirs.Get(v.VM(name).GetUid()); ok {
-			d.killProcesses()
+		if d, ok := m.Dirs.Get(v.VM(name).GetUid()); ok {
+			d.KillProcesses()
 		}
 	}
 }
 
-// NixVM returns the spec of a NixOS VM with an uploaded module.
+// NixVM returns the spec of a nixos VM with an uploaded module.
 func NixVM() *logv1.VMSpec {
 	s := ReplaceVM()
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
-	s.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Modules: []*logv1.NixosModule{fileModule(0)}}}
+	s.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Modules: []*logv1.NixosModule{client.FileModule(0)}}}
 	return s
 }
 
 // MigratableNixVM returns a NixVM with a disk that can migrate live.
 func MigratableNixVM() *logv1.VMSpec {
 	s := NixVM()
-	makeNixMigratable(s, "vm2")
+	client.MakeNixMigratable(s, "vm2")
 	return s
 }
 
 // RestoreAfter takes a backup and calls change. Then all servers stop, and the backup is restored.
 func (s *Story) RestoreAfter(change func()) {
-	s.takeBackup()
+	s.TakeBackup()
 	change()
 	s.Heal()
 	s.runDisaster(1, false)

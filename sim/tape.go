@@ -6,6 +6,9 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
 )
 
 // tape is a random source that reads a fuzzer's bytes, so that one changed byte changes one choice.
@@ -36,40 +39,40 @@ func FromBytes(b []byte) Config {
 	r := rand.New(t)
 	m := CalmMix()
 	m.Clients, m.Names = 1+r.IntN(4), 1+r.IntN(4)
-	m.Latency = pickOne(r, 500*time.Microsecond, 5*time.Millisecond, 50*time.Millisecond)
+	m.Latency = chance.Pick(r, 500*time.Microsecond, 5*time.Millisecond, 50*time.Millisecond)
 	m.Small = r.IntN(3) == 0
 	m.Longest = 30 * time.Second
 	c := Config{
-		Seed: 1 + r.Uint64N(256), Servers: pickOne(r, 1, 3, 3, 5), Hosts: r.IntN(3), Spares: r.IntN(2),
-		KeepEntries: pickOne[uint64](r, 0, 20, 100), Mix: &m, Script: []Strike{},
+		Seed: 1 + r.Uint64N(256), Servers: chance.Pick(r, 1, 3, 3, 5), Hosts: r.IntN(3), Spares: r.IntN(2),
+		KeepEntries: chance.Pick[uint64](r, 0, 20, 100), Mix: &m, Script: []fault.Step{},
 	}
 	lease := uint32(6+r.IntN(10)) * 1000
-	c.Settings = &logv1.Settings{LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)), LongLeaseMs: 60_000, MaxVmLeaseMs: longOwnLeaseMs, DedupeWindowMs: 300_000}
+	c.Settings = &logv1.Settings{LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)), LongLeaseMs: 60_000, MaxVmLeaseMs: client.LongOwnLeaseMs, DedupeWindowMs: 300_000}
 	machines := c.Servers + c.Hosts + c.Spares
 	at := 3 * time.Second
 	for len(t.left) > 0 && len(c.Script) < maxTapeSteps {
-		at += pickOne(r, 0, time.Millisecond, 10*time.Millisecond, 100*time.Millisecond, time.Second, time.Second, 3*time.Second, 10*time.Second)
-		var f Fault
+		at += chance.Pick(r, 0, time.Millisecond, 10*time.Millisecond, 100*time.Millisecond, time.Second, time.Second, 3*time.Second, 10*time.Second)
+		var f fault.Fault
 		switch r.IntN(4) {
 		case 0:
-			f = DrawAny(r, &m.Schedule, machines)
+			f = fault.DrawAny(r, &m.Schedule, machines)
 		case 1:
-			f = DrawMishap(r, &m.Schedule, machines)
+			f = fault.DrawFailpoint(r, &m.Schedule, machines)
 		default:
-			f = drawAsk(r, &m.Workload, lease, len(c.Script))
+			f = drawCall(r, &m.Workload, lease, len(c.Script))
 		}
-		c.Script = append(c.Script, Strike{at, f})
+		c.Script = append(c.Script, fault.Step{At: at, Fault: f})
 	}
 	m.Safety = at + 10*time.Second
 	c.setDefaults()
 	return c
 }
 
-// drawAsk draws a client operation. step makes its spec unique.
-func drawAsk(r *rand.Rand, mix *Workload, lease uint32, step int) Ask {
-	a := Ask{Client: 1 + r.IntN(mix.Clients), Verb: drawVerb(r), Name: fmt.Sprintf("vm%d", r.IntN(mix.Names))}
-	if a.Verb == Create || a.Verb == Update {
-		a.Spec = drawSpec(r, a.Client, a.Name, lease, mix)
+// drawCall draws a client operation. step makes its spec unique.
+func drawCall(r *rand.Rand, mix *client.Workload, lease uint32, step int) fault.Call {
+	a := fault.Call{Client: 1 + r.IntN(mix.Clients), Verb: client.DrawVerb(r), Name: fmt.Sprintf("vm%d", r.IntN(mix.Names))}
+	if a.Verb == client.Create || a.Verb == client.Update {
+		a.Spec = client.DrawSpec(r, a.Client, a.Name, lease, mix)
 		a.Spec.Labels["revision"] = fmt.Sprint(step)
 	}
 	return a

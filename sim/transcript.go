@@ -10,6 +10,8 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/fieldtext"
 )
 
 // A Transcript is a run as a script, in which only small delays are random. Each fault and client
@@ -21,7 +23,7 @@ import (
 //	settings lease_ms=9000
 //	mix latency=2ms safety=1m0s clients=2
 //	breaks never two copies
-//	12.5s (Ask c1 Create vm3 vcpus=2)
+//	12.5s (Call c1 Create vm3 vcpus=2)
 //	13s (Isolate n2 40s)
 //	13.2s (Drop n1>n3)
 //
@@ -45,9 +47,9 @@ func (t Transcript) String() string {
 			fmt.Fprintf(&b, "%s %s\n", name, strings.Join(words, " "))
 		}
 	}
-	head("world", structWords(c, Config{Tick: standardTick}, "Until", "UntilEvent", "Record", "Patience", "Profile"))
-	head("settings", messageWords(c.Settings, standardSettings()))
-	head("mix", structWords(*c.Mix, CalmMix()))
+	head("world", fieldtext.FromStruct(c, Config{Tick: standardTick}, "Until", "UntilEvent", "Record", "Patience", "Profile"))
+	head("settings", fieldtext.FromMessage(c.Settings, StandardSettings()))
+	head("mix", fieldtext.FromStruct(*c.Mix, CalmMix()))
 	if t.Breaks != "" {
 		head("breaks", []string{t.Breaks})
 	}
@@ -57,7 +59,7 @@ func (t Transcript) String() string {
 	return b.String()
 }
 
-func standardSettings() *logv1.Settings {
+func StandardSettings() *logv1.Settings {
 	s, err := cluster.CompleteSettings(nil)
 	if err != nil {
 		panic("sim: " + err.Error())
@@ -68,7 +70,7 @@ func standardSettings() *logv1.Settings {
 // ParseTranscript reads what Transcript prints.
 func ParseTranscript(text string) (Transcript, error) {
 	mix := CalmMix()
-	t := Transcript{Config: Config{Settings: standardSettings(), Mix: &mix, Script: []Strike{}}}
+	t := Transcript{Config: Config{Settings: StandardSettings(), Mix: &mix, Script: []fault.Step{}}}
 	for i, line := range strings.Split(text, "\n") {
 		if err := t.parseLine(strings.TrimSpace(line)); err != nil {
 			return t, fmt.Errorf("line %d: %w", i+1, err)
@@ -87,11 +89,11 @@ func (t *Transcript) parseLine(line string) error {
 		t.Title = append(t.Title, rest)
 		return nil
 	case "world":
-		return setStruct(&t.Config, strings.Fields(rest))
+		return fieldtext.SetStruct(&t.Config, strings.Fields(rest))
 	case "settings":
-		return setMessage(t.Config.Settings, strings.Fields(rest))
+		return fieldtext.SetMessage(t.Config.Settings, strings.Fields(rest))
 	case "mix":
-		return setStruct(t.Config.Mix, strings.Fields(rest))
+		return fieldtext.SetStruct(t.Config.Mix, strings.Fields(rest))
 	case "breaks":
 		t.Breaks = rest
 		return nil
@@ -100,8 +102,8 @@ func (t *Transcript) parseLine(line string) error {
 	if err != nil {
 		return fmt.Errorf("want world, settings, mix, breaks, or a time and what happened: %w", err)
 	}
-	f, err := ParseFault(rest)
-	t.Config.Script = append(t.Config.Script, Strike{at, f})
+	f, err := fault.Parse(rest)
+	t.Config.Script = append(t.Config.Script, fault.Step{At: at, Fault: f})
 	return err
 }
 
@@ -110,7 +112,7 @@ func Record(cfg Config) (Transcript, Result) {
 	cfg.Record = true
 	s := New(cfg)
 	defer s.Close()
-	s.runPhases()
+	s.Run()
 	return s.buildTranscript(), s.Result()
 }
 
@@ -118,7 +120,7 @@ func Record(cfg Config) (Transcript, Result) {
 func (s *Simulation) buildTranscript() Transcript {
 	t := Transcript{Config: s.config}
 	t.Config.Settings = proto.CloneOf(s.config.Settings)
-	t.Config.Script = append([]Strike{}, s.Faults.struck...)
+	t.Config.Script = append([]fault.Step{}, s.Faults.Steps...)
 	t.Config.Log, t.Config.Record, t.Config.Profile = nil, false, ""
 	mix := *s.config.Mix
 	t.Config.Mix = &mix
@@ -131,8 +133,18 @@ func (s *Simulation) buildTranscript() Transcript {
 		}
 	}
 	mix.Shares = s.config.Mix.Shares // also decides which hosts support shares
-	if s.failure != nil {
-		t.Breaks = s.failure.Promise
+	if s.Failure != nil {
+		t.Breaks = s.Failure.Promise
 	}
 	return t
+}
+
+// Faults returns the number of steps that are not client operations.
+func (t Transcript) Faults() (n int) {
+	for _, s := range t.Config.Script {
+		if _, ask := s.Fault.(fault.Call); !ask {
+			n++
+		}
+	}
+	return n
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/report"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // secondEnv gives the second process of a double run other runtime settings, which must not affect
@@ -26,7 +28,7 @@ func doubleCommand(args []string) int {
 	f.Uint64Var(&which.seed, "first", 1, "first seed")
 	program := f.String("against", "", "program of the second process: another build of blixard-sim")
 	quiet := f.Bool("q", false, "do not show the progress")
-	report := f.String("report", "", "write a report to this file")
+	reportFile := f.String("report", "", "write a report to this file")
 	if f.Parse(args) != nil {
 		return 2
 	}
@@ -85,11 +87,11 @@ func doubleCommand(args []string) int {
 			}
 		}
 	}
-	if *report != "" {
-		if err := writeReport(*report, &t, time.Since(start)); err != nil {
+	if *reportFile != "" {
+		if err := writeReport(*reportFile, &t, time.Since(start)); err != nil {
 			return reportError(err)
 		}
-		fmt.Println("report:", *report)
+		fmt.Println("report:", *reportFile)
 	}
 	switch {
 	case parted != nil:
@@ -101,7 +103,7 @@ func doubleCommand(args []string) int {
 	fmt.Printf("%d double runs, %v simulated twice, in %v: always the same hash; %d failures\n",
 		t.runs, t.simulated.Round(time.Second), time.Since(start).Round(time.Second), len(t.failed))
 	if len(t.failed) > 0 {
-		t.failed[0].Report(os.Stdout, gitCommit())
+		report.WriteFailure(t.failed[0], os.Stdout, gitCommit())
 		return 1
 	}
 	return 0
@@ -125,7 +127,7 @@ func findDivergence(w worldSelector, r sim.Result, program string) string {
 		out, _ := cmd.Output() // a failed run exits with 1
 		return out
 	}
-	var marks [2][]sim.Mark
+	var marks [2][]world.Mark
 	for i, y := range ways {
 		if marks[i], err = sim.ReadMarks(bytes.NewReader(run(y, "marks"))); err != nil {
 			return err.Error()
@@ -187,7 +189,7 @@ func workerCommand(args []string) int {
 		}
 		run := sim.Run
 		if *twice > 0 && which.seed%*twice == 0 {
-			run = sim.Twice
+			run = sim.RunTwice
 		}
 		if out.Encode(run(cfg)) != nil {
 			return 1

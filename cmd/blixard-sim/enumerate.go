@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/report"
 )
 
 // enumerateCommand runs each small story once per crash point, with a crash at that point.
@@ -25,18 +26,18 @@ func enumerateCommand(args []string) int {
 	}
 	stories := f.Args()
 	if len(stories) == 0 {
-		stories = slices.Sorted(maps.Keys(sim.Small))
+		stories = slices.Sorted(maps.Keys(sim.SmallStories))
 	}
 	code := 0
 	for _, name := range stories {
-		if sim.Small[name] == nil {
-			return reportError(fmt.Errorf("there is no story %q: %s are", name, strings.Join(slices.Sorted(maps.Keys(sim.Small)), ", ")))
+		if sim.SmallStories[name] == nil {
+			return reportError(fmt.Errorf("there is no story %q: %s are", name, strings.Join(slices.Sorted(maps.Keys(sim.SmallStories)), ", ")))
 		}
 		start := time.Now()
-		points, r := sim.CrashPoints(sim.Config{Seed: *seed, Mutant: *mutant}, sim.Small[name])
+		points, r := sim.CrashPoints(sim.Config{Seed: *seed, Mutant: *mutant}, sim.SmallStories[name])
 		if r.Failure != nil {
 			fmt.Printf("%s: without any crash:\n", name)
-			r.Report(os.Stdout, gitCommit())
+			report.WriteFailure(r, os.Stdout, gitCommit())
 			return 1
 		}
 		ran, broken := 0, 0
@@ -44,7 +45,7 @@ func enumerateCommand(args []string) int {
 		err := p.forEachResult(func(r sim.Result) bool {
 			if ran++; r.Failure != nil {
 				broken++
-				fmt.Printf("BROKEN: %s: %s\n  %s\n", r.Failure.Promise, strings.Join(r.Struck, ", "), r.Failure.Text)
+				fmt.Printf("BROKEN: %s: %s\n  %s\n", r.Failure.Promise, strings.Join(r.Injected, ", "), r.Failure.Text)
 			}
 			return true
 		})
@@ -68,9 +69,9 @@ func runCrashPoints(story string, w worldSelector, step, last uint64, out *json.
 		return reportError(err)
 	}
 	cfg := sim.Config{Seed: seed, Mutant: w.mutant}
-	points, _ := sim.CrashPoints(cfg, sim.Small[name])
+	points, _ := sim.CrashPoints(cfg, sim.SmallStories[name])
 	for i := w.seed; i <= last && i < uint64(len(points)); i += step {
-		if err := out.Encode(sim.TellWithCrash(cfg, points[i], sim.Small[name])); err != nil {
+		if err := out.Encode(sim.RunStoryWithCrash(cfg, points[i], sim.SmallStories[name])); err != nil {
 			return reportError(err)
 		}
 	}

@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/report"
 )
 
 func main() {
@@ -119,9 +120,9 @@ func runCommand(args []string) int {
 		return 0
 	}
 	fmt.Printf("seed %d: %v simulated in %v, %d events, %d steps\n", r.Seed, r.Simulated, time.Since(start).Round(time.Millisecond), r.Events, r.Steps)
-	fmt.Printf("faults: %v\njudged: %v\ntrace hash: %016x\n", r.Faults, r.Judged, r.Hash)
+	fmt.Printf("faults: %v\njudged: %v\ntrace hash: %016x\n", r.Faults, r.Checks, r.Hash)
 	if r.Failure != nil {
-		r.Report(os.Stdout, gitCommit())
+		report.WriteFailure(r, os.Stdout, gitCommit())
 		return 1
 	}
 	return 0

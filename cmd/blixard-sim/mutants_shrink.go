@@ -28,7 +28,7 @@ func shrinkMutants(list []mutants.Mutant, jobs int, flags []string) int {
 		}
 		if m.Story != nil {
 			n := 0
-			for _, line := range m.Tell(true).Struck {
+			for _, line := range m.RunStory(true).Injected {
 				if t, err := sim.ParseTranscript(line); err == nil {
 					n += t.Faults()
 				}

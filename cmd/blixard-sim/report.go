@@ -11,6 +11,9 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/coverage"
+	"github.com/blixard/blixard/sim/fault"
 )
 
 // soakTotals accumulates the results of a soak.
@@ -22,12 +25,12 @@ type soakTotals struct {
 	// These maps count by name: first the occurrences, then the runs with at least one.
 	faults, judged       map[string]int
 	faultsRuns, judgedIn map[string]int
-	used                 sim.UsedFields
+	used                 coverage.Fields
 	failed               []sim.Result
 }
 
 func newTotal() soakTotals {
-	return soakTotals{faults: map[string]int{}, judged: map[string]int{}, faultsRuns: map[string]int{}, judgedIn: map[string]int{}, used: sim.UsedFields{}}
+	return soakTotals{faults: map[string]int{}, judged: map[string]int{}, faultsRuns: map[string]int{}, judgedIn: map[string]int{}, used: coverage.Fields{}}
 }
 
 func (t *soakTotals) addResult(r sim.Result) {
@@ -38,7 +41,7 @@ func (t *soakTotals) addResult(r sim.Result) {
 		t.faults[k] += n
 		t.faultsRuns[k] += min(n, 1)
 	}
-	for k, n := range r.Judged {
+	for k, n := range r.Checks {
 		t.judged[k] += n
 		t.judgedIn[k] += min(n, 1)
 	}
@@ -54,10 +57,10 @@ const enoughSeeds = 500
 // coverageGaps lists the faults and checkers that were never active. With enoughSeeds, it also lists
 // those active in less than 1% of the seeds, and unused fields.
 //
-// The profile "moving" instead requires each of sim.MoveProbes and moveJudges once.
+// The profile "moving" instead requires each of sim.MigrationProbes and moveJudges once.
 func (t *soakTotals) coverageGaps() (missing []string) {
 	if t.profile == "moving" {
-		for _, name := range sim.MoveProbes {
+		for _, name := range check.MigrationProbes {
 			if t.faultsRuns[name] == 0 {
 				missing = append(missing, name+" was never met")
 			}
@@ -79,8 +82,8 @@ func (t *soakTotals) coverageGaps() (missing []string) {
 			}
 		}
 	}
-	look("fault", sim.FaultNames(), t.faultsRuns)
-	look("judge of", sim.JudgeNames, t.judgedIn)
+	look("fault", fault.Required(), t.faultsRuns)
+	look("judge of", check.Names, t.judgedIn)
 	if t.runs >= enoughSeeds {
 		for _, name := range t.used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()) {
 			missing = append(missing, fmt.Sprintf("no client, host or leader has set %s", name))
@@ -106,16 +109,16 @@ func (t *soakTotals) printCoverage(out io.Writer) {
 			fmt.Fprintf(out, "  %-26s %9d %8s\n", name, count[name], t.percentOfRuns(runs[name]))
 		}
 	}
-	list("fault", sim.FaultNames(), t.faults, t.faultsRuns)
+	list("fault", fault.Required(), t.faults, t.faultsRuns)
 	list("situation", t.probeNames(), t.faults, t.faultsRuns)
-	list("checker", slices.Clone(sim.JudgeNames), t.judged, t.judgedIn)
+	list("checker", slices.Clone(check.Names), t.judged, t.judgedIn)
 }
 
 // probeNames returns the entries of t.faults that are not faults. They mark rare code paths that
 // were reached.
 func (t *soakTotals) probeNames() (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(t.faults)) {
-		if !slices.Contains(sim.FaultNames(), name) {
+		if !slices.Contains(fault.Required(), name) {
 			names = append(names, name)
 		}
 	}
@@ -134,9 +137,9 @@ func (t *soakTotals) writeMarkdown(out io.Writer, commit string, wall time.Durat
 	if missing := t.coverageGaps(); len(missing) > 0 {
 		fmt.Fprintf(out, "\nINCOMPLETE: %s.\n", strings.Join(missing, "; "))
 	}
-	t.writeTable(out, "Faults", sim.FaultNames(), t.faults, t.faultsRuns)
+	t.writeTable(out, "Faults", fault.Required(), t.faults, t.faultsRuns)
 	t.writeTable(out, "Rare situations that were reached", t.probeNames(), t.faults, t.faultsRuns)
-	t.writeTable(out, "Judges: what each had before it", sim.JudgeNames, t.judged, t.judgedIn)
+	t.writeTable(out, "Judges: what each had before it", check.Names, t.judged, t.judgedIn)
 }
 
 func (t *soakTotals) writeTable(out io.Writer, title string, names []string, count, runs map[string]int) {

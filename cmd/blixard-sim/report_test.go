@@ -7,37 +7,40 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/check"
+	"github.com/blixard/blixard/sim/coverage"
+	"github.com/blixard/blixard/sim/fault"
 )
 
 // A soak reports faults and checkers that were never active. With enough seeds, it also reports
 // those active in less than 1% of them.
 func TestSoakReportsCoverageGaps(t *testing.T) {
-	full := sim.Result{Faults: map[string]int{}, Judged: map[string]int{}}
-	for _, name := range sim.FaultNames() {
+	full := sim.Result{Faults: map[string]int{}, Checks: map[string]int{}}
+	for _, name := range fault.Required() {
 		full.Faults[name] = 3
 	}
-	for _, name := range sim.JudgeNames {
-		full.Judged[name] = 3
+	for _, name := range check.Names {
+		full.Checks[name] = 3
 	}
-	full.Used = sim.UsedFields{}
+	full.Used = coverage.Fields{}
 	for unused := full.Used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()); len(unused) > 0; unused = full.Used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()) {
 		for _, name := range unused {
 			full.Used[name] = true
 		}
 	}
-	without := func(fault, judge string) sim.Result {
-		r := sim.Result{Faults: map[string]int{}, Judged: map[string]int{}, Used: full.Used}
+	without := func(fault, checker string) sim.Result {
+		r := sim.Result{Faults: map[string]int{}, Checks: map[string]int{}, Used: full.Used}
 		for name, n := range full.Faults {
 			if name != fault {
 				r.Faults[name] = n
 			}
 		}
-		for name, n := range full.Judged {
-			if name != judge {
-				r.Judged[name] = n
+		for name, n := range full.Checks {
+			if name != checker {
+				r.Checks[name] = n
 			}
 		}
-		r.Judged[judge] = 0 // present, with a count of 0
+		r.Checks[checker] = 0 // present, with a count of 0
 		return r
 	}
 	soak := func(runs, complete int) (missing []string) {
@@ -65,10 +68,10 @@ func TestSoakReportsCoverageGaps(t *testing.T) {
 
 	moving := newTotal()
 	moving.profile = "moving"
-	for _, name := range sim.MoveProbes {
+	for _, name := range check.MigrationProbes {
 		full.Faults[name] = 1
 	}
-	moving.addResult(without(sim.MoveProbes[0], "volumes"))
+	moving.addResult(without(check.MigrationProbes[0], "volumes"))
 	if missing := moving.coverageGaps(); len(missing) != 2 {
 		t.Errorf("a soak of moves lacks %q, want a probe and a judge", missing)
 	}

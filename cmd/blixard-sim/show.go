@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/report"
 )
 
 // showCommand runs a world, and writes its timeline as an HTML page.
@@ -22,28 +22,28 @@ func showCommand(args []string) int {
 	if err != nil {
 		return reportError(err)
 	}
-	film := sim.RecordFilm(cfg)
+	timeline := report.Record(cfg)
 	if f.NArg() == 1 {
-		film.Command = "blixard-sim run " + f.Arg(0)
+		timeline.Command = "blixard-sim run " + f.Arg(0)
 	}
 	if *out == "" {
 		*out = filepath.Join(os.TempDir(), fmt.Sprintf("blixard-sim-%d.html", cfg.Seed))
 	}
-	if err := writePage(*out, film); err != nil {
+	if err := writePage(*out, timeline); err != nil {
 		return reportError(err)
 	}
 	fmt.Println(*out)
 	return 0
 }
 
-func writePage(path string, film *sim.Film) error {
-	film.Commit = gitCommit()
+func writePage(path string, timeline *report.Timeline) error {
+	timeline.Commit = gitCommit()
 	file, err := os.Create(path)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	if err := film.Page(file); err != nil {
+	if err := timeline.WritePage(file); err != nil {
 		return err
 	}
 	return file.Close()

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/shrink"
+	"github.com/blixard/blixard/sim/world"
 )
 
 func shrinkCommand(args []string) int {
@@ -90,7 +92,7 @@ func (s *shrinking) shrinkFailure(t sim.Transcript, failed sim.Result, within ti
 	small, r := s.runPass(t, failed, within, quickSettleTime)
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
-	if full, _, err := runTranscript(ctx, small); err == nil && full.Failure.Same(failed.Failure) {
+	if full, _, err := runTranscript(ctx, small); err == nil && shrink.SameFailure(full.Failure, failed.Failure) {
 		return small, r
 	}
 	return s.runPass(t, failed, within, 0)
@@ -100,7 +102,7 @@ func (s *shrinking) runPass(t sim.Transcript, failed sim.Result, within, patienc
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
 	defer func() { s.timedOut = ctx.Err() != nil }()
-	return sim.Shrink(t, failed, s.jobs, patience, func(list []sim.Transcript) (int, sim.Result) {
+	return shrink.Reduce(t, failed, s.jobs, patience, func(list []sim.Transcript) (int, sim.Result) {
 		for at := 0; at < len(list) && ctx.Err() == nil && (s.cpuLimit == 0 || s.cpuUsed < s.cpuLimit); at += s.jobs {
 			some := list[at:min(at+s.jobs, len(list))]
 			s.tried += len(some)
@@ -115,7 +117,7 @@ func (s *shrinking) runPass(t sim.Transcript, failed sim.Result, within, patienc
 
 // raceCandidates runs candidates in parallel, and returns the index of the first that fails like
 // want, or -1.
-func (s *shrinking) raceCandidates(ctx context.Context, list []sim.Transcript, want *sim.Failure) (int, sim.Result) {
+func (s *shrinking) raceCandidates(ctx context.Context, list []sim.Transcript, want *world.Failure) (int, sim.Result) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	type end struct {
@@ -136,7 +138,7 @@ func (s *shrinking) raceCandidates(ctx context.Context, list []sim.Transcript, w
 	found, as := -1, sim.Result{}
 	for range list {
 		e := <-ends
-		if s.cpuUsed += e.used; found < 0 && e.r.Failure.Same(want) {
+		if s.cpuUsed += e.used; found < 0 && shrink.SameFailure(e.r.Failure, want) {
 			found, as = e.i, e.r
 			cancel()
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/report"
 )
 
 // maxFailures ends a soak that continues after failures.
@@ -24,7 +25,7 @@ func soakCommand(args []string) int {
 	jobs := f.Int("jobs", runtime.NumCPU(), "processes")
 	twice := f.Uint64("twice", 20, "run every Nth seed twice, and compare the runs (0: none)")
 	out := f.String("out", "", "shrink each failure, and write its transcript and its page to this directory")
-	report := f.String("report", "", "write a report to this file")
+	reportFile := f.String("report", "", "write a report to this file")
 	if f.Parse(args) != nil {
 		return 2
 	}
@@ -55,15 +56,15 @@ func soakCommand(args []string) int {
 	if len(t.failed) == 0 {
 		t.printCoverage(os.Stdout)
 	}
-	if *report != "" {
-		if err := writeReport(*report, &t, time.Since(start)); err != nil {
+	if *reportFile != "" {
+		if err := writeReport(*reportFile, &t, time.Since(start)); err != nil {
 			return reportError(err)
 		}
-		fmt.Println("report:", *report)
+		fmt.Println("report:", *reportFile)
 	}
 	switch {
 	case len(t.failed) > 0:
-		t.failed[0].Report(os.Stdout, gitCommit())
+		report.WriteFailure(t.failed[0], os.Stdout, gitCommit())
 		if *out != "" {
 			which.seed = t.failed[0].Seed
 			if err := saveFailure(which, *out, *jobs); err != nil {
@@ -111,8 +112,8 @@ func saveFailure(w *worldSelector, dir string, jobs int) error {
 	if err := os.WriteFile(path+".txt", []byte(t.String()), 0o644); err != nil {
 		return err
 	}
-	film := sim.RecordFilm(t.Config)
-	film.Command = "blixard-sim run " + path + ".txt"
+	timeline := report.Record(t.Config)
+	timeline.Command = "blixard-sim run " + path + ".txt"
 	fmt.Printf("shrunk to %s.txt, shown in %s.html\n\n%s", path, path, t)
-	return writePage(path+".html", film)
+	return writePage(path+".html", timeline)
 }

@@ -68,13 +68,13 @@ func (m Mutant) World(seed uint64, planted bool) sim.Config {
 	return cfg
 }
 
-// Tell runs the story, with or without the bug.
-func (m Mutant) Tell(planted bool) sim.Result {
+// RunStory runs the story, with or without the bug.
+func (m Mutant) RunStory(planted bool) sim.Result {
 	cfg := m.Config
 	if planted {
 		cfg.Mutant = m.Name
 	}
-	return sim.Tell(cfg, m.Story)
+	return sim.RunStory(cfg, m.Story)
 }
 
 // maxEvents stops a run in which a bug causes an undetected message storm. The longest normal seed
@@ -92,16 +92,16 @@ func (m Mutant) Search(first uint64, seeds int) Find {
 		}
 		f.By, f.Text = r.Failure.Promise, r.Failure.Text
 		f.OK = slices.Contains(m.Caught, f.By)
-		return f.OK // after another judge's failure, keep searching
+		return f.OK // after another checker's failure, keep searching
 	}
 	if m.Story != nil {
-		take(m.Tell(true))
+		take(m.RunStory(true))
 	}
 	for n := 1; m.Story == nil && n <= seeds; n++ {
 		f.Seeds, f.Seed = n, first+uint64(n)-1
 		run := sim.Run
 		if m.Twice {
-			run = sim.Twice
+			run = sim.RunTwice
 		}
 		if take(run(m.World(f.Seed, true))) {
 			break

@@ -28,7 +28,7 @@ func TestStoriesPassWithoutTheirBugs(t *testing.T) {
 			var r sim.Result
 			switch {
 			case m.Story != nil:
-				r = m.Tell(false)
+				r = m.RunStory(false)
 			case m.Harder != nil:
 				world := m.World(1, false)
 				if slices.ContainsFunc(done, func(c sim.Config) bool { return reflect.DeepEqual(c, world) }) {

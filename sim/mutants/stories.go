@@ -9,14 +9,17 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
 )
 
 // A host's daemon and shims are paused for longer than its lease.
 func frozenHost(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.Freeze{Node: host.N(), For: 2 * time.Minute})
-	s.Pass(2 * time.Minute)
+	s.Inject(fault.Freeze{Node: host.Number(), For: 2 * time.Minute})
+	s.Wait(2 * time.Minute)
 }
 
 var quickRenewal = sim.Config{Settings: &logv1.Settings{RenewMs: 1000, DriftPpm: 1000}}
@@ -24,44 +27,44 @@ var quickRenewal = sim.Config{Settings: &logv1.Settings{RenewMs: 1000, DriftPpm:
 // A host's messages are lost, while old Grants reach it late.
 func lateGrant(s *sim.Story) {
 	for _, name := range []string{"a", "b", "c"} {
-		s.Order(sim.Create, name, sim.ReplaceVM())
+		s.MustDo(client.Create, name, sim.ReplaceVM())
 	}
 	s.AwaitRunning("c")
 	host := s.Another(s.Leader())
 	delayIncoming(s, host, 13*time.Second)
-	s.Pass(1200 * time.Millisecond)
+	s.Wait(1200 * time.Millisecond)
 	dropOutgoing(s, host, 2*time.Minute)
-	s.Pass(2 * time.Minute)
+	s.Wait(2 * time.Minute)
 }
 
-func delayIncoming(s *sim.Story, m *sim.Machine, d time.Duration) {
-	for _, o := range s.Machines() {
+func delayIncoming(s *sim.Story, m *world.Machine, d time.Duration) {
+	for _, o := range s.Machines {
 		if o != m {
-			s.Strike(sim.Clog{From: o.N(), To: m.N(), For: d})
+			s.Inject(fault.Clog{From: o.Number(), To: m.Number(), For: d})
 		}
 	}
 }
 
-func delayOutgoing(s *sim.Story, m *sim.Machine, d time.Duration) {
-	for _, o := range s.Machines() {
+func delayOutgoing(s *sim.Story, m *world.Machine, d time.Duration) {
+	for _, o := range s.Machines {
 		if o != m {
-			s.Strike(sim.Clog{From: m.N(), To: o.N(), For: d})
+			s.Inject(fault.Clog{From: m.Number(), To: o.Number(), For: d})
 		}
 	}
 }
 
-func dropOutgoing(s *sim.Story, m *sim.Machine, d time.Duration) {
-	for _, o := range s.Machines() {
+func dropOutgoing(s *sim.Story, m *world.Machine, d time.Duration) {
+	for _, o := range s.Machines {
 		if o != m {
-			s.Strike(sim.OneWay{From: m.N(), To: o.N(), For: d})
+			s.Inject(fault.OneWay{From: m.Number(), To: o.Number(), For: d})
 		}
 	}
 }
 
 // cutLink drops all messages between two machines.
-func cutLink(s *sim.Story, a, b *sim.Machine, d time.Duration) {
-	s.Strike(sim.OneWay{From: a.N(), To: b.N(), For: d})
-	s.Strike(sim.OneWay{From: b.N(), To: a.N(), For: d})
+func cutLink(s *sim.Story, a, b *world.Machine, d time.Duration) {
+	s.Inject(fault.OneWay{From: a.Number(), To: b.Number(), For: d})
+	s.Inject(fault.OneWay{From: b.Number(), To: a.Number(), For: d})
 }
 
 // A server votes, crashes, and is asked again in the same term, by the partitioned old leader. The
@@ -69,63 +72,63 @@ func cutLink(s *sim.Story, a, b *sim.Machine, d time.Duration) {
 func votesTwice(s *sim.Story) {
 	for range 12 {
 		old := s.Leader()
-		s.Strike(sim.Isolate{Node: old.N(), For: 8 * time.Second})
+		s.Inject(fault.Isolate{Node: old.Number(), For: 8 * time.Second})
 		s.Until("another leader", 10*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
 		elected := s.Leader()
 		voter := s.Another(old, elected)
 		cutLink(s, old, elected, 20*time.Second)
 		cutLink(s, voter, elected, 20*time.Second)
 		// Crash before the new leader's first entry arrives, and return together with the old leader.
-		s.Strike(sim.Crash{Node: voter.N(), After: 6 * time.Second})
-		s.Pass(22 * time.Second)
+		s.Inject(fault.Crash{Node: voter.Number(), After: 6 * time.Second})
+		s.Wait(22 * time.Second)
 		s.Until("a leader", 20*time.Second, func() bool { return s.Leader() != nil })
 	}
 }
 
 // A host's daemon and shims are paused, and its wall clock jumps back by an hour.
 func wallClockBack(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.Freeze{Node: host.N(), For: 2 * time.Minute})
-	s.Pass(2 * time.Second)
-	s.Strike(sim.WallJump{Node: host.N(), By: -time.Hour})
-	s.Pass(2 * time.Minute)
+	s.Inject(fault.Freeze{Node: host.Number(), For: 2 * time.Minute})
+	s.Wait(2 * time.Second)
+	s.Inject(fault.WallJump{Node: host.Number(), By: -time.Hour})
+	s.Wait(2 * time.Minute)
 }
 
 // A leader is paused and partitioned while a new one accepts writes. The old leader then resumes,
 // with queued reads.
 func oldLeaderReads(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	old := s.Leader()
-	s.Strike(sim.Isolate{Node: old.N(), For: 20 * time.Second})
-	s.Strike(sim.Pause{Node: old.N(), For: 8 * time.Second})
+	s.Inject(fault.Isolate{Node: old.Number(), For: 20 * time.Second})
+	s.Inject(fault.Pause{Node: old.Number(), For: 8 * time.Second})
 	goesOn := s.Elapsed() + 8*time.Second
 	s.Until("another leader", 6*time.Second, func() bool { l := s.Leader(); return l != nil && l != old })
-	s.Order(sim.Delete, "a", nil)
-	s.Order(sim.Create, "b", sim.ReplaceVM())
-	s.Pass(goesOn - s.Elapsed() - 2*time.Second) // earlier reads would time out before the resume
+	s.MustDo(client.Delete, "a", nil)
+	s.MustDo(client.Create, "b", sim.ReplaceVM())
+	s.Wait(goesOn - s.Elapsed() - 2*time.Second) // earlier reads would time out before the resume
 	for range 8 {
-		s.Ask(sim.Get, "a", nil)
-		s.Ask(sim.Get, "b", nil)
+		s.Submit(client.Get, "a", nil)
+		s.Submit(client.Get, "b", nil)
 	}
-	s.Pass(30 * time.Second)
+	s.Wait(30 * time.Second)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A single server acknowledges a write, crashes, and gets a read right after its restart.
 func singleServerRestarts(s *sim.Story) {
-	alone := s.Machines()[0]
+	alone := s.Machines[0]
 	for i := range 10 {
-		s.Order(sim.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
-		s.Strike(sim.Crash{Node: 1, After: 100 * time.Millisecond})
-		s.Strike(sim.DiskSlow{Node: 1, Times: 50, For: time.Second})
+		s.MustDo(client.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
+		s.Inject(fault.Crash{Node: 1, After: 100 * time.Millisecond})
+		s.Inject(fault.DiskSlow{Node: 1, Times: 50, For: time.Second})
 		s.Until("it is back", 10*time.Second, func() bool { return alone.Applied() != 0 })
-		s.Ask(sim.Get, fmt.Sprintf("vm%d", i), nil)
-		s.Pass(5 * time.Second)
+		s.Submit(client.Get, fmt.Sprintf("vm%d", i), nil)
+		s.Wait(5 * time.Second)
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 var aSpareServer = sim.Config{Spares: 2, Settings: &logv1.Settings{LongLeaseMs: 20_000}}
@@ -133,10 +136,10 @@ var aSpareServer = sim.Config{Spares: 2, Settings: &logv1.Settings{LongLeaseMs: 
 // While a server is off, a new one joins and becomes leader. On its return, the server reaches only
 // that unknown leader.
 func unknownLeader(s *sim.Story) {
-	s.Strike(sim.PowerLoss{Node: 1, For: 40 * time.Second})
-	s.Strike(sim.Join{Node: 5})
-	stranger := s.Machines()[4]
-	leads := func() bool { l := s.Leader(); return l != nil && l.N() != 1 }
+	s.Inject(fault.PowerLoss{Node: 1, For: 40 * time.Second})
+	s.Inject(fault.Join{Node: 5})
+	stranger := s.Machines[4]
+	leads := func() bool { l := s.Leader(); return l != nil && l.Number() != 1 }
 	s.Until("it votes", 2*time.Minute, func() bool {
 		return leads() && s.View().NodeByName("n5").GetServer() == logv1.ServerState_SERVER_STATE_VOTER
 	})
@@ -144,35 +147,35 @@ func unknownLeader(s *sim.Story) {
 		if s.Leader() == stranger {
 			break
 		}
-		s.Strike(sim.Crash{Node: s.Leader().N(), After: 500 * time.Millisecond})
-		s.Pass(time.Second)
+		s.Inject(fault.Crash{Node: s.Leader().Number(), After: 500 * time.Millisecond})
+		s.Wait(time.Second)
 		s.Until("another leader", time.Minute, leads)
 	}
-	s.Order(sim.Create, "a", sim.ReplaceVM())
-	back := s.Machines()[0]
-	cutLink(s, back, s.Machines()[1], time.Minute)
-	cutLink(s, back, s.Machines()[2], time.Minute)
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
+	back := s.Machines[0]
+	cutLink(s, back, s.Machines[1], time.Minute)
+	cutLink(s, back, s.Machines[2], time.Minute)
 	s.Until("it is back", time.Minute, func() bool { return back.Applied() != 0 })
-	if s.Pass(10 * time.Second); back.Applied() < s.View().NodeByName("n5").Id {
+	if s.Wait(10 * time.Second); back.Applied() < s.View().NodeByName("n5").Id {
 		s.Fail(atRest, "n1 has not caught up with the leader %s", s.Leader().Name)
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A host reboots while Grants are in transit, so the next boot receives them.
 func grantAcrossReboot(s *sim.Story) {
-	host := s.Machines()[1]
+	host := s.Machines[1]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
 	delayIncoming(s, host, 29*time.Second)
 	// After a daemon restart, Grants contain all assignments, so one suffices to start the VM.
-	s.Strike(sim.Crash{Node: host.N(), After: 500 * time.Millisecond})
-	s.Pass(12 * time.Second)
-	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
-	s.Pass(time.Minute)
+	s.Inject(fault.Crash{Node: host.Number(), After: 500 * time.Millisecond})
+	s.Wait(12 * time.Second)
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
+	s.Wait(time.Minute)
 }
 
 var oneServer = sim.Config{Servers: 1, Hosts: 2}
@@ -181,20 +184,20 @@ var oneServer = sim.Config{Servers: 1, Hosts: 2}
 // host reaches only that leader.
 func deposedLeaderGrants(s *sim.Story) {
 	leader := s.Leader()
-	host := s.Machines()[3]
+	host := s.Machines[3]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
-	for _, m := range s.Machines() {
+	for _, m := range s.Machines {
 		if m != leader && m != host {
 			cutLink(s, m, leader, time.Minute)
 			cutLink(s, m, host, time.Minute)
 		}
 	}
 	for range 5 {
-		s.Strike(sim.Pause{Node: leader.N(), For: 9 * time.Second})
-		s.Pass(9200 * time.Millisecond)
+		s.Inject(fault.Pause{Node: leader.Number(), For: 9 * time.Second})
+		s.Wait(9200 * time.Millisecond)
 	}
 }
 
@@ -202,68 +205,68 @@ var oneMoreHost = sim.Config{Servers: 3, Hosts: 1}
 
 // A leader appends the fence of an earlier term, although the host has received Grants since.
 func oldFence(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
 	node := s.View().NodeByName(host.Name)
 	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{WaitedNs: 1 << 60,
 		NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term() - 1,
 	}}})
-	s.Pass(20 * time.Second)
+	s.Wait(20 * time.Second)
 }
 
 // A leader proposes a fence before the host's leases can have expired.
 func hastyFence(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
 	node := s.View().NodeByName(host.Name)
 	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
 		NodeId: node.Id, Epoch: node.Host.Epoch, Term: s.Term(), WaitedNs: int64(5 * time.Second),
 	}}})
-	s.Pass(20 * time.Second)
+	s.Wait(20 * time.Second)
 }
 
 // The lease setting is shortened while a partitioned host still holds a longer lease.
 func shortenLease(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
-	s.Strike(sim.Settle{Lease: 4 * time.Second, Renew: time.Second, Long: time.Minute})
-	s.Pass(40 * time.Second)
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Inject(fault.Settle{Lease: 4 * time.Second, Renew: time.Second, Long: time.Minute})
+	s.Wait(40 * time.Second)
 }
 
 // A user deletes a VM with a long lease while it still runs on its partitioned host.
 func deleteUnreachableVM(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.WaitVM())
+	s.MustDo(client.Create, "a", sim.WaitVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.Isolate{Node: host.N(), For: 2 * time.Minute})
+	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
 	s.Until("it is unreachable", time.Minute, func() bool {
 		v := s.View()
 		return v != nil && v.VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_UNREACHABLE
 	})
-	s.Order(sim.Delete, "a", nil)
-	s.Pass(time.Minute)
+	s.MustDo(client.Delete, "a", nil)
+	s.Wait(time.Minute)
 }
 
 // The quorum check for an earlier Sync completes while a fence is proposed but not yet applied. No
 // Grant of that epoch has arrived, so no expired page protects the host.
 func grantWhileFencing(s *sim.Story) {
 	const window = 11017 * time.Millisecond // for a lease of 6 s, with little drift
-	leader, host := s.Leader(), s.Machines()[3]
-	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
+	leader, host := s.Leader(), s.Machines[3]
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
 	delayIncoming(s, host, time.Minute)
 	s.Until("its next epoch", 30*time.Second, func() bool { return s.View().NodeByName(host.Name).Host.Epoch == 2 })
 	begun := s.Elapsed()
-	at := func(d time.Duration) { s.Pass(begun + d - s.Elapsed()) }
+	at := func(d time.Duration) { s.Wait(begun + d - s.Elapsed()) }
 	delayOutgoing(s, host, window-280*time.Millisecond)
 	delayIncoming(s, host, window-280*time.Millisecond)
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	at(window - 281*time.Millisecond)
 	// The host's Sync arrives, and its quorum check lasts until the fence is proposed.
-	for _, m := range s.Machines()[:3] {
+	for _, m := range s.Machines[:3] {
 		if m != leader {
-			s.Strike(sim.Clog{From: m.N(), To: leader.N(), For: 510 * time.Millisecond})
+			s.Inject(fault.Clog{From: m.Number(), To: leader.Number(), For: 510 * time.Millisecond})
 		}
 	}
 	at(window - 279*time.Millisecond)
@@ -275,10 +278,10 @@ var shortLeases = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{Ren
 
 // A daemon is restarted beside a VM that runs.
 func restartDaemon(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.Crash{Node: host.N(), After: 2 * time.Second})
-	s.Pass(time.Minute)
+	s.Inject(fault.Crash{Node: host.Number(), After: 2 * time.Second})
+	s.Wait(time.Minute)
 	if uid, _ := s.Running("a"); uid == "" {
 		s.Fail(adopted, "a minute after the restart of %s, a is %v", host.Name, s.View().VM("a").GetStatus().GetPhase())
 	}
@@ -288,73 +291,73 @@ func restartDaemon(s *sim.Story) {
 func stopDeaf(s *sim.Story) {
 	vm := sim.ReplaceVM()
 	vm.StopGraceMs = 5000
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	uid, _ := s.AwaitRunning("a")
-	s.Order(sim.Stop, "a", nil)
-	s.Pass(30 * time.Second)
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(30 * time.Second)
 	if n, _ := s.Live(uid); n != 0 || s.View().VM("a").GetStatus().GetPhase() != logv1.Phase_PHASE_STOPPED {
 		s.Fail(stopped, "after half a minute %d of it live, and it is %v", n, s.View().VM("a").GetStatus().GetPhase())
 	}
 }
 
-var deafVMs = sim.Config{Mix: &sim.Mix{Rates: sim.Rates{Latency: time.Millisecond, Deaf: 1}}}
+var deafVMs = sim.Config{Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, Deaf: 1}}}
 
 // A host is partitioned for longer than its lease, and its daemon restarts. Only the lease page
 // shows that the lease has expired.
 func restartAfterLapse(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.Isolate{Node: host.N(), For: 18 * time.Second})
-	s.Pass(10 * time.Second)
-	s.Strike(sim.Crash{Node: host.N(), After: time.Second})
-	s.Pass(30 * time.Second)
+	s.Inject(fault.Isolate{Node: host.Number(), For: 18 * time.Second})
+	s.Wait(10 * time.Second)
+	s.Inject(fault.Crash{Node: host.Number(), After: time.Second})
+	s.Wait(30 * time.Second)
 }
 
 // A host is partitioned repeatedly, and its killed guests exit slowly.
 func slowKills(s *sim.Story) {
-	host := s.Machines()[1]
+	host := s.Machines[1]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	for range 15 {
 		s.AwaitRunning("a")
-		s.Strike(sim.Isolate{Node: host.N(), For: 30 * time.Second})
-		s.Pass(32 * time.Second)
+		s.Inject(fault.Isolate{Node: host.Number(), For: 30 * time.Second})
+		s.Wait(32 * time.Second)
 	}
 }
 
 // Like slowKills, after the kill time was raised.
 func slowerKills(s *sim.Story) {
-	s.Strike(sim.Settle{Kill: 20 * time.Second})
-	s.Pass(5 * time.Second)
+	s.Inject(fault.Settle{Kill: 20 * time.Second})
+	s.Wait(5 * time.Second)
 	slowKills(s)
 }
 
 // Like slowKills, but both machines reboot until the host's clock is slow and the leader's is fast.
 func clocksDiffer(s *sim.Story) {
-	leader, host := s.Machines()[0], s.Machines()[1]
+	leader, host := s.Machines[0], s.Machines[1]
 	for leader.Rate() < 1.08 {
-		s.Strike(sim.PowerLoss{Node: leader.N(), For: time.Second})
+		s.Inject(fault.PowerLoss{Node: leader.Number(), For: time.Second})
 		s.Until("a leader", 20*time.Second, func() bool { return s.Leader() != nil })
 	}
 	for host.Rate() > 0.92 {
-		s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
-		s.Pass(time.Second)
+		s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
+		s.Wait(time.Second)
 	}
 	slowKills(s)
 }
 
 var oneServerSlowDeaths = sim.Config{
-	Servers: 1, Hosts: 2, Mix: &sim.Mix{Rates: sim.Rates{Latency: time.Millisecond, SlowKill: 1}},
+	Servers: 1, Hosts: 2, Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, SlowKill: 1}},
 	Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000},
 }
 
 // A VM with a long lease keeps running on its partitioned host.
 func isolateLongLease(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.WaitVM())
+	s.MustDo(client.Create, "a", sim.WaitVM())
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
-	s.Pass(90 * time.Second)
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Wait(90 * time.Second)
 }
 
 // A host is copied to another machine, with its identity and the files of its VMs.
@@ -364,13 +367,13 @@ func clonedHost(s *sim.Story) { cloneHost(s, 0) }
 func clonedInPlace(s *sim.Story) { cloneHost(s, 1) }
 
 func cloneHost(s *sim.Story, steal int) {
-	host, copy := s.Machines()[3], s.Machines()[4]
+	host, copy := s.Machines[3], s.Machines[4]
 	vm := sim.ReplaceVM()
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
-	s.Strike(sim.Clone{Node: host.N(), To: copy.N(), Steal: steal, For: time.Minute})
-	s.Pass(time.Minute)
+	s.Inject(fault.Clone{Node: host.Number(), To: copy.Number(), Steal: steal, For: time.Minute})
+	s.Wait(time.Minute)
 }
 
 var spareHost = sim.Config{Servers: 3, Hosts: 1, Spares: 2}
@@ -391,12 +394,12 @@ func healthOf(s *sim.Story, name string) logv1.HealthState {
 
 // A guest fails all probes, and must be restarted.
 func unhealthyGuest(s *sim.Story) {
-	s.Order(sim.Create, "a", probedVM())
+	s.MustDo(client.Create, "a", probedVM())
 	_, host := s.AwaitRunning("a")
 	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
 	attempt := s.View().VM("a").Status.Attempt
-	s.Strike(sim.GuestSick{Node: host.N()})
-	s.Pass(time.Minute)
+	s.Inject(fault.GuestSick{Node: host.Number()})
+	s.Wait(time.Minute)
 	if vm := s.View().VM("a"); vm.Status.Attempt == attempt || healthOf(s, "a") != logv1.HealthState_HEALTH_STATE_HEALTHY {
 		s.Fail(unwell, "attempt %d continues, and is %s", vm.Status.Attempt, vm.Status.Health)
 	}
@@ -404,13 +407,13 @@ func unhealthyGuest(s *sim.Story) {
 
 // A daemon is paused repeatedly, for less than its lease. The VM must not be restarted.
 func stalledHost(s *sim.Story) {
-	s.Order(sim.Create, "a", probedVM())
+	s.MustDo(client.Create, "a", probedVM())
 	_, host := s.AwaitRunning("a")
 	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
 	attempt := s.View().VM("a").Status.Attempt
 	for i := range 60 { // some pauses coincide with a probe
-		s.Strike(sim.Pause{Node: host.N(), For: 3 * time.Second})
-		s.Pass(6*time.Second + time.Duration(i)*70*time.Millisecond)
+		s.Inject(fault.Pause{Node: host.Number(), For: 3 * time.Second})
+		s.Wait(6*time.Second + time.Duration(i)*70*time.Millisecond)
 	}
 	if vm := s.View().VM("a"); vm.Status.Attempt != attempt {
 		s.Fail(unwell, "it was restarted: %s", vm.Status)
@@ -420,53 +423,53 @@ func stalledHost(s *sim.Story) {
 // A host is lost, and the others can take only its VMs with the highest priorities.
 func hostLossWithPriorities(s *sim.Story) {
 	host := s.Another(s.Leader())
-	for _, m := range s.Machines() {
+	for _, m := range s.Machines {
 		if m != host {
-			s.Order(sim.Cordon, m.Name, nil)
+			s.MustDo(client.Cordon, m.Name, nil)
 		}
 	}
 	for i, name := range []string{"low", "mid", "high"} {
 		spec := sim.ReplaceVM()
 		spec.MemoryMib, spec.Priority = 2048, int32(i)
-		s.Order(sim.Create, name, spec)
+		s.MustDo(client.Create, name, spec)
 		s.AwaitRunning(name)
 	}
-	for _, m := range s.Machines() {
+	for _, m := range s.Machines {
 		if m != host {
-			s.Order(sim.Uncordon, m.Name, nil)
+			s.MustDo(client.Uncordon, m.Name, nil)
 		}
 	}
-	for _, m := range s.Machines() { // one VM fits each of the others
+	for _, m := range s.Machines { // one VM fits each of the others
 		if m == host {
 			continue
 		}
 		spec := sim.ReplaceVM()
 		spec.MemoryMib, spec.Priority = 5120, 1000
-		s.Order(sim.Create, "full"+m.Name, spec)
+		s.MustDo(client.Create, "full"+m.Name, spec)
 	}
-	s.Strike(sim.PowerLoss{Node: host.N(), For: 3 * time.Minute})
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: 3 * time.Minute})
 	s.AwaitRunning("high")
-	s.Pass(4 * time.Minute)
+	s.Wait(4 * time.Minute)
 }
 
 // A host with more VMs than the parallel limit is drained, and restored.
 func drainAndRestore(s *sim.Story) {
-	n1 := s.Machines()[0]
-	for _, m := range s.Machines()[1:] {
-		s.Order(sim.Cordon, m.Name, nil)
+	n1 := s.Machines[0]
+	for _, m := range s.Machines[1:] {
+		s.MustDo(client.Cordon, m.Name, nil)
 	}
 	for _, name := range []string{"a", "b", "c", "d"} {
-		s.Order(sim.Create, name, sim.ReplaceVM())
+		s.MustDo(client.Create, name, sim.ReplaceVM())
 	}
-	s.Order(sim.Create, "keep", sim.WaitVM())
+	s.MustDo(client.Create, "keep", sim.WaitVM())
 	for _, name := range []string{"a", "b", "c", "d", "keep"} {
 		s.AwaitRunning(name)
 	}
-	for _, m := range s.Machines()[1:] {
-		s.Order(sim.Uncordon, m.Name, nil)
+	for _, m := range s.Machines[1:] {
+		s.MustDo(client.Uncordon, m.Name, nil)
 	}
-	s.Strike(sim.Drained{Node: n1.N(), Parallel: 2, Local: 1, For: 2 * time.Minute})
-	s.Pass(100 * time.Second)
+	s.Inject(fault.Drained{Node: n1.Number(), Parallel: 2, Local: 1, For: 2 * time.Minute})
+	s.Wait(100 * time.Second)
 	for _, name := range []string{"a", "b", "c", "d"} {
 		if _, host := s.Running(name); host == nil || host == n1 {
 			s.Fail(emptied, "%s does not run elsewhere", name)
@@ -475,7 +478,7 @@ func drainAndRestore(s *sim.Story) {
 	if n, where := s.Live(s.View().VM("keep").GetUid()); n != 0 {
 		s.Fail(emptied, "keep runs on %v", where)
 	}
-	s.Pass(time.Minute)
+	s.Wait(time.Minute)
 	if _, host := s.Running("keep"); host != n1 {
 		s.Fail(emptied, "keep does not run again")
 	}
@@ -483,14 +486,14 @@ func drainAndRestore(s *sim.Story) {
 
 // VMs are created while the emptiest hosts are cordoned.
 func cordonedHosts(s *sim.Story) {
-	s.Order(sim.Cordon, s.Machines()[1].Name, nil)
-	s.Order(sim.Cordon, s.Machines()[2].Name, nil)
+	s.MustDo(client.Cordon, s.Machines[1].Name, nil)
+	s.MustDo(client.Cordon, s.Machines[2].Name, nil)
 	for _, name := range []string{"a", "b", "c"} {
-		s.Order(sim.Create, name, sim.ReplaceVM())
+		s.MustDo(client.Create, name, sim.ReplaceVM())
 	}
-	s.Order(sim.Uncordon, s.Machines()[2].Name, nil)
+	s.MustDo(client.Uncordon, s.Machines[2].Name, nil)
 	for _, name := range []string{"d", "e", "f"} {
-		s.Order(sim.Create, name, sim.ReplaceVM())
+		s.MustDo(client.Create, name, sim.ReplaceVM())
 		s.AwaitRunning(name)
 	}
 }
@@ -499,8 +502,8 @@ func cordonedHosts(s *sim.Story) {
 func requiredLabels(s *sim.Story) {
 	for _, name := range []string{"a", "b", "c"} {
 		vm := sim.ReplaceVM()
-		vm.Require = map[string]string{"name": s.Machines()[1].Name}
-		s.Order(sim.Create, name, vm)
+		vm.Require = map[string]string{"name": s.Machines[1].Name}
+		s.MustDo(client.Create, name, vm)
 		s.AwaitRunning(name)
 	}
 }
@@ -510,17 +513,17 @@ func requiredLabels(s *sim.Story) {
 func twoServersLeave(s *sim.Story) {
 	leader := s.Leader()
 	stays := s.Another(leader)
-	side, leave := 0, []*sim.Machine{}
-	for _, m := range s.Machines() {
+	side, leave := 0, []*world.Machine{}
+	for _, m := range s.Machines {
 		if m != leader && m != stays {
 			side |= 1 << m.Index
 			leave = append(leave, m)
 		}
 	}
 	leave = leave[1:]
-	s.Pass(time.Second) // let the last join complete
+	s.Wait(time.Second) // let the last join complete
 	for _, m := range leave {
-		s.Ask(sim.RemoveMember, m.Name, nil)
+		s.Submit(client.RemoveNode, m.Name, nil)
 	}
 	s.Until("all know that both are to leave", 5*time.Second, func() bool {
 		last := uint64(0)
@@ -531,14 +534,14 @@ func twoServersLeave(s *sim.Story) {
 			}
 			last = max(last, n.Revision)
 		}
-		return !slices.ContainsFunc(s.Machines(), func(m *sim.Machine) bool { return m.Applied() < last })
+		return !slices.ContainsFunc(s.Machines, func(m *world.Machine) bool { return m.Applied() < last })
 	})
-	s.Pass(5 * time.Millisecond) // let their acknowledgements arrive
-	s.Strike(sim.Split{Side: side, For: 10 * time.Second})
+	s.Wait(5 * time.Millisecond) // let their acknowledgements arrive
+	s.Inject(fault.Split{Side: side, For: 10 * time.Second})
 	for i := range 20 {
-		s.Ask(sim.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
+		s.Submit(client.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
 	}
-	s.Pass(time.Minute)
+	s.Wait(time.Minute)
 }
 
 var fiveServers = sim.Config{Servers: 5}
@@ -547,48 +550,48 @@ var soonAtRest = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 20_000}}
 
 // A paused VM crashes, and must be paused again after its restart.
 func pausedCrashes(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.ReplaceVM())
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
 	_, host := s.AwaitRunning("a")
-	s.Order(sim.PauseVM, "a", nil)
+	s.MustDo(client.PauseVM, "a", nil)
 	s.Until("a is paused", time.Minute, func() bool {
 		v := s.View()
 		return v != nil && v.VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_PAUSED
 	})
-	s.Strike(sim.GuestCrash{Node: host.N()})
-	s.Pass(10 * time.Second)
+	s.Inject(fault.GuestCrash{Node: host.Number()})
+	s.Wait(10 * time.Second)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A guest with the restart policy never reboots.
 func rebootsOnce(s *sim.Story) {
 	vm := sim.ReplaceVM()
 	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.GuestReboot{Node: host.N()})
-	s.Pass(10 * time.Second)
+	s.Inject(fault.GuestReboot{Node: host.Number()})
+	s.Wait(10 * time.Second)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A VM with the restart policy never has ended, and then its host is lost.
 func loseHostOfFinishedVM(s *sim.Story) {
 	vm := sim.ReplaceVM()
 	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	_, host := s.AwaitRunning("a")
-	s.Strike(sim.GuestCrash{Node: host.N()})
-	s.Pass(5 * time.Second)
-	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
-	s.Pass(time.Minute)
+	s.Inject(fault.GuestCrash{Node: host.Number()})
+	s.Wait(5 * time.Second)
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Wait(time.Minute)
 }
 
 // runOnFourthNode runs a VM on n4, which is not a server.
-func runOnFourthNode(s *sim.Story, vm *logv1.VMSpec) *sim.Machine {
-	host := s.Machines()[3]
+func runOnFourthNode(s *sim.Story, vm *logv1.VMSpec) *world.Machine {
+	host := s.Machines[3]
 	vm.Require = map[string]string{"name": host.Name}
-	s.Order(sim.Create, "a", vm)
+	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
 	return host
 }
@@ -596,14 +599,14 @@ func runOnFourthNode(s *sim.Story, vm *logv1.VMSpec) *sim.Machine {
 // A partitioned host is removed as lost while its VM still runs.
 func lostAtOnce(s *sim.Story) {
 	host := runOnFourthNode(s, sim.ReplaceVM())
-	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 	awaitSuspect(s, host)
-	s.Ask(sim.LoseMember, host.Name, nil)
-	s.Pass(time.Minute)
+	s.Submit(client.RemoveLostNode, host.Name, nil)
+	s.Wait(time.Minute)
 }
 
 // awaitSuspect waits until the leader marks a host as suspect.
-func awaitSuspect(s *sim.Story, host *sim.Machine) {
+func awaitSuspect(s *sim.Story, host *world.Machine) {
 	s.Until("its silence is noticed", time.Minute, func() bool {
 		v := s.View()
 		return v != nil && v.NodeByName(host.Name).GetHost().GetSuspect()
@@ -613,47 +616,49 @@ func awaitSuspect(s *sim.Story, host *sim.Machine) {
 // A lost host responds again, before its VM has ended.
 func lostReturns(s *sim.Story) {
 	host := runOnFourthNode(s, sim.ReplaceVM())
-	s.Strike(sim.Isolate{Node: host.N(), For: time.Minute})
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 	awaitSuspect(s, host)
-	s.Order(sim.LoseMember, host.Name, nil)
+	s.MustDo(client.RemoveLostNode, host.Name, nil)
 	s.Heal()
-	s.Pass(time.Minute)
-	s.Rest()
+	s.Wait(time.Minute)
+	s.CheckEnd()
 }
 
 // The disk of a partitioned host with a running VM is cloned to the second spare host, which has
 // hardware ids.
 func clonedWhileCutOff(s *sim.Story) {
 	host := runOnFourthNode(s, sim.WaitVM())
-	s.Strike(sim.Isolate{Node: host.N(), For: 3 * time.Minute})
-	s.Strike(sim.Clone{To: 1, Steal: 1, For: 3 * time.Minute})
-	s.Pass(2 * time.Minute)
+	s.Inject(fault.Isolate{Node: host.Number(), For: 3 * time.Minute})
+	s.Inject(fault.Clone{To: 1, Steal: 1, For: 3 * time.Minute})
+	s.Wait(2 * time.Minute)
 }
 
 // A VM fails twice on its host, and starts before the host receives the order to let another one try.
 func startsBeforeItLeaves(s *sim.Story) {
 	host := s.Another(s.Leader())
-	others := func(f func(*sim.Machine)) {
-		for _, m := range s.Machines() {
+	others := func(f func(*world.Machine)) {
+		for _, m := range s.Machines {
 			if m != host {
 				f(m)
 			}
 		}
 	}
-	others(func(m *sim.Machine) { s.Order(sim.Cordon, m.Name, nil) })
-	s.InjectMishap(host, "ForkFails")
-	s.InjectMishap(host, "ForkFails")
-	s.Ask(sim.Create, "a", sim.ReplaceVM())
+	others(func(m *world.Machine) { s.MustDo(client.Cordon, m.Name, nil) })
+	s.ArmFailpoint(host, "ForkFails")
+	s.ArmFailpoint(host, "ForkFails")
+	s.Submit(client.Create, "a", sim.ReplaceVM())
 	s.Until("its host has reported it", 10*time.Second, func() bool {
 		v := s.View()
 		return v != nil && v.VM("a").GetStatus().GetSequence() != 0
 	})
-	others(func(m *sim.Machine) { s.Order(sim.Uncordon, m.Name, nil) })
-	others(func(m *sim.Machine) { s.Strike(sim.OneWay{From: m.N(), To: host.N(), For: 8 * time.Second}) })
+	others(func(m *world.Machine) { s.MustDo(client.Uncordon, m.Name, nil) })
+	others(func(m *world.Machine) {
+		s.Inject(fault.OneWay{From: m.Number(), To: host.Number(), For: 8 * time.Second})
+	})
 	s.Until("it is to leave", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("a").GetPlacement().GetLeaving() })
 	s.Until("it runs", 8*time.Second, func() bool { return s.Memory("a") != 0 })
 	memory := s.Memory("a")
-	s.Pass(30 * time.Second)
+	s.Wait(30 * time.Second)
 	if s.Memory("a") != memory {
 		s.Fail(undisturbed, "a was taken from %s after it had started", host.Name)
 	}
@@ -661,43 +666,43 @@ func startsBeforeItLeaves(s *sim.Story) {
 
 // The emptiest host has a nearly full disk.
 func emptiestIsFull(s *sim.Story) {
-	s.Strike(sim.HostFull{Node: 2, For: 2 * time.Minute})
-	s.Pass(5 * time.Second)
+	s.Inject(fault.HostFull{Node: 2, For: 2 * time.Minute})
+	s.Wait(5 * time.Second)
 	for _, name := range []string{"a", "b", "c"} {
-		s.Order(sim.Create, name, sim.ReplaceVM())
+		s.MustDo(client.Create, name, sim.ReplaceVM())
 	}
-	s.Pass(20 * time.Second)
+	s.Wait(20 * time.Second)
 }
 
 // An operator confirms that a responding host is off.
 func offByMistake(s *sim.Story) {
 	host := runOnFourthNode(s, sim.ReplaceVM())
-	s.Ask(sim.ConfirmOff, host.Name, nil)
-	s.Pass(time.Minute)
+	s.Submit(client.ConfirmOff, host.Name, nil)
+	s.Wait(time.Minute)
 }
 
 // A fenced host is removed as lost while its VM still runs under the long lease.
 func lostWhenFenced(s *sim.Story) {
 	host := runOnFourthNode(s, sim.WaitVM())
-	s.Strike(sim.Isolate{Node: host.N(), For: 2 * time.Minute})
+	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
 	s.Until("its epoch is fenced", time.Minute, func() bool {
 		v := s.View()
 		return v != nil && v.NodeByName(host.Name).GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_FENCED
 	})
-	s.Ask(sim.LoseMember, host.Name, nil)
-	s.Pass(time.Minute)
+	s.Submit(client.RemoveLostNode, host.Name, nil)
+	s.Wait(time.Minute)
 }
 
 // A host with a WaitVM is off permanently, and is removed as lost.
 func lostPermanently(s *sim.Story) {
 	host := runOnFourthNode(s, sim.WaitVM())
-	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Hour})
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Hour})
 	for range 30 {
-		if op := s.Do(&sim.Operation{Verb: sim.LoseMember, Name: host.Name}); op.Ended() && !op.Unknown && op.Error == nil {
-			s.Pass(time.Minute)
+		if op := s.Do(&client.Operation{Verb: client.RemoveLostNode, Name: host.Name}); op.Ended() && !op.Unknown && op.Error == nil {
+			s.Wait(time.Minute)
 			return
 		}
-		s.Pass(5 * time.Second)
+		s.Wait(5 * time.Second)
 	}
 	s.Fail("a story continues", "%s is not given up", host.Name)
 }
@@ -706,34 +711,36 @@ var soonLost = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewM
 
 // A VM uses a file for longer than unused files are kept.
 func twoHours(s *sim.Story) {
-	s.Order(sim.Create, "a", sim.NixVM())
+	s.MustDo(client.Create, "a", sim.NixVM())
 	s.AwaitRunning("a")
-	s.Pass(2 * time.Hour)
+	s.Wait(2 * time.Hour)
 }
 
-var oneFile = sim.Config{Servers: 1, Mix: &sim.Mix{Rates: sim.Rates{Latency: time.Millisecond}, Workload: sim.Workload{Names: 1, Files: 1}}}
+var oneFile = sim.Config{Servers: 1, Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond}, Workload: client.Workload{Names: 1, Files: 1}}}
 
 func liveMigration(s *sim.Story) {
 	beginMigration(s)
-	s.Until("it has moved", time.Minute, func() bool { return s.Move("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
+	s.Until("it has moved", time.Minute, func() bool { return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
 	s.AwaitRunning("a")
 }
 
 func nixMigration(s *sim.Story) {
 	beginMigrationOf(s, sim.MigratableNixVM())
-	s.Until("it has moved", time.Minute, func() bool { return s.Move("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
+	s.Until("it has moved", time.Minute, func() bool { return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_DONE })
 	s.AwaitRunning("a")
 }
 
 // beginMigration starts a live migration between two followers, so that their messages to and from
 // the leader can be delayed.
-func beginMigration(s *sim.Story) (from, to *sim.Machine) { return beginMigrationOf(s, sim.ImageVM()) }
+func beginMigration(s *sim.Story) (from, to *world.Machine) {
+	return beginMigrationOf(s, sim.ImageVM())
+}
 
-func beginMigrationOf(s *sim.Story, spec *logv1.VMSpec) (from, to *sim.Machine) {
+func beginMigrationOf(s *sim.Story, spec *logv1.VMSpec) (from, to *world.Machine) {
 	s.UploadImage()
 	leader := s.Leader()
-	s.Order(sim.Cordon, leader.Name, nil)
-	s.Order(sim.Create, "a", spec)
+	s.MustDo(client.Cordon, leader.Name, nil)
+	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")
 	from = s.StartMigration("a")
 	s.Until("it has a target", time.Minute, func() bool { to = s.MigrationPeer("a"); return to != nil })
@@ -741,12 +748,12 @@ func beginMigrationOf(s *sim.Story, spec *logv1.VMSpec) (from, to *sim.Machine) 
 }
 
 // beginVolumeMigration is beginMigration for a VM with a volume.
-func beginVolumeMigration(s *sim.Story) (from, to *sim.Machine) {
+func beginVolumeMigration(s *sim.Story) (from, to *world.Machine) {
 	s.UploadImage()
 	s.CreateVolume()
 	leader := s.Leader()
-	s.Order(sim.Cordon, leader.Name, nil)
-	s.Order(sim.Create, "a", sim.VolumeVM())
+	s.MustDo(client.Cordon, leader.Name, nil)
+	s.MustDo(client.Create, "a", sim.VolumeVM())
 	s.AwaitRunning("a")
 	s.AwaitVolume()
 	from = s.StartMigration("a")
@@ -755,22 +762,22 @@ func beginVolumeMigration(s *sim.Story) (from, to *sim.Machine) {
 }
 
 func awaitMigration(s *sim.Story, state logv1.MigrationState) {
-	s.Until("its move has ended", 3*time.Minute, func() bool { return s.Move("a").GetState() == state })
+	s.Until("its move has ended", 3*time.Minute, func() bool { return s.Migration("a").GetState() == state })
 }
 
 // A new VM waits for the cordoned host that has its volume, although other hosts are free.
 func volumeOnCordonedHost(s *sim.Story) {
 	s.UploadImage()
 	s.CreateVolume()
-	s.Order(sim.Create, "a", sim.VolumeVM())
+	s.MustDo(client.Create, "a", sim.VolumeVM())
 	_, host := s.AwaitRunning("a")
 	s.AwaitVolume()
-	s.Order(sim.Delete, "a", nil)
+	s.MustDo(client.Delete, "a", nil)
 	s.Until("the VM is deleted", time.Minute, func() bool { return s.View() != nil && s.View().VM("a") == nil })
-	s.Order(sim.Cordon, host.Name, nil)
-	s.Order(sim.Create, "b", sim.VolumeVM())
-	s.Pass(10 * time.Second)
-	s.Order(sim.Uncordon, host.Name, nil)
+	s.MustDo(client.Cordon, host.Name, nil)
+	s.MustDo(client.Create, "b", sim.VolumeVM())
+	s.Wait(10 * time.Second)
+	s.MustDo(client.Uncordon, host.Name, nil)
 	s.AwaitRunning("b")
 }
 
@@ -783,10 +790,10 @@ func volumeMigration(s *sim.Story) {
 // A migration fails: the volume stays on the source, and the target keeps no copy.
 func volumeStays(s *sim.Story) {
 	from, _ := beginVolumeMigration(s)
-	s.InjectMishap(from, "StreamBreaks")
+	s.ArmFailpoint(from, "StreamBreaks")
 	awaitMigration(s, logv1.MigrationState_MIGRATION_STATE_FAILED)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // The target learns late that the volume has moved, and the source learns it at once.
@@ -795,7 +802,7 @@ func volumeTargetLags(s *sim.Story) {
 	awaitSending(s)
 	s.Until("it is handed over", time.Minute, func() bool { return s.HandedOver(from, "a") })
 	delayIncoming(s, to, 8*time.Second)
-	s.Pass(30 * time.Second)
+	s.Wait(30 * time.Second)
 	s.AwaitRunning("a")
 }
 
@@ -806,32 +813,32 @@ func volumeLosesPower(s *sim.Story) {
 	s.Until("it is handed over", time.Minute, func() bool { return s.HandedOver(from, "a") })
 	delayIncoming(s, to, 8*time.Second)
 	s.Until("it has switched", time.Minute, func() bool {
-		return s.Move("a").GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED
+		return s.Migration("a").GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED
 	})
-	s.Strike(sim.PowerLoss{Node: to.N(), For: 3 * time.Second})
-	s.Pass(2 * time.Minute)
+	s.Inject(fault.PowerLoss{Node: to.Number(), For: 3 * time.Second})
+	s.Wait(2 * time.Minute)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 func awaitSending(s *sim.Story) {
 	s.Until("it is sent", time.Minute, func() bool {
-		return s.Move("a").GetState() == logv1.MigrationState_MIGRATION_STATE_SENDING
+		return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_SENDING
 	})
 }
 
 // The target has the whole guest, but the source resumes it, and the source's reports are delayed.
 func lastPieceLost(s *sim.Story) {
 	from, _ := beginMigration(s)
-	s.InjectMishap(from, "LastPieceLost")
+	s.ArmFailpoint(from, "LastPieceLost")
 	awaitSending(s)
 	delayOutgoing(s, from, 5*time.Second)
-	s.Pass(20 * time.Second)
+	s.Wait(20 * time.Second)
 	s.AwaitRunning("a")
 }
 
 // migrateUntilHandover runs a migration up to the handover, while the target's reports are delayed.
-func migrateUntilHandover(s *sim.Story) (from, to *sim.Machine) {
+func migrateUntilHandover(s *sim.Story) (from, to *world.Machine) {
 	from, to = beginMigration(s)
 	awaitSending(s)
 	delayOutgoing(s, to, 7*time.Second)
@@ -843,16 +850,16 @@ func migrateUntilHandover(s *sim.Story) (from, to *sim.Machine) {
 func sourceDiesHandedOver(s *sim.Story) {
 	from, _ := migrateUntilHandover(s)
 	s.KillVM(from, "a")
-	s.Pass(20 * time.Second)
+	s.Wait(20 * time.Second)
 	s.AwaitRunning("a")
 }
 
 // The target's loaded guest is killed before the switch.
 func targetDiesLoaded(s *sim.Story) {
 	_, to := migrateUntilHandover(s)
-	s.Pass(500 * time.Millisecond)
+	s.Wait(500 * time.Millisecond)
 	s.KillVM(to, "a")
-	s.Pass(20 * time.Second)
+	s.Wait(20 * time.Second)
 	s.AwaitRunning("a")
 }
 
@@ -860,14 +867,14 @@ func targetDiesLoaded(s *sim.Story) {
 func cancelAfterHandover(s *sim.Story) {
 	from, _ := migrateUntilHandover(s)
 	s.Until("the state knows", time.Minute, func() bool {
-		return s.Move("a").GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
+		return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	})
-	op := s.Ask(sim.StayVM, "a", nil)
+	op := s.Submit(client.CancelMigration, "a", nil)
 	s.Until("there is an answer", time.Minute, op.Ended)
 	if op.Error == nil {
 		s.Fail("what has left is not called back", "a move from %s is called off after its hand-over", from.Name)
 	}
-	s.Pass(20 * time.Second)
+	s.Wait(20 * time.Second)
 	s.AwaitRunning("a")
 }
 
@@ -876,11 +883,11 @@ func cancelMigration(s *sim.Story) {
 	_, to := beginMigration(s)
 	awaitSending(s)
 	delayIncoming(s, to, 5*time.Second)
-	s.Order(sim.StayVM, "a", nil)
-	s.Pass(20 * time.Second)
+	s.MustDo(client.CancelMigration, "a", nil)
+	s.Wait(20 * time.Second)
 	s.AwaitRunning("a")
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // The memory of a running VM is reduced, and then raised again.
@@ -891,14 +898,14 @@ func resizeMemory(s *sim.Story) {
 		vm.OnUpdate, vm.MemoryMib = logv1.OnUpdate_ON_UPDATE_NEXT_START, mib
 		return vm
 	}
-	s.Order(sim.Create, "a", with(1024))
+	s.MustDo(client.Create, "a", with(1024))
 	s.AwaitRunning("a")
 	for _, mib := range []uint64{256, 512} {
-		s.Order(sim.Update, "a", with(mib))
-		s.Pass(10 * time.Second)
+		s.MustDo(client.Update, "a", with(mib))
+		s.Wait(10 * time.Second)
 	}
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 func releaseDevice(s *sim.Story) {
@@ -909,17 +916,17 @@ func releaseDevice(s *sim.Story) {
 		vm.Devices = []*logv1.DeviceRequest{{Kind: "gpu", Count: n}}
 		return vm
 	}
-	s.Order(sim.Create, "a", with(2))
+	s.MustDo(client.Create, "a", with(2))
 	_, host := s.AwaitRunning("a")
-	for _, m := range s.Machines() {
+	for _, m := range s.Machines {
 		if m != host {
-			s.Order(sim.Cordon, m.Name, nil)
+			s.MustDo(client.Cordon, m.Name, nil)
 		}
 	}
-	s.Order(sim.Update, "a", with(1))
-	s.Order(sim.Create, "b", with(1))
-	s.Pass(20 * time.Second)
-	s.Order(sim.Restart, "a", nil)
+	s.MustDo(client.Update, "a", with(1))
+	s.MustDo(client.Create, "b", with(1))
+	s.Wait(20 * time.Second)
+	s.MustDo(client.Restart, "a", nil)
 	s.AwaitRunning("b")
 }
 
@@ -927,23 +934,23 @@ func releaseDevice(s *sim.Story) {
 // each time.
 func losesShares(s *sim.Story) {
 	s.UploadImage()
-	for _, m := range s.Machines() {
-		s.InjectMishapFor(m, "ShareLost", 10*time.Second)
-		s.InjectMishapFor(m, "ShareLost", 10*time.Second)
+	for _, m := range s.Machines {
+		s.ArmFailpointFor(m, "ShareLost", 10*time.Second)
+		s.ArmFailpointFor(m, "ShareLost", 10*time.Second)
 	}
-	s.Order(sim.Create, "a", sim.SharingVM())
+	s.MustDo(client.Create, "a", sim.SharingVM())
 	for _, paused := range []bool{false, true} {
 		_, host := s.AwaitRunning("a")
 		boot := s.Memory("a")
 		if paused {
-			s.Order(sim.PauseVM, "a", nil)
+			s.MustDo(client.PauseVM, "a", nil)
 		}
-		s.Pass(11 * time.Second)
+		s.Wait(11 * time.Second)
 		if s.Memory("a") == boot {
 			s.Fail(served, "what served the shares of a on %s has died (paused: %t), and it lives on", host.Name, paused)
 		}
 		if paused {
-			s.Order(sim.ResumeVM, "a", nil)
+			s.MustDo(client.ResumeVM, "a", nil)
 		}
 	}
 	s.AwaitRunning("a")
@@ -953,13 +960,13 @@ func losesShares(s *sim.Story) {
 // never.
 func crashInWarmStart(s *sim.Story) {
 	s.UploadImage()
-	s.Order(sim.Create, "a", sim.WarmVM())
+	s.MustDo(client.Create, "a", sim.WarmVM())
 	_, host := s.AwaitRunning("a")
 	s.Until("its boot is saved", time.Minute, func() bool { return s.HasSavedBoot(host, "a") })
-	s.InjectMishapFor(host, "WarmCrash", 2*time.Second)
-	s.Order(sim.Restart, "a", nil)
+	s.ArmFailpointFor(host, "WarmCrash", 2*time.Second)
+	s.MustDo(client.Restart, "a", nil)
 	s.Until("the daemon has died of it", time.Minute, func() bool { return !s.HasSavedBoot(host, "a") })
-	s.Pass(40 * time.Second)
+	s.Wait(40 * time.Second)
 	if uid, _ := s.Running("a"); uid == "" {
 		s.Fail(resumed, "a does not run on %s, whose daemon has died in its warm start", host.Name)
 	}
@@ -969,36 +976,36 @@ func crashInWarmStart(s *sim.Story) {
 // name. The server's cleanup must not delete the new one.
 func uploadNameReused(s *sim.Story) {
 	s.UploadImage()
-	s.Order(sim.Create, "a", sim.ImageVM())
+	s.MustDo(client.Create, "a", sim.ImageVM())
 	s.AwaitRunning("a")
-	s.Order(sim.TakeSnapshot, "a", nil)
+	s.MustDo(client.CreateSnapshot, "a", nil)
 	s.Until("it is taken", time.Minute, func() bool {
 		return s.Snapshot("a").GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
 	})
-	s.Order(sim.BackUp, "a", nil)
+	s.MustDo(client.DownloadArchive, "a", nil)
 	s.DeleteSnapshot("a")
-	op := s.Ask(sim.BringBack, "a", nil)
+	op := s.Submit(client.UploadArchive, "a", nil)
 	s.Until("a server brings it", time.Minute, func() bool { return s.UploadingServer() != nil })
-	s.Strike(sim.Pause{Node: s.UploadingServer().N(), For: 6 * time.Second})
+	s.Inject(fault.Pause{Node: s.UploadingServer().Number(), For: 6 * time.Second})
 	s.DeleteSnapshot("a")
-	s.Order(sim.TakeSnapshot, "a", nil)
+	s.MustDo(client.CreateSnapshot, "a", nil)
 	s.Until("it is given up", time.Minute, op.Ended)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A daemon crashes just after a warm start. The next daemon must send the guest its identity.
 func crashAfterWarmStart(s *sim.Story) {
 	s.UploadImage()
-	s.Order(sim.Create, "a", sim.WarmVM())
+	s.MustDo(client.Create, "a", sim.WarmVM())
 	_, host := s.AwaitRunning("a")
 	s.Until("its boot is saved", time.Minute, func() bool { return s.HasSavedBoot(host, "a") })
-	s.Order(sim.Restart, "a", nil)
+	s.MustDo(client.Restart, "a", nil)
 	s.Until("it has gone on from that", time.Minute, func() bool { return s.NeedsIdentity("a") })
-	s.Strike(sim.Crash{Node: host.N(), After: time.Second})
-	s.Pass(10 * time.Second)
+	s.Inject(fault.Crash{Node: host.Number(), After: time.Second})
+	s.Wait(10 * time.Second)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // A VM crashes after a revert, before the leader has the host's report. The order is still pending,
@@ -1007,20 +1014,20 @@ func crashAfterRevert(s *sim.Story) {
 	s.UploadImage()
 	name, host := "", s.Leader()
 	for _, name = range []string{"a", "b", "c"} {
-		s.Order(sim.Create, name, sim.ImageVM())
+		s.MustDo(client.Create, name, sim.ImageVM())
 		if _, host = s.AwaitRunning(name); host != s.Leader() {
 			break
 		}
 	}
-	s.Order(sim.TakeSnapshot, name, nil)
-	s.Pass(10 * time.Second)
+	s.MustDo(client.CreateSnapshot, name, nil)
+	s.Wait(10 * time.Second)
 	boot := s.Memory(name)
-	s.Order(sim.Revert, name, nil)
+	s.MustDo(client.RestoreSnapshot, name, nil)
 	dropOutgoing(s, host, 8*time.Second)
 	s.Until("it has begun", 4*time.Second, func() bool { return s.Memory(name) != 0 && s.Memory(name) != boot })
-	s.Pass(3 * time.Second) // let the guest resume
+	s.Wait(3 * time.Second) // let the guest resume
 	s.KillVM(host, name)
-	s.Pass(20 * time.Second)
+	s.Wait(20 * time.Second)
 	s.AwaitRunning(name)
 }
 
@@ -1028,13 +1035,13 @@ func crashAfterRevert(s *sim.Story) {
 func drainWithoutRoom(s *sim.Story) {
 	spec := sim.ReplaceVM()
 	spec.MemoryMib = s.View().NodeByName("n1").Host.Facts.Capacity.MemoryMib
-	s.Order(sim.Create, "a", spec)
-	s.Order(sim.Create, "b", spec)
+	s.MustDo(client.Create, "a", spec)
+	s.MustDo(client.Create, "b", spec)
 	s.AwaitRunning("a")
-	s.Strike(sim.Drained{Node: 1, Parallel: 1, For: 10 * time.Second})
-	s.Pass(20 * time.Second)
+	s.Inject(fault.Drained{Node: 1, Parallel: 1, For: 10 * time.Second})
+	s.Wait(20 * time.Second)
 	s.Heal()
-	s.Rest()
+	s.CheckEnd()
 }
 
 // The only host of a Nix VM's runner fails during an update. The next host builds both specs.
@@ -1043,24 +1050,24 @@ func stopDuringFallbackBuild(s *sim.Story) {
 	spec := sim.NixVM()
 	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
 	first := s.Another(s.Leader())
-	others := slices.DeleteFunc(slices.Clone(s.Machines()), func(m *sim.Machine) bool { return m == first })
+	others := slices.DeleteFunc(slices.Clone(s.Machines), func(m *world.Machine) bool { return m == first })
 	for _, m := range others {
-		s.Order(sim.Cordon, m.Name, nil)
+		s.MustDo(client.Cordon, m.Name, nil)
 	}
-	s.Order(sim.Create, "a", spec)
+	s.MustDo(client.Create, "a", spec)
 	s.AwaitRunning("a")
-	s.Strike(sim.PowerLoss{Node: first.N(), For: time.Hour})
+	s.Inject(fault.PowerLoss{Node: first.Number(), For: time.Hour})
 	spec = proto.CloneOf(spec)
 	spec.Vcpus++
-	s.Order(sim.Update, "a", spec)
+	s.MustDo(client.Update, "a", spec)
 	for _, m := range others {
-		s.InjectMishap(m, "NixHangs")
-		s.InjectMishap(m, "NixHangs")
-		s.Order(sim.Uncordon, m.Name, nil)
+		s.ArmFailpoint(m, "NixHangs")
+		s.ArmFailpoint(m, "NixHangs")
+		s.MustDo(client.Uncordon, m.Name, nil)
 	}
 	s.Until("the older spec is started", time.Minute, func() bool { return s.View().VM("a").Status.GetPhase() == logv1.Phase_PHASE_STARTING })
-	s.Order(sim.Stop, "a", nil)
-	s.Pass(15 * time.Second)
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(15 * time.Second)
 	if st := s.View().VM("a").Status; st.Phase != logv1.Phase_PHASE_STOPPED {
 		s.Fail(stopped, "15 s after its stop, the VM is %v", st)
 	}
@@ -1070,25 +1077,25 @@ func stopDuringFallbackBuild(s *sim.Story) {
 func volumeVanishes(s *sim.Story) {
 	s.UploadImage()
 	s.CreateVolume()
-	s.Order(sim.Create, "a", sim.VolumeVM())
+	s.MustDo(client.Create, "a", sim.VolumeVM())
 	_, host := s.AwaitRunning("a")
 	s.AwaitVolume()
-	s.InjectMishap(host, "VolumeGone")
+	s.ArmFailpoint(host, "VolumeGone")
 	s.KillVM(host, "a")
 	s.Until("the volume is lost", time.Minute, func() bool { return s.View().Volume("vol0").Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST })
-	s.Strike(sim.PowerLoss{Node: host.N(), For: time.Second})
-	s.Pass(time.Minute)
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
+	s.Wait(time.Minute)
 }
 
 // A VM with a disk moves offline to a host that is not a server.
 func offlineMoveToHost(s *sim.Story) {
 	s.UploadImage()
-	s.Order(sim.Cordon, "n1", nil)
+	s.MustDo(client.Cordon, "n1", nil)
 	spec := sim.MigratableNixVM()
 	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	s.Order(sim.Create, "a", spec)
+	s.MustDo(client.Create, "a", spec)
 	_, from := s.AwaitRunning("a")
-	s.Order(sim.LeaveVM, "a", nil)
+	s.MustDo(client.MigrateOffline, "a", nil)
 	s.Until("it runs on the other host", 2*time.Minute, func() bool {
 		_, at := s.Running("a")
 		return at != nil && at != from

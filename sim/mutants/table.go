@@ -322,11 +322,11 @@ var All = []Mutant{
 	// Shares.
 	{
 		Name: "SharesIgnored", What: "placement does not look at who can serve a folder",
-		Caught: []string{hasShares}, Harder: sim.Sharing,
+		Caught: []string{hasShares}, Harder: sim.Shares,
 	},
 	{
 		Name: "FolderIgnored", What: "placement does not look at which folders a host allows",
-		Caught: []string{hasShares}, Harder: sim.Sharing,
+		Caught: []string{hasShares}, Harder: sim.Shares,
 	},
 	{
 		Name: "ShareLossUnseen", What: "a guest lives on whose folders nothing serves any more",
@@ -335,7 +335,7 @@ var All = []Mutant{
 	// Warm starts.
 	{
 		Name: "BootOfAnotherSpec", What: "a guest continues from a boot that was saved with another spec",
-		Caught: []string{ownBoot}, Harder: sim.Warming,
+		Caught: []string{ownBoot}, Harder: sim.WarmStarts,
 	},
 	{
 		Name: "InterruptedIsFault", What: "a VM whose warm start its daemon's end has interrupted counts as failed",
@@ -351,7 +351,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "BootsUnbounded", What: "a host keeps every boot that it has saved",
-		Caught: []string{fewBoots}, Harder: sim.Warming,
+		Caught: []string{fewBoots}, Harder: sim.WarmStarts,
 	},
 	// Health.
 	{
@@ -385,7 +385,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "LargeEntryCut", What: "an entry that changes more than one batch holds loses a record on the disk",
-		Caught: []string{states, opens}, Harder: sim.BulkySpecs,
+		Caught: []string{states, opens}, Harder: sim.LargeSpecs,
 	},
 	// Drains.
 	{
@@ -435,7 +435,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "MoveWithinOneMachine", What: "a VM is moved live to a node whose ports it needs where it is",
-		Caught: []string{ports}, Harder: func(c *sim.Config) { sim.Moving(c); c.Mix.OneMachine = true },
+		Caught: []string{ports}, Harder: func(c *sim.Config) { sim.Migrations(c); c.Mix.SharedPorts = true },
 	},
 	{
 		Name: "DeviceTwice", What: "placement does not look whose a device is",
@@ -568,11 +568,11 @@ var All = []Mutant{
 	},
 	{
 		Name: "FreedUnreported", What: "a deletion frees the name of a VM whose host has not reported it yet",
-		Caught: []string{placed, atRest}, Harder: sim.Fickle,
+		Caught: []string{placed, atRest}, Harder: sim.RapidChanges,
 	},
 	{
 		Name: "ExitReleases", What: "the report that a VM has ended releases its placement",
-		Caught: []string{placed, twoCopies}, Harder: sim.ShortLives,
+		Caught: []string{placed, twoCopies}, Harder: sim.GuestExits,
 	},
 	{
 		Name: "CloneGranted", What: "a copy of a host is granted the epoch of the original",
@@ -642,7 +642,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "ToldOnce", What: "a host reports what it sees once, whether it was heard or not",
-		Caught: []string{atRest}, Harder: sim.DeafNetwork,
+		Caught: []string{atRest}, Harder: sim.VeryLossyNetwork,
 	},
 	{
 		Name: "EndsUntold", What: "a host acts before it has been told all that is placed on it",
@@ -662,7 +662,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "PolicyIgnored", What: "a VM that has ended is started again, whatever its restart policy",
-		Caught: []string{policy}, Harder: sim.ShortLives,
+		Caught: []string{policy}, Harder: sim.GuestExits,
 	},
 	{
 		Name: "AttemptReused", What: "a restarted daemon counts attempts from the beginning",
@@ -678,11 +678,11 @@ var All = []Mutant{
 	},
 	{
 		Name: "HungForEver", What: "a VM that never becomes ready is left hanging",
-		Caught: []string{atRest, quorum}, Harder: sim.Hangs,
+		Caught: []string{atRest, quorum}, Harder: sim.BootHangs,
 	},
 	{
 		Name: "KillLies", What: "a kill is reported as done while the VM lives",
-		Caught: []string{atRest, twoCopies, keeps}, Harder: sim.Deaf,
+		Caught: []string{atRest, twoCopies, keeps}, Harder: sim.IgnoredShutdowns,
 	},
 	{
 		Name: "UnknownIsDeleted", What: "a VM that the backup of a restored cluster does not know is deleted",
@@ -705,7 +705,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "DeleteKeepsDisks", What: "a host keeps the disks of a deleted VM as left-behind files",
-		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Moving,
+		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Migrations,
 	},
 	{
 		Name: "LeftDisksAreDeleted", What: "a host deletes the disks that a VM leaves behind in an offline move",
@@ -726,7 +726,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "OnlyImagesKeepData", What: "what a NixOS system or a process has written does not keep it on its host",
-		Caught: []string{newestBytes, volumes}, Harder: sim.Moving,
+		Caught: []string{newestBytes, volumes}, Harder: sim.Migrations,
 	},
 	{
 		Name: "RollbackHidesDisk", What: "a rollback takes the disks that were added since",
@@ -746,7 +746,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "RemoveDeletesAll", What: "a host deletes every file of a VM that it is to remove",
-		Caught: []string{keepsBytes}, Harder: sim.Moving,
+		Caught: []string{keepsBytes}, Harder: sim.Migrations,
 	},
 	{
 		Name: "DeletedBeforeItRan", What: "a host deletes a VM's disks before the VM has others",
@@ -754,7 +754,7 @@ var All = []Mutant{
 	},
 	{
 		Name: "RemoveLies", What: "a VM's files are reported as removed while they are there",
-		Caught: []string{keeps, atRest}, Harder: sim.SoonAtRest,
+		Caught: []string{keeps, atRest}, Harder: sim.QuickConvergence,
 	},
 	{
 		Name: "RemoveUnanswered", What: "a removal that was done is waited for when its answer is lost",
@@ -762,36 +762,36 @@ var All = []Mutant{
 	},
 	{
 		Name: "AwaitedForever", What: "a word that a hypervisor does not answer is waited for without end",
-		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.SoonAtRest(c); c.Mix.ApiHangs = 0.5 },
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.QuickConvergence(c); c.Mix.APIHangs = 0.5 },
 	},
 	{
 		Name: "DeadIsAlive", What: "a dead VM is reported as alive",
-		Caught: []string{keeps, atRest}, Harder: sim.SoonAtRest,
+		Caught: []string{keeps, atRest}, Harder: sim.QuickConvergence,
 	},
 	// Specs, and what Nix builds of them.
 	{
 		Name: "RootDropped", What: "what a VM runs with may be collected as soon as something newer is built",
-		Caught: []string{roots}, Harder: sim.Renewals,
+		Caught: []string{roots}, Harder: sim.Updates,
 	},
 	{
 		Name: "StaleBuild", What: "what was built for a spec is taken for a newer one",
-		Caught: []string{builds}, Harder: sim.Renewals,
+		Caught: []string{builds}, Harder: sim.Updates,
 	},
 	{
 		Name: "RunnerKept", What: "an update keeps what was built of the spec before",
-		Caught: []string{builds}, Harder: sim.Renewals,
+		Caught: []string{builds}, Harder: sim.Updates,
 	},
 	{
 		Name: "OldBuildCounts", What: "what a host has built of an older spec is recorded as built of the newest",
-		Caught: []string{builds}, Harder: sim.Renewals,
+		Caught: []string{builds}, Harder: sim.Updates,
 	},
 	{
 		Name: "UnaskedRestart", What: "an update restarts a VM that should run until its next start",
-		Caught: []string{undisturbed}, Harder: sim.Renewals,
+		Caught: []string{undisturbed}, Harder: sim.Updates,
 	},
 	{
 		Name: "StoppedUnbuilt", What: "a VM is stopped for a newer spec that is not built yet",
-		Caught: []string{undisturbed}, Harder: sim.Renewals,
+		Caught: []string{undisturbed}, Harder: sim.Updates,
 	},
 	{
 		Name: "RollbackTooFar", What: "a rollback gives back the oldest spec that is kept",
@@ -836,20 +836,20 @@ var All = []Mutant{
 	},
 	{
 		Name: "SessionStays", What: "the session of a client that is gone does not end",
-		Caught: []string{atRest}, Harder: func(c *sim.Config) { c.Mix.Errands = true },
+		Caught: []string{atRest}, Harder: func(c *sim.Config) { c.Mix.Sessions = true },
 	},
 	// Backups.
 	{
 		Name: "UploadCutShort", What: "an archive that breaks off is taken as whole",
-		Caught: []string{backedUp}, Harder: sim.BackingUp,
+		Caught: []string{backedUp}, Harder: sim.Backups,
 	},
 	{
 		Name: "UploadStays", What: "what has come of an archive that broke off is not collected",
-		Caught: []string{isGone, atRest}, Harder: sim.BackingUp,
+		Caught: []string{isGone, atRest}, Harder: sim.Backups,
 	},
 	{
 		Name: "RetryRefused", What: "the retry of a successful upload of an archive is refused",
-		Caught: []string{firstAnswer}, Harder: sim.BackingUp,
+		Caught: []string{firstAnswer}, Harder: sim.Backups,
 	},
 	{
 		Name: "GivenUpByName", What: "with an archive that does not come another snapshot is given up that has its name by then",
@@ -858,43 +858,43 @@ var All = []Mutant{
 	// Access.
 	{
 		Name: "SenderUnchecked", What: "a node does not compare a sender's id with its key",
-		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruded,
+		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruders,
 	},
 	{
 		Name: "HostSpeaksAsServer", What: "a host may send the messages of servers",
-		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruded,
+		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruders,
 	},
 	{
 		Name: "GrantFromHost", What: "a host accepts assignments from another host",
-		Caught: []string{twoCopies, placed}, Harder: sim.Intruded,
+		Caught: []string{twoCopies, placed}, Harder: sim.Intruders,
 	},
 	{
 		Name: "RemovedServerEndorsed", What: "the endorsement of a server counts after its removal",
-		Caught: []string{notForged}, Harder: sim.Intruded,
+		Caught: []string{notForged}, Harder: sim.Intruders,
 	},
 	{
 		Name: "EditorReachesHost", What: "an editor may create a VM that is a program",
-		Caught: []string{withinRights}, Harder: sim.Intruded,
+		Caught: []string{withinRights}, Harder: sim.Intruders,
 	},
 	{
 		Name: "InvitationNotSpent", What: "an invitation stays valid after its use",
-		Caught: []string{spentOnce}, Harder: sim.Intruded,
+		Caught: []string{spentOnce}, Harder: sim.Intruders,
 	},
 	{
 		Name: "RemovedUserStays", What: "the key of a removed user stays valid",
-		Caught: []string{onlyMembers, "an important change has an event"}, Harder: sim.Intruded,
+		Caught: []string{onlyMembers, "an important change has an event"}, Harder: sim.Intruders,
 	},
 	{
 		Name: "TicketForAnyImage", What: "a host with a VM may read all images",
-		Caught: []string{ticketNeeded}, Harder: sim.Intruded,
+		Caught: []string{ticketNeeded}, Harder: sim.Intruders,
 	},
 	{
 		Name: "TicketForAnyHost", What: "a host gets the tickets that the other host needs",
-		Caught: []string{ticketNeeded}, Harder: sim.Intruded,
+		Caught: []string{ticketNeeded}, Harder: sim.Intruders,
 	},
 	{
 		Name: "TicketOutlivesTerm", What: "the ticket of an earlier leader stays valid",
-		Caught: []string{ticketExpires}, Harder: sim.Intruded,
+		Caught: []string{ticketExpires}, Harder: sim.Intruders,
 	},
 	{
 		Name: "NoTicketForMove", What: "the source of a live move gets no ticket",
@@ -935,11 +935,11 @@ var All = []Mutant{
 	},
 	{
 		Name: "KillNotRepeated", What: "a Kill that has failed is not repeated",
-		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.Deaf(c); c.Mix.EndFails = 0.5 },
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.IgnoredShutdowns(c); c.Mix.EndFails = 0.5 },
 	},
 	{
 		Name: "RemoveNotRepeated", What: "a Remove that has left the files is not repeated",
-		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.SoonAtRest(c); c.Mix.EndFails = 0.5 },
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.QuickConvergence(c); c.Mix.EndFails = 0.5 },
 	},
 	{
 		Name: "StartNotCancelled", What: "a stop waits for the build of a fallback spec",
@@ -1055,11 +1055,11 @@ var All = []Mutant{
 	},
 	{
 		Name: "KVMIsAssumed", What: "a VM that needs KVM is placed on a host without it",
-		Caught: []string{mayBe}, Harder: func(c *sim.Config) { c.Mix.Uneven = true },
+		Caught: []string{mayBe}, Harder: func(c *sim.Config) { c.Mix.MixedFeatures = true },
 	},
 	{
 		Name: "BuildsAtOnce", What: "a failed build is repeated without a delay",
-		Caught: []string{"a VM that fails is started later each time"}, Harder: func(c *sim.Config) { sim.Renewals(c); c.Mix.BuildFails = 0.1 },
+		Caught: []string{"a VM that fails is started later each time"}, Harder: func(c *sim.Config) { sim.Updates(c); c.Mix.BuildFails = 0.1 },
 	},
 	{
 		Name: "EqualSpecIsNew", What: "an update without a change gets a new number",

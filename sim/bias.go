@@ -1,0 +1,343 @@
+package sim
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm"
+)
+
+// A bias makes one kind of fault or operation frequent. Some bugs need a sequence that is too rare
+// in a uniform mix.
+type bias struct {
+	weight int // how often it is drawn, among the others
+	set    func(*Config)
+}
+
+var biases = []bias{
+	{1, Crashes}, {1, SlowDisksAndCrashes}, {1, ShortLog}, {1, busy}, {1, BusyAndCrashes}, {1, LossyNetwork}, {3, SlowNetwork}, {1, VeryLossyNetwork},
+	{1, GuestExits}, {1, QuickConvergence}, {1, QuorumOnly}, {1, BootHangs}, {1, IgnoredShutdowns}, {1, Crowded}, {1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateCopies}, {2, LargeSpecs}, {3, Contended},
+	// These have many steps at which something may go wrong, each of which a soak must see.
+	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {11, Migrations}, {10, snapshotFailures}, {7, Backups}, {3, WarmStarts}, {5, Exploring}, {3, Relocating},
+}
+
+// drawBias gives three of four seeds a bias.
+func drawBias(c *Config) {
+	all := 0
+	for _, t := range biases {
+		all += t.weight
+	}
+	i := chance.Stream(c.Seed, "theme").IntN(3 * all)
+	for _, t := range biases {
+		if i -= 2 * t.weight; i < 0 {
+			t.set(c)
+			return
+		}
+	}
+	if i < all/4 { // of the remaining third
+		Containers(c)
+	}
+}
+
+// Crashes kills a daemon or machine about every second.
+func Crashes(c *Config) {
+	c.Mix.Every = time.Second
+	c.Mix.Weights = map[string]int{"Crash": 10, "PowerLoss": 5, "Isolate": 1, "DiskError": 2}
+	c.Mix.Longest = 10 * time.Second
+}
+
+// SlowDisksAndCrashes causes crashes while many writes are pending.
+func SlowDisksAndCrashes(c *Config) {
+	Crashes(c)
+	c.Mix.Every = 500 * time.Millisecond
+	c.Mix.Weights["DiskSlow"], c.Mix.Weights["DiskStall"] = 10, 10
+}
+
+// ShortLog compacts the log early, so that lagging servers need snapshots.
+func ShortLog(c *Config) {
+	Crashes(c)
+	busy(c)
+	c.KeepEntries = 5
+	c.Servers = 3
+}
+
+// LargeSpecs restarts servers while a few VMs have large specs.
+func LargeSpecs(c *Config) {
+	QuickConvergence(c)
+	reduceFaults(c)
+	c.Servers, c.Mix.LargeSpecs, c.Mix.Names, c.Mix.Safety = min(c.Servers, 3), true, 4, 30*time.Second
+	c.Mix.Weights, c.Mix.Every = map[string]int{"Crash": 1}, 4*time.Second
+}
+
+// busy has many clients, for a minute at most.
+func busy(c *Config) {
+	c.Mix.Clients, c.Mix.Think, c.Mix.Safety = 8, 100*time.Millisecond, time.Minute
+}
+
+// BusyAndCrashes combines Busy and Crashes.
+func BusyAndCrashes(c *Config) {
+	Crashes(c)
+	busy(c)
+}
+
+// LossyNetwork drops and delays many messages.
+func LossyNetwork(c *Config) {
+	busy(c)
+	c.Servers = max(c.Servers, 3)
+	c.Mix.Drop, c.Mix.Late, c.Mix.Lateness = 0.2, 0.2, 2*time.Second
+}
+
+// SlowNetwork delays and duplicates many messages.
+func SlowNetwork(c *Config) {
+	busy(c)
+	c.Mix.Drop, c.Mix.Duplicate, c.Mix.Late, c.Mix.Lateness = 0, 0.2, 0.3, 5*time.Second
+}
+
+// VeryLossyNetwork drops 40% of the messages, which exposes missing retries. The cluster is small, or its
+// hosts would never all have a lease at once.
+func VeryLossyNetwork(c *Config) {
+	LossyNetwork(c)
+	c.Servers, c.Hosts = 3, min(c.Hosts, 1)
+	QuickConvergence(c)
+	c.Mix.Drop = 0.4
+}
+
+// GuestExits has VMs end by themselves.
+func GuestExits(c *Config) {
+	reduceFaults(c)
+	c.Mix.EarlyExit, c.Mix.LateExit = 0.3, 0.6
+}
+
+// Disasters loses all servers at the end, in every seed, while much changes and
+// leases are long.
+func Disasters(c *Config) {
+	c.Mix.Disaster, c.Mix.Quorum = 1+c.Seed%1000, 0
+	c.Mix.Think, c.Settings.LongLeaseMs = min(c.Mix.Think, 500*time.Millisecond), 60_000
+	c.Mix.CopyLate = 0.2
+}
+
+// QuickConvergence shortens the time in which a healed world must come to rest.
+func QuickConvergence(c *Config) { c.Settings.LongLeaseMs = 20_000 }
+
+// QuorumOnly heals a quorum first, and kills many leaders before.
+func QuorumOnly(c *Config) {
+	QuickConvergence(c)
+	Crashes(c)
+	c.Servers = max(c.Servers, 3)
+	c.Mix.Quorum = c.Seed
+}
+
+// LateCopies delivers duplicates of requests after the deduplication window.
+func LateCopies(c *Config) {
+	c.Settings.DedupeWindowMs = 60_000
+	c.Mix.Safety, c.Mix.Think = 4*time.Minute, min(c.Mix.Think, time.Second)
+	c.Mix.CopyLate, c.Mix.RevisionAhead = 0.3, 0.1
+}
+
+// Upgrades upgrades and downgrades binaries.
+func Upgrades(c *Config) {
+	c.Hosts, c.Mix.Every = max(c.Hosts, 1), 2*time.Second
+	c.Mix.Weights = map[string]int{"Upgrade": 3, "Rolling": 2, "Crash": 1}
+	c.Mix.Longest = 20 * time.Second
+}
+
+// BootHangs makes every boot hang until healing, with few other faults.
+func BootHangs(c *Config) {
+	QuickConvergence(c)
+	reduceFaults(c)
+	c.Mix.BootHangs = 1
+}
+
+// reduceFaults leaves only faults that don't cost a lease, and makes clients change each VM less
+// often.
+func reduceFaults(c *Config) {
+	c.Mix.Weights = map[string]int{"Clog": 1, "DiskSlow": 1, "WallJump": 1}
+	c.Mix.Longest, c.Mix.Drop, c.Mix.Points = time.Second, 0, nil
+	c.Mix.Clients, c.Mix.Names, c.Mix.Think = 4, 16, 2*time.Second
+	c.Mix.Repeats, c.Mix.Updates = 0, 0
+}
+
+// IgnoredShutdowns has VMs ignore their power button.
+func IgnoredShutdowns(c *Config) {
+	QuickConvergence(c)
+	c.Mix.Deaf = 1
+}
+
+// Crowded creates more VMs than the machines can hold.
+func Crowded(c *Config) {
+	busy(c)
+	QuickConvergence(c)
+	c.Hosts, c.Mix.Small, c.Mix.Names = min(c.Hosts, 1), true, 16
+}
+
+// Contended has many VMs compete for the devices and ports of two hosts.
+func Contended(c *Config) {
+	c.useImageVMs()
+	c.Servers, c.Hosts, c.Spares = 1, 1, 0
+	c.Mix.Names, c.Mix.Think, c.Mix.Safety, c.Mix.Migrations, c.Mix.Backups = 20, 200*time.Millisecond, time.Minute, 0, 0
+	c.enablePoints(chance.Stream(c.Seed, "contended"), 2, false, world.ActionPoints[vmm.Remove].BothNames()...)
+}
+
+// RapidChanges makes clients change a VM again before its host has reported the previous change.
+func RapidChanges(c *Config) {
+	busy(c)
+	c.Mix.Clients, c.Mix.Repeats, c.Mix.Updates = 4, 0.8, 0
+	c.Mix.Late, c.Mix.Lateness = 0.2, 2*time.Second
+}
+
+// Updates updates a few VMs about as often as their builds finish. Messages are sometimes late, and
+// Nix collects garbage while two specs are in use.
+func Updates(c *Config) {
+	c.Mix.Clients, c.Mix.Names, c.Mix.Think = 4, 4, 4*time.Second
+	c.Mix.Repeats, c.Mix.Updates, c.Mix.Late, c.Mix.Lateness = 0, 0.5, 0.1, 5*time.Second
+	c.Mix.NixCollects = 0.3
+}
+
+// Snapshots takes and restores snapshots of a few VMs, while guests crash and leases expire.
+func Snapshots(c *Config) {
+	c.Servers, c.Mix.Names, c.Mix.Clients, c.Mix.Think = max(c.Servers, 3), 6, 4, time.Second
+	c.Mix.Files, c.Mix.Snapshots, c.Mix.Small, c.Mix.LateExit = 2, 0.8, false, 0.3
+	c.Mix.Weights = map[string]int{"Crash": 3, "OneWay": 3, "Isolate": 2, "Freeze": 2}
+	c.Mix.Every = 6 * time.Second
+}
+
+// Lagging has servers fall behind while many ask them.
+func Lagging(c *Config) {
+	busy(c)
+	c.Servers, c.Mix.Every, c.Mix.Longest = max(c.Servers, 3), time.Second, 5*time.Second
+	c.Mix.Weights = map[string]int{"Clog": 5, "DiskSlow": 3, "DiskStall": 3, "OneWay": 3, "Pause": 2, "Capacity": 3}
+}
+
+// Migrations runs live migrations, with crashes either before the handover or from then on. In the
+// second case streams don't break, so that enough migrations get that far.
+func Migrations(c *Config) {
+	c.useImageVMs()
+	c.Hosts = max(c.Hosts, 2)
+	c.Mix.Migrations, c.Mix.Snapshots, c.Mix.Think = 0.6, 0, time.Second
+	r := chance.Stream(c.Seed, "moving")
+	points := world.PointsFromHandover
+	c.Mix.StreamBreaks, c.Mix.StreamEnds, c.Mix.StreamSlow = 0, 0, chance.Pick(r, 0, 0.2)
+	if r.IntN(3) == 0 {
+		points = world.PointsBeforeHandover
+		c.Mix.StreamBreaks, c.Mix.StreamEnds = chance.Pick(r, 0, 0.2), chance.Pick(r, 0, 0.4)
+	}
+	c.enablePoints(r, 2, true, points...)
+	c.Mix.Volumes = r.IntN(2) == 0
+	if r.IntN(2) == 0 { // for one crash
+		c.Mix.Points[chance.Pick(r, world.PointsBeforeHandover...)] = false
+	}
+}
+
+// snapshotFailures takes and restores snapshots, with failures and daemon crashes.
+func snapshotFailures(c *Config) {
+	c.useImageVMs()
+	r := chance.Stream(c.Seed, "saving")
+	c.Mix.Snapshots, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.8, 0.4, 0, time.Second
+	c.enablePoints(r, 2, true, chance.Pick(r, world.ActionPoints[vmm.Snapshot], world.PointSnapshotSaved, world.PointSnapshotSaved).BothNames()...)
+}
+
+// Backups downloads and uploads snapshots, with broken transfers and crashes at their end.
+func Backups(c *Config) {
+	c.useImageVMs()
+	r := chance.Stream(c.Seed, "backing up")
+	c.Servers, c.Mix.Clients = max(c.Servers, 3), 4
+	c.Mix.Snapshots, c.Mix.Backups, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.9, 0.6, 0.2, 0, time.Second
+	c.enablePoints(r, 2, true, slices.Concat(world.PointUploaded.BothNames(), world.ActionPoints[vmm.Snapshot].BothNames())...)
+	c.Mix.Points[world.PointSnapshotAdded.Before], c.Mix.Points[world.PointSnapshotAdded.After] = true, true // few come that far
+}
+
+// Intruders has intruders, traitors, and servers that come and go.
+func Intruders(c *Config) {
+	c.Servers, c.Hosts, c.Mix.Intruders = max(c.Servers, 3), max(c.Hosts, 2), true
+	c.Mix.Weights = map[string]int{"Traitor": 4, "Evict": 1, "Replace": 2, "Join": 2, "Leave": 1, "Isolate": 2, "Crash": 1, "Readdress": 1}
+}
+
+// Relocating moves and copies servers, among crashes and partitions.
+func Relocating(c *Config) {
+	c.Servers, c.Hosts = max(c.Servers, 3), max(c.Hosts, 1)
+	c.Mix.Every, c.Mix.Longest = 4*time.Second, 30*time.Second
+	c.Mix.Weights = map[string]int{"CopyServer": 10, "MoveServers": 2, "Readdress": 1, "Crash": 2, "Isolate": 1, "OneWay": 1, "DiskStall": 1, "Join": 1}
+}
+
+// Shares gives most image VMs a share, which not every host supports.
+func Shares(c *Config) {
+	c.useImageVMs()
+	c.Servers = max(c.Servers, 3)
+	c.Mix.Shares, c.Mix.ShareFails, c.Mix.Snapshots, c.Mix.Migrations = 0.8, 0.3, 0, 0
+}
+
+// WarmStarts restarts a few VMs often, mostly from saved boots. Daemons crash while they save a boot or
+// extend leases.
+func WarmStarts(c *Config) {
+	c.useImageVMs()
+	c.Mix.Names, c.Mix.Clients, c.Mix.Think, c.Mix.SavedBoots = 8, 4, time.Second, 1
+	c.Mix.WarmStarts, c.Mix.WarmFails, c.Mix.LateExit, c.Mix.Snapshots, c.Mix.Migrations = 1, 0.3, 0.5, 0, 0
+	c.enablePoints(chance.Stream(c.Seed, "warming"), 2, true, slices.Concat(world.PointBootSaved.BothNames(), world.PointExtend.BothNames())...)
+	c.Mix.CrashGap = 15 * time.Second
+}
+
+// enablePoints enables each named crash point with probability 1/of: permanently, or for one crash.
+func (c *Config) enablePoints(r *rand.Rand, of int, always bool, names ...string) {
+	c.Mix.Points = map[string]bool{}
+	for _, name := range names {
+		if r.IntN(of) == 0 {
+			c.Mix.Points[name] = always
+		}
+	}
+}
+
+// Exploring has clients use all of the API, and faults that leave them time to.
+func Exploring(c *Config) {
+	reduceFaults(c)
+	QuickConvergence(c)
+	c.Mix.Files = max(c.Mix.Files, 1)
+	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
+	c.Mix.Explorers, c.Mix.Clients, c.Mix.Think, c.Mix.Safety = 6, 2, 200*time.Millisecond, 40*time.Second
+	c.Mix.Weights["Crash"], c.Mix.Weights["Settle"], c.Mix.Weights["Relabel"] = 1, 1, 1
+}
+
+// Containers has clients pull and run container images, while hosts are lost and disks fill up.
+func Containers(c *Config) {
+	c.useImageVMs()
+	c.Servers, c.Hosts = 3, min(c.Hosts, 2)
+	c.Mix.Containers, c.Mix.Clients, c.Mix.Files, c.Mix.Think, c.Mix.Safety = 3, 1, 2, 500*time.Millisecond, 90*time.Second
+	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2, "Confirmed": 1}
+	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
+}
+
+// shimCrashes crashes shims at some of their crash points.
+func shimCrashes(c *Config) {
+	r := chance.Stream(c.Seed, "shims")
+	var names []string
+	for _, k := range slices.Sorted(maps.Keys(world.ShimPoints)) {
+		names = append(names, world.ShimPoints[k].BothNames()...)
+	}
+	c.enablePoints(r, 3, false, names...)
+}
+
+// orphans kills shims on hosts where process VMs can survive them.
+func orphans(c *Config) {
+	QuickConvergence(c)
+	reduceFaults(c)
+	c.Mix.Uncontained, c.Mix.Orphan = true, 1
+	c.Mix.Weights, c.Mix.Every = map[string]int{"ShimKill": 4, "Crash": 1}, 3*time.Second
+}
+
+// Ballooning changes the memory of running VMs.
+func Ballooning(c *Config) {
+	c.useImageVMs()
+	c.Mix.Names, c.Mix.Updates, c.Mix.Snapshots, c.Mix.Migrations, c.Mix.Greedy = 2, 0.6, 0, 0.1, 0.1
+	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, true, world.ActionPoints[vmm.Balloon].BothNames()...)
+}
+
+// useImageVMs sets up a few image VMs that start reliably, as the base of a bias.
+func (c *Config) useImageVMs() {
+	QuickConvergence(c)
+	reduceFaults(c)
+	c.Mix.Files, c.Mix.Names, c.Mix.Small, c.Mix.Shares, c.Mix.WarmStarts = 1, 6, false, 0, 0
+	c.Mix.BuildFails, c.Mix.ForkFails, c.Mix.EarlyExit, c.Mix.LateExit, c.Mix.BootHangs = 0, 0, 0, 0, 0
+}

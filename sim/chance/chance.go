@@ -1,0 +1,41 @@
+package chance
+
+import (
+	"math/rand/v2"
+	"time"
+)
+
+// Stream derives a named stream from a seed. An extra draw from one stream doesn't change the others.
+func Stream(seed uint64, name string) *rand.Rand {
+	h := uint64(0xcbf29ce484222325)
+	for i := range len(name) {
+		h = (h ^ uint64(name[i])) * 0x100000001b3
+	}
+	return rand.New(rand.NewPCG(seed, Scramble(h)))
+}
+
+// Scramble is the finalizer of SplitMix64: every bit of x affects every bit of the result.
+func Scramble(x uint64) uint64 {
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}
+
+// Occurs returns true with probability p.
+func Occurs(r *rand.Rand, p float64) bool { return p > 0 && r.Float64() < p }
+
+// Uniform returns a random duration in [lo, hi], in nanoseconds.
+func Uniform(r *rand.Rand, lo, hi time.Duration) int64 {
+	if hi <= lo {
+		return int64(lo)
+	}
+	return int64(lo) + r.Int64N(int64(hi-lo)+1)
+}
+
+// Exponential returns an exponentially distributed duration in nanoseconds, capped at most.
+func Exponential(r *rand.Rand, mean, most time.Duration) int64 {
+	return min(int64(r.ExpFloat64()*float64(mean)), int64(most))
+}
+
+// Pick returns a random argument.
+func Pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }

@@ -1,0 +1,248 @@
+package check
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// capacityChecker checks at every index that the VMs on a host fit the real machine. The checker keeps
+// its own sums, which must equal the allocation in the state.
+//
+// A restored cluster may find volumes that have grown or moved since its backup. Only that difference
+// may exceed a disk, and nothing else may then add to it.
+type capacityChecker struct {
+	vms          map[string]reservation // by name
+	used         map[uint64]reservation // by node
+	touchedNodes []uint64               // nodes that the entry has touched
+	touchedVMs   []string               // VMs that the step has touched
+	// since has the oldest spec generation that each incarnation has had.
+	since map[incarnation]uint32
+	// lastDisk has the MiB of each node at its last check, without what a restored cluster has found.
+	lastDisk map[uint64]uint64
+	// backupVolumes has the volumes in the backup of a restored cluster, by name.
+	backupVolumes map[string]*logv1.ClusterVolume
+}
+
+type incarnation struct {
+	uid   string
+	index uint64 // one entry may place many
+}
+
+// reservation is the reservation of one VM on a node, or the sum for a node.
+type reservation struct {
+	node                    uint64
+	vcpus, memory, disk, vm uint64
+}
+
+func (ck *capacityChecker) subscribe(w *env) {
+	eachGeneration(w, func() { *ck = capacityChecker{since: map[incarnation]uint32{}, lastDisk: map[uint64]uint64{}} })
+	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.State) })
+	on(w, func(e world.StateFollowed) { ck.checkReservations(w, e.State) })
+	on(w, func(e world.StateLoaded) { ck.loadState(w, &w.Newest, e.State) })
+	on(w, func(world.RestoreBegun) {
+		ck.backupVolumes = map[string]*logv1.ClusterVolume{}
+		w.Backup.Volumes(func(v *logv1.ClusterVolume) bool {
+			ck.backupVolumes[v.Name] = v
+			return true
+		})
+	})
+}
+
+func (h reservation) plus(o reservation) reservation {
+	return reservation{h.node, h.vcpus + o.vcpus, h.memory + o.memory, h.disk + o.disk, h.vm + o.vm}
+}
+
+func (h reservation) minus(o reservation) reservation {
+	return reservation{h.node, h.vcpus - o.vcpus, h.memory - o.memory, h.disk - o.disk, h.vm - o.vm}
+}
+
+// onEntry checkers every node that one entry has touched.
+func (ck *capacityChecker) onEntry(w *env, n *newest.State, v *cluster.State) {
+	ck.touchedNodes = append(ck.touchedNodes[:0], n.ChangedNodes...)
+	for _, c := range n.ChangedVMs {
+		ck.trackVM(c.Name, c.New)
+		ck.touchedVMs = append(ck.touchedVMs, c.Name)
+	}
+	for _, id := range ck.touchedNodes {
+		ck.checkNode(w, n, v, id)
+	}
+}
+
+// loadState recomputes and checks all sums from a whole state.
+func (ck *capacityChecker) loadState(w *env, n *newest.State, v *cluster.State) {
+	ck.vms, ck.used, ck.touchedNodes, ck.touchedVMs = map[string]reservation{}, map[uint64]reservation{}, nil, nil
+	v.VMs("", func(vm *logv1.VM) bool {
+		ck.trackVM(vm.Name, vm)
+		ck.touchedVMs = append(ck.touchedVMs, vm.Name)
+		return true
+	})
+	v.Nodes(func(node *logv1.Node) bool {
+		ck.touchNode(node.Id)
+		return true
+	})
+	for _, id := range ck.touchedNodes { // all members, and all nodes with placements
+		ck.checkNode(w, n, v, id)
+	}
+	ck.checkReservations(w, v)
+}
+
+// trackVM updates the reservations of a VM, including that of its migration. A nil vm was deleted.
+func (ck *capacityChecker) trackVM(name string, vm *logv1.VM) {
+	ck.setReservation(name, vm.GetPlacement())
+	ck.setReservation(name+"/other", vm.GetMigration().GetOther())
+}
+
+func (ck *capacityChecker) setReservation(name string, p *logv1.Placement) {
+	was, is := ck.vms[name], reservation{}
+	if p != nil {
+		is = reservation{p.NodeId, uint64(p.Vcpus), p.MemoryMib, p.DiskMib, 1}
+	}
+	if was == is {
+		return
+	}
+	if was.vm > 0 {
+		ck.used[was.node] = ck.used[was.node].minus(was)
+		if ck.used[was.node].vm == 0 {
+			delete(ck.used, was.node)
+		}
+		delete(ck.vms, name)
+		ck.touchNode(was.node)
+	}
+	if is.vm > 0 {
+		u := ck.used[is.node]
+		u.node = is.node
+		ck.used[is.node] = u.plus(is)
+		ck.vms[name] = is
+		ck.touchNode(is.node)
+	}
+}
+
+func (ck *capacityChecker) touchNode(node uint64) {
+	if !slices.Contains(ck.touchedNodes, node) {
+		ck.touchedNodes = append(ck.touchedNodes, node)
+	}
+}
+
+// checkNode compares the sums for a node with its recorded allocation and its real capacity.
+func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, id uint64) {
+	node, u := n.Nodes[id], ck.used[id]
+	if node == nil {
+		if u.vm > 0 {
+			w.FailRun("a VM is placed on a member", "index %d: a VM is placed on %d, which is not a node", n.Index, id)
+		}
+		return
+	}
+	h := node.GetHost()
+	for _, p := range n.Snapshots {
+		if p.NodeId == id {
+			u.disk += p.DiskMib
+		}
+	}
+	a := h.GetAllocated()
+	if h == nil && u.vm == 0 {
+		return // no host any more: its volumes are lost
+	}
+	var found uint64
+	for _, name := range n.VolumesOn(id) { // accounted beside VMs
+		u.disk += n.Volumes[name].Spec.SizeMib
+		found += ck.foundMiB(w, n.Volumes[name])
+	}
+	for _, c := range n.CopiesOn(id) {
+		u.disk += c.SizeMib
+	}
+	decided, before := u.disk-found, ck.lastDisk[id]
+	ck.lastDisk[id] = decided
+	if uint64(a.GetVcpus()) != u.vcpus || a.GetMemoryMib() != u.memory || a.GetDiskMib() != u.disk || uint64(h.GetInstances()) != u.vm {
+		w.FailRun("the ledger is the sum of the VMs", "index %d, %s: the ledger says %d vcpus, %d MiB, %d VMs; placed are %d, %d, %d",
+			n.Index, node.Name, a.GetVcpus(), a.GetMemoryMib(), h.GetInstances(), u.vcpus, u.memory, u.vm)
+	}
+	if u.vm == 0 && u.disk == 0 {
+		return
+	}
+	w.checks["capacity"]++
+	factor, c := uint64(n.Meta.GetSettings().GetVcpuOvercommitMilli()), w.MachineOf(id).Capacity
+	mayExceed := decided <= min(before, c.DiskMib)
+	if u.vcpus*1000 > uint64(c.Vcpus)*factor || u.memory > c.MemoryMib || u.disk > c.DiskMib && !mayExceed {
+		w.FailRun("capacity is never exceeded", "index %d, %s: placed are %d vcpus, %d MiB memory, %d MiB disk; it has %d (x %d/1000), %d, %d",
+			n.Index, node.Name, u.vcpus, u.memory, u.disk, c.Vcpus, factor, c.MemoryMib, c.DiskMib)
+	}
+}
+
+// foundMiB returns how much of a volume came to its host between the backup and the restore.
+func (ck *capacityChecker) foundMiB(w *env, v *logv1.ClusterVolume) uint64 {
+	last := w.BeforeDisaster.Volumes[v.Name]
+	if last.GetNodeId() != v.NodeId && !slices.ContainsFunc(last.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == v.NodeId }) {
+		return 0
+	}
+	mib := min(v.Spec.SizeMib, last.Spec.SizeMib)
+	if saved := ck.backupVolumes[v.Name]; saved.GetNodeId() == v.NodeId {
+		mib -= min(mib, saved.Spec.SizeMib)
+	}
+	return mib
+}
+
+// checkReservations checks that each VM changed by this step reserves enough for every spec that it
+// may run.
+func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
+	for _, name := range ck.touchedVMs {
+		vm := v.VM(name)
+		p := vm.GetPlacement()
+		if p == nil {
+			continue
+		}
+		if need := plainDiskMiB(vm.Spec); p.DiskMib < need {
+			w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, p.DiskMib)
+		}
+		runs := vm.GetStatus().GetSpecGeneration()
+		for _, spec := range ck.runnableSpecs(v, vm) {
+			if p.Vcpus < spec.Vcpus || p.MemoryMib < spec.MemoryMib || runs == vm.SpecGeneration && (p.Vcpus != spec.Vcpus || p.MemoryMib != spec.MemoryMib) {
+				w.FailRun("what is accounted is what was asked", "VM %s asks for %d vcpus and %d MiB in a spec that may run, accounted are %d and %d",
+					vm.Name, spec.Vcpus, spec.MemoryMib, p.Vcpus, p.MemoryMib)
+			}
+		}
+	}
+	ck.touchedVMs = ck.touchedVMs[:0]
+}
+
+// runnableSpecs returns the specs that a VM may run: the newest, the running one and those between.
+// If the newest is not built, the last built one is included.
+func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv1.VMSpec {
+	at := incarnation{vm.Uid, vm.Placement.Incarnation.GetIndex()}
+	since, ok := ck.since[at]
+	if !ok || vm.SpecGeneration < since {
+		since = vm.SpecGeneration
+		ck.since[at] = since
+	}
+	list, runs := []*logv1.VMSpec{vm.Spec}, vm.GetStatus().GetSpecGeneration()
+	if runs == vm.SpecGeneration {
+		return list
+	}
+	built := vm.Runner != nil || !vmspec.NixBuilt(vm.Spec)
+	for _, g := range slices.Backward(v.History(vm.Name)) {
+		if runs != 0 && (g.SpecGeneration == runs || g.SpecGeneration >= max(runs, since)) || !built && g.Runner != nil {
+			list = append(list, g.Spec)
+		}
+		built = built || g.Runner != nil
+	}
+	return list
+}
+
+// plainDiskMiB returns the size of a spec's disks, without writable layers.
+func plainDiskMiB(s *logv1.VMSpec) uint64 {
+	mib := s.GetFlake().GetConfig().GetDiskMib()
+	for _, d := range s.GetImage().GetDisks() {
+		if d.Name != bootspec.LayerDisk {
+			mib += d.SizeMib
+		}
+	}
+	for _, v := range s.GetNixos().GetVolumes() {
+		mib += v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()
+	}
+	return mib
+}

@@ -1,0 +1,134 @@
+package check
+
+import (
+	"fmt"
+	"maps"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/coverage"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Checkers has all checkers of a world. Most of them observe events. The others run when a method is called.
+type Checkers struct{ w *env }
+
+// env is a world as checkers see it: with its clients, and with the checkers whose records others read.
+type env struct {
+	*world.World
+	clients *client.Pool
+	checks  map[string]int // by the name of the checker
+	used    coverage.Fields
+	// patience, if set, replaces convergenceLimit.
+	patience time.Duration
+
+	access    accessChecker
+	requests  requestsChecker
+	disks     disksChecker
+	volumes   volumesChecker
+	snapshots snapshotsChecker
+	images    imagesChecker
+	specs     specsChecker
+	quiet     quietChecker
+}
+
+// A checker subscribes to the events that it needs.
+type checker interface{ subscribe(*env) }
+
+// Names lists all checkers.
+var Names = []string{
+	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks",
+	"drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels",
+	"logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares",
+	"snapshots", "specs", "spread", "starts", "states", "status", "undisturbed", "updates", "volumes", "warm", "watch", "witness",
+	"words",
+}
+
+// New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
+// take to converge.
+func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers {
+	e := &env{World: w, clients: clients, checks: map[string]int{}, used: coverage.Fields{}, patience: patience}
+	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
+	// layers reads what images has recorded for the same entry.
+	for _, c := range []checker{
+		&copiesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &logsChecker{}, &statesChecker{},
+		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
+		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
+		&e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
+		&addressesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
+		&rootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{},
+	} {
+		c.subscribe(e)
+	}
+	return &Checkers{e}
+}
+
+// on subscribes to an event.
+func on[E world.Event](w *env, f func(E)) { world.Observe(w.World, f) }
+
+// onEntry subscribes to each log entry, for a checker that only reads the newest state.
+func onEntry(w *env, f func(*env, *newest.State)) {
+	on(w, func(world.EntryApplied) { f(w, &w.Newest) })
+}
+
+// onGap subscribes to the states that are loaded because entries were missed.
+func onGap(w *env, f func(*cluster.State)) {
+	on(w, func(e world.StateLoaded) {
+		if e.Gap {
+			f(e.State)
+		}
+	})
+}
+
+// eachGeneration calls reset now, and whenever the cluster is lost. Records of the log can't span a restore.
+func eachGeneration(w *env, reset func()) {
+	reset()
+	on(w, func(world.ClusterLost) { reset() })
+}
+
+// CheckEnd waits for a healed world to converge, and checks the whole run.
+func (c *Checkers) CheckEnd() {
+	w := c.w
+	if checkConvergence(w); w.IsOver() {
+		return
+	}
+	w.quiet.awaitQuiet(w)
+	for i := range w.clients.Workload.Names {
+		if !w.IsOver() {
+			w.clients.Do(&client.Operation{Verb: client.Get, Name: fmt.Sprintf("vm%d", i)})
+		}
+	}
+	if !w.IsOver() {
+		checkHistories(w)
+	}
+	if v := w.View(); !w.IsOver() && v != nil {
+		checkAcknowledged(w, v)
+		checkQueries(w, v)
+	}
+}
+
+// CheckHistories checks the operations of the clients so far.
+func (c *Checkers) CheckHistories() { checkHistories(c.w) }
+
+// CheckQuorum checks that a world makes progress while only a quorum is healed.
+func (c *Checkers) CheckQuorum() { checkQuorum(c.w) }
+
+// AwaitConvergence breaks a promise unless the world converges in time. since names the last disturbance.
+func (c *Checkers) AwaitConvergence(promise, since string) { c.w.awaitConvergence(promise, since) }
+
+// LeaseRecoveryLimit returns how long a connected host may be without a lease.
+func (c *Checkers) LeaseRecoveryLimit() time.Duration { return c.w.leaseRecoveryLimit() }
+
+// StartWatcher starts a client that watches the cluster, and checks what it receives.
+func (c *Checkers) StartWatcher() { startWatcher(c.w) }
+
+// Count counts a check that another package has made.
+func (c *Checkers) Count(checker string) { c.w.checks[checker]++ }
+
+// Counts returns the number of checks, by checker. A checker without checks has proved nothing.
+func (c *Checkers) Counts() map[string]int { return maps.Clone(c.w.checks) }
+
+// Used returns the fields that the commands in the log have set.
+func (c *Checkers) Used() coverage.Fields { return c.w.used }

@@ -1,0 +1,37 @@
+package check
+
+import (
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/hosttest"
+)
+
+// contractChecker holds simulated hosts to the contract of the real runner (package vmm/hosttest).
+// Reports must be consistent with the actions and with earlier reports.
+type contractChecker struct {
+	hosts map[*world.Machine]*hosttest.Contract
+}
+
+func (ck *contractChecker) subscribe(w *env) {
+	ck.hosts = map[*world.Machine]*hosttest.Contract{}
+	on(w, func(e world.DaemonStarted) { ck.contractOf(e.Daemon.Machine).Begins() })
+	on(w, func(e world.ActionOrdered) { ck.contractOf(e.Daemon.Machine).Ordered(e.Action) })
+	on(w, func(e world.HostObserved) { ck.onObservation(w, e.Machine, e.Observed) })
+	on(w, func(e world.MachineCloned) { delete(ck.hosts, e.Clone) }) // its earlier reports were about other files
+}
+
+// onObservation checks a host's observation before the node gets it.
+func (ck *contractChecker) onObservation(w *env, m *world.Machine, o core.Observed) {
+	w.checks["contract"]++
+	for _, why := range ck.contractOf(m).Observed(vmm.Observed(o)) {
+		w.FailRun("a host keeps its contract", "%s: %s", m.Name, why)
+	}
+}
+
+func (ck *contractChecker) contractOf(m *world.Machine) *hosttest.Contract {
+	if ck.hosts[m] == nil {
+		ck.hosts[m] = &hosttest.Contract{}
+	}
+	return ck.hosts[m]
+}

@@ -1,0 +1,105 @@
+package check
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// drainsChecker checks when VMs leave their hosts:
+//   - A drain moves a VM only to another host with enough free resources, and within its parallel
+//     limit.
+//   - A drain never moves a VM with on_host_loss wait.
+//   - An offline migration needs no drain, but must not separate such a VM from its disks.
+//   - A drain is reported as done only if no VM is leaving, and none that can move is left.
+//   - At rest, a drained host has no VM that could move, and runs none that should be stopped.
+type drainsChecker struct{}
+
+func (ck *drainsChecker) subscribe(w *env) {
+	onEntry(w, ck.onEntry)
+}
+
+func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
+	for _, id := range n.ChangedNodes {
+		if d := n.Nodes[id].GetDrain(); d.GetDone() && !n.Meta.DrainMore && slices.ContainsFunc(n.VMsOn(id), func(name string) bool { return n.VMs[name].Placement.Leaving && n.VMs[name].Migration == nil }) {
+			w.FailRun("a drain empties its host", "index %d: the drain of %s is reported as done, and a VM is still leaving", n.Index, n.Nodes[id].Name)
+		}
+	}
+	for _, c := range n.ChangedVMs {
+		was, is := c.Old.GetPlacement(), c.New.GetPlacement()
+		if was != nil && was.Leaving && is != nil && !keepsPlacement(c.Old, c.New) &&
+			is.NodeId == was.NodeId && n.Nodes[is.NodeId].GetDrain() != nil {
+			w.FailRun("a drain empties its host", "index %d: %s comes back to %s, which is drained", n.Index, c.Name, is.Node)
+		}
+		if !is.GetLeaving() || was.GetLeaving() && keepsPlacement(c.Old, c.New) {
+			continue
+		}
+		w.checks["drains"]++
+		node, under := n.Nodes[is.NodeId], 0
+		// any order: a number
+		for _, vm := range n.VMs {
+			if p := vm.GetPlacement(); p != nil && p.NodeId == is.NodeId && p.Leaving {
+				under++
+			}
+		}
+		switch bound := int(node.GetDrain().GetParallel()); {
+		case c.New.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING:
+			w.CountEvent("LeavesOffline")
+			if staysOnHost(c.New) && (world.HasWritableDisks(c.New.Spec) || len(c.New.Spec.Volumes) > 0) {
+				w.FailRun("a drain moves what it may", "index %d: %s leaves %s, where its disks are, and for which it waits", n.Index, c.Name, is.Node)
+			}
+		case is.UnlessRun:
+			w.CountEvent("NotStarted")
+		case node.GetDrain() == nil || !node.Cordoned:
+			w.FailRun("a drain moves what it may", "index %d: %s leaves %s, which is not drained", n.Index, c.Name, is.Node)
+		case staysOnHost(c.New):
+			w.FailRun("a drain moves what it may", "index %d: %s leaves %s, for which it waits", n.Index, c.Name, is.Node)
+		case c.New.Run && !hasRoomElsewhere(n, c.New):
+			w.FailRun("a drain moves what it may", "index %d: %s is stopped on %s, and no other host has enough free resources", n.Index, c.Name, is.Node)
+		case under > bound:
+			w.FailRun("a drain keeps to its bound", "index %d: %d VMs are leaving %s at a time, and %d may", n.Index, under, is.Node, bound)
+		}
+	}
+}
+
+// drainMismatch describes the unfinished drain work for a placed VM, or returns "".
+func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
+	p := vm.GetPlacement()
+	if p == nil {
+		return ""
+	}
+	d, phase := v.Node(p.NodeId).GetDrain(), vm.GetStatus().GetPhase()
+	good := phase == logv1.Phase_PHASE_STOPPED
+	ended := vm.Run && !p.Held && (good || phase == logv1.Phase_PHASE_FAILED) && newest.ForbidsRestart(vm.Spec.Restart, good)
+	switch {
+	case p.Leaving:
+		return "is still leaving its host"
+	case d.GetDone() && !ended && !staysOnHost(vm):
+		return "is still on its host, whose drain is reported as done"
+	case d == nil && p.Held:
+		return "is kept stopped on a host that is not drained"
+	case d == nil, ended:
+	case staysOnHost(vm):
+		if d.StopLocal && vm.Run && !p.Held {
+			return "is not stopped on its host, which is drained"
+		}
+	case !vm.Run:
+		return "is stopped, and has not left its host, which is drained"
+	case !w.fitsNowhere(v, vm, false):
+		e, _ := v.Explain(vm.Name)
+		return fmt.Sprintf("has not left %s, which is drained, and another host has room: %v", p.Node, e.Verdicts)
+	}
+	return ""
+}
+
+// hasRoomElsewhere reports whether another usable host has the labels, CPUs and memory for a VM.
+func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
+	return slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool {
+		usable := !o.Cordoned && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
+		return usable && o.Id != vm.Placement.NodeId && hasLabels(o, vm) && hasFeatures(o, vm) && hasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
+	})
+}

@@ -1,0 +1,215 @@
+package check
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// effectsChecker compares each request with what its entry has changed:
+//   - A refused request and a dry run change no resource, and leave no event.
+//   - The result of an accepted request has the requested values, labels and annotations.
+//   - A request that changes a resource advances its change revision.
+//   - The spec, pins and addresses of a VM change only on request.
+//   - An existing resource is not reported as missing.
+//   - Valid settings are refused only because of a VM.
+//
+// The checker covers all clients, including the explorers, for which no sequential model exists.
+type effectsChecker struct {
+	// idle is set if the previous entry left no placements or drains for the next one to continue.
+	idle bool
+}
+
+const (
+	noEffect  = "a refusal or a dry run changes nothing"
+	hasEffect = "a request has its effect"
+)
+
+func (ck *effectsChecker) subscribe(w *env) {
+	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
+	onGap(w, func(*cluster.State) { ck.idle = false })
+}
+
+func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
+	idle := ck.idle
+	ck.idle = !n.Meta.PlaceMore && !n.Meta.DrainMore
+	cmd, resp := w.requestOf(entry)
+	if cmd == nil {
+		for _, c := range n.ChangedVMs {
+			if c.New != nil && c.Old != nil && !proto.Equal(userFields(c.Old), userFields(c.New)) {
+				w.FailRun("a VM changes only on request", "index %d: %s had %v, and has %v", n.Index, c.Name, userFields(c.Old), userFields(c.New))
+			}
+		}
+		return
+	}
+	w.checks["effects"]++
+	name := client.OpName(cmd)
+	if resp.Error == nil && !isDryRun(cmd) {
+		if !hasRequestedValues(cmd, resp) {
+			w.FailRun(hasEffect, "index %d: %s %v returns %v", n.Index, name, cmd, resp)
+		}
+		if op, a := cmd.GetAnnounce(), resp.GetArtifact(); op != nil && !op.Gone && IsCollectable(a) && a.UnusedSince < n.Meta.LoggedTime {
+			w.FailRun(hasEffect, "index %d: the upload of the unused file %.8s has not restarted its hour", n.Index, a.Digest)
+		}
+		if why := tagsMismatch(cmd, resp); why != "" {
+			w.FailRun(hasEffect, "index %d: after %s, %s", n.Index, name, why)
+		}
+		return
+	}
+	if deniesExisting(n, cmd, resp.Error) {
+		w.FailRun(hasEffect, "index %d: %s %v returns %v", n.Index, name, cmd, resp.Error)
+	}
+	if s := cmd.GetSetSettings().GetSettings(); s != nil && resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION && !mayConflict(s, n) {
+		w.FailRun(hasEffect, "index %d: the settings %v conflict with no VM, and are refused: %v", n.Index, s, resp.Error)
+	}
+	for i := range entry {
+		switch entry[i].Record.(type) {
+		case cluster.Resource, *logv1.Event, *logv1.Removed, *logv1.User, *logv1.Token, *logv1.Session:
+			if idle {
+				w.FailRun(noEffect, "index %d: %s returns the error %v, and changes %q", n.Index, name, resp.Error, entry[i].Key)
+			}
+		}
+	}
+}
+
+// userFields returns the part of a VM that no host and no leader may change. The addresses that
+// only an earlier spec needs are left out.
+func userFields(vm *logv1.VM) *logv1.VM {
+	return &logv1.VM{
+		Uid: vm.Uid, SpecGeneration: vm.SpecGeneration, RunGeneration: vm.RunGeneration, Pins: vm.Pins, Tags: vm.Tags,
+		Attachments: vm.Attachments[:min(len(vm.Attachments), len(vm.Spec.Networks))],
+	}
+}
+
+// requestOf returns the client's request that an entry has answered for the first time, or nil.
+func (w *env) requestOf(entry []cluster.Change) (*logv1.Command, *logv1.Response) {
+	for i := range entry {
+		if r, ok := entry[i].Record.(*logv1.DedupeRecord); ok && r.Index == entry[i].Index {
+			return w.access.commands[r.Key], r.Response
+		}
+	}
+	return nil, nil
+}
+
+// isDryRun reports whether the operation of a command has validate_only set.
+func isDryRun(cmd *logv1.Command) bool {
+	op, ok := oneofValue(cmd, "op").(interface{ GetValidateOnly() bool })
+	return ok && op.GetValidateOnly()
+}
+
+// oneofValue returns the message in a oneof, or nil.
+func oneofValue(of proto.Message, name protoreflect.Name) proto.Message {
+	m := of.ProtoReflect()
+	f := m.WhichOneof(m.Descriptor().Oneofs().ByName(name))
+	if f == nil {
+		return nil
+	}
+	return m.Get(f).Message().Interface()
+}
+
+// deniesExisting reports whether an error calls an existing resource missing. A request with a uid may
+// mean an earlier resource of that name.
+func deniesExisting(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
+	if op, ok := oneofValue(cmd, "op").(interface{ GetUid() string }); ok && op.GetUid() != "" || cmd.IfUid != "" || cmd.GetRemoveNode().GetNodeId() != 0 {
+		return false
+	}
+	_, name, _ := strings.Cut(err.GetMessage(), `"`)
+	name, _, _ = strings.Cut(name, `"`)
+	switch err.GetReason() {
+	case "VMNotFound":
+		return n.VMs[name] != nil
+	case "NodeNotFound":
+		return n.NodeByName(name).GetHost() != nil && !n.NodeByName(name).Lost
+	case "SnapshotNotFound":
+		return n.Snapshots[name] != nil
+	case "VolumeNotFound", "SpecVolumeNotFound":
+		return n.Volumes[name] != nil && !n.Volumes[name].Deleting
+	}
+	return false
+}
+
+// mayConflict reports whether new settings may be too tight for the existing VMs.
+func mayConflict(s *logv1.Settings, n *newest.State) bool {
+	return s.VcpuOvercommitMilli != 0 || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
+		return vm.Spec.LeaseMs != 0 && vm.Spec.LeaseMs < 3*s.RenewMs || s.MaxVmLeaseMs != 0 && vm.Spec.LeaseMs > s.MaxVmLeaseMs
+	})
+}
+
+// hasRequestedValues reports whether the result of an accepted command is what its client asked for.
+func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
+	vm, node, volume := resp.GetVm(), resp.GetNode(), resp.GetVolume()
+	switch op := oneofValue(cmd, "op").(type) {
+	case *logv1.CreateVMOp:
+		return vm.Run && vm.SpecGeneration == 1 && proto.Equal(vm.WrittenSpec, op.Spec) && strings.HasPrefix(vm.Name, cmp.Or(op.Name, op.NamePrefix))
+	case *logv1.UpdateVMOp:
+		return vm.Name == op.Name && vm.Uid == cmp.Or(op.Uid, vm.Uid) && !vm.Deleting
+	case *logv1.DeleteVMOp:
+		return vm.Deleting && !vm.Run && vm.Uid == cmp.Or(op.Uid, vm.Uid) && (vm.DeleteVolumes || !op.Volumes)
+	case *logv1.PowerOp:
+		return vm.Run == op.Run && !(vm.Paused && (op.Restart || !op.Run))
+	case *logv1.PauseOp:
+		return vm.Paused == op.Paused
+	case *logv1.MigrateVMOp:
+		m := vm.Migration
+		return m.Offline == op.Offline && m.From != op.To && (m.Other == nil || m.To == cmp.Or(op.To, m.To))
+	case *logv1.CordonOp:
+		return node.Cordoned == op.Cordoned
+	case *logv1.DrainOp:
+		return node.Cordoned && node.Drain != nil
+	case *logv1.RestoreNodeOp:
+		return !node.Cordoned && node.Drain == nil
+	case *logv1.CreateVolumeOp:
+		return volume.Name == op.Name && volume.Spec.SizeMib == op.Spec.GetSizeMib() && volume.Node == cmp.Or(op.Host, volume.Node)
+	case *logv1.GrowVolumeOp:
+		return volume.Spec.SizeMib == op.SizeMib
+	case *logv1.CreateNetworkOp:
+		return resp.GetNetwork().Name == op.Name && resp.GetNetwork().Spec.Cidr == op.Spec.GetCidr()
+	case *logv1.CreateSnapshotOp:
+		return resp.GetSnapshot().Vm == op.Vm
+	case *logv1.TagOp:
+		return resp.GetArtifact().Name == op.Name
+	case *logv1.SetSettingsOp:
+		merged := proto.CloneOf(resp.GetSettings())
+		proto.Merge(merged, op.Settings)
+		return proto.Equal(merged, resp.GetSettings())
+	}
+	return true
+}
+
+// tagsMismatch describes wrong labels, annotations or a wrong change revision in a result, or
+// returns "".
+func tagsMismatch(cmd *logv1.Command, resp *logv1.Response) string {
+	r, ok := oneofValue(resp, "result").(cluster.Resource)
+	if !ok {
+		return ""
+	}
+	switch c, tags := cmd.Tags, r.GetTags(); {
+	case (c != nil || r.GetRevision() == resp.Revision) && r.GetChangeRevision() != resp.Revision:
+		return fmt.Sprintf("the change revision is %d", r.GetChangeRevision())
+	case !isPatched(tags.GetLabels(), c.GetLabels(), c.GetRemoveLabels()), !isPatched(tags.GetAnnotations(), c.GetAnnotations(), c.GetRemoveAnnotations()):
+		return fmt.Sprintf("the change %v has led to %v", c, tags)
+	}
+	return ""
+}
+
+// isPatched reports whether m has all values of set, and no other key of removed.
+func isPatched(m, set map[string]string, removed []string) bool {
+	want := map[string]string{}
+	maps.Copy(want, m)
+	for _, key := range removed {
+		delete(want, key)
+	}
+	maps.Copy(want, set)
+	return maps.Equal(m, want)
+}

@@ -1,0 +1,102 @@
+package check
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// A tag names one container image. Only a complete pull moves the tag, and only a user removes it. A
+// VM gets the image that its tag names at its creation, and keeps that image and its kernel.
+type imagesChecker struct {
+	images map[string]*logv1.ArtifactRecord // container images, by digest
+}
+
+const (
+	oneImage   = "a tag names one image"
+	keepsTag   = "a tag changes only on request"
+	keepsImage = "a VM keeps its image and its kernel"
+)
+
+func (ck *imagesChecker) subscribe(w *env) {
+	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
+	onGap(w, ck.loadState)
+}
+
+func (ck *imagesChecker) loadState(v *cluster.State) {
+	ck.images = map[string]*logv1.ArtifactRecord{}
+	v.Artifacts(func(a *logv1.ArtifactRecord) bool {
+		if a.Container != nil {
+			ck.images[a.Digest] = a
+		}
+		return true
+	})
+}
+
+// resolveTag returns the digests of the images with a tag.
+func (ck *imagesChecker) resolveTag(tag string) (digests []string) {
+	for _, a := range world.SortedValues(ck.images) {
+		if slices.Contains(a.Container.References, tag) {
+			digests = append(digests, a.Digest)
+		}
+	}
+	return digests
+}
+
+func (ck *imagesChecker) onEntry(w *env, n *newest.State, changes []cluster.Change) {
+	var touched []*logv1.ArtifactRecord // before and after the entry
+	for i := range changes {
+		if digest, ok := changes[i].Artifact(); ok {
+			a, _ := changes[i].Record.(*logv1.ArtifactRecord)
+			touched = append(touched, ck.images[digest], a)
+			if ck.images[digest] = a; a.GetContainer() == nil {
+				delete(ck.images, digest)
+			}
+		}
+	}
+	for _, a := range touched {
+		for _, tag := range a.GetContainer().GetReferences() {
+			ck.checkTag(w, n, tag, a.Digest)
+		}
+	}
+	for _, c := range n.ChangedVMs {
+		if c.New.GetWrittenSpec().GetContainer() != nil {
+			ck.checkVM(w, n, c)
+		}
+	}
+}
+
+// checkTag checks a tag that an image has, or had before the entry.
+func (ck *imagesChecker) checkTag(w *env, n *newest.State, tag, digest string) {
+	w.checks["images"]++
+	deletes := func(op *client.Operation) bool {
+		name := op.Command.GetDeleteImage().GetName()
+		return name == tag || name == "sha256:"+digest
+	}
+	switch digests := ck.resolveTag(tag); {
+	case len(digests) > 1:
+		w.FailRun(oneImage, "index %d: %s names %.8s", n.Index, tag, digests)
+	case len(digests) == 0 && !slices.ContainsFunc(w.clients.History, deletes):
+		w.FailRun(keepsTag, "index %d: %s no longer names an image, and no user has deleted it", n.Index, tag)
+	}
+}
+
+func (ck *imagesChecker) checkVM(w *env, n *newest.State, c newest.VMChange) {
+	w.checks["images"]++
+	was, is := c.Old.GetSpec().GetImage(), c.New.Spec.GetImage()
+	root := bootspec.RootOf(is).GetSource().GetDigest()
+	if c.Old.GetUid() != c.New.Uid {
+		tag, _ := vmspec.ImageReference("", c.New.WrittenSpec.GetContainer().Reference)
+		if digests := ck.resolveTag(tag); !slices.Contains(digests, root) {
+			w.FailRun(oneImage, "index %d: %s is created with %.8s, and %s names %.8s", n.Index, c.Name, root, tag, digests)
+		}
+	} else if c.Old.WrittenSpec.GetContainer() != nil && (root != bootspec.RootOf(was).Source.Digest || is.Kernel.Digest != was.Kernel.Digest) {
+		w.FailRun(keepsImage, "index %d: %s booted %v, and now boots %v", n.Index, c.Name, was, is)
+	}
+}

@@ -1,0 +1,58 @@
+package check
+
+import (
+	"slices"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// The writable layer of a VM reserves its size divided by the overcommit factor, and each VOLUME path
+// of its image has a volume. The layer is a disk of the VM, so disksChecker checks its bytes.
+type layersChecker struct{}
+
+const (
+	layerCounted  = "a layer counts with the overcommit factor"
+	pathHasVolume = "each VOLUME path has a volume"
+)
+
+func (ck *layersChecker) subscribe(w *env) {
+	onEntry(w, ck.onEntry)
+}
+
+func (ck *layersChecker) onEntry(w *env, n *newest.State) {
+	for _, c := range n.ChangedVMs {
+		vm := c.New
+		if vm.GetWrittenSpec().GetContainer() == nil {
+			continue
+		}
+		w.checks["layers"]++
+		if p, want := vm.Placement, reservedDisk(vm.Spec, n.Meta.Settings); p.GetIncarnation().GetIndex() == n.Index && p.DiskMib != want {
+			w.FailRun(layerCounted, "index %d: %s reserves %d MiB on %s, want %d", n.Index, vm.Name, p.DiskMib, p.Node, want)
+		}
+		if !strings.HasPrefix(vm.Name, "app-") { // explorers change the VOLUME paths of an image that is in use
+			continue
+		}
+		for _, path := range w.images.images[bootspec.RootOf(vm.Spec.GetImage()).Source.Digest].GetContainer().GetVolumes() {
+			if !slices.ContainsFunc(vm.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.MountPoint == path }) {
+				w.FailRun(pathHasVolume, "index %d: %s has no volume at %s", n.Index, vm.Name, path)
+			}
+		}
+	}
+}
+
+// reservedDisk returns the MiB that the disks of a VM with a container image reserve; 0 for other VMs.
+func reservedDisk(spec *logv1.VMSpec, settings *logv1.Settings) (mib uint64) {
+	for _, d := range spec.GetImage().GetDisks() {
+		switch {
+		case spec.GetImage().Program == nil:
+		case d.Name == bootspec.LayerDisk:
+			mib += d.SizeMib * 1000 / uint64(settings.LayerOvercommitMilli)
+		default:
+			mib += d.SizeMib
+		}
+	}
+	return mib
+}

@@ -1,0 +1,133 @@
+package check
+
+import (
+	"maps"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// placedChecker checks placements:
+//   - A guest starts and runs only where the newest state has placed it. So its resources and name
+//     aren't released before it exits.
+//   - No VM is placed on a host that is cordoned, suspect, or lacks an epoch, a required label or a feature.
+//   - No VM is placed while a VM with a higher priority and no greater needs is waiting.
+type placedChecker struct{}
+
+func (ck *placedChecker) subscribe(w *env) {
+	onEntry(w, ck.onEntry)
+	on(w, func(world.StateLoaded) { ck.checkAllGuests(w) })
+	on(w, func(e world.GuestStarted) { ck.checkGuest(w, e.Guest, "is started") })
+	on(w, func(e world.GuestResumed) { ck.checkGuest(w, e.Guest, "continues") })
+}
+
+// onEntry checks the guests and new placements of the changed VMs.
+func (ck *placedChecker) onEntry(w *env, n *newest.State) {
+	for _, c := range n.ChangedVMs {
+		if c.Old != nil {
+			ck.checkGuestsOf(w, c.Old.Uid)
+		}
+		if c.New != nil && c.New.Uid != c.Old.GetUid() {
+			ck.checkGuestsOf(w, c.New.Uid)
+		}
+		for _, p := range []*logv1.Placement{c.New.GetPlacement(), c.New.GetMigration().GetOther()} {
+			if p != nil && p.Incarnation.GetIndex() == n.Index {
+				ck.checkPlacement(w, n, c.New, p)
+			}
+		}
+	}
+}
+
+// checkPlacement checks the host of a VM that the last entry has placed.
+func (ck *placedChecker) checkPlacement(w *env, n *newest.State, vm *logv1.VM, p *logv1.Placement) {
+	node := n.Nodes[p.NodeId]
+	h := node.GetHost()
+	why := ""
+	switch {
+	case node.GetCordoned():
+		why = "is cordoned"
+	case h.GetSuspect():
+		why = "is suspect"
+	case h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || h.GetEpoch() != p.Epoch:
+		why = "has no epoch, or another one"
+	case !hasFeatures(node, vm):
+		why = "lacks the Nix, bridges, KVM or hypervisor for it"
+	case h.GetFacts().GetDiskShortage() != nil && !p.HasDisks && len(vm.Volumes) == 0 && vm.Restore == nil:
+		why = "has a nearly full disk"
+	}
+	for _, k := range slices.Sorted(maps.Keys(vm.Spec.Require)) {
+		if v := vm.Spec.Require[k]; h.GetFacts().GetLabels()[k] != v {
+			why = "lacks the label " + k + "=" + v
+		}
+	}
+	ck.checkPriority(w, n, vm)
+	if why != "" {
+		w.FailRun("a VM is placed where it may be", "index %d: %s is placed on %s, which %s", n.Index, vm.Name, node.GetName(), why)
+	}
+}
+
+// checkPriority checks that no waiting VM has a higher priority and no greater needs. Only process
+// VMs are compared, because every host can run them.
+func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
+	if vm.Spec.GetProcess() == nil || n.Meta.GetPlaceMore() {
+		return
+	}
+	for _, name := range slices.Sorted(maps.Keys(n.Waiting)) {
+		o := n.Waiting[name]
+		if o.Spec.GetProcess() != nil && o.Spec.Priority > vm.Spec.Priority &&
+			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMib <= vm.Spec.MemoryMib && len(o.Spec.Require) == 0 && !waitsForDisk(o, vm.Placement.NodeId) {
+			w.FailRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
+				n.Index, vm.Name, vm.Spec.Priority, vm.Placement.Node, o.Name, o.Spec.Priority)
+		}
+	}
+}
+
+// waitsForDisk reports whether an unplaced VM can't run on a node, because it needs a disk that is
+// missing or on another host.
+func waitsForDisk(vm *logv1.VM, node uint64) bool {
+	return vm.Spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE &&
+		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" || d.Made && d.NodeId != node })
+}
+
+func (ck *placedChecker) checkGuestsOf(w *env, uid string) {
+	for _, g := range w.RunningGuests[uid] {
+		ck.checkGuest(w, g, "lives")
+	}
+}
+
+func (ck *placedChecker) checkAllGuests(w *env) {
+	w.EachGuest(func(g *world.Guest) {
+		if g.MayRunCode() {
+			ck.checkGuest(w, g, "lives")
+		}
+	})
+}
+
+func (ck *placedChecker) checkGuest(w *env, g *world.Guest, what string) {
+	n := &w.Newest
+	if n.VMs == nil || n.Meta.GetUnsettled() { // after a restore, placements may be outdated
+		return
+	}
+	if g.Orphan || w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE {
+		return // an orphan, or an operator has wrongly confirmed that the machine is off
+	}
+	w.checks["placed"]++
+	i := g.Instance
+	vm := n.VMByUID(i.UID)
+	switch p := vm.GetPlacement(); {
+	case vm == nil:
+		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and the state has no such VM", n.Index, i, what, g.Machine.Name)
+	case p == nil:
+		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed nowhere", n.Index, i, what, g.Machine.Name, vm.Name)
+	case w.ByID(p.NodeId) != g.Machine || p.Incarnation.GetIndex() != i.Index || p.Incarnation.GetGeneration() != i.Generation:
+		w.FailRun("a live VM is where it is placed", "index %d: %s %s on %s, and %s is placed on node %d by entry %d",
+			n.Index, i, what, g.Machine.Name, vm.Name, p.NodeId, p.Incarnation.GetIndex())
+	default:
+		checkRecordedLease(w, g, p)
+	}
+}
+
+// requestedRuns returns how many runs of a VM were requested, by its user or on behalf of its host.
+func requestedRuns(vm *logv1.VM) uint32 { return vm.GetRunGeneration() + vm.GetPlacement().GetStarts() }

@@ -1,0 +1,107 @@
+package check
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+const (
+	explained = "an explanation agrees with the scheduler"
+	// maxQueried limits the VMs and nodes that queriesChecker asks about, for large worlds.
+	maxQueried = 16
+)
+
+// queriesChecker checks the answers that are computed from a state:
+//   - 'vm explain' marks the VM's host, and finds no suitable host for a VM that waits for one.
+//   - The dry run of a drain lists each VM of the host once, and moves none to a cordoned host.
+//   - A server that has just loaded the state gives the same answers, also to hosts.
+type queriesChecker struct {
+	queriedAt uint64 // the index of the last check
+}
+
+func (ck *queriesChecker) subscribe(w *env) {
+	eachGeneration(w, func() { ck.queriedAt = 0 })
+	on(w, func(e world.StateLoaded) {
+		if index := w.Newest.Index; index > ck.queriedAt+ck.queriedAt/2 { // less often as the state grows
+			ck.queriedAt = index
+			checkQueries(w, e.State)
+		}
+	})
+}
+
+func checkQueries(w *env, v *cluster.State) {
+	w.checks["queries"]++
+	loaded, err := cluster.Load(func(yield func(key, value []byte) bool) {
+		more := true
+		v.Records(func(key string, value []byte) { more = more && yield([]byte(key), value) })
+	})
+	if err != nil {
+		w.FailRun("a node opens what its disk holds", "index %d: %v", v.Revision(), err)
+		return
+	}
+	is, want := w.runQueries(v), w.runQueries(loaded)
+	for i := range min(len(is), len(want)) {
+		if !proto.Equal(is[i], want[i]) {
+			w.FailRun("a restart changes no answer", "index %d: the answer is %v, and after a restart %v", v.Revision(), is[i], want[i])
+		}
+	}
+}
+
+// runQueries checks and returns the answers about the first VMs and hosts.
+func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
+	v.VMs("", func(vm *logv1.VM) bool {
+		e, _ := v.Explain(vm.Name)
+		reason := vm.Status.GetReason()
+		waits := (reason == "NoHostFits" || reason == cluster.NoHostCan) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
+		for _, verdict := range e.Verdicts {
+			if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || verdict.Fits && waits {
+				w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v", v.Revision(), vm.Name, vm.Status, vm.Placement, verdict)
+			}
+		}
+		answers = append(answers, e)
+		return len(answers) < maxQueried
+	})
+	hosts := 0
+	v.Nodes(func(n *logv1.Node) bool {
+		if n.Host == nil {
+			return true
+		}
+		for _, move := range w.predictDrain(v, n) {
+			answers = append(answers, move)
+		}
+		g := &logv1.Grant{NodeId: n.Id, Preparations: v.Preparations(n.Id), Snapshots: v.KeptSnapshots(n.Id)}
+		g.To, g.Assignments = v.Assignments(n.Id, 0)
+		g.VolumeRevision, g.Volumes = v.VolumeOrders(n.Id)
+		answers = append(answers, g)
+		hosts++
+		return hosts < maxQueried
+	})
+	return answers
+}
+
+// predictDrain checks and returns the dry run of a host's drain.
+func (w *env) predictDrain(v *cluster.State, n *logv1.Node) []*logv1.DrainMove {
+	var listed, placed []string
+	moves := v.DrainMoves(n.Id%2 == 0, n)
+	for _, move := range moves {
+		listed = append(listed, move.Vm)
+		to := v.NodeByName(move.Node)
+		if move.From != n.Name || move.Message == "" || move.Step == logv1.DrainStep_DRAIN_STEP_NEXT && (to == n || to.GetCordoned()) {
+			w.FailRun(explained, "index %d: the dry run of a drain of %s has %v", v.Revision(), n.Name, move)
+		}
+	}
+	v.Placed(n.Id, func(vm *logv1.VM) bool {
+		placed = append(placed, vm.Name)
+		return true
+	})
+	slices.Sort(listed)
+	if slices.Sort(placed); !slices.Equal(listed, placed) {
+		w.FailRun(explained, "index %d: the dry run of a drain lists %v, and %s has %v", v.Revision(), listed, n.Name, placed)
+	}
+	return moves
+}

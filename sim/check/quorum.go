@@ -1,0 +1,38 @@
+package check
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// checkQuorum checks liveness while only a quorum is healed. A write must succeed within
+// writeTimeLimit. Within convergenceLimit, every VM must run, fit on no host, or be reported as
+// stuck on a broken machine.
+//
+// The broken machines don't respond at all: they are off, partitioned or paused. Nothing is
+// guaranteed for permanent partial failures, such as a host that sends but doesn't receive.
+func checkQuorum(w *env) {
+	w.checks["quorum"]++
+	if !w.checkWrite("quorum") {
+		return
+	}
+	w.awaitConvergence("a quorum is enough", "healing all but "+world.NamesOf(w.StillBroken))
+}
+
+// brokenHostMismatch describes what is wrong with a VM on a machine that stays broken, or returns
+// "".
+func (w *env) brokenHostMismatch(v *cluster.State, vm *logv1.VM, m *world.Machine) string {
+	st := v.Shown(vm).GetStatus()
+	switch st.GetPhase() {
+	case logv1.Phase_PHASE_UNREACHABLE, logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_DELETING:
+	default:
+		return fmt.Sprintf("is said to be %s on %s, which is broken", st.GetPhase(), m.Name)
+	}
+	if vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+		return fmt.Sprintf("is kept on %s, which is broken, though its lease has ended", m.Name)
+	}
+	return ""
+}

@@ -1,0 +1,51 @@
+package check
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// rootsChecker checks that the runner of every guest, including incoming ones, is in the Nix store and
+// has a GC root. The host needs the runner to stop the guest.
+type rootsChecker struct{}
+
+func (ck *rootsChecker) subscribe(w *env) {
+	on(w, func(e world.RootsChanged) { checkRoots(w, e.Machine) })
+}
+
+func checkRoots(w *env, m *world.Machine) {
+	m.Dirs.Scan(func(uid string, d *world.Dir) bool {
+		if d.Guest == nil || d.Guest.Runner == "" {
+			return true
+		}
+		w.checks["roots"]++
+		if !m.Nix.Paths[d.Guest.Runner] {
+			w.FailRun("what runs keeps its root", "%s: %s of %s was collected", m.Name, d.Guest.Runner, d.Guest.Instance)
+		}
+		if !slices.Contains(m.Nix.Roots[uid], d.Guest.Runner) {
+			w.FailRun("what runs keeps its root", "%s: no root holds %s of %s", m.Name, d.Guest.Runner, d.Guest.Instance)
+		}
+		return true
+	})
+}
+
+// nixLeaks lists the GC roots of VMs that the machine neither has nor prebuilds.
+func (w *env) nixLeaks(v *cluster.State, m *world.Machine) (why []string) {
+	ready := map[string]bool{}
+	for _, p := range v.Preparations(m.ID) {
+		ready[p.Uid] = true
+	}
+	for _, who := range slices.Sorted(maps.Keys(m.Nix.Roots)) {
+		uid, prepared := strings.CutPrefix(who, world.PrebuildPrefix)
+		_, here := m.Dirs.Get(uid)
+		if prepared && !ready[uid] || !prepared && !here {
+			why = append(why, fmt.Sprintf("%s holds runners for %s, which it does not have", m.Name, who))
+		}
+	}
+	return why
+}

@@ -1,0 +1,127 @@
+package check
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// specsChecker checks spec generations:
+//   - A generation always means the same spec.
+//   - The recorded build and the running build of a generation are Nix's output for that spec.
+//   - A VM is stopped for a newer spec only on request, and after the build.
+type specsChecker struct {
+	byGeneration map[specOf]*logv1.VMSpec
+	newest       map[string]uint32 // spec generation, by uid
+	// restart is the newest generation, by uid, for which a restart was asked.
+	restart map[string]uint32
+}
+
+type specOf struct {
+	uid        string
+	generation uint32
+}
+
+func (ck *specsChecker) subscribe(w *env) {
+	eachGeneration(w, func() { *ck = newJudgeSpecs() })
+	onEntry(w, ck.onEntry)
+	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
+	onGap(w, func(*cluster.State) { ck.loadState(w, &w.Newest) })
+}
+
+func newJudgeSpecs() specsChecker {
+	return specsChecker{map[specOf]*logv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
+}
+
+func (ck *specsChecker) onEntry(w *env, n *newest.State) {
+	for _, c := range n.ChangedVMs {
+		if c.New == nil || c.Old != nil && c.Old.Uid != c.New.Uid {
+			ck.forgetVM(c.Old.GetUid())
+		}
+		if c.New != nil {
+			ck.checkVM(w, n, c.New)
+		}
+	}
+}
+
+// loadState resets the checker to a whole state.
+func (ck *specsChecker) loadState(w *env, n *newest.State) {
+	*ck = newJudgeSpecs()
+	for _, vm := range world.SortedValues(n.VMs) {
+		ck.checkVM(w, n, vm)
+		ck.restart[vm.Uid] = vm.SpecGeneration
+	}
+}
+
+func (ck *specsChecker) forgetVM(uid string) {
+	for generation := range ck.newest[uid] {
+		delete(ck.byGeneration, specOf{uid, generation + 1})
+	}
+	delete(ck.newest, uid)
+	delete(ck.restart, uid)
+}
+
+func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
+	for _, d := range vm.Spec.GetImage().GetDisks() {
+		if d.Source != nil && d.SizeMib < client.ImageMiB && d != bootspec.RootOf(vm.Spec.GetImage()) { // the root of a container is not a disk image
+			w.FailRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d", n.Index, d.Name, vm.Name, d.SizeMib, client.ImageMiB)
+		}
+	}
+	at := specOf{vm.Uid, vm.SpecGeneration}
+	if old := ck.byGeneration[at]; old != nil && old != vm.Spec && !sameSpec(old, vm.Spec) {
+		w.FailRun("a spec generation is one spec", "index %d: spec %d of %s was another", n.Index, vm.SpecGeneration, vm.Name)
+	}
+	ck.byGeneration[at], ck.newest[vm.Uid] = vm.Spec, vm.SpecGeneration
+	if vm.RestartWhenBuilt {
+		ck.restart[vm.Uid] = vm.SpecGeneration
+	}
+	if vm.Runner == nil || !vmspec.NixBuilt(vm.Spec) {
+		return
+	}
+	w.checks["specs"]++
+	if want := world.NixPath(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
+		w.FailRun("a build matches its spec", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
+			n.Index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
+	}
+}
+
+// sameSpec compares specs without Prebuild, which changes without a new generation, and
+// without disks: a rollback keeps those that were added.
+func sameSpec(a, b *logv1.VMSpec) bool {
+	if a.GetImage() != nil && b.GetImage() != nil {
+		a, b = proto.CloneOf(a), proto.CloneOf(b)
+		a.GetImage().Disks, b.GetImage().Disks = nil, nil
+	}
+	if a.GetPrebuild() != b.GetPrebuild() {
+		a, b = proto.CloneOf(a), proto.CloneOf(b)
+		a.Prebuild, b.Prebuild = 0, 0
+	}
+	return proto.Equal(a, b)
+}
+
+func (ck *specsChecker) onGuestStart(w *env, g *world.Guest) {
+	spec := ck.byGeneration[specOf{g.Instance.UID, g.Dir.SpecGeneration}]
+	if g.Runner == "" || !vmspec.NixBuilt(spec) {
+		return
+	}
+	w.checks["specs"]++
+	if want := world.NixPath(g.Instance.UID, spec); g.Runner != want {
+		w.FailRun("a build matches its spec", "%s: %s runs %s as spec %d, and Nix makes %s of that",
+			g.Machine.Name, g.Instance, g.Runner, g.Dir.SpecGeneration, want)
+	}
+}
+
+// mayRestartForSpec reports whether a guest may be stopped for a newer spec. A restart must have
+// been requested, and any Nix build must be complete on this host.
+func (ck *specsChecker) mayRestartForSpec(vm *logv1.VM, d *world.Dir) bool {
+	if vm.SpecGeneration == d.SpecGeneration || ck.restart[vm.Uid] <= d.SpecGeneration {
+		return false
+	}
+	return !vmspec.NixBuilt(vm.Spec) || d.Nix.Generation > d.SpecGeneration
+}

@@ -1,0 +1,68 @@
+package check
+
+import (
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// spreadChecker checks that a VM goes to the suitable host with the lowest load. A host that has the
+// VM's Nix build comes first.
+//
+// The checker covers process VMs and nixos VMs without disks, in entries that change no other VM.
+type spreadChecker struct{}
+
+func (ck *spreadChecker) subscribe(w *env) {
+	onEntry(w, ck.onEntry)
+}
+
+func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
+	if len(n.ChangedVMs) == 0 || slices.ContainsFunc(n.ChangedVMs, func(c newest.VMChange) bool { return c.Name != n.ChangedVMs[0].Name }) {
+		return
+	}
+	was, vm := n.ChangedVMs[0].Old, n.VMs[n.ChangedVMs[0].Name]
+	p := vm.GetPlacement()
+	if p.GetIncarnation().GetIndex() != n.Index || was.GetMigration() != nil || len(vm.StartFailures) > 0 || !runsAnywhere(vm) {
+		return
+	}
+	w.checks["spread"]++
+	chosen := n.Nodes[p.NodeId]
+	rank := func(o *logv1.Node, without *logv1.Placement) float64 {
+		c, a := o.Host.Facts.Capacity, o.Host.Allocated
+		load := max(
+			float64(a.GetVcpus()-without.GetVcpus())*1000/float64(c.Vcpus*n.Meta.Settings.VcpuOvercommitMilli),
+			float64(a.GetMemoryMib()-without.GetMemoryMib())/float64(c.MemoryMib),
+			float64(a.GetDiskMib())/float64(c.DiskMib))
+		if slices.Contains(vm.Runner.GetNodes(), o.Id) {
+			return load - 1
+		}
+		return load
+	}
+	const rounding = 2e-6
+	for _, o := range world.SortedValues(n.Nodes) {
+		if o != chosen && takesVMs(o) && hasLabels(o, vm) && hasFeatures(o, vm) && hasFree(o, n.Meta.Settings, p.Vcpus, p.MemoryMib) && rank(o, nil) < rank(chosen, p)-rounding {
+			w.FailRun("a VM goes to the emptiest host", "index %d: %s is placed on %s (%v), and not on %s (%v); the nodes %v have its build",
+				n.Index, vm.Name, chosen.Name, chosen.Host.Allocated, o.Name, o.Host.Allocated, vm.Runner.GetNodes())
+		}
+	}
+}
+
+// runsAnywhere reports whether each host with the labels, features, CPUs and memory for a placed VM can run it.
+func runsAnywhere(vm *logv1.VM) bool {
+	s := vm.Spec
+	if vm.Placement.HasDisks {
+		return false
+	}
+	if n := s.GetNixos(); n != nil {
+		return vm.Placement.DiskMib == 0 && len(n.Volumes)+len(n.Shares)+len(n.Networks)+len(s.Shares)+len(s.Volumes) == 0
+	}
+	return s.GetProcess() != nil
+}
+
+// takesVMs reports whether a node may get new VMs.
+func takesVMs(n *logv1.Node) bool {
+	h := n.Host
+	return h.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !h.Suspect && !n.Cordoned && !n.Lost && h.Facts.GetDiskShortage() == nil
+}

@@ -1,0 +1,60 @@
+package check
+
+import (
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text/texttest"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// The texts of the cluster name their subjects. An event about a VM has the name of that VM. The
+// reason in a status is one word. After the words "the volume", the name of a volume
+// follows.
+type textsChecker struct{ names texttest.Names }
+
+func (ck *textsChecker) subscribe(w *env) {
+	on(w, func(e world.EntryApplied) { ck.onEntry(w, e.Changes) })
+	onGap(w, ck.loadState)
+	on(w, func(e client.OperationEnded) { ck.onError(w, e.Operation.Error) })
+}
+
+// onEntry checks the events and statuses of an entry.
+func (ck *textsChecker) onEntry(w *env, entry []cluster.Change) {
+	for i := range entry {
+		if entry[i].Record != nil {
+			ck.names.Add(entry[i].Record)
+		}
+	}
+	for i := range entry {
+		switch r := entry[i].Record.(type) {
+		case *logv1.Event:
+			ck.failIf(w, ck.names.Event(r))
+		case *logv1.VM:
+			ck.failIf(w, ck.names.Status(r.Status))
+		}
+	}
+}
+
+// loadState collects the names in a whole state.
+func (ck *textsChecker) loadState(v *cluster.State) {
+	v.VMs("", func(vm *logv1.VM) bool { ck.names.Add(vm); return true })
+	v.Nodes(func(n *logv1.Node) bool { ck.names.Add(n); return true })
+	v.Volumes(func(o *logv1.ClusterVolume) bool { ck.names.Add(o); return true })
+	v.Networks(func(o *logv1.ClusterNetwork) bool { ck.names.Add(o); return true })
+	v.Snapshots(func(o *logv1.VMSnapshot) bool { ck.names.Add(o); return true })
+}
+
+// onError checks an error that a client gets.
+func (ck *textsChecker) onError(w *env, err *logv1.Error) {
+	if err != nil {
+		ck.failIf(w, ck.names.Error(err))
+	}
+}
+
+func (ck *textsChecker) failIf(w *env, why string) {
+	w.checks["words"]++
+	if why != "" {
+		w.FailRun("a sentence is about what it names", "index %d: %s", w.Newest.Index, why)
+	}
+}

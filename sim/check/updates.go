@@ -1,0 +1,149 @@
+package check
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// updatesChecker checks the spec of a VM after each accepted request:
+//   - The spec is valid, and has the written values or the documented defaults.
+//   - An update with a mask changes only the named fields.
+//   - A rollback restores the previous spec or the named one, with its pins.
+//   - A spec gets a new number exactly if it has changed or is rebuilt.
+//   - A VM keeps its pins until its build changes, and then gets those of the cluster.
+//   - A restart is pending only if the request or the spec asks for one.
+type updatesChecker struct {
+	history map[string][]*logv1.Generation // by uid, the newest last
+}
+
+const (
+	asWritten = "a VM has the spec that was written"
+	rollsBack = "a rollback restores the previous spec"
+	// maxHistory is how many specs a VM can go back.
+	maxHistory = 5
+)
+
+func (ck *updatesChecker) subscribe(w *env) {
+	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
+	onGap(w, ck.loadState)
+}
+
+func (ck *updatesChecker) loadState(v *cluster.State) {
+	ck.history = map[string][]*logv1.Generation{}
+	v.VMs("", func(vm *logv1.VM) bool {
+		ck.history[vm.Uid] = slices.Clone(v.History(vm.Name))
+		return true
+	})
+}
+
+func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
+	cmd, resp := w.requestOf(entry)
+	is := resp.GetVm()
+	if cmd == nil || is == nil || isDryRun(cmd) {
+		return
+	}
+	was := n.VMs[is.Name]
+	if i := slices.IndexFunc(n.ChangedVMs, func(c newest.VMChange) bool { return c.Name == is.Name }); i >= 0 {
+		was = n.ChangedVMs[i].Old
+	}
+	require := func(ok bool, promise, what string) {
+		if !ok {
+			w.FailRun(promise, "index %d: %s after %v\nbefore: %v\nafter: %v", n.Index, what, oneofValue(cmd, "op"), was, is)
+		}
+	}
+	pins, restart, rebuilt, restored := was.GetPins(), false, false, -1
+	switch op := oneofValue(cmd, "op").(type) {
+	case *logv1.CreateVMOp:
+		pins = n.Meta.Pins
+	case *logv1.UpdateVMOp:
+		require(was.SpecGeneration == cmp.Or(op.SpecGeneration, was.SpecGeneration), asWritten, "the condition is ignored")
+		require(hasUpdate(was.WrittenSpec, is.WrittenSpec, op), asWritten, "the written spec is wrong")
+		if restart = op.Restart; world.NixPath("", was.Spec) != world.NixPath("", is.Spec) {
+			pins = n.Meta.Pins
+		}
+	case *logv1.BuildVMOp:
+		require(op.Prebuild == nil || is.Spec.Prebuild == *op.Prebuild, asWritten, "prebuild is wrong")
+		if restart, rebuilt = op.Restart, op.Refresh; rebuilt {
+			pins = n.Meta.Pins
+		}
+	case *logv1.RollbackVMOp:
+		list := ck.history[is.Uid]
+		if restored = len(list) - 1; op.SpecGeneration != 0 {
+			restored = slices.IndexFunc(list, func(g *logv1.Generation) bool { return g.SpecGeneration == op.SpecGeneration })
+		}
+		if require(restored >= 0 && sameSpec(list[restored].Spec, is.Spec), rollsBack, "the spec is wrong"); w.IsOver() {
+			return
+		}
+		pins, restart = list[restored].Pins, op.Restart
+	default:
+		return
+	}
+	w.checks["updates"]++
+	require(vmspec.ValidateVM(is.Name, is.WrittenSpec) == nil, asWritten, "the spec is invalid")
+	require(hasDefaults(is.WrittenSpec, is.Spec), asWritten, "a value is neither written nor the default")
+	require(is.Spec.GetNixos() == nil || proto.Equal(is.Pins, pins), asWritten, "the pins are wrong")
+	if was == nil {
+		return
+	}
+	if !rebuilt && (cmd.GetBuildVm() != nil || proto.Equal(was.Spec, is.Spec) && proto.Equal(was.Pins, is.Pins)) {
+		require(is.SpecGeneration == was.SpecGeneration, asWritten, "an equal spec has a new number")
+		return
+	}
+	require(is.SpecGeneration == was.SpecGeneration+1, asWritten, "a new spec lacks the next number")
+	require(is.RestartWhenBuilt == (restart || is.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART), asWritten, "the pending restart is wrong")
+	ck.replaceSpec(was, restored)
+}
+
+// replaceSpec adds the replaced spec of a VM to its history, and removes the entry that a rollback has restored.
+func (ck *updatesChecker) replaceSpec(was *logv1.VM, restored int) {
+	list := ck.history[was.Uid]
+	if restored >= 0 {
+		list = slices.Delete(list, restored, restored+1)
+	}
+	list = append(list, &logv1.Generation{SpecGeneration: was.SpecGeneration, Spec: was.Spec, Pins: was.Pins})
+	ck.history[was.Uid] = list[max(0, len(list)-maxHistory):]
+}
+
+// hasUpdate reports whether an update has changed the fields that it names, and no others. Messages
+// and maps that it changes in part are not compared.
+func hasUpdate(before, after *logv1.VMSpec, op *logv1.UpdateVMOp) bool {
+	if !op.Merge {
+		return proto.Equal(after, op.Spec)
+	}
+	fields := after.ProtoReflect().Descriptor().Fields()
+	for i := range fields.Len() {
+		f, from := fields.Get(i), before
+		whole := slices.Contains(op.Fields, string(f.Name()))
+		part := slices.ContainsFunc(op.Fields, func(path string) bool { return strings.HasPrefix(path, string(f.Name())+".") })
+		if whole || part || len(op.Fields) == 0 && op.Spec.ProtoReflect().Has(f) {
+			if from = op.Spec; !whole && f.Message() != nil && !f.IsList() {
+				continue
+			}
+		}
+		// Without a mask, the source of op may replace another kind of source.
+		if (f.ContainingOneof() == nil || len(op.Fields) > 0) && !after.ProtoReflect().Get(f).Equal(from.ProtoReflect().Get(f)) {
+			return false
+		}
+	}
+	return true
+}
+
+// hasDefaults reports whether spec has the written values, and otherwise the defaults of docs/vms.md.
+func hasDefaults(written, spec *logv1.VMSpec) bool {
+	flake, h, full := written.GetFlake().GetConfig(), written.Health, spec.Health
+	return spec.Vcpus == cmp.Or(written.Vcpus, flake.GetVcpus(), 1) && spec.MemoryMib == cmp.Or(written.MemoryMib, flake.GetMemoryMib(), 512) &&
+		spec.Restart == cmp.Or(written.Restart, logv1.RestartPolicy_RESTART_POLICY_ALWAYS) &&
+		spec.OnUpdate == cmp.Or(written.OnUpdate, logv1.OnUpdate_ON_UPDATE_NEXT_START) &&
+		spec.StopGraceMs == cmp.Or(written.StopGraceMs, 20_000) && spec.Prebuild == written.Prebuild &&
+		(h == nil || full.IntervalMs == cmp.Or(h.IntervalMs, 10_000) && full.StartPeriodMs == cmp.Or(h.StartPeriodMs, 30_000) &&
+			full.HealthyThreshold == cmp.Or(h.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(h.UnhealthyThreshold, 3))
+}

@@ -1,0 +1,119 @@
+package client
+
+import (
+	"math/rand/v2"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+)
+
+// An admin invites, changes and removes a few users. Intruders know every token and every
+// user's key that there ever was, and the keys of hosts. They try requests of all roles with them.
+
+// secrets are the credentials that intruders try.
+type secrets struct {
+	tokens []*logv1.Token // as the admin has requested them
+	keys   []string       // with which a login has succeeded
+	spent  string         // the newest invitation with which a machine has joined
+}
+
+func accessOperation(cmd *logv1.Command) *Operation {
+	return &Operation{Verb: Access, Name: OpName(cmd), Command: cmd}
+}
+
+// invite creates an invitation for the operator's machine.
+func (o *Operator) invite(then func(hash string)) {
+	token := &logv1.CreateTokenOp{Hash: o.w.UniqueName("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000}
+	if o.m.Server {
+		token.NodeRole = logv1.NodeRole_NODE_ROLE_SERVER
+	}
+	o.RunOp(accessOperation(&logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: token}}), func(op *Operation) {
+		if op.Unknown || op.Error != nil {
+			o.invite(then)
+			return
+		}
+		then(token.Hash)
+	})
+}
+
+var UserNames = []string{"ann", "bob"}
+
+// recent returns one of the last few of a list, or the zero value.
+func recent[T any](r *rand.Rand, list []T) (none T) {
+	if len(list) == 0 {
+		return none
+	}
+	return chance.Pick(r, list[max(0, len(list)-3):]...)
+}
+
+func (c *client) manageUsers() {
+	c.afterThinking(func() {
+		r, a, cmd := c.choice, &c.pool.secrets, &logv1.Command{}
+		name, role := chance.Pick(r, UserNames...), logv1.Role(1+r.IntN(int(logv1.Role_ROLE_ADMIN)))
+		token := &logv1.Token{}
+		switch x := r.IntN(20); {
+		case x < 10:
+			token.Hash = c.w.UniqueName("token")
+			a.tokens = append(a.tokens, token)
+			cmd.Op = &logv1.Command_CreateToken{CreateToken: &logv1.CreateTokenOp{
+				Hash: token.Hash, Name: name, Role: role, LifetimeMs: chance.Pick[uint64](r, 2000, 60_000),
+				Kind: chance.Pick(r, logv1.TokenKind_TOKEN_KIND_USER, logv1.TokenKind_TOKEN_KIND_API),
+			}}
+		case x < 13:
+			cmd.Op = &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: recent(r, a.tokens).GetId()}}
+		case x < 16:
+			cmd.Op = &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: name}}
+		case x < 19:
+			cmd.Op = &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: name, Role: role}}
+		default:
+			cmd.Op = &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: &logv1.Authority{Certificate: []byte("ca"), PrivateKey: []byte("key")}}}
+		}
+		c.beginOp(accessOperation(cmd), func(op *Operation) {
+			token.Id = op.Revision
+			c.manageUsers()
+		})
+	})
+}
+
+func (c *client) intrude() {
+	c.afterThinking(func() {
+		cmd := c.drawIntrusion()
+		c.beginOp(accessOperation(cmd), func(op *Operation) {
+			if cmd.GetLogin() != nil && op.Error == nil {
+				c.pool.secrets.keys = append(c.pool.secrets.keys, cmd.Credential.Key)
+			}
+			c.intrude()
+		})
+	})
+}
+
+// drawIntrusion returns a command that disturbs no other client if it is rightly allowed.
+func (c *client) drawIntrusion() *logv1.Command {
+	r, a := c.choice, &c.pool.secrets
+	token := recent(r, a.tokens).GetHash()
+	switch r.IntN(8) {
+	case 0, 1:
+		return &logv1.Command{Credential: &logv1.Credential{Key: c.w.UniqueName("key"), Token: token}, Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}}
+	case 2:
+		return &logv1.Command{Credential: &logv1.Credential{Key: c.w.UniqueName("key"), Token: chance.Pick(r, token, a.spent)},
+			Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "intruder", Address: "intruder", Host: true, Level: cluster.Level}}}
+	}
+	cmd := chance.Pick(r,
+		&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "absent"}}},
+		&logv1.Command{Op: &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: "absent"}}},
+		&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Spec: PlainVM()}}}, // has no name
+		&logv1.Command{Op: &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: chance.Pick(r, UserNames...), Role: logv1.Role_ROLE_ADMIN}}},
+	)
+	cmd.Credential = chance.Pick(r, &logv1.Credential{Token: token}, &logv1.Credential{Key: recent(r, a.keys)})
+	if m := chance.Pick(r, c.w.Members...); !m.Server && r.IntN(3) == 0 {
+		cmd.Credential = &logv1.Credential{Key: m.Key, LocalUser: chance.Pick(r, "", "0")}
+	}
+	return cmd
+}
+
+func (p *Pool) startIntruders() {
+	p.namedClient(-len(p.w.Machines)-3000, "admin").manageUsers()
+	p.namedClient(-len(p.w.Machines)-3002, "intruder 1").intrude()
+	p.namedClient(-len(p.w.Machines)-3004, "intruder 2").intrude()
+}

@@ -1,0 +1,40 @@
+package client
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// A call is an operation as a step of a transcript.
+type Call struct {
+	Client int
+	Verb   Verb
+	Name   string
+	Spec   *logv1.VMSpec
+	// Command is the operation of an explorer; Name is its field.
+	Command *logv1.Command
+}
+
+// Submit begins the operation of a call, and reports whether it did. A busy client queues the call.
+func (p *Pool) Submit(a Call) bool {
+	if a.Client < 1 || a.Client >= len(p.clients) {
+		return false
+	}
+	c := p.clients[a.Client]
+	if c.op != nil {
+		c.queued = append(c.queued, a)
+		return false
+	}
+	op := &Operation{Verb: a.Verb, Name: a.Name}
+	if a.Spec != nil {
+		op.Spec = proto.CloneOf(a.Spec)
+	}
+	if a.Command != nil {
+		op.Command = proto.CloneOf(a.Command)
+	}
+	world.Emit(p.w, CallBegun{Call: a})
+	c.beginOp(op, nil)
+	return true
+}

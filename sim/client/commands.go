@@ -1,0 +1,120 @@
+package client
+
+import (
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+func (c *client) buildRequest(op *Operation) core.Request {
+	in := core.Request{Timeout: int64(world.AttemptTimeout)}
+	cmd := &logv1.Command{}
+	switch op.Verb {
+	case StaleGet:
+		in.Stale, in.VM = true, op.Name
+		return in
+	case Get:
+		in.VM = op.Name
+		return in
+	case List, DownloadArchive:
+		return in
+	case Create:
+		cmd.Op = &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: op.Name, Spec: op.Spec}}
+	case Delete:
+		cmd.Op = &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: op.Name}}
+	case Update:
+		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: op.Name, Spec: op.Spec}}
+	case Rollback:
+		cmd.Op = &logv1.Command_RollbackVm{RollbackVm: &logv1.RollbackVMOp{Name: op.Name}}
+	case Start, Stop, Restart:
+		power := &logv1.PowerOp{Name: op.Name, Run: op.Verb != Stop, Restart: op.Verb == Restart}
+		if vm := c.pool.known.vms[op.Name]; op.Verb == Start {
+			power.NewDisks = missingDisks(vm)
+		}
+		cmd.Op = &logv1.Command_Power{Power: power}
+	case PauseVM, ResumeVM:
+		cmd.Op = &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: op.Name, Paused: op.Verb == PauseVM}}
+	case MigrateVM:
+		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: op.Name, TimeoutMs: 60_000}}
+	case MigrateOffline:
+		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: op.Name, Offline: true}}
+	case CancelMigration:
+		cmd.Op = &logv1.Command_CancelMigration{CancelMigration: &logv1.CancelMigrationOp{Name: op.Name}}
+	case CreateSnapshot:
+		cmd.Op = &logv1.Command_CreateSnapshot{CreateSnapshot: &logv1.CreateSnapshotOp{Name: SnapshotName(op.Name), Vm: op.Name}}
+	case DeleteSnapshot:
+		cmd.Op = &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: SnapshotName(op.Name)}}
+	case UploadArchive:
+		cmd = addCommand(op.archive, op.Name, op.host)
+	case RestoreSnapshot:
+		cmd.Op = &logv1.Command_RestoreSnapshot{RestoreSnapshot: &logv1.RestoreSnapshotOp{Name: SnapshotName(op.Name)}}
+	case CloneVM:
+		cmd.Op = &logv1.Command_CloneSnapshot{CloneSnapshot: &logv1.CloneSnapshotOp{
+			Name: SnapshotName(originOf(op.Name)), Vm: op.Name, Memory: op.Name == "vm5",
+		}}
+	case BeginSession, RenewSession, EndSession, SessionPause, SessionSnapshot, SessionVolume:
+		cmd = op.sessionCommand()
+	case Explore:
+		cmd.Op, cmd.Tags = op.Command.Op, op.Command.Tags
+	case Access:
+		cmd.Op, cmd.Credential = op.Command.Op, op.Command.Credential
+	case Cordon, Uncordon:
+		cmd.Op = &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: op.Name, Cordoned: op.Verb == Cordon}}
+	case Drain:
+		cmd.Op = &logv1.Command_Drain{Drain: op.Drain}
+	case RestoreNode:
+		cmd.Op = &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: op.Name}}
+	case RemoveNode, RemoveLostNode:
+		cmd.Op = &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: op.Name, Lost: op.Verb == RemoveLostNode, Off: op.Off, Evict: op.Evict, NodeId: op.node}}
+	case ConfirmOff:
+		cmd.Op = &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: op.Name, Epoch: op.Epoch}}
+	case ConfirmOldOff:
+		cmd.Op = &logv1.Command_ConfirmOldOff{ConfirmOldOff: &logv1.ConfirmOldOffOp{NodeIds: op.silentHosts}}
+	case SetSettings:
+		cmd.Op = &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: op.Settings}}
+	case Readmit:
+		m := op.Machine
+		cmd.Op = &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{NodeId: m.ID, Generation: c.w.Generation - 1, Node: &logv1.AddNodeOp{
+			Name: m.NodeName, Address: m.Address(), Server: m.Server, Host: m.Host, Level: m.Level,
+		}}}
+	case Announce:
+		f := File(op.Name)
+		cmd.Op = &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: f.Digest, Size: f.Size, NodeId: 1, DiskBytes: ImageMiB << 20}}
+	case CreateNetwork:
+		cmd.Op = &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16"}}}
+	case CreateVolume:
+		name, mib := parseVolumeName(op.Name)
+		cmd.Op = &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}, Written: mib == importedMiB}}
+	case GrowVolume:
+		name, mib := parseVolumeName(op.Name)
+		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: name, SizeMib: mib}}
+	case DeleteVolume:
+		cmd.Op = &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: op.Name}}
+	case AddNode:
+		m := op.Machine
+		if m == nil {
+			m = c.w.ByName(op.Name)
+		}
+		cmd.Op = &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
+			Name: op.Name, Address: m.Address(), Server: m.Server, Host: m.Host, Level: m.Level, AnyName: op.anyName, Key: m.NewKey(),
+		}}
+		if op.invitation != "" {
+			cmd.Credential = &logv1.Credential{Key: cmd.GetAddNode().Key, Token: op.invitation}
+		}
+	}
+	if c.revision == 0 {
+		c.readRevision()
+	}
+	revision := c.revision
+	if c.random {
+		if _, ok := c.w.DrawFailpoint("RevisionAhead", c.w.Machines[0].Place(), c.w.Rates.RevisionAhead, 0, 0); ok {
+			revision += 1 + c.rand.Uint64N(300)
+			c.pool.ahead[c.userName()] = true
+		}
+	}
+	c.addCondition(op, cmd)
+	c.stampRequest(cmd, revision)
+	in.Command = cmd
+	op.Key = cmd.Principal + "\x00" + cmd.RequestId
+	return in
+}

@@ -1,0 +1,78 @@
+package client
+
+import (
+	"fmt"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+)
+
+// Some clients pull container images and run VMs with them. As with explorers, all checkers except
+// that of histories checker them.
+//
+// A pull has two steps in the log, as in package rpc: a node announces the file, and then gives it
+// its name. The pull can end between them, and the file can be deleted between them. Each pull may
+// find another version under the same tag.
+
+// useContainers begins the next operation of such a client.
+func (c *client) useContainers() {
+	r := c.choice
+	name, tag := fmt.Sprint("app-", r.IntN(4)), chance.Pick(r, "app:1", "app:2")
+	vm, cmd := c.w.Newest.VMs[name], &logv1.Command{}
+	switch n := r.IntN(40); {
+	case c.pulled != nil:
+		cmd.Op, c.pulled = &logv1.Command_AddContainer{AddContainer: c.pulled}, nil
+	case n < 6:
+		cmd.Op = c.beginPull(tag)
+	case n < 8:
+		file := File(FileName(r.IntN(max(c.workload.Files, 1))))
+		cmd.Op = &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: fmt.Sprint("6.", r.IntN(20)), Kernel: file, Initrd: file}}}
+	case n < 10:
+		cmd.Op = &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: chance.Pick(r, "app:2", "sha256:"+imageFile(0).Digest)}}
+	case vm == nil:
+		cmd.Op = &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: c.drawContainer(tag)}}
+	case n < 12:
+		cmd.Op = &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}}
+	case n < 16:
+		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: name, Merge: true, Fields: []string{"vcpus"}, Spec: &logv1.VMSpec{Vcpus: uint32(1 + r.IntN(2))}}}
+	case n < 22:
+		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}}
+	default:
+		cmd.Op = &logv1.Command_Power{Power: &logv1.PowerOp{Name: name, Run: n > 23, Restart: n > 36}}
+	}
+	c.beginCommand(cmd)
+}
+
+// imageFile returns the file of a version of the image.
+func imageFile(version int) *logv1.Artifact { return File(fmt.Sprint("image ", version)) }
+
+// beginPull returns the first step of a pull, and notes the second one unless the pull fails.
+func (c *client) beginPull(tag string) *logv1.Command_Announce {
+	version := c.choice.IntN(6)
+	file := imageFile(version)
+	announce := &logv1.AnnounceOp{Digest: file.Digest, Size: file.Size, NodeId: 1}
+	c.pulled = &logv1.AddContainerOp{Digest: file.Digest, Container: &logv1.ContainerConfig{References: []string{tag}, Command: []string{"/app"}}}
+	if version%3 == 2 {
+		c.pulled.Container.Volumes = []string{"/data", "/log"}
+	}
+	switch c.choice.IntN(5) {
+	case 0:
+		c.w.CountEvent("PullBreaks")
+		c.pulled = nil
+	case 1:
+		c.w.CountEvent("PullLosesFile")
+		announce.Gone = true
+	}
+	return &logv1.Command_Announce{Announce: announce}
+}
+
+// drawContainer draws a spec with a container image. Some layers are larger than the disk of a host.
+func (c *client) drawContainer(tag string) *logv1.VMSpec {
+	r := c.choice
+	disk := chance.Pick(r, c.w.Machines...).Capacity.GetDiskMib()
+	return &logv1.VMSpec{
+		Source:    &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: tag, SizeMib: chance.Pick(r, 0, 256, 3*disk, 8*disk)}},
+		MemoryMib: 256, StopGraceMs: 2000, DeleteAfterEnd: r.IntN(4) == 0,
+		OnHostLoss: chance.Pick(r, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE),
+	}
+}

@@ -1,0 +1,38 @@
+package client
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/coverage"
+)
+
+// Explorers use each operation that clients have, and set each of its fields. The soak
+// checks the fields of all other operations.
+func TestExplorersSetEveryField(t *testing.T) {
+	p := newTestPool(t, &Workload{Files: 1, Shares: 0.5})
+	w := p.w
+	for _, m := range w.Machines {
+		m.NodeName = m.Name
+	}
+	r := rand.New(rand.NewPCG(1, 1))
+	c, used := p.newClient(true), coverage.Fields{}
+	for _, f := range clientOps {
+		for i := range 16000 {
+			p.Workload.WarmStarts = float64(i % 2) // with Warm, explorers have no process VM
+			cmd := &logv1.Command{}
+			fieldDrawer{r, w, c, f.Name()}.fillMessage(cmd.ProtoReflect().Mutable(f).Message())
+			used.AddMessage(cmd.ProtoReflect())
+		}
+	}
+	var messages []protoreflect.MessageDescriptor
+	for _, f := range clientOps {
+		messages = append(messages, f.Message())
+	}
+	for _, name := range used.Missing(messages...) {
+		t.Errorf("explorers never set %s: add values for it to vocabulary, or a reason to sim/coverage", name)
+	}
+}

@@ -1,0 +1,176 @@
+package client
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Verb is the type of a client operation.
+type Verb uint8
+
+// The operations of clients.
+const (
+	Create Verb = iota + 1
+	Get
+	List
+	StaleGet
+	Start
+	Stop
+	Restart
+	Delete
+	Update
+	Rollback
+	PauseVM
+	ResumeVM
+	MigrateVM       // live migration to any suitable host
+	CancelMigration // cancels a migration
+	MigrateOffline  // offline migration
+	RestoreSnapshot // restores the VM's snapshot
+	CloneVM         // from the snapshot of another VM
+	Restored        // not a request: marks a VM that a restored backup contains
+	AddNode
+	Cordon
+	Uncordon
+	Drain
+	RestoreNode
+	RemoveNode
+	RemoveLostNode // removes a node as lost
+	ConfirmOff
+	ConfirmOldOff // after a restore
+	SetSettings
+	Readmit
+	Announce // registers a file, with the name as its content
+	CreateNetwork
+	CreateVolume // the name is vol0:1024
+	GrowVolume
+	DeleteVolume
+	CreateSnapshot // of a VM
+	DeleteSnapshot
+	DownloadArchive // of the VM's snapshot, with memory
+	UploadArchive   // uploads the VM's archive
+	BeginSession
+	RenewSession
+	EndSession
+	SessionPause // pauses a VM for a session
+	SessionSnapshot
+	SessionVolume
+	Explore // any operation, named by its field in logv1.Command
+	Access  // about users and tokens, or with a credential
+)
+
+var verbNames = [...]string{
+	"?", "Create", "Get", "List", "StaleGet", "Start", "Stop", "Restart", "Delete", "Update", "Rollback", "PauseVM", "ResumeVM", "MigrateVM", "CancelMigration", "MigrateOffline", "RestoreSnapshot", "CloneVM", "Restored", "AddNode", "Cordon", "Uncordon",
+	"Drain", "RestoreNode", "RemoveNode", "RemoveLostNode", "ConfirmOff", "ConfirmOldOff", "SetSettings", "Readmit", "Announce", "CreateNetwork", "CreateVolume", "GrowVolume", "DeleteVolume", "CreateSnapshot", "DeleteSnapshot", "DownloadArchive", "UploadArchive",
+	"BeginSession", "RenewSession", "EndSession", "SessionPause", "SessionSnapshot", "SessionVolume", "Explore", "Access",
+}
+
+func (v Verb) String() string { return verbNames[v] }
+
+func (v Verb) IsRead() bool { return v == Get || v == List || v == StaleGet }
+
+// Operation is one line of a client's history.
+type Operation struct {
+	Client int
+	Verb   Verb
+	Name   string
+	Spec   *logv1.VMSpec
+
+	Settings *logv1.Settings // of SetSettings
+
+	Call int64
+	// Return is 0 while the operation is open, and stays 0 if its outcome is unknown.
+	Return      int64
+	Unknown     bool
+	Machine     *world.Machine // of AddNode
+	anyName     bool           // of AddNode
+	node        uint64         // of RemoveLostNode and ConfirmOff: the id that the name stood for
+	Off         bool           // of RemoveLostNode: the machine is confirmed to be off
+	Evict       bool           // of RemoveLostNode: the node may respond
+	Epoch       uint64         // of ConfirmOff
+	silentHosts []uint64       // of ConfirmOldOff: hosts that do not respond
+	Drain       *logv1.DrainOp
+	Command     *logv1.Command // of Explore
+	archive     *world.Archive // of UploadArchive
+	uploadUID   string         // of UploadArchive: the uid of the new snapshot
+	host        string         // of UploadArchive: the chosen host
+	session     uint64         // the session that the operation uses or has created
+	Key         string         // principal and request id of a mutation
+	Condition   Condition
+	invitation  string // of AddNode: the hash of its token
+
+	// The result.
+	Error    *logv1.Error
+	VM       *logv1.VM // nil if the response has no VM
+	Node     *logv1.Node
+	Snapshot *logv1.VMSnapshot
+	VMs      []*logv1.VM // of a List
+	Revision uint64
+}
+
+func (o *Operation) String() string {
+	s := operationStart{o}.String()
+	switch {
+	case o.Return == 0 && !o.Unknown:
+		return s
+	case o.Unknown:
+		return s + " -> unknown"
+	case o.Error != nil:
+		return s + " -> " + o.Error.GetCode().String() + ": " + o.Error.GetMessage()
+	case o.Verb == List:
+		return s + fmt.Sprintf(" -> %d VMs at %d", len(o.VMs), o.Revision)
+	case o.VM != nil:
+		return s + fmt.Sprintf(" -> uid %s run %t/%d paused %t spec %d deleting %t at %d", o.VM.Uid, o.VM.Run, o.VM.RunGeneration, o.VM.Paused, o.VM.SpecGeneration, o.VM.Deleting, o.Revision)
+	}
+	return s + fmt.Sprintf(" -> none at %d", o.Revision)
+}
+
+// Ended reports whether the client has a response or has given up.
+func (o *Operation) Ended() bool { return o.Return != 0 || o.Unknown }
+
+// operationStart prints an operation without its result.
+type operationStart struct{ op *Operation }
+
+func (b operationStart) String() string {
+	return fmt.Sprintf("client %d: %s %s", b.op.Client, b.op.Verb, b.op.Name)
+}
+
+func (op *Operation) recordResult(r *core.Reply) {
+	switch {
+	case r.View != nil && op.Verb == List:
+		op.Revision = r.View.Revision()
+		r.View.VMs("", func(vm *logv1.VM) bool {
+			op.VMs = append(op.VMs, vm)
+			return true
+		})
+	case r.View != nil:
+		op.Revision = r.View.Revision()
+	case r.One != nil:
+		op.Revision, op.VM = r.One.Revision, r.One.VM
+	default:
+		op.Error, op.Revision = r.Response.GetError(), r.Response.GetRevision()
+		op.VM, op.Node, op.Snapshot = r.Response.GetVm(), r.Response.GetNode(), r.Response.GetSnapshot()
+		op.session = cmp.Or(op.session, r.Response.GetSession().GetId())
+	}
+	if op.VM != nil {
+		op.VM = proto.CloneOf(op.VM)
+	}
+}
+
+// OpName returns the name of the field that has the operation of a command, such as create_vm.
+func OpName(cmd *logv1.Command) string {
+	m := cmd.ProtoReflect()
+	return string(m.WhichOneof(m.Descriptor().Oneofs().ByName("op")).Name())
+}
+
+// ParseVerb returns the verb with a name, and reports whether it exists.
+func ParseVerb(name string) (Verb, bool) {
+	v := slices.Index(verbNames[:], name)
+	return Verb(v), v >= int(Create)
+}

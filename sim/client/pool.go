@@ -1,0 +1,211 @@
+package client
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// A Pool is the set of all clients and operators of a world.
+type Pool struct {
+	w        *world.World
+	Workload *Workload
+
+	// History has the operations of all clients since the cluster was founded or restored, in the order of their calls.
+	History []*Operation
+	// RemovedAsLost has the nodes that an operator has removed as lost.
+	RemovedAsLost map[uint64]bool
+	// WronglyOff has the nodes that an operator has wrongly confirmed as off.
+	WronglyOff map[uint64]bool
+	// LongestOwnLeaseMs is the longest lease in any spec, or the limit for it after a restore.
+	LongestOwnLeaseMs uint32
+	// Tasks is the number of busy operators.
+	Tasks int
+
+	clients   []*client // by their number in a transcript
+	admin     *client   // founds the cluster, and runs the operations of Do
+	cleaner   *client   // cleans up after healing
+	operators map[*world.Machine]*Operator
+	known     knownVMs
+	secrets   secrets
+	ahead     map[string]bool // users who have sent a revision that the cluster had not reached
+}
+
+// The events of clients.
+type (
+	// CallBegun has an operation that belongs in a transcript.
+	CallBegun struct {
+		world.External
+		Call Call
+	}
+	// RequestExpired has a request that was refused for its id, and the client's revision at that time.
+	RequestExpired struct {
+		world.External
+		Key      string
+		Revision uint64
+	}
+	// OperationEnded has an operation with its result.
+	OperationEnded struct {
+		world.External
+		Operation *Operation
+	}
+)
+
+// NewPool returns the clients of a new world. No client works before [Pool.Start].
+func NewPool(w *world.World, mix *Workload) *Pool {
+	p := &Pool{
+		w: w, Workload: mix, RemovedAsLost: map[uint64]bool{}, WronglyOff: map[uint64]bool{},
+		operators: map[*world.Machine]*Operator{}, known: newKnownVMs(), ahead: map[string]bool{},
+	}
+	p.admin = p.newClient(false)
+	for _, m := range w.Machines {
+		p.operators[m] = &Operator{client: p.namedClient(-m.Index, m.Name+"/keeper"), m: m}
+	}
+	p.cleaner = p.namedClient(-len(w.Machines)-1000, "tidier")
+	world.Observe(w, func(world.ClusterLost) { p.forgetCluster() })
+	world.Observe(w, func(world.RestoreBegun) {
+		p.LongestOwnLeaseMs = max(p.LongestOwnLeaseMs, w.Backup.Settings().MaxVmLeaseMs)
+	})
+	world.Observe(w, func(world.ClusterRestored) { p.recordBackup() })
+	return p
+}
+
+// forgetCluster drops the history and all cached revisions.
+func (p *Pool) forgetCluster() {
+	p.History, p.admin.revision = nil, 0
+	clear(p.ahead)
+	for _, c := range p.clients {
+		c.lastRead = nil
+	}
+}
+
+// recordBackup begins the history of a restored cluster with the VMs of its backup.
+func (p *Pool) recordBackup() {
+	w := p.w
+	w.Backup.VMs("", func(vm *logv1.VM) bool {
+		p.History = append(p.History, &Operation{Verb: Restored, Name: vm.Name, VM: vm, Call: w.Now, Return: w.Now, Revision: w.Backup.Revision()})
+		return true
+	})
+}
+
+// Start starts the clients of the workload. They begin operations until the world is healed.
+func (p *Pool) Start() {
+	for range p.Workload.Clients {
+		p.startClient((*client).useVMs)
+	}
+	if p.Workload.Files > 0 {
+		p.startClient((*client).useVolumes)
+	}
+	if p.Workload.Sessions {
+		p.namedClient(-len(p.w.Machines)-2000, "errands").runSessions()
+	}
+	if p.Workload.Intruders {
+		p.startIntruders()
+	}
+	for range p.Workload.Explorers {
+		p.startClient((*client).explore)
+	}
+	for range p.Workload.Containers {
+		p.startClient((*client).useContainers)
+	}
+}
+
+func (p *Pool) startClient(next func(*client)) {
+	c := p.newClient(true)
+	c.next = next
+	c.scheduleNext()
+}
+
+// StartCleanup starts the periodic work of an operator in a healed world.
+func (p *Pool) StartCleanup() {
+	p.w.RunLater(int64(5*time.Second), p.deleteAbandoned)
+	p.w.RunLater(int64(5*time.Second), p.confirmRefusedBoots)
+}
+
+// Operator returns the operator of a machine.
+func (p *Pool) Operator(m *world.Machine) *Operator { return p.operators[m] }
+
+// Begin starts an operation on a new client. If done is set, it is called when the operation ends.
+func (p *Pool) Begin(op *Operation, done func(*Operation)) { p.newClient(false).beginOp(op, done) }
+
+// RefreshRevision gives the client of Do the newest revision, as each blixard command reads it first.
+func (p *Pool) RefreshRevision() {
+	p.admin.revision, p.admin.revisionTime = p.w.Newest.Index, revisionStamp{}
+}
+
+// Forge submits a command directly to the leader, like the late proposal of an old leader.
+func (p *Pool) Forge(cmd *logv1.Command) {
+	l := p.w.Leader()
+	if l == nil {
+		return
+	}
+	cmd.PayloadHash = logv1.Encode(cmd)
+	cmd.RequestId, cmd.Principal = p.admin.requestID(l.Daemon.Node.State().Revision()), "an old leader"
+	p.w.DeliverRequest(&world.Request{Server: l, Input: core.Request{Command: cmd}, Rand: p.admin.rand, OnResponse: func(world.Response) {}})
+}
+
+// Do runs an operation as the operator, and waits for its end.
+func (p *Pool) Do(op *Operation) *Operation {
+	w := p.w
+	var ended bool
+	p.admin.beginOp(op, func(*Operation) { ended = true })
+	w.RunUntil(5*time.Minute, func() bool { return ended })
+	if !ended && !w.IsOver() {
+		w.FailRun("an operator is answered", "%v", op)
+	}
+	return op
+}
+
+// IsIdle reports whether no membership change or client operation is in progress.
+func (p *Pool) IsIdle() bool {
+	return p.Tasks == 0 && p.w.ServersStable() && !slices.ContainsFunc(p.clients, func(c *client) bool { return c.op != nil })
+}
+
+// CreateInitialVMs creates Mix.VMs VMs before faults begin, with up to 16 extra clients.
+func (p *Pool) CreateInitialVMs() {
+	w := p.w
+	next, open := 0, 0
+	var more func(c *client)
+	more = func(c *client) {
+		if next == p.Workload.VMs {
+			return
+		}
+		name := fmt.Sprintf("vm%d", next)
+		next++
+		open++
+		c.beginOp(&Operation{Verb: Create, Name: name, Spec: DrawSpec(c.choice, c.index, name, w.Settings.GetLeaseMs(), p.Workload)}, func(*Operation) {
+			open--
+			more(c)
+		})
+	}
+	for i := range min(p.Workload.VMs, 16) {
+		more(p.namedClient(-len(w.Machines)-2-i, fmt.Sprintf("settler%d", i)))
+	}
+	if !w.RunUntil(10*time.Minute, func() bool { return open == 0 }) && !w.IsOver() {
+		w.FailRun("a cluster fills", "%d of %d VMs are asked for after ten minutes, and %d have not been answered", next, p.Workload.VMs, open)
+	}
+}
+
+func (p *Pool) newClient(random bool) *client {
+	c := p.namedClient(len(p.clients), fmt.Sprintf("client%d", len(p.clients)))
+	c.random = random
+	p.clients = append(p.clients, c)
+	return c
+}
+
+// namedClient returns a client with its own random streams, without adding it to p.clients.
+func (p *Pool) namedClient(index int, name string) *client {
+	w := p.w
+	c := &client{index: index, w: w, pool: p, workload: p.Workload}
+	c.choice, c.rand = w.Stream(name), rand.New(&c.source)
+	c.snapshotRand, c.migrationRand = w.Stream(name+" snapshots"), w.Stream(name+" moves")
+	c.warmStartRand, c.backupRand = w.Stream(name+" warm starts"), w.Stream(name+" backups")
+	c.clockError = chance.Uniform(c.choice, -12*time.Hour, 12*time.Hour)
+	return c
+}

@@ -1,0 +1,93 @@
+package client
+
+import (
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// RemoveAllAsLost removes nodes as lost, one after another.
+func (o *Operator) RemoveAllAsLost(names []string) {
+	if len(names) == 0 {
+		o.EndTask()
+		return
+	}
+	if o.w.Newest.Nodes == nil { // RemoveAsLost looks the node up there
+		o.RunAfter(time.Millisecond, func() { o.RemoveAllAsLost(names) })
+		return
+	}
+	o.RemoveAsLost(names[0], func() { o.RemoveAllAsLost(names[1:]) })
+}
+
+// RejoinLate rejoins when the other hosts have had time to start the VMs of the backup.
+func (o *Operator) RejoinLate() {
+	if meta := o.w.Newest.Meta; meta == nil || meta.Unsettled {
+		o.RunAfter(time.Second, o.RejoinLate)
+		return
+	}
+	o.RunAfter(20*time.Second, o.RejoinCluster)
+}
+
+// RejoinCluster readmits the machine to the restored cluster. If that is rejected, the machine is
+// wiped and joins as a new node.
+func (o *Operator) RejoinCluster() {
+	m := o.m
+	world.Emit(o.w, world.LevelDeclared{Node: m.ID, Level: m.Level}) // the daemon may not have started since an upgrade
+	o.RunOp(&Operation{Verb: Readmit, Name: m.NodeName, Machine: m}, func(op *Operation) {
+		switch {
+		case op.Unknown:
+			o.RunAfter(time.Second, o.RejoinCluster)
+		case op.Error != nil:
+			m.PowerOff()
+			m.WipeDisk()
+			m.PowerOn()
+			o.RunAfter(time.Second, o.JoinFresh)
+		default:
+			m.StopDaemon(true)
+			m.NodeName = op.Node.GetName()
+			if err := m.JoinCluster(op.Node, o.w.ServerList()); err != nil {
+				o.w.FailRun("a node can rejoin", "%s: %v", m.Name, err)
+			}
+			o.w.CountEvent("Rejoined")
+			o.EndTask()
+		}
+	})
+}
+
+// ConfirmOldHostsOff waits until no unresponsive host of the old generation runs a VM. An operator
+// then confirms that those hosts are off.
+func (p *Pool) ConfirmOldHostsOff() {
+	w := p.w
+	n := &w.Newest
+	if n.VMs != nil && !n.Meta.GetUnsettled() && n.Meta.GetGeneration() == w.Generation {
+		return
+	}
+	w.RunLater(int64(2*time.Second), p.ConfirmOldHostsOff)
+	leader := w.Leader()
+	if leader == nil || p.cleaner.op != nil {
+		return
+	}
+	silent, responding := leader.Daemon.Node.View().OldHosts()
+	responds := func(m *world.Machine) bool {
+		return slices.ContainsFunc(responding, func(n *logv1.Node) bool { return n.Id == m.ID })
+	}
+	for _, m := range w.Machines {
+		lives := false
+		m.Dirs.Scan(func(_ string, d *world.Dir) bool {
+			lives = lives || d.HasProcess()
+			return !lives
+		})
+		if lives && !responds(m) {
+			return
+		}
+	}
+	w.RestartOldDaemons()
+	op := &Operation{Verb: ConfirmOldOff}
+	for _, n := range silent {
+		op.silentHosts = append(op.silentHosts, n.Id)
+	}
+	w.CountEvent("ConfirmedOld")
+	p.cleaner.beginOp(op, nil)
+}

@@ -1,0 +1,108 @@
+package fault
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// movedServerNames are the counters for the outcomes of these faults. A soak must see each.
+var movedServerNames = []string{"MoveConfirmed", "CopyRefused", "OriginalRefused", "CopyTookOver"}
+
+// MoveServers restarts Count servers at new addresses. Node counts through the servers.
+type MoveServers struct {
+	Node  world.Number
+	Count int
+}
+
+func (MoveServers) draw(d drawer) Fault {
+	return MoveServers{d.drawNode(), chance.Pick(d.Rand, 1, 1, 1, 2, 7)}
+}
+
+func (f MoveServers) inject(w *target) (moved bool) {
+	servers := w.ServerMachines()
+	for i := range min(f.Count, len(servers)) {
+		if m := servers[(int(f.Node)+i)%len(servers)]; !m.Busy {
+			m.MoveTo(w.UniqueName(m.Name + "-moved"))
+			moved = true
+		}
+	}
+	return moved
+}
+
+// CopyServer copies the disk of a server, and starts the copy at a new address after Age. Node
+// counts through the servers. The copy has the network links of the machine Near, and runs no VMs.
+// Original is what happens to the original then: runs, restarts, stops, isolated or mute.
+//
+// After For, the original's machine continues with the disk that the cluster has chosen.
+type CopyServer struct {
+	Node, Near world.Number
+	Original   string
+	Age, For   time.Duration
+}
+
+func (CopyServer) draw(d drawer) Fault {
+	return CopyServer{d.drawNode(), d.drawNode(), chance.Pick(d.Rand, "runs", "restarts", "stops", "isolated", "mute", "mute"), d.drawDuration() / 4, d.drawDuration()}
+}
+
+func (f CopyServer) inject(w *target) bool {
+	servers := w.ServerMachines()
+	if len(servers) == 0 || w.MachineAt(f.Near) == nil {
+		return false
+	}
+	m := servers[int(f.Node)%len(servers)]
+	if !w.mayLose(m) || m.Daemon != nil && !m.Daemon.HasWritten { // Disk.starts would have a number that the copy lacks
+		return false
+	}
+	w.clients.Operator(m).StartTask(func() {})
+	w.clients.Operator(m).RemovesServer = true // the others must remain a quorum
+	c := m.CopyServer(f.Near)
+	w.RunLater(int64(f.Age), func() {
+		if w.Phase == world.Healed {
+			w.dropCopy(m, c)
+			return
+		}
+		switch f.Original {
+		case "restarts":
+			m.StopDaemon(true)
+			m.RestartDaemon(chance.Uniform(m.Rand, 0, 5*time.Second))
+		case "stops":
+			m.StopDaemon(true)
+		case "isolated":
+			Isolate{m.Number(), f.For / 2}.inject(w)
+		case "mute": // the original receives messages while the leader replaces it
+			var links []world.Link
+			for _, to := range w.Machines {
+				links = append(links, world.Link{From: m.Index, To: to.Index})
+			}
+			w.cutLinks(f, f.For, links)
+		}
+		c.PowerOn()
+		w.undoAfter(f, f.For, func() {
+			m.StopDaemon(true) // a new start number forces a decision
+			m.RestartDaemon(int64(time.Second))
+			w.RunLater(int64(3*time.Second), func() { w.settleCopy(m, c) })
+		})
+	})
+	return true
+}
+
+// settleCopy waits until only one of two disks has the recorded start number, and keeps that disk.
+func (w *target) settleCopy(m, c *world.Machine) {
+	switch {
+	case c.IsOutdated():
+		w.dropCopy(m, c)
+	case m.IsOutdated() && c.Daemon != nil && c.Daemon.Node.Status().Wait == 0:
+		w.CountEvent("CopyTookOver")
+		w.dropCopy(m, c)
+		m.AdoptCopy(c)
+	default:
+		w.RunLater(int64(time.Second), func() { w.settleCopy(m, c) })
+	}
+}
+
+func (w *target) dropCopy(m, c *world.Machine) {
+	c.RemoveCopy()
+	w.clients.Operator(m).EndTask()
+}

@@ -1,0 +1,72 @@
+package fault
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/sim/world"
+)
+
+// DiskSlow makes a disk Times slower.
+type DiskSlow struct {
+	Node  world.Number
+	Times int
+	For   time.Duration
+}
+
+func (DiskSlow) draw(d drawer) Fault {
+	return DiskSlow{d.drawNode(), 2 + d.IntN(100), d.drawDuration()}
+}
+
+func (f DiskSlow) inject(w *target) bool {
+	d := w.MachineAt(f.Node).Disk
+	d.Slow = float64(f.Times)
+	w.undoAfter(f, f.For, func() { d.Slow = 0 })
+	return true
+}
+
+// DiskStall makes nothing durable for a while.
+type DiskStall struct {
+	Node world.Number
+	For  time.Duration
+}
+
+func (DiskStall) draw(d drawer) Fault { return DiskStall{d.drawNode(), d.drawDuration() / 2} }
+
+func (f DiskStall) inject(w *target) bool {
+	d := w.MachineAt(f.Node).Disk
+	d.StalledUntil = w.Now + int64(f.For)
+	return true
+}
+
+// DiskError fails the next write.
+type DiskError struct{ Node world.Number }
+
+func (DiskError) draw(d drawer) Fault { return DiskError{d.drawNode()} }
+
+func (f DiskError) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || m.Daemon == nil {
+		return false
+	}
+	m.Disk.Broken = true
+	return true
+}
+
+// DiskFull fails every write for a while.
+type DiskFull struct {
+	Node world.Number
+	For  time.Duration
+}
+
+func (DiskFull) draw(d drawer) Fault { return DiskFull{d.drawNode(), d.drawDuration() / 2} }
+
+func (f DiskFull) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || m.Disk.Full {
+		return false
+	}
+	d := m.Disk
+	d.Full = true
+	w.undoAfter(f, f.For, func() { d.Full = false })
+	return true
+}

@@ -1,0 +1,132 @@
+package fault
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/sim/world"
+)
+
+// A Fault is a failure that can be injected into a world. Faults are plain values: String
+// prints one as (Isolate n2 40s), and Parse reads that back.
+type Fault interface {
+	// inject applies the fault, and returns false if it has no suitable target.
+	inject(w *target) bool
+}
+
+// drawable is a fault that seeds draw.
+type drawable interface {
+	Fault
+	// draw returns a fault of the same type with random parameters.
+	draw(d drawer) Fault
+}
+
+// kinds has a value of each fault that seeds draw. A new fault goes last, so that existing seeds keep their runs.
+var kinds = []drawable{
+	Isolate{}, Split{}, Bridge{}, Partial{}, OneWay{}, Clog{}, Capacity{}, Crash{}, Pause{}, Freeze{}, PowerLoss{}, ShimKill{},
+	ShimPause{}, GuestCrash{}, GuestReboot{}, GuestSick{}, GuestIll{}, GuestDiskFull{}, DiskSlow{}, DiskStall{}, DiskError{},
+	DiskFull{}, WallJump{}, MoveServers{}, CopyServer{}, Clone{}, Echo{}, Reproposal{}, Settle{}, Relabel{}, Suspend{}, Reboot{},
+	HostFull{}, Upgrade{}, Rolling{}, Join{}, Leave{}, Replace{}, Namesake{}, Evict{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{},
+	NixCollect{}, Traitor{}, Readdress{},
+}
+
+// Names has the names of kinds, in the same order.
+var Names = func() (names []string) {
+	for _, k := range kinds {
+		names = append(names, NameOf(k))
+	}
+	return names
+}()
+
+// String prints a fault.
+func String(f Fault) string {
+	if s, ok := f.(fmt.Stringer); ok {
+		return s.String()
+	}
+	v := reflect.ValueOf(f)
+	words := []string{v.Type().Name()}
+	for i := range v.NumField() {
+		switch x := v.Field(i).Interface().(type) {
+		case world.Number:
+			words = append(words, fmt.Sprintf("n%d", x))
+		default:
+			words = append(words, fmt.Sprint(x))
+		}
+	}
+	return "(" + strings.Join(words, " ") + ")"
+}
+
+// Parse reads what String prints.
+func Parse(s string) (Fault, error) {
+	words := strings.Fields(strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(s), "("), ")"))
+	if len(words) == 0 {
+		return nil, fmt.Errorf("fault %q: want (Name field ...)", s)
+	}
+	var parse func([]string) (Fault, error)
+	switch {
+	case slices.Contains(world.FailpointNames, words[0]):
+		parse = parseFailpoint
+	case words[0] == "Call":
+		parse = parseCall
+	}
+	if parse != nil {
+		f, err := parse(words)
+		if err != nil {
+			return nil, fmt.Errorf("fault %q: %w", s, err)
+		}
+		return f, nil
+	}
+	kind := slices.Index(Names, words[0])
+	if kind < 0 {
+		return nil, fmt.Errorf("fault %q: there is no %s", s, words[0])
+	}
+	t := reflect.TypeOf(kinds[kind])
+	if len(words)-1 != t.NumField() {
+		return nil, fmt.Errorf("fault %q: %s has %d fields", s, words[0], t.NumField())
+	}
+	v := reflect.New(t).Elem()
+	for i, word := range words[1:] {
+		if err := parseField(v.Field(i), word); err != nil {
+			return nil, fmt.Errorf("fault %q: field %s: %w", s, t.Field(i).Name, err)
+		}
+	}
+	return v.Interface().(Fault), nil
+}
+
+func parseField(v reflect.Value, word string) error {
+	switch v.Interface().(type) {
+	case world.Number:
+		n, err := strconv.Atoi(strings.TrimPrefix(word, "n"))
+		v.SetInt(int64(n))
+		return err
+	case time.Duration:
+		d, err := time.ParseDuration(word)
+		v.SetInt(int64(d))
+		return err
+	case int:
+		n, err := strconv.Atoi(word)
+		v.SetInt(int64(n))
+		return err
+	}
+	v.SetString(word)
+	return nil
+}
+
+// Required returns the faults and failpoints that must all occur in a soak.
+func Required() []string {
+	return slices.Concat(world.FailpointNames, []string{"Behind", "Lapse", "QuorumOnly", "WriteError"}, world.StaleMessageNames, movedServerNames, Names)
+}
+
+func NameOf(f Fault) string { return reflect.TypeOf(f).Name() }
+
+func KindOf(f Fault) string {
+	switch f.(type) {
+	case Failpoint, Call:
+		return ""
+	}
+	return NameOf(f)
+}

@@ -1,0 +1,155 @@
+package fault
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// ShimKill kills the shim of some VM of a machine.
+type ShimKill struct{ Node, VM world.Number }
+
+func (ShimKill) draw(d drawer) Fault { return ShimKill{d.drawNode(), world.Number(d.IntN(20))} }
+
+func (f ShimKill) inject(w *target) bool {
+	s := w.someShim(f.Node, f.VM)
+	if s == nil {
+		return false
+	}
+	s.Kill()
+	return true
+}
+
+// ShimPause stops the shim of some VM of a machine (SIGSTOP).
+type ShimPause struct {
+	Node, VM world.Number
+	For      time.Duration
+}
+
+func (ShimPause) draw(d drawer) Fault {
+	return ShimPause{d.drawNode(), world.Number(d.IntN(20)), d.drawDuration()}
+}
+
+func (f ShimPause) inject(w *target) bool {
+	s := w.someShim(f.Node, f.VM)
+	if s == nil || s.Paused {
+		return false
+	}
+	s.Paused = true
+	w.undoAfter(f, f.For, s.Resume)
+	return true
+}
+
+// GuestCrash ends some VM of a machine.
+type GuestCrash struct{ Node, VM world.Number }
+
+func (GuestCrash) draw(d drawer) Fault { return GuestCrash{d.drawNode(), world.Number(d.IntN(20))} }
+
+func (f GuestCrash) inject(w *target) bool {
+	s := w.someShim(f.Node, f.VM)
+	if s == nil || s.Dir.Guest == nil {
+		return false
+	}
+	s.Dir.Guest.TerminateWith(shim.Status{Signal: 11})
+	return true
+}
+
+// GuestReboot has the guest of some VM of a machine reboot, which ends its hypervisor.
+type GuestReboot struct{ Node, VM world.Number }
+
+func (GuestReboot) draw(d drawer) Fault { return GuestReboot{d.drawNode(), world.Number(d.IntN(20))} }
+
+func (f GuestReboot) inject(w *target) bool {
+	s := w.someShim(f.Node, f.VM)
+	if s == nil || s.Dir.Guest == nil || s.Dir.Guest.Paused || s.Dir.Guest.Halted {
+		return false
+	}
+	s.Dir.Reason = vmm.Rebooted
+	s.Dir.Guest.TerminateWith(shim.Status{Code: 0})
+	return true
+}
+
+// GuestDiskFull pauses some VM of a machine, whose disk has no space for the guest's writes.
+type GuestDiskFull struct {
+	Node, VM world.Number
+	For      time.Duration
+}
+
+func (GuestDiskFull) draw(d drawer) Fault {
+	return GuestDiskFull{d.drawNode(), world.Number(d.IntN(20)), d.drawDuration()}
+}
+
+func (f GuestDiskFull) inject(w *target) bool {
+	s := w.someShim(f.Node, f.VM)
+	if s == nil || s.Dir.Guest == nil {
+		return false
+	}
+	g := s.Dir.Guest
+	if !g.Ready || g.Dying || g.Paused || !g.MayRunCode() || g.Outgoing != nil || s.Dir.HandedOver != 0 {
+		return false
+	}
+	g.Pause()
+	g.DiskFull = true
+	g.Machine.NotifyChange(s.Dir)
+	w.undoAfter(f, f.For, func() {
+		if g.DiskFull {
+			g.Resume()
+			g.Machine.NotifyChange(s.Dir)
+		}
+	})
+	return true
+}
+
+// GuestSick makes a guest fail all further health probes.
+type GuestSick struct{ Node, VM world.Number }
+
+func (GuestSick) draw(d drawer) Fault { return GuestSick{d.drawNode(), world.Number(d.IntN(20))} }
+
+func (f GuestSick) inject(w *target) bool {
+	s := w.someShim(f.Node, f.VM)
+	if s == nil || s.Dir.Guest == nil || s.Dir.Guest.Unhealthy {
+		return false
+	}
+	s.Dir.Guest.Unhealthy, s.Dir.Unhealthy = true, true
+	return true
+}
+
+// GuestIll makes a guest fail its health probes for a while.
+type GuestIll struct {
+	Node, VM world.Number
+	For      time.Duration
+}
+
+func (GuestIll) draw(d drawer) Fault {
+	return GuestIll{d.drawNode(), world.Number(d.IntN(20)), d.drawDuration() / 2}
+}
+
+func (f GuestIll) inject(w *target) bool {
+	s := w.someShim(f.Node, f.VM)
+	if s == nil || s.Dir.Guest == nil || s.Dir.Guest.Unhealthy {
+		return false
+	}
+	s.Dir.Guest.IllUntil, s.Dir.Unhealthy = w.Now+int64(f.For), true
+	return true
+}
+
+// someShim returns the n-th running shim of a machine, modulo their number, or nil.
+func (w *target) someShim(node, n world.Number) *world.Shim {
+	m := w.MachineAt(node)
+	if m == nil {
+		return nil
+	}
+	var live []*world.Shim
+	m.Dirs.Scan(func(_ string, d *world.Dir) bool {
+		if d.Shim != nil {
+			live = append(live, d.Shim)
+		}
+		return true
+	})
+	if len(live) == 0 {
+		return nil
+	}
+	return live[int(n)%len(live)]
+}

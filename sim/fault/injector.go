@@ -1,0 +1,128 @@
+package fault
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Step is a fault and when it struck.
+type Step struct {
+	At    time.Duration
+	Fault Fault
+}
+
+func (s Step) String() string { return fmt.Sprintf("%v %s", s.At, String(s.Fault)) }
+
+// An Injector injects faults into a world, and records them.
+type Injector struct {
+	// Steps has the faults so far. If the world is recorded, it also has failpoints and calls.
+	Steps []Step
+
+	w        *target
+	schedule *Schedule
+	script   []Step
+	rand     *rand.Rand
+}
+
+// target is a world with the operators that some faults need.
+type target struct {
+	*world.World
+	clients *client.Pool
+	// killTimeInDoubt is set if the kill time may still fall: by a request without an answer, or by a restore.
+	killTimeInDoubt bool
+}
+
+// NewInjector returns the injector of a new world. With a script, no fault is random.
+func NewInjector(w *world.World, clients *client.Pool, mix *Schedule, script []Step) *Injector {
+	in := &Injector{w: &target{World: w, clients: clients}, schedule: mix, script: script, rand: w.Stream("nemesis")}
+	for _, s := range script {
+		if f, ok := s.Fault.(Failpoint); ok {
+			w.Arm(int64(s.At), world.Failpoint(f))
+		}
+	}
+	if w.Config.Record {
+		world.Observe(w, func(e world.FailpointFired) { in.record(Failpoint(e.Failpoint)) })
+		world.Observe(w, func(e client.CallBegun) { in.record(Call(e.Call)) })
+	}
+	return in
+}
+
+// ExpectRestore makes the faults allow for a restore of the cluster, which brings earlier settings back.
+func (in *Injector) ExpectRestore() { in.w.killTimeInDoubt = true }
+
+func (in *Injector) record(f Fault) {
+	in.Steps = append(in.Steps, Step{time.Duration(in.w.Now), f})
+}
+
+// Start schedules the script, or else random faults. They strike until the world is healed.
+func (in *Injector) Start() {
+	if in.script == nil {
+		in.scheduleRandom()
+	}
+	for _, s := range in.script {
+		if _, armed := s.Fault.(Failpoint); !armed {
+			in.w.ScheduleFault(max(0, int64(s.At)-in.w.Now), func() { in.runStep(s.Fault) })
+		}
+	}
+}
+
+func (in *Injector) runStep(f Fault) {
+	if in.w.Phase != world.Safety {
+		return
+	}
+	if _, isCall := f.(Call); isCall {
+		in.Apply(f)
+	} else {
+		in.Inject(f)
+	}
+}
+
+func (in *Injector) scheduleRandom() {
+	if in.schedule.Every <= 0 {
+		return
+	}
+	in.w.ScheduleFault(chance.Exponential(in.rand, in.schedule.Every, 10*in.schedule.Every), func() {
+		if in.w.Phase != world.Safety {
+			return
+		}
+		f := drawFault(in.rand, in.schedule, len(in.w.Machines))
+		if in.scheduleRandom(); f != nil {
+			in.Inject(f)
+		}
+	})
+}
+
+// Inject injects a fault now. If the fault has a suitable target, it is traced, counted and recorded.
+func (in *Injector) Inject(f Fault) {
+	if in.Apply(f) {
+		in.record(f)
+		in.w.TraceText(nil, String(f))
+		in.w.CountEvent(NameOf(f))
+	}
+}
+
+// Apply injects a fault without a record, and reports whether the fault has a suitable target.
+func (in *Injector) Apply(f Fault) bool { return f.inject(in.w) }
+
+// Heal ends every fault, and starts all machines and daemons.
+func (in *Injector) Heal() {
+	in.w.StillBroken = nil
+	in.w.heal("everything is healed")
+}
+
+func (w *target) heal(what string) {
+	if w.Phase != world.Healed {
+		w.clients.StartCleanup()
+	}
+	w.EndFaults(what)
+}
+
+// undoAfter undoes a fault after a while, or when the world is healed.
+func (w *target) undoAfter(f Fault, d time.Duration, undo func()) {
+	w.BeginFault(String(f), d, undo)
+}

@@ -1,0 +1,147 @@
+package fault
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Isolate cuts one machine off from all others.
+type Isolate struct {
+	Node world.Number
+	For  time.Duration
+}
+
+func (Isolate) draw(d drawer) Fault { return Isolate{d.drawNode(), d.drawDuration()} }
+
+func (f Isolate) inject(w *target) bool {
+	var links []world.Link
+	for _, m := range w.Machines {
+		if m.Index != int(f.Node) {
+			links = append(links, world.Link{From: m.Index, To: int(f.Node)}, world.Link{From: int(f.Node), To: m.Index})
+		}
+	}
+	return w.cutLinks(f, f.For, links)
+}
+
+// Split partitions the network in two. The bits of Side select the machines of one side.
+type Split struct {
+	Side int
+	For  time.Duration
+}
+
+func (Split) draw(d drawer) Fault { return Split{d.drawSide(), d.drawDuration()} }
+
+func (f Split) inject(w *target) bool {
+	var links []world.Link
+	for _, a := range w.Machines {
+		for _, b := range w.Machines {
+			if sideOf(f.Side, a) != sideOf(f.Side, b) {
+				links = append(links, world.Link{From: a.Index, To: b.Index})
+			}
+		}
+	}
+	return w.cutLinks(f, f.For, links)
+}
+
+// Bridge partitions the network in two, except for one machine that both sides reach.
+type Bridge struct {
+	Node world.Number
+	Side int
+	For  time.Duration
+}
+
+func (Bridge) draw(d drawer) Fault { return Bridge{d.drawNode(), d.drawSide(), d.drawDuration()} }
+
+func (f Bridge) inject(w *target) bool {
+	var links []world.Link
+	for _, a := range w.Machines {
+		for _, b := range w.Machines {
+			if a.Number() != f.Node && b.Number() != f.Node && sideOf(f.Side, a) != sideOf(f.Side, b) {
+				links = append(links, world.Link{From: a.Index, To: b.Index})
+			}
+		}
+	}
+	return w.cutLinks(f, f.For, links)
+}
+
+// Partial cuts a percentage of the directed links. Draw is the seed that selects them.
+type Partial struct {
+	Draw, Percent int
+	For           time.Duration
+}
+
+func (Partial) draw(d drawer) Fault {
+	return Partial{d.IntN(1000), 10 + d.IntN(60), d.drawDuration()}
+}
+
+func (f Partial) inject(w *target) bool {
+	r := chance.Stream(uint64(f.Draw), "partial")
+	var links []world.Link
+	for _, a := range w.Machines {
+		for _, b := range w.Machines {
+			if a != b && r.IntN(100) < f.Percent {
+				links = append(links, world.Link{From: a.Index, To: b.Index})
+			}
+		}
+	}
+	return w.cutLinks(f, f.For, links)
+}
+
+// OneWay drops all messages from one machine to another.
+type OneWay struct {
+	From, To world.Number
+	For      time.Duration
+}
+
+func (OneWay) draw(d drawer) Fault { return OneWay{d.drawNode(), d.drawNode(), d.drawDuration()} }
+
+func (f OneWay) inject(w *target) bool {
+	return w.cutLinks(f, f.For, []world.Link{{From: int(f.From), To: int(f.To)}})
+}
+
+func (w *target) cutLinks(f Fault, d time.Duration, links []world.Link) bool {
+	for _, l := range links {
+		w.Net.Cut[l]++
+	}
+	w.undoAfter(f, d, func() {
+		for _, l := range links {
+			w.Net.Cut[l]--
+		}
+	})
+	return len(links) > 0
+}
+
+// Clog delays all messages from one machine to another until the fault ends.
+type Clog struct {
+	From, To world.Number
+	For      time.Duration
+}
+
+func (Clog) draw(d drawer) Fault { return Clog{d.drawNode(), d.drawNode(), d.drawDuration()} }
+
+func (f Clog) inject(w *target) bool {
+	w.Net.Clog[world.Link{From: int(f.From), To: int(f.To)}] = w.Now + int64(f.For)
+	return f.From != f.To
+}
+
+// Capacity limits the outgoing bandwidth of a machine, in KiB per second.
+type Capacity struct {
+	Node world.Number
+	KiB  int
+	For  time.Duration
+}
+
+func (Capacity) draw(d drawer) Fault {
+	return Capacity{d.drawNode(), 1 << d.IntN(8), d.drawDuration()}
+}
+
+func (f Capacity) inject(w *target) bool {
+	if w.MachineAt(f.Node) == nil || w.Net.Throttled[int(f.Node)] != nil {
+		return false
+	}
+	w.Net.Throttled[int(f.Node)] = &world.Pipe{PerSecond: int64(f.KiB) << 10}
+	w.undoAfter(f, f.For, func() { delete(w.Net.Throttled, int(f.Node)) })
+	return true
+}

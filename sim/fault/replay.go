@@ -1,0 +1,73 @@
+package fault
+
+import (
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// The faults in this file replay old messages and proposals.
+
+// Echo repeats a machine's incoming and outgoing messages after a delay, except those of Raft. So
+// nodes receive Syncs and Grants of an earlier epoch, boot or leader.
+type Echo struct {
+	Node       world.Number
+	For, After time.Duration
+}
+
+func (Echo) draw(d drawer) Fault {
+	return Echo{d.drawNode(), d.drawDuration(), 2 * d.drawDuration()}
+}
+
+func (f Echo) inject(w *target) bool {
+	if w.MachineAt(f.Node) == nil || w.Net.Echo[f.Node] != 0 {
+		return false
+	}
+	w.Net.Echo[f.Node] = f.After
+	w.undoAfter(f, f.For, func() { delete(w.Net.Echo, f.Node) })
+	return true
+}
+
+// Reproposal makes the current leader append an old proposal of a leader again: a fence, suspicion,
+// host boot or report. Back is the number of newer proposals to skip. No real node does this, but
+// Apply must tolerate the late proposals of a deposed leader.
+type Reproposal struct{ Back int }
+
+func (Reproposal) draw(d drawer) Fault { return Reproposal{d.IntN(world.MaxProposals)} }
+
+func (f Reproposal) inject(w *target) bool {
+	leader := w.Leader()
+	if leader == nil || leader.Daemon.Paused {
+		return false
+	}
+	back := f.Back
+	for i := len(w.Net.Proposals) - 1; i >= 0; i-- {
+		old := w.Net.Proposals[i]
+		cmd := &logv1.Command{}
+		if proto.Unmarshal(old.Data, cmd) != nil || cmd.RequestId != "" {
+			continue
+		}
+		if back--; back >= 0 {
+			continue
+		}
+		msg := &core.Message{
+			To: leader.ID, Address: leader.Address(),
+			Envelope: &logv1.Envelope{ClusterId: world.ClusterID, Generation: w.Generation, From: leader.ID, To: leader.ID},
+			Raft: &raftpb.Message{
+				Type: raftpb.MsgProp.Enum(), From: proto.Uint64(leader.ID), To: proto.Uint64(leader.ID),
+				Entries: []*raftpb.Entry{{Data: old.Data}},
+			},
+		}
+		if old.Term < w.Term() {
+			w.CountEvent("OldLeadersProposal")
+		}
+		w.InjectMessage(leader, leader.Sender, msg)
+		return true
+	}
+	return false
+}

@@ -1,0 +1,92 @@
+package fault
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Settle changes the settings of a running cluster. Drift is in ppm, the overcommits are in
+// thousandths, and 0 keeps a value. The cluster rejects the change if the lease of a VM is outside
+// the new limits.
+//
+// The settings stay true of the machines. Clocks never drift more than the smallest Drift, and Kill is
+// never below World.SlowestKill. Kills become slower once a raised Kill can't be undone any more.
+type Settle struct {
+	Lease, Renew, Long, Kill time.Duration
+	Drift, Overcommit        int
+	Layers                   int           // the overcommit of the writable layers of container images
+	MaxVM                    time.Duration // the limit for the lease in a spec
+}
+
+func (Settle) draw(d drawer) Fault {
+	lease := time.Duration(chance.Uniform(d.Rand, 4, 20)) * time.Second
+	f := Settle{Lease: lease, Renew: (lease / time.Duration(3+d.IntN(4))).Truncate(time.Millisecond), Long: time.Duration(chance.Uniform(d.Rand, 25, 90)) * time.Second}
+	switch d.IntN(4) {
+	case 0:
+		f.Kill = time.Duration(chance.Uniform(d.Rand, 5, 20)) * time.Second
+	case 1:
+		f.Drift = 100_000 + 10_000*d.IntN(10)
+	case 2:
+		f.Overcommit = 1000 * (1 + d.IntN(8))
+		f.Layers = 1000 * (2 + d.IntN(8))
+	case 3:
+		f.MaxVM = time.Duration(chance.Uniform(d.Rand, 30, 120)) * time.Second
+	}
+	return f
+}
+
+func (f Settle) inject(w *target) bool {
+	if f.Kill != 0 {
+		f.Kill = max(f.Kill, w.SlowestKill)
+	}
+	given := &logv1.Settings{
+		MaxVmLeaseMs: uint32(f.MaxVM.Milliseconds()),
+		LeaseMs:      uint32(f.Lease.Milliseconds()), RenewMs: uint32(f.Renew.Milliseconds()), LongLeaseMs: uint32(f.Long.Milliseconds()),
+		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), LayerOvercommitMilli: uint32(f.Layers),
+	}
+	next, err := cluster.MergeSettings(w.Settings, given)
+	if err != nil {
+		return false
+	}
+	k := w.clients.Operator(w.Machines[0])
+	return k.StartTask(func() {
+		// The time limits of the checkers use the largest settings of the run.
+		longest := proto.CloneOf(w.Settings)
+		longest.LeaseMs, longest.LongLeaseMs = max(longest.LeaseMs, next.LeaseMs), max(longest.LongLeaseMs, next.LongLeaseMs)
+		longest.KillMs, longest.DriftPpm = max(longest.KillMs, next.KillMs), max(longest.DriftPpm, next.DriftPpm)
+		w.Settings = longest
+		k.RunOp(&client.Operation{Verb: client.SetSettings, Settings: given}, func(op *client.Operation) {
+			w.killTimeInDoubt = w.killTimeInDoubt || op.Unknown && f.Kill != 0
+			if op.Error == nil && !op.Unknown {
+				w.CountEvent("Settled")
+				if !w.killTimeInDoubt {
+					w.SlowestKill = max(w.SlowestKill, f.Kill)
+				}
+			}
+			k.EndTask()
+		})
+	})
+}
+
+// Relabel changes a label of a machine while its daemon runs, which VMs may require. The VMs
+// that are there stay.
+type Relabel struct{ Node world.Number }
+
+func (Relabel) draw(d drawer) Fault { return Relabel{d.drawNode()} }
+
+func (f Relabel) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || m.Daemon == nil || m.Daemon.Paused || w.Now < m.Daemon.ObservedAt {
+		return false
+	}
+	m.Labels = map[string]string{"name": m.Name, "rack": map[string]string{"": "a", "a": "b", "b": "a"}[m.Labels["rack"]]}
+	m.ReportFacts()
+	return true
+}

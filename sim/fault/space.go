@@ -1,0 +1,44 @@
+package fault
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/sim/world"
+)
+
+// HostFull nearly fills the disk on which a host has its VMs. The host reports that, and new VMs do not start
+// there.
+type HostFull struct {
+	Node world.Number
+	For  time.Duration
+}
+
+func (HostFull) draw(d drawer) Fault { return HostFull{d.drawNode(), d.drawDuration()} }
+
+func (f HostFull) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || m.DiskNearlyFull {
+		return false
+	}
+	m.DiskNearlyFull = true
+	m.ReportFacts()
+	w.undoAfter(f, f.For, func() {
+		m.DiskNearlyFull = false
+		m.ReportFacts()
+	})
+	return true
+}
+
+// NixCollect runs Nix's garbage collector on a machine.
+type NixCollect struct{ Node world.Number }
+
+func (NixCollect) draw(d drawer) Fault { return NixCollect{d.drawNode()} }
+
+func (f NixCollect) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || len(m.Nix.Paths) == 0 {
+		return false
+	}
+	m.NixCollect()
+	return true
+}

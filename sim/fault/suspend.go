@@ -1,0 +1,61 @@
+package fault
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Suspend stops a whole machine, including its guests, while BOOTTIME continues. The machine never
+// sleeps past the deadline of a VM, because production inhibits sleep.
+type Suspend struct {
+	Node world.Number
+	For  time.Duration
+}
+
+func (Suspend) draw(d drawer) Fault { return Suspend{d.drawNode(), d.drawDuration() / 2} }
+
+func (f Suspend) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || !m.On || m.AsleepUntil > w.Now {
+		return false
+	}
+	until := w.Now + int64(f.For)
+	m.Dirs.Scan(func(_ string, d *world.Dir) bool {
+		if s := d.Shim; s != nil && s.Timer != 0 {
+			until = min(until, m.Clock.RealTimeOf(int64(s.Timer))-int64(time.Millisecond))
+		}
+		return true
+	})
+	if until < w.Now+int64(100*time.Millisecond) {
+		return false
+	}
+	m.AsleepUntil = until
+	w.RecordPause(m, until)
+	return true
+}
+
+// Reboot is a planned restart of a machine: its daemon hands its leadership over,
+// then everything ends and starts again, in another boot, with the disk as it was.
+type Reboot struct {
+	Node world.Number
+	For  time.Duration
+}
+
+func (Reboot) draw(d drawer) Fault { return Reboot{d.drawNode(), d.drawDuration() / 4} }
+
+func (f Reboot) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || !m.On || m.Daemon == nil || m.Daemon.Paused {
+		return false
+	}
+	m.Daemon.Node.Resign()
+	boots := m.Boots
+	m.RunLater(int64(500*time.Millisecond), func() {
+		if m.On && m.Boots == boots && w.Phase == world.Safety {
+			m.PowerOff()
+			w.undoAfter(f, f.For, m.PowerOn)
+		}
+	})
+	return true
+}

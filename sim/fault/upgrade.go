@@ -1,0 +1,59 @@
+package fault
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// A machine runs this release, or a simulated next release that supports one more level. Both behave
+// the same. A planted bug simulates a release that uses its new behaviour too early.
+
+// Upgrade restarts a daemon with the next release or, if Newer is 0, with this one. A binary below
+// the cluster's level doesn't start until it is upgraded again.
+type Upgrade struct {
+	Node  world.Number
+	Newer int
+}
+
+func (Upgrade) draw(d drawer) Fault { return Upgrade{d.drawNode(), chance.Pick(d.Rand, 0, 0, 1)} }
+
+func (f Upgrade) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || m.Level == cluster.Level+uint32(f.Newer) {
+		return false
+	}
+	m.InstallBinary(cluster.Level + uint32(f.Newer))
+	return true
+}
+
+// Rolling upgrades all machines except Skip, one after another. With n0, it skips none. The
+// cluster's level doesn't rise while a member lags.
+type Rolling struct {
+	Skip world.Number
+	For  time.Duration
+}
+
+func (Rolling) draw(d drawer) Fault {
+	return Rolling{world.Number(max(0, d.IntN(2*d.machines)-d.machines+1)), d.drawDuration() / 2}
+}
+
+func (f Rolling) inject(w *target) bool {
+	if w.Newest.Level() >= world.NextLevel {
+		return false
+	}
+	for i, m := range w.Machines {
+		if m.Number() == f.Skip {
+			continue
+		}
+		delay := int64(f.For) * int64(i) / int64(len(w.Machines))
+		m.RunLater(delay, func() {
+			if w.Phase == world.Safety && m.Level < world.NextLevel {
+				m.InstallBinary(world.NextLevel)
+			}
+		})
+	}
+	return true
+}

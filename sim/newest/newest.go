@@ -1,0 +1,199 @@
+package newest
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// State is the checkers' copy of the newest state that any node has reached. The copy follows each
+// entry on the first node that applies it, and statesChecker checks that the others agree. The whole
+// state is reloaded periodically, and after missed entries.
+type State struct {
+	Index uint64
+	VMs   map[string]*logv1.VM // by name; nil: nothing is known yet
+	Names map[string]string    // by uid
+	Nodes map[uint64]*logv1.Node
+	// Volumes by name.
+	Volumes map[string]*logv1.ClusterVolume
+	// Waiting are those of vms that should run and are placed nowhere.
+	Waiting          map[string]*logv1.VM
+	ArtifactsChanged bool // the newest step has touched an artifact
+	Meta             *logv1.Meta
+
+	// The changes of the last entry. An entry can change a record more than once.
+	ChangedVMs       []VMChange
+	ChangedNodes     []uint64
+	ChangedSnapshots []SnapshotChange
+
+	Snapshots map[string]*logv1.VMSnapshot // by name
+}
+
+type SnapshotChange struct{ Old, New *logv1.VMSnapshot }
+
+type VMChange struct {
+	Name     string
+	Old, New *logv1.VM
+}
+
+// VMByUID returns the VM with a uid, or nil.
+func (n *State) VMByUID(uid string) *logv1.VM {
+	name, ok := n.Names[uid]
+	if !ok {
+		return nil
+	}
+	return n.VMs[name]
+}
+
+// NodeByName returns the node with a name, or nil.
+func (n *State) NodeByName(name string) *logv1.Node {
+	for _, node := range n.Nodes {
+		if node.Name == name {
+			return node
+		}
+	}
+	return nil
+}
+
+// VMsOn returns the names of the VMs on a node, except those being deleted.
+func (n *State) VMsOn(id uint64) (names []string) {
+	for name, vm := range n.VMs {
+		if vm.Placement != nil && vm.Placement.NodeId == id && !vm.Deleting {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// Apply applies the changes of one log entry.
+func (n *State) Apply(entry []cluster.Change) {
+	n.Index = entry[0].Index
+	n.ChangedVMs, n.ChangedNodes, n.ChangedSnapshots = n.ChangedVMs[:0], n.ChangedNodes[:0], n.ChangedSnapshots[:0]
+	for i := range entry {
+		c := &entry[i]
+		if name, ok := c.VM(); ok {
+			vm, _ := c.Record.(*logv1.VM)
+			n.ChangedVMs = append(n.ChangedVMs, VMChange{name, n.VMs[name], vm})
+			n.setVM(name, vm)
+		}
+		if name, ok := c.Snapshot(); ok {
+			p, _ := c.Record.(*logv1.VMSnapshot)
+			n.ChangedSnapshots = append(n.ChangedSnapshots, SnapshotChange{n.Snapshots[name], p})
+			if n.Snapshots[name] = p; p == nil {
+				delete(n.Snapshots, name)
+			}
+		}
+		if name, ok := c.Volume(); ok {
+			if v, _ := c.Record.(*logv1.ClusterVolume); v != nil {
+				n.Volumes[name] = v
+			} else {
+				delete(n.Volumes, name)
+			}
+		}
+		if _, ok := c.Artifact(); ok {
+			n.ArtifactsChanged = true
+		}
+		if meta, _ := c.Record.(*logv1.Meta); meta != nil {
+			n.Meta = meta
+		}
+		if id, ok := c.Node(); ok {
+			n.ChangedNodes = append(n.ChangedNodes, id)
+			if node, _ := c.Record.(*logv1.Node); node != nil {
+				n.Nodes[id] = node
+			} else {
+				delete(n.Nodes, id)
+			}
+		}
+	}
+}
+
+// VolumesOn returns the names of a node's volumes.
+func (n *State) VolumesOn(id uint64) (names []string) {
+	for name, v := range n.Volumes {
+		if v.NodeId == id {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// CopiesOn returns a node's copies of volumes that belong to other nodes.
+func (n *State) CopiesOn(id uint64) (list []*logv1.VolumeCopy) {
+	for _, v := range n.Volumes { // any order: each alike
+		for _, c := range v.Copies {
+			if c.NodeId == id {
+				list = append(list, c)
+			}
+		}
+	}
+	return list
+}
+
+// WaitsForPlacement reports whether a VM should run and has no host. A VM that has ended for the last
+// time before its host was lost keeps its phase.
+func WaitsForPlacement(vm *logv1.VM) bool {
+	phase := vm.Status.GetPhase()
+	good := phase == logv1.Phase_PHASE_STOPPED
+	finished := (good || phase == logv1.Phase_PHASE_FAILED) && ForbidsRestart(vm.Spec.Restart, good) && vm.FinishedRun == vm.RunGeneration
+	return vm.Placement == nil && vm.Run && !vm.Deleting && !finished
+}
+
+func (n *State) setVM(name string, vm *logv1.VM) {
+	if was := n.VMs[name]; was != nil && was.Uid != vm.GetUid() {
+		delete(n.Names, was.Uid)
+	}
+	delete(n.Waiting, name)
+	if vm == nil {
+		delete(n.VMs, name)
+		return
+	}
+	if WaitsForPlacement(vm) {
+		n.Waiting[name] = vm
+	}
+	n.VMs[name] = vm
+	n.Names[vm.Uid] = name
+}
+
+// Load replaces the copy by a whole state, and reports whether they were equal.
+func (n *State) Load(v *cluster.State) (same bool) {
+	old := *n
+	*n = State{
+		Index: v.Revision(), Meta: v.Meta(),
+		VMs: map[string]*logv1.VM{}, Names: map[string]string{}, Nodes: map[uint64]*logv1.Node{}, Snapshots: map[string]*logv1.VMSnapshot{},
+		Waiting: map[string]*logv1.VM{}, Volumes: map[string]*logv1.ClusterVolume{},
+	}
+	v.Snapshots(func(p *logv1.VMSnapshot) bool {
+		n.Snapshots[p.Name] = p
+		return true
+	})
+	same = true
+	v.Volumes(func(vol *logv1.ClusterVolume) bool {
+		n.Volumes[vol.Name] = vol
+		was := old.Volumes[vol.Name]
+		same = same && was != nil && was.Revision == vol.Revision
+		return true
+	})
+	v.VMs("", func(vm *logv1.VM) bool {
+		n.setVM(vm.Name, vm)
+		was := old.VMs[vm.Name]
+		same = same && was != nil && was.Uid == vm.Uid && was.Revision == vm.Revision
+		return true
+	})
+	v.Nodes(func(node *logv1.Node) bool {
+		n.Nodes[node.Id] = node
+		was := old.Nodes[node.Id]
+		same = same && was != nil && was.Revision == node.Revision
+		return true
+	})
+	return same && len(old.Volumes) == len(n.Volumes) && len(old.VMs) == len(n.VMs) && len(old.Nodes) == len(n.Nodes)
+}
+
+// Level returns the level of the cluster, or 0 if no state is known.
+func (n *State) Level() uint32 { return n.Meta.GetSettings().GetLevel() }
+
+func ForbidsRestart(policy logv1.RestartPolicy, good bool) bool {
+	return policy == logv1.RestartPolicy_RESTART_POLICY_NEVER || policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good
+}

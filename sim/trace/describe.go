@@ -1,0 +1,104 @@
+package trace
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+)
+
+// Describe formats an item of the trace. Protobuf's String is avoided, because its output
+// deliberately differs between processes.
+func Describe(what any) string {
+	switch x := what.(type) {
+	case string:
+		return x
+	case []byte:
+		env := &logv1.Envelope{}
+		if proto.Unmarshal(x, env) != nil {
+			return "an envelope that does not decode"
+		}
+		return DescribeEnvelope(env)
+	case core.PeerLost:
+		return fmt.Sprintf("hears that %d hung up", x.Peer)
+	case core.Receive:
+		return DescribeEnvelope(x.Envelope)
+	case core.Request:
+		return describeRequest(x)
+	case core.Observed:
+		return describeObserved(x)
+	case vmm.Action:
+		return fmt.Sprintf("orders %s %s (%d)", x.Verb, x.Instance, x.ID)
+	case fmt.Stringer:
+		return x.String()
+	}
+	return strings.TrimPrefix(reflect.TypeOf(what).String(), "core.")
+}
+
+func DescribeEnvelope(env *logv1.Envelope) string {
+	switch b := env.GetBody().(type) {
+	case *logv1.Envelope_Sync:
+		return fmt.Sprintf("Sync of %d: epoch %d, nonce %x, revision %d, %d observations",
+			b.Sync.NodeId, b.Sync.Epoch, b.Sync.Nonce, b.Sync.Revision, len(b.Sync.Observations))
+	case *logv1.Envelope_Grant:
+		g := b.Grant
+		word := "Grant"
+		if g.Nonce == 0 {
+			word = "push"
+		} else if !g.Granted {
+			word = "refusal (" + g.Refusal + ")"
+		}
+		return fmt.Sprintf("%s to %d: epoch %d, nonce %x, assignments (%d, %d] x %d", word, g.NodeId, g.Epoch, g.Nonce, g.From, g.To, len(g.Assignments))
+	case *logv1.Envelope_Forward:
+		return fmt.Sprintf("%d commands passed on by %d", len(b.Forward.Commands), env.From)
+	case *logv1.Envelope_Hello:
+		return fmt.Sprintf("Hello of %d at %s, waiting %t", env.From, b.Hello.GetAddress(), b.Hello.GetWaiting())
+	case *logv1.Envelope_Directory:
+		return fmt.Sprintf("Directory of %d: leader %d", env.From, b.Directory.GetLeaderId())
+	}
+	return fmt.Sprintf("raft message of %d", env.From)
+}
+
+func describeRequest(r core.Request) string {
+	switch {
+	case r.Command != nil:
+		return fmt.Sprintf("request %s: %T", r.Command.RequestId, r.Command.Op)
+	case r.Stale:
+		return "stale read"
+	}
+	return "read"
+}
+
+func describeObserved(o core.Observed) string {
+	var words []string
+	if o.Inventory {
+		words = append(words, "inventory")
+	} else if o.Facts != nil {
+		words = append(words, "the facts of its host")
+	}
+	for _, r := range o.Reports {
+		s := fmt.Sprintf("%s %s", r.Instance, r.Liveness)
+		if r.Ready {
+			s += " ready"
+		}
+		if r.Liveness == vmm.Alive {
+			s += fmt.Sprintf(" lease %d/%dms of %d", r.Lease, r.LeaseMs, r.Epoch)
+		}
+		if r.Exit != nil {
+			s += fmt.Sprintf(" %s %d", r.Exit.Reason, r.Exit.Code)
+		}
+		words = append(words, s)
+	}
+	if o.Lapsed != 0 {
+		words = append(words, fmt.Sprintf("a page of epoch %d has lapsed", o.Lapsed))
+	}
+	for _, d := range o.Done {
+		words = append(words, fmt.Sprintf("done %d %s %s", d.Action, d.UID, d.Err))
+	}
+	return "observes " + strings.Join(words, "; ")
+}

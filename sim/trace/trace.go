@@ -1,0 +1,81 @@
+package trace
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+	"math/bits"
+	"time"
+)
+
+// Trace holds a hash of the whole run, and its latest lines.
+type Trace struct {
+	Hash   uint64
+	Events uint64
+	last   [lastKept]Line
+	n      int
+	Output io.Writer // nil: silent
+}
+
+const lastKept = 64
+
+// Line is an item of the trace, which is formatted only on demand.
+type Line struct {
+	At      int64
+	Machine string
+	Item    any // a value for Describe
+}
+
+func (t *Trace) AddUint(x uint64) {
+	t.Hash = bits.RotateLeft64((t.Hash^x)*0x9e3779b97f4a7c15, 29)
+}
+
+func (t *Trace) AddBytes(b []byte) {
+	t.AddUint(uint64(len(b)))
+	for len(b) >= 8 {
+		t.AddUint(binary.LittleEndian.Uint64(b))
+		b = b[8:]
+	}
+	var last [8]byte
+	copy(last[:], b)
+	t.AddUint(binary.LittleEndian.Uint64(last[:]))
+}
+
+func (t *Trace) AddString(s string) {
+	t.AddUint(uint64(len(s)))
+	for i := range len(s) {
+		t.Hash = (t.Hash ^ uint64(s[i])) * 0x100000001b3
+	}
+}
+
+// HashBytes returns the hash that the trace would have after only b.
+func HashBytes(b []byte) uint64 {
+	var t Trace
+	t.AddBytes(b)
+	return t.Hash
+}
+
+func (t *Trace) AddLine(l Line) {
+	t.last[t.n%lastKept] = l
+	t.n++
+	if t.Output != nil {
+		fmt.Fprintln(t.Output, l)
+	}
+}
+
+// LastLines returns the latest lines, oldest first.
+func (t *Trace) LastLines(most int) []Line {
+	n := min(most, lastKept, t.n)
+	out := make([]Line, 0, n)
+	for i := t.n - n; i < t.n; i++ {
+		out = append(out, t.last[i%lastKept])
+	}
+	return out
+}
+
+func (l Line) String() string {
+	return fmt.Sprintf("%12s %-4s %s", FormatTime(l.At), l.Machine, Describe(l.Item))
+}
+
+// FormatTime formats a real time as seconds.
+func FormatTime(at int64) string { return fmt.Sprintf("%.6fs", time.Duration(at).Seconds()) }

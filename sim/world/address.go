@@ -1,0 +1,68 @@
+package world
+
+import (
+	"slices"
+	"time"
+)
+
+// MoveTo restarts the daemon at an address.
+func (m *Machine) MoveTo(address string) {
+	m.StopDaemon(true)
+	delete(m.w.byAddress, m.listenAddress)
+	m.listenAddress, m.movedTo, m.w.byAddress[address] = address, address, m
+	m.ConfirmedMove, m.serverAddresses = false, nil
+	m.w.ServersMoved = m.w.ServersMoved || m.Server
+	m.RestartDaemon(int64(time.Second))
+}
+
+// superviseMove is the operator of a daemon whose new address is not recorded. The operator adds
+// --servers, and --moved if there is no leader. The operator never confirms a copy.
+func (d *Daemon) superviseMove() {
+	m, w := d.Machine, d.Machine.w
+	w.RunLater(int64(8*time.Second), func() {
+		waits, leader := d.Node.Status().Wait != 0, w.Leader()
+		hasLeader := leader != nil && !leader.Daemon.Paused
+		if m.Daemon != d || !waits && w.Newest.Nodes[m.ID].GetAddress() == m.movedTo && hasLeader {
+			return
+		}
+		var addresses []string
+		for _, s := range w.ServerMachines() {
+			addresses = append(addresses, s.Address())
+		}
+		confirm := waits && !m.ConfirmedMove && !m.IsServerCopy && !hasLeader
+		if d.Paused || m.AsleepUntil > w.Now || !w.ServersMoved || !confirm && slices.Equal(addresses, m.serverAddresses) {
+			d.superviseMove()
+			return
+		}
+		if m.serverAddresses = addresses; confirm {
+			m.ConfirmedMove = true
+			w.CountEvent("MoveConfirmed")
+		}
+		m.StopDaemon(true)
+		m.StartDaemon()
+	})
+}
+
+// CopyServer returns a machine with a copy of this server's disk, at a new address. The copy is off,
+// runs no VMs, and has the network links of the machine near.
+func (m *Machine) CopyServer(near Number) *Machine {
+	w := m.w
+	c := w.newMachine(int(near), true, false)
+	c.Name, c.IsServerCopy, c.Rand, c.entropy = w.UniqueName(m.Name+"-copy"), true, m.Rand, m.entropy
+	c.IsMember, c.ID, c.Generation, c.Level, c.Sender = true, m.ID, m.Generation, m.Level, m.Sender
+	c.listenAddress, c.movedTo, w.byAddress[c.Name], w.ServersMoved = c.Name, c.Name, c, true
+	c.setDisk(m.Disk.Clone())
+	return c
+}
+
+// RemoveCopy switches a result of CopyServer off, and releases its address.
+func (m *Machine) RemoveCopy() {
+	m.PowerOff()
+	delete(m.w.byAddress, m.listenAddress)
+}
+
+// AdoptCopy makes a server continue with the disk and the address of its removed copy.
+func (m *Machine) AdoptCopy(c *Machine) {
+	m.MoveTo(c.listenAddress)
+	m.setDisk(c.Disk)
+}

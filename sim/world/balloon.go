@@ -1,0 +1,51 @@
+package world
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/vmm"
+)
+
+// VMs that boot an image have a memory balloon. A guest without a driver releases nothing (Greedy).
+// A guest can regain released memory, but never has more than at its boot. The balloon keeps its
+// size across migrations and snapshots.
+
+// recordBootMemory records the memory that an instance starts with.
+func (d *Dir) recordBootMemory(a vmm.Action) {
+	d.bootMiB, d.Balloon = a.Assignment.GetSpec().GetMemoryMib(), a.Assignment.GetSpec().GetImage() != nil
+	d.memoryMiB = d.bootMiB
+	if a.Verb == vmm.Receive || a.Restore.GetMemory() {
+		d.memoryMiB = 0
+	}
+}
+
+func (d *Daemon) balloonVM(a vmm.Action, dir *Dir) {
+	m := d.Machine
+	if dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance {
+		d.finishAction(a.Instance.UID, a.ID, "")
+		return
+	}
+	g := dir.Guest
+	if dir.HandedOver != 0 || g.Incoming != 0 || g.Outgoing != nil {
+		d.finishAction(a.Instance.UID, a.ID, "it is not here")
+		return
+	}
+	if d.apiHangs(a) {
+		return
+	}
+	want, err := min(a.Assignment.GetSpec().GetMemoryMib(), g.BootMiB), ""
+	if !g.Greedy && !g.Paused {
+		g.MemoryMiB = want
+	}
+	if g.MemoryMiB != want {
+		err = "the guest does not give it"
+	}
+	m.w.TraceText(m, fmt.Sprintf("VM %s has %d of %d MiB", a.Instance, g.MemoryMiB, g.BootMiB))
+	m.w.CountEvent("Balloon")
+	dir.memoryMiB = g.MemoryMiB
+	m.NotifyChange(dir)
+	if err == "" {
+		err = m.maybeLoseReply()
+	}
+	d.finishAction(a.Instance.UID, a.ID, err)
+}

@@ -1,0 +1,56 @@
+package world
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/tidwall/btree"
+)
+
+// CloneTo copies the disk and the VM files of a host to c, and boots c. With steal, c receives the
+// messages for the original's address.
+func (m *Machine) CloneTo(c *Machine, steal bool) {
+	w := m.w
+	c.PowerOff()
+	c.setDisk(m.Disk.Clone())
+	c.IsMember, c.Generation, c.NodeName, c.CloneOf = true, m.Generation, m.NodeName, m
+	c.setNodeID(m.ID)
+	c.Sender, c.movedTo = m.Sender, m.movedTo
+	c.Capacity = m.Capacity // the same size, because existing placements are not checked again
+	c.softwareOf = m.softwareIndex()
+	c.Dirs = btree.NewMap[string, *Dir](0)
+	Emit(w, MachineCloned{c})
+	c.Volumes = maps.Clone(m.Volumes)
+	// any order: each alike
+	for uid, v := range c.Volumes {
+		copied := *v
+		c.Volumes[uid] = &copied
+	}
+	m.Dirs.Scan(func(uid string, d *Dir) bool {
+		copied := *d
+		copied.Shim, copied.Guest, copied.zombie, copied.Disks = nil, nil, nil, d.copyDisks()
+		c.Dirs.Set(uid, &copied)
+		return true
+	})
+	if steal {
+		w.byAddress[m.listenAddress] = c
+	}
+	c.PowerOn()
+}
+
+// EndClone wipes the host or its clone c: the one whose boot id the cluster has not recorded.
+func (m *Machine) EndClone(c *Machine) {
+	w := m.w
+	loser := c
+	if w.Newest.Nodes[c.ID].GetHost().GetBootId() == c.BootID {
+		loser = m
+	}
+	w.machinesByID[c.ID] = slices.DeleteFunc(w.machinesByID[c.ID], func(m *Machine) bool { return m == loser })
+	loser.PowerOff()
+	loser.WipeDisk()
+	if loser == m { // the copy is the node now, and has its address
+		m.listenAddress, c.listenAddress = c.listenAddress, m.listenAddress
+	}
+	w.byAddress[m.listenAddress], w.byAddress[c.listenAddress] = m, c
+	c.CloneOf = nil
+}

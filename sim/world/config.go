@@ -1,0 +1,90 @@
+package world
+
+import (
+	"io"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Config describes the machines of a world, and how often their operations fail.
+type Config struct {
+	Seed uint64
+	// Servers are hosts too; Hosts are hosts only. Spares are outside the cluster at first, and
+	// alternate between host-only and server.
+	Servers, Hosts, Spares int
+	// Settings are those of the new cluster, with all defaults filled in.
+	Settings *logv1.Settings
+	Tick     time.Duration
+	// KeepEntries is how many log entries servers keep.
+	KeepEntries uint64
+
+	Hardware
+	// LargeMachines doubles the CPUs and the memory of each machine.
+	LargeMachines bool
+	// LimitedShares makes some machines unable to serve some shares: see shares.go.
+	LimitedShares bool
+	Rates         *Rates
+
+	// Scripted disables random failpoints, so that only armed ones fire.
+	Scripted bool
+	// Record sets Skip in the failpoints that fire, so that a script can repeat them.
+	Record bool
+	// Until and UntilEvent, if set, end the run at a time or event count.
+	Until      time.Duration
+	UntilEvent uint64
+	// Mutant is the name of the bug to plant: see package sim/mutant.
+	Mutant string
+	// Log, if set, receives every line of the trace.
+	Log io.Writer
+}
+
+// Hardware describes how machines differ. With the zero value, each machine can run each VM.
+type Hardware struct {
+	// Small makes the machines so small that not all VMs fit.
+	Small bool
+	// MixedFeatures makes most machines lack one of Nix, bridges, KVM and QEMU.
+	MixedFeatures bool
+	// Uncontained makes every other machine unable to contain the children of a process VM.
+	Uncontained bool
+	// SharedPorts makes pairs of nodes share their host ports, as with 'blixard up'.
+	SharedPorts bool
+	// Boots, if set, overrides how many saved boots a host keeps.
+	SavedBoots int
+}
+
+// Rates has the latency of the network, and the probability of each failpoint.
+type Rates struct {
+	// The network. Lateness is the longest delay of a late message.
+	Latency, Lateness     time.Duration
+	Drop, Duplicate, Late float64
+
+	// Shims and guests. A Greedy guest ignores its balloon, and a Deaf one its power button.
+	ShimSlow, ForkFails, BootHangs, BootSlow, EarlyExit, LateExit float64
+	Deaf, Greedy, SlowKill, Zombie, Orphan                        float64
+
+	// Hypervisors and migrations.
+	PauseFails, APIHangs, ReplyLost, PortTaken float64
+	StreamSlow, StreamBreaks, StreamEnds       float64
+	EndFails                                   float64 // a Kill or Remove fails or is slow
+	ShareFails                                 float64 // virtiofsd fails
+	WarmFails                                  float64 // a warm start fails
+
+	// Builds and files.
+	BuildFails, BuildSlow            float64
+	NixCollects                      float64 // Nix collects garbage right after a build
+	VolumeFull, DiskGone, VolumeGone float64
+	SnapshotFails                    float64 // also restores, loads and transfers
+
+	// Requests.
+	Disconnect    float64
+	CopyLate      float64 // a duplicate or retry arrives minutes late
+	RevisionAhead float64 // an id has a future revision, as after a restore
+
+	// Points has the enabled crash points; false means for one crash only. CrashGap is the mean time
+	// between two crashes of a machine at busy points.
+	Points   map[string]bool
+	CrashGap time.Duration
+	// Only, if not nil, lists the failpoints that may fire.
+	Only []string
+}

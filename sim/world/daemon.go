@@ -1,0 +1,318 @@
+package world
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/vmm"
+)
+
+// Daemon is one process of `blixard serve`: the node, and the adapters that execute its outputs. A
+// daemon can be killed or paused at any event. While it is paused, its events are held in arrival
+// order.
+type Daemon struct {
+	Machine  *Machine
+	PID      uint64
+	Node     *core.Node
+	Paused   bool
+	held     []queued
+	tickHeld bool // held contains a tick
+
+	actions        map[string]*actionQueue // the adapter's pending actions, by uid
+	builds         map[string]vmm.Action
+	volumeOrders   vmm.Action               // the newest orders for volumes
+	seenVolumes    map[string]bool          // by uid: volumes that have existed since the daemon started
+	appliedVolumes vmm.Action               // the newest that were executed
+	volumeErrors   map[string]string        // by uid: why those failed
+	Importing      map[string]bool          // by uid: volumes that are being uploaded
+	Uploads        []*upload                // of its clients
+	snapshotSaves  map[string]*snapshotSave // the Snapshots under way, by the VM's uid
+	bootSaves      map[string]*bootSave     // the boots that are being saved, by the VM's uid
+	keepList       *vmm.KeepList            // the newest list of snapshots to keep
+	image          *logv1.SnapshotImage     // for the answer to a Snapshot
+	missing        []string                 // for the answer to a Start
+	// preparing is the newest list of runners to hold ready.
+	preparing  vmm.Action
+	waiting    map[uint64]*openRequest // by Request.ID
+	conns      map[uint64]*shimRequest // the adapter's open requests to shims
+	nextConn   uint64
+	nextID     uint64
+	ObservedAt int64 // when the latest observation is delivered
+	extendedAt int64 // when the latest Extend is executed
+	applied    uint64
+	HasWritten bool
+}
+
+// StartDaemon opens the node from what the disk holds.
+func (m *Machine) StartDaemon() {
+	if !m.On || m.Daemon != nil || !m.IsMember {
+		return
+	}
+	w := m.w
+	if m.Server && m.Generation < w.Generation {
+		return // the operator of a restore never restarts an old server
+	}
+	if m.Disk.Corrupt {
+		w.TraceText(m, "the data directory is damaged: no daemon")
+		return
+	}
+	d := &Daemon{
+		Machine: m, PID: m.nextPID(), actions: map[string]*actionQueue{}, builds: map[string]vmm.Action{}, waiting: map[uint64]*openRequest{},
+		conns: map[uint64]*shimRequest{}, snapshotSaves: map[string]*snapshotSave{}, bootSaves: map[string]*bootSave{},
+		seenVolumes: map[string]bool{}, Importing: map[string]bool{},
+	}
+	cfg := core.Config{
+		Tick: int64(w.Config.Tick), Seed: mutateSeed(m.entropy.Uint64()), KeepEntries: w.Config.KeepEntries, BootID: m.BootID,
+		Level: m.Level, Address: m.movedTo, Moved: m.ConfirmedMove, ServerAddresses: m.serverAddresses,
+	}
+	w.stepping = m
+	node, err := core.Open(cfg, m.Disk.Image(), m.coreTime())
+	w.stepping = nil
+	if errors.Is(err, core.ErrBehind) {
+		m.retryOutdatedBinary()
+		return
+	}
+	if err != nil {
+		w.FailRun("a node opens what its disk holds", "%s: %v", m.Name, err)
+		return
+	}
+	d.Node, m.Daemon = node, d
+	number := max(cfg.Seed, 1)
+	m.Disk.Starts = append(slices.Clip(m.Disk.Starts), number)
+	Emit(w, DaemonStarted{d, number})
+	if m.movedTo != "" {
+		d.superviseMove()
+	}
+	Emit(w, LevelDeclared{m.ID, m.Level})
+	w.TraceText(m, "daemon starts")
+	w.push(queued{at: w.Now + m.Rand.Int64N(int64(w.Config.Tick)), kind: evTick, m: m, owner: d.PID})
+	if m.Host {
+		d.sendInventory()
+	}
+}
+
+// StopDaemon simulates SIGKILL. With hangUp, the peers see their connections close.
+func (m *Machine) StopDaemon(hangUp bool) {
+	d := m.Daemon
+	if d == nil {
+		return
+	}
+	m.w.TraceText(m, "daemon dies")
+	Emit(m.w, DaemonStopping{m})
+	m.Daemon = nil
+	m.Disk.LosePending()
+	m.Disk.Broken = false
+	for _, r := range SortedValues(d.waiting) {
+		m.w.sendResponse(r.request, nil)
+	}
+	for _, u := range d.Uploads {
+		m.w.sendResponse(u.request, nil)
+	}
+	if hangUp {
+		m.w.hangUp(m)
+	}
+}
+
+// RestartDaemon schedules a start of the daemon, as systemd would.
+func (m *Machine) RestartDaemon(after int64) {
+	m.w.push(queued{at: m.w.Now + after, kind: evBoot, m: m, owner: m.Boots})
+}
+
+func (d *Daemon) Pause() { d.Paused = true }
+
+// Resume continues a paused daemon, and delivers the held events in order.
+func (d *Daemon) Resume() {
+	if !d.Paused {
+		return
+	}
+	d.Paused, d.tickHeld = false, false
+	held := d.held
+	d.held = nil
+	for _, e := range held {
+		e.at = d.Machine.w.Now
+		d.Machine.w.push(e)
+	}
+}
+
+const maxHeld = 20_000 // the capacity of a paused process's sockets and pipes
+
+func (d *Daemon) holdEvent(e queued) {
+	if e.kind == evTick {
+		if d.tickHeld {
+			return
+		}
+		d.tickHeld = true
+	}
+	if len(d.held) < maxHeld || e.kind != evReceive {
+		d.held = append(d.held, e)
+	}
+}
+
+// stepNode passes one input to the node and executes its outputs, with crash points around each.
+func (d *Daemon) stepNode(in core.Input) {
+	w, m := d.Machine.w, d.Machine
+	w.stepping = m
+	out, err := d.Node.Step(m.coreTime(), in)
+	w.stepping = nil
+	w.Steps++
+	if errors.Is(err, core.ErrOutdated) {
+		Emit(w, ServerRefused{m, in.(core.Receive).Envelope.GetDirectory()})
+		m.StopDaemon(false)
+		m.RestartDaemon(int64(5 * time.Second))
+		return
+	}
+	if errors.Is(err, core.ErrBehind) {
+		m.StopDaemon(true)
+		m.retryOutdatedBinary()
+		return
+	}
+	if err != nil {
+		w.FailRun("a node stops only when its disk does", "%s: %s: %v", m.Name, trace.Describe(in), err)
+		m.StopDaemon(true)
+		return
+	}
+	Emit(w, NodeStepped{d, in, out})
+	d.publishState(out.Applied)
+	if out.Write != nil && (m.crashesAt(pointWrite.Before) || !d.writeBatch(*out.Write) || m.crashesAt(pointWrite.After)) {
+		return
+	}
+	for i := range out.Messages {
+		if m.crashesAt(pointSend.Before) {
+			return
+		}
+		w.sendMessage(m, &out.Messages[i])
+		if m.crashesAt(pointSend.After) {
+			return
+		}
+	}
+	for _, a := range out.Actions {
+		if m.crashesAt(pointOrder.Before) {
+			return
+		}
+		d.dispatchAction(a)
+		if m.crashesAt(pointOrder.After) {
+			return
+		}
+	}
+	for _, r := range out.Replies {
+		if m.crashesAt(pointReply.Before) {
+			return
+		}
+		d.sendReply(r)
+		if m.crashesAt(pointReply.After) {
+			return
+		}
+	}
+}
+
+// publishState passes the state of a server to the world, if its step has applied entries.
+func (d *Daemon) publishState(changes []cluster.Change) {
+	if !d.Machine.Server {
+		return
+	}
+	if v := d.Node.State(); v != nil && v.Revision() != d.applied {
+		d.applied = v.Revision()
+		d.Machine.hashState(v, true)
+		d.Machine.w.followState(v, changes)
+	}
+}
+
+// hashState adds a state of this machine to the trace.
+func (m *Machine) hashState(v *cluster.State, applied bool) {
+	hash := v.Hash()
+	m.w.trace.AddUint(hash)
+	Emit(m.w, StateSeen{m, v, hash, applied})
+}
+
+// writeBatch submits a batch to the disk. If the write fails, it stops the daemon and returns false.
+func (d *Daemon) writeBatch(b core.Batch) bool {
+	m, w := d.Machine, d.Machine.w
+	b = m.Disk.Mutate(b)
+	w.trace.AddUint(b.Seq)
+	for _, op := range b.Ops {
+		w.trace.AddUint(uint64(op.Table))
+		w.trace.AddBytes(op.Key)
+		w.trace.AddBytes(op.Value)
+		w.trace.AddBytes(op.End)
+	}
+	if m.Disk.Broken || m.Disk.Full {
+		w.CountEvent("WriteError")
+		w.TraceText(m, "a write fails")
+		m.StopDaemon(true)
+		m.RestartDaemon(chance.Uniform(m.Rand, time.Second, 5*time.Second))
+		return false
+	}
+	at := m.Disk.Queue(w.Now, b)
+	w.push(queued{at: at, kind: evDurable, m: m, owner: m.Boots, n: d.PID})
+	if mutant.On("EarlyAck") {
+		w.push(queued{at: w.Now, kind: evWrote, m: m, owner: d.PID, n: b.Seq})
+	}
+	return true
+}
+
+// finishWrite makes the oldest pending batch durable, and notifies the daemon.
+func (m *Machine) finishWrite(life uint64) {
+	if m.Daemon == nil || m.Daemon.PID != life || len(m.Disk.Pending) == 0 {
+		return // the writer has crashed, and LosePending has handled the batch
+	}
+	if m.crashesAt(pointDurable.Before) {
+		return
+	}
+	seq := m.Disk.CommitOldest()
+	m.Daemon.HasWritten = true
+	if m.crashesAt(pointDurable.After) {
+		return
+	}
+	if !mutant.On("EarlyAck") {
+		m.w.runInline(queued{kind: evWrote, m: m, owner: life, n: seq})
+	}
+}
+
+var errNoMember = errors.New("not admitted")
+
+// JoinCluster gives a machine the identity that the cluster admitted it under.
+func (m *Machine) JoinCluster(node *logv1.Node, servers []*logv1.Node) error {
+	if node == nil {
+		return errNoMember
+	}
+	if m.NodeName == "" { // in a story, no operator has named it
+		m.NodeName, m.NamesUsed = m.Name, 1
+	}
+	id := core.Identity{
+		ClusterID: ClusterID, Generation: m.w.Generation, ID: node.GetId(), Name: m.NodeName,
+		Address: m.Address(), Server: m.Server, Host: m.Host, Key: node.Key,
+	}
+	if a, ok := m.w.admissions[node.Key]; ok && m.Server {
+		servers = a.servers
+	}
+	b, err := core.Join(id, servers)
+	if err != nil {
+		return fmt.Errorf("join %s: %w", m.Name, err)
+	}
+	Emit(m.w, LevelDeclared{id.ID, node.Level})
+	m.startAsMember(id, b)
+	return nil
+}
+
+func (m *Machine) startAsMember(id core.Identity, b core.Batch) {
+	m.Disk.Apply(b)
+	m.IsMember, m.Generation = true, id.Generation
+	m.setNodeID(id.ID)
+	m.Sender, m.movedTo = core.Sender{Key: id.Key, Endorsements: m.w.admissions[id.Key].endorsements}, ""
+	m.w.Members = append(m.w.Members, Member{id, m.Sender})
+	m.w.TraceText(m, fmt.Sprintf("is member %d", id.ID))
+	m.StartDaemon()
+}
+
+// runLater schedules f after a delay in nanoseconds. A pause of the daemon defers f, and a crash drops it.
+func (d *Daemon) runLater(after int64, f func()) {
+	d.Machine.w.push(queued{at: d.Machine.w.Now + after, kind: evAdapterCall, m: d.Machine, owner: d.PID, ref: f})
+}

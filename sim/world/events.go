@@ -1,0 +1,321 @@
+package world
+
+import (
+	"reflect"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/disk"
+	"github.com/blixard/blixard/sim/trace"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// An Event is a notable step of the world. Checkers and reports subscribe to events with [Observe].
+// An observer may fail the run, but must not change the world.
+type Event interface{ isEvent() }
+
+// External makes a struct of another package an [Event], if it is embedded.
+type External struct{}
+
+// Observe calls f for each later event of type E. Observers run in the order of their subscription.
+func Observe[E Event](w *World, f func(E)) {
+	list, _ := w.observers[reflect.TypeFor[E]()].([]func(E))
+	w.observers[reflect.TypeFor[E]()] = append(list, f)
+}
+
+// Emit passes an event to its observers.
+func Emit[E Event](w *World, e E) {
+	list, _ := w.observers[reflect.TypeFor[E]()].([]func(E))
+	for _, f := range list {
+		f(e)
+	}
+}
+
+// The queue and the trace.
+type (
+	// EventBegun precedes each event of the queue. If an observer fails the run, the event is not handled.
+	EventBegun struct{ Mark Mark }
+	// EventHandled follows each event of the queue. Machine is nil for an event of the whole world.
+	EventHandled struct{ Machine *Machine }
+	// LineLogged has a new line of the trace.
+	LineLogged struct{ Line trace.Line }
+	// PacketSent has a message and the time of its arrival. Lost is the reason if the message will not arrive.
+	PacketSent struct {
+		From, To *Machine
+		Packet   *Packet
+		Due      int64
+		Lost     string
+	}
+	// PacketArrived has a message that is due. Lost is the reason if no daemon receives the message.
+	PacketArrived struct {
+		To     *Machine
+		Packet *Packet
+		Lost   string
+	}
+	// FailpointFired has the failure of a single operation.
+	FailpointFired struct{ Failpoint Failpoint }
+	// CrashPointPassed precedes the decision whether a process crashes at a point.
+	CrashPointPassed struct {
+		Machine *Machine
+		Name    string
+	}
+)
+
+// Nodes and the replicated state.
+type (
+	// DaemonStarted has a new daemon, and the number that identifies this start.
+	DaemonStarted struct {
+		Daemon *Daemon
+		Number uint64
+	}
+	// DaemonStopping precedes the end of a daemon.
+	DaemonStopping struct{ Machine *Machine }
+	// LevelDeclared has the highest level that the binary of a node supports.
+	LevelDeclared struct {
+		Node  uint64
+		Level uint32
+	}
+	// ServerRefused has a server that stops, because the others have recorded the start of another copy.
+	ServerRefused struct {
+		Machine   *Machine
+		Directory *logv1.Directory
+	}
+	// MachineCloned has a machine whose files were replaced by those of another.
+	MachineCloned struct{ Clone *Machine }
+	// RequestAccepted precedes the step of a node for a request. Command is nil for a read.
+	RequestAccepted struct{ Command *logv1.Command }
+	// NodeStepped has the input and the output of a step, before the output is executed.
+	NodeStepped struct {
+		Daemon *Daemon
+		Input  core.Input
+		Output core.Output
+	}
+	// EntryStored has a log entry that has become durable.
+	EntryStored struct {
+		Machine    *Machine
+		Disk       *disk.Disk
+		Key, Value []byte
+	}
+	// StateSeen has a state that a server has reached (Applied), or has returned to a client.
+	StateSeen struct {
+		Machine *Machine
+		State   *cluster.State
+		Hash    uint64
+		Applied bool
+	}
+	// EntryApplied has the changes of a log entry, once, after [World.Newest] has applied them. State may contain
+	// later entries.
+	EntryApplied struct {
+		Changes []cluster.Change
+		State   *cluster.State
+	}
+	// StateFollowed follows the entries of a step. Gap is set if [World.Newest] has missed entries.
+	StateFollowed struct {
+		State *cluster.State
+		Gap   bool
+	}
+	// StateLoaded follows a reload of [World.Newest]: after a gap, or periodically as a cross-check.
+	StateLoaded struct {
+		State *cluster.State
+		Gap   bool
+	}
+	// UseDecided has the decision of a state about a request between nodes. Refusal is nil if the request is allowed.
+	UseDecided struct {
+		State   *cluster.State
+		Use     cluster.Use
+		Refusal *logv1.Error
+	}
+	// TicketRejected has a new ticket that a host has rejected.
+	TicketRejected struct {
+		Holder, Host, Leader *Machine
+		Ticket               *logv1.Ticket
+		Refusal              *logv1.Error
+	}
+	// TicketsRequested has the leader from which a traitor requests all tickets.
+	TicketsRequested struct{ Leader *Machine }
+)
+
+// The restore of a cluster.
+type (
+	// ClusterLost follows the loss of all servers. [World.Newest] is empty again, and the next generation begins.
+	ClusterLost struct{}
+	// RestoreBegun precedes the restore, which changes [World.Backup].
+	RestoreBegun struct{}
+	// ClusterRestored precedes the start of the first server of the new generation.
+	ClusterRestored struct{}
+)
+
+// Hosts and their guests.
+type (
+	// ActionOrdered has an action of a node, before its host executes the action.
+	ActionOrdered struct {
+		Daemon *Daemon
+		Action vmm.Action
+	}
+	// HostObserved has an observation of a host, before its node receives the observation.
+	HostObserved struct {
+		Machine  *Machine
+		Observed core.Observed
+	}
+	// BuildFailed has a Build that has failed by itself.
+	BuildFailed struct {
+		Daemon *Daemon
+		Action vmm.Action
+	}
+	// PageWritten has a lease page after a write. Old is the previous deadline, or 0 for a new page.
+	PageWritten struct {
+		Machine *Machine
+		Page    *shim.Page
+		Old     uint64
+	}
+	// PageDeleting precedes the deletion of a lease page.
+	PageDeleting struct {
+		Machine *Machine
+		Path    string
+	}
+	// TimerExpired has a shim, before the kernel kills it.
+	TimerExpired struct{ Shim *Shim }
+	// ExitRecorded has the directory to which a shim has written an exit.
+	ExitRecorded struct{ Dir *Dir }
+	// RootsChanged has a machine whose guests or Nix store have changed.
+	RootsChanged struct{ Machine *Machine }
+	// GuestStarted has a guest that begins to run: after its fork, its saved boot or a takeover.
+	GuestStarted struct{ Guest *Guest }
+	// GuestResumed has a guest that runs again after a failed migration.
+	GuestResumed struct{ Guest *Guest }
+	// GuestHandedOver has the source of a migration. Mirrored is set if its disks were sent, too.
+	GuestHandedOver struct {
+		Guest    *Guest
+		Mirrored bool
+	}
+	// GuestTakenOver follows GuestStarted on the target of a migration.
+	GuestTakenOver struct{ Guest *Guest }
+	// BootSaved has the VM whose boot a machine has saved.
+	BootSaved struct {
+		Machine *Machine
+		UID     string
+	}
+	// WarmStarted follows GuestStarted for a guest that has resumed from a saved boot.
+	WarmStarted struct {
+		Guest *Guest
+		Boot  *SavedBoot
+	}
+)
+
+// Disks, volumes and snapshots.
+type (
+	// DisksWritten has a directory whose disks have the newest data of their VM.
+	DisksWritten struct {
+		Machine *Machine
+		Dir     *Dir
+	}
+	// DisksVanishing precedes a fault that destroys disks in a directory.
+	DisksVanishing struct {
+		Machine *Machine
+		Dir     *Dir
+		Disks   []*VMDisk
+	}
+	// DiskDeleting precedes the deletion of a disk by its host.
+	DiskDeleting struct {
+		Machine *Machine
+		Dir     *Dir
+		Disk    *VMDisk
+	}
+	// VolumeCreated has the order for which a host has created an empty volume.
+	VolumeCreated struct {
+		Machine *Machine
+		Order   *logv1.VolumeOrder
+	}
+	// VolumeWritten has the newest data of a volume.
+	VolumeWritten struct {
+		UID  string
+		Data uint64
+	}
+	// VolumeReceived has the copy of a migration that its host has marked as complete.
+	VolumeReceived struct{ Volume *Volume }
+	// VolumeDeleted has a volume that its host has deleted.
+	VolumeDeleted struct {
+		Machine *Machine
+		Volume  *Volume
+	}
+	// SnapshotTaken has a new, complete snapshot.
+	SnapshotTaken struct {
+		Machine  *Machine
+		Snapshot *Snapshot
+	}
+	// SnapshotRestored has a directory whose guest is about to run from a snapshot.
+	SnapshotRestored struct {
+		Machine *Machine
+		Dir     *Dir
+	}
+	// SnapshotDownloaded has the content that a client has received.
+	SnapshotDownloaded struct {
+		Machine  *Machine
+		Snapshot *Snapshot
+	}
+	// SnapshotUploaded has the uid of a new snapshot, and the content that its client has sent.
+	SnapshotUploaded struct {
+		UID     string
+		Content *Snapshot
+	}
+	// SnapshotDeleting precedes the deletion of a complete snapshot.
+	SnapshotDeleting struct {
+		Machine  *Machine
+		Snapshot *Snapshot
+	}
+)
+
+func (External) isEvent()           {}
+func (EventBegun) isEvent()         {}
+func (EventHandled) isEvent()       {}
+func (LineLogged) isEvent()         {}
+func (PacketSent) isEvent()         {}
+func (PacketArrived) isEvent()      {}
+func (FailpointFired) isEvent()     {}
+func (CrashPointPassed) isEvent()   {}
+func (DaemonStarted) isEvent()      {}
+func (DaemonStopping) isEvent()     {}
+func (LevelDeclared) isEvent()      {}
+func (ServerRefused) isEvent()      {}
+func (MachineCloned) isEvent()      {}
+func (RequestAccepted) isEvent()    {}
+func (NodeStepped) isEvent()        {}
+func (EntryStored) isEvent()        {}
+func (StateSeen) isEvent()          {}
+func (EntryApplied) isEvent()       {}
+func (StateFollowed) isEvent()      {}
+func (StateLoaded) isEvent()        {}
+func (UseDecided) isEvent()         {}
+func (TicketRejected) isEvent()     {}
+func (TicketsRequested) isEvent()   {}
+func (ClusterLost) isEvent()        {}
+func (RestoreBegun) isEvent()       {}
+func (ClusterRestored) isEvent()    {}
+func (ActionOrdered) isEvent()      {}
+func (HostObserved) isEvent()       {}
+func (BuildFailed) isEvent()        {}
+func (PageWritten) isEvent()        {}
+func (PageDeleting) isEvent()       {}
+func (TimerExpired) isEvent()       {}
+func (ExitRecorded) isEvent()       {}
+func (RootsChanged) isEvent()       {}
+func (GuestStarted) isEvent()       {}
+func (GuestResumed) isEvent()       {}
+func (GuestHandedOver) isEvent()    {}
+func (GuestTakenOver) isEvent()     {}
+func (BootSaved) isEvent()          {}
+func (WarmStarted) isEvent()        {}
+func (DisksWritten) isEvent()       {}
+func (DisksVanishing) isEvent()     {}
+func (DiskDeleting) isEvent()       {}
+func (VolumeCreated) isEvent()      {}
+func (VolumeWritten) isEvent()      {}
+func (VolumeReceived) isEvent()     {}
+func (VolumeDeleted) isEvent()      {}
+func (SnapshotTaken) isEvent()      {}
+func (SnapshotRestored) isEvent()   {}
+func (SnapshotDownloaded) isEvent() {}
+func (SnapshotUploaded) isEvent()   {}
+func (SnapshotDeleting) isEvent()   {}

@@ -1,0 +1,142 @@
+package world
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/sim/chance"
+)
+
+// A Failpoint is a fault of a single operation: a message is lost, a build fails, a guest hangs at
+// boot. In random runs, Mix has its probability. Each occurrence is recorded like any other fault,
+// so the shrinker can remove it. In a script, a failpoint affects the first matching operation at or
+// after its time, once.
+type Failpoint struct {
+	Name string
+	At   Place
+	For  time.Duration // how long or how late; 0 for those that have no length
+	// Skip is the number of matching operations to skip at that instant. For example, only the second of
+	// three simultaneous messages is lost.
+	Skip int
+}
+
+// Place is where a failpoint happens: a machine, or the link from one to another.
+type Place struct{ From, To Number }
+
+func (m *Machine) Place() Place { return Place{From: Number(m.Index)} }
+
+func (p Place) String() string {
+	if p.To == 0 {
+		return fmt.Sprintf("n%d", p.From)
+	}
+	return fmt.Sprintf("n%d>n%d", p.From, p.To)
+}
+
+// FailpointNames lists all failpoints.
+var FailpointNames = []string{
+	"Drop", "Duplicate", "Late", "ShimSlow", "ForkFails", "Deaf", "BootHangs", "BootSlow", "EarlyExit", "LateExit",
+	"SlowKill", "Zombie", "Orphan", "Disconnect", "CopyLate", "RetryLate", "RevisionAhead", "BuildFails", "BuildSlow", "NixKilled", "NixFull", "NixHangs", "PauseFails", "NixCollects", "ApiHangs", "ReplyLost", "VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull", "SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost", "Greedy", "ShareFails", "ShareLost", "BootDamaged", "BootRefused", "WarmCrash",
+	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeBack", "ImportBreaks",
+}
+
+func (f Failpoint) String() string {
+	s := "(" + f.Name + " " + f.At.String()
+	if f.For != 0 || f.Skip != 0 {
+		s += " " + f.For.String()
+	}
+	if f.Skip != 0 {
+		s += fmt.Sprintf(" +%d", f.Skip)
+	}
+	return s + ")"
+}
+
+// failpoints holds the armed failpoints, and counts the operations of the current instant for Failpoint.Skip.
+type failpoints struct {
+	armed map[failpointKey][]armed
+	seen  map[failpointKey]*instant
+}
+
+type failpointKey struct {
+	name string
+	at   Place
+}
+
+type armed struct {
+	at    int64
+	fault Failpoint
+}
+
+type instant struct {
+	at int64
+	n  int
+}
+
+// Arm makes a failpoint fire once, at its first operation at or after a time.
+func (w *World) Arm(at int64, f Failpoint) {
+	s := &w.failpoints
+	if s.armed == nil {
+		s.armed = map[failpointKey][]armed{}
+	}
+	k := failpointKey{f.Name, f.At}
+	s.armed[k] = append(s.armed[k], armed{at, f})
+	slices.SortStableFunc(s.armed[k], func(a, b armed) int {
+		return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.fault.Skip, b.fault.Skip))
+	})
+}
+
+// countPass counts an operation, and returns how many with the same key preceded it at this instant.
+func (s *failpoints) countPass(k failpointKey, now int64) int {
+	if s.seen == nil {
+		s.seen = map[failpointKey]*instant{}
+	}
+	i := s.seen[k]
+	if i == nil {
+		i = &instant{}
+		s.seen[k] = i
+	}
+	if i.at != now {
+		*i = instant{at: now}
+	}
+	i.n++
+	return i.n - 1
+}
+
+// DrawFailpoint reports whether the named failpoint affects the current operation, and returns its
+// duration. An armed failpoint takes precedence. Without a script, the failpoint has probability p and a
+// duration in [lo, hi]. A healed world has no failpoints.
+func (w *World) DrawFailpoint(name string, at Place, p float64, lo, hi time.Duration) (time.Duration, bool) {
+	if w.Phase == Healed || p <= 0 && len(w.failpoints.armed) == 0 {
+		return 0, false
+	}
+	k, passed := failpointKey{name, at}, 0
+	if w.Config.Record || len(w.failpoints.armed) > 0 {
+		passed = w.failpoints.countPass(k, w.Now)
+		if f, ok := w.failpoints.takeArmed(k, w.Now, passed); ok {
+			w.CountEvent(name)
+			Emit(w, FailpointFired{f})
+			return f.For, true
+		}
+	}
+	if w.Config.Scripted || !chance.Occurs(w.failpointRand, p) || w.Rates.Only != nil && !slices.Contains(w.Rates.Only, name) {
+		return 0, false
+	}
+	if !slices.Contains(FailpointNames, name) {
+		panic("sim: " + name + " is not among mishapNames: it would print and not parse")
+	}
+	w.CountEvent(name)
+	d := time.Duration(chance.Uniform(w.failpointRand, lo, hi))
+	Emit(w, FailpointFired{Failpoint{name, at, d, passed}})
+	return d, true
+}
+
+// takeArmed removes and returns the oldest armed failpoint that is due.
+func (s *failpoints) takeArmed(k failpointKey, now int64, passed int) (Failpoint, bool) {
+	queue := s.armed[k]
+	if len(queue) == 0 || queue[0].at > now || queue[0].at == now && queue[0].fault.Skip > passed {
+		return Failpoint{}, false
+	}
+	s.armed[k] = queue[1:]
+	return queue[0].fault, true
+}

@@ -1,0 +1,40 @@
+package world
+
+import (
+	"fmt"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/core/text"
+)
+
+// Failure is a violated guarantee.
+type Failure struct {
+	Promise string
+	Source  string // the file and line of the check
+	Phase   string // of the run: founding, safety or healed
+	Text    string
+	At      time.Duration
+	Event   uint64
+	Last    []string
+}
+
+// Panicked is the promise that a panic breaks.
+const Panicked = "nothing panics"
+
+// FailRun stops the world. Only the first failure counts: what follows may be its
+// consequence.
+func (w *World) FailRun(promise, format string, args ...any) {
+	if w.IsOver() {
+		return
+	}
+	f := &Failure{Promise: promise, Text: text.Sentence(fmt.Sprintf(format, args...)), Phase: w.Phase.String(), At: time.Duration(w.Now), Event: w.trace.Events}
+	if _, file, line, ok := runtime.Caller(1); ok {
+		f.Source = fmt.Sprintf("%s:%d", file[strings.LastIndex(file, "/sim/")+1:], line)
+	}
+	for _, l := range w.trace.LastLines(30) {
+		f.Last = append(f.Last, l.String())
+	}
+	w.Failure = f
+}

@@ -1,0 +1,68 @@
+package world
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+)
+
+// activeFault is an active fault, with the function that undoes it.
+type activeFault struct {
+	name string
+	undo func()
+}
+
+// BeginFault registers an active fault. undo is called after d, or when the world is healed.
+func (w *World) BeginFault(name string, d time.Duration, undo func()) {
+	e := &activeFault{name, undo}
+	w.activeFaults[e] = w.queue.seq
+	w.push(queued{at: w.Now + int64(d), kind: evFaultEnd, ref: e})
+}
+
+func (w *World) endFault(e *activeFault) {
+	if _, ok := w.activeFaults[e]; !ok {
+		return
+	}
+	delete(w.activeFaults, e)
+	w.TraceText(nil, e.name+" ends")
+	e.undo()
+}
+
+// EndFaults ends every fault, and starts all machines and daemons. what is the line for the trace.
+func (w *World) EndFaults(what string) {
+	w.Phase, w.HealedAt = Healed, w.Now
+	w.TraceText(nil, what)
+	for _, e := range slices.SortedFunc(maps.Keys(w.activeFaults), func(a, b *activeFault) int {
+		return cmp.Compare(w.activeFaults[a], w.activeFaults[b])
+	}) {
+		w.endFault(e)
+	}
+	clear(w.Net.Clog)
+	for _, m := range w.Machines {
+		if level := w.Newest.Level(); m.Level < level {
+			m.InstallBinary(level)
+		}
+		m.Disk.StalledUntil, m.Disk.Broken, m.Disk.Full, m.Disk.Slow = 0, false, false, 0
+		if m.AsleepUntil > w.Now { // wake up now, with the deferred events
+			w.queue.moveEvents(m, m.AsleepUntil, w.Now)
+			m.AsleepUntil = w.Now
+		}
+		m.PowerOn()
+		if m.Daemon == nil {
+			m.RestartDaemon(int64(time.Second))
+		}
+	}
+}
+
+// RecordPause records when a machine's pause ends, so that checkers excuse its delays. Pauses of
+// several kinds may overlap.
+func (w *World) RecordPause(m *Machine, at int64) {
+	w.unpaused[m.Index] = max(w.unpaused[m.Index], at)
+}
+
+// PausedSince reports whether a machine's daemon was paused at or after a time.
+func (w *World) PausedSince(m *Machine, since int64) bool {
+	at, ok := w.unpaused[m.Index]
+	return ok && at >= since || m.Daemon != nil && m.Daemon.Paused
+}

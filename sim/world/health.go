@@ -1,0 +1,77 @@
+package world
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/vmm"
+)
+
+// probe is a Probe under way, and when it was ordered.
+type probe struct {
+	action vmm.Action
+	at     int64
+	fails  bool
+}
+
+func (d *Daemon) startProbe(a vmm.Action) {
+	m, w := d.Machine, d.Machine.w
+	timeout := time.Duration(a.Health.GetTimeoutMs()) * time.Millisecond
+	after := chance.Uniform(m.Rand, 100*time.Microsecond, timeout/2)
+	dir, ok := m.Dirs.Get(a.Instance.UID)
+	fails := !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.IllUntil > w.Now || dir.Guest.Flaky && dir.Guest.FailedProbes == 0
+	if fails {
+		after = int64(timeout)
+	}
+	w.push(queued{at: w.Now + after, kind: evProbed, m: m, owner: d.PID, ref: probe{a, w.Now, fails}})
+}
+
+// finishProbe reports the result of a health probe. The adapter detects a short pause of its own
+// process, and reports Unknown. A longer pause goes unnoticed, like a suspend that stops the clock
+// of its timers.
+func (d *Daemon) finishProbe(p probe) {
+	m, w := d.Machine, d.Machine.w
+	timeout := int64(p.action.Health.GetTimeoutMs()) * int64(time.Millisecond)
+	late := w.Now - p.at - timeout
+	done := vmm.Done{Action: p.action.ID, UID: p.action.Instance.UID}
+	dir, ok := m.Dirs.Get(p.action.Instance.UID)
+	switch {
+	case ok && dir.Guest != nil && (d.bootSaves[dir.UID] != nil || dir.Guest.bootSaveEnd > p.at):
+		done.Err, done.Unknown = "no answer in time", true
+	case late > 0:
+		done.Err, done.Unknown = "no answer in time", late <= int64(time.Second)*5/4 // on the fastest clock
+	case p.fails || !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.Paused:
+		done.Err = "no answer in time"
+	}
+	if ok && dir.Guest != nil {
+		dir.Guest.countProbe(p.action.Health, done)
+	}
+	d.sendObservation(core.Observed{Done: []vmm.Done{done}})
+}
+
+// countProbe records the result of a probe. Failures during the start period count only after a
+// first success. Failures that the host may have caused never count.
+func (g *Guest) countProbe(h *logv1.Health, d vmm.Done) {
+	const late = int64(time.Second) // the daemon may get the result this much later
+	g.FailureThreshold = h.GetUnhealthyThreshold()
+	switch {
+	case d.Err == "":
+		g.FailedProbes, g.answered = 0, true
+	case d.Unknown, !g.answered && g.Machine.BootTime()-g.ReadyAt+late < int64(h.GetStartPeriodMs())*int64(time.Millisecond):
+	default:
+		g.FailedProbes++
+	}
+}
+
+// guestHealth decides the results of the health probes of a guest, and records them.
+type guestHealth struct {
+	Unhealthy bool // fails all probes
+	// Probes fail until IllUntil. FailedProbes is an upper bound of the consecutive failures, and
+	// FailureThreshold the number that justifies a stop.
+	IllUntil                       int64
+	FailedProbes, FailureThreshold uint32
+	Flaky                          bool // fails each probe after a passed one
+	answered                       bool // a probe has succeeded
+}

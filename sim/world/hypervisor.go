@@ -1,0 +1,453 @@
+package world
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// This file is the adapter that stands in for vmm/runner, and executes each vmm.Action as
+// vmm/action.go specifies. The adapter ends with its daemon. Shims and guests keep running, and the
+// next daemon finds them in its inventory.
+//
+// The adapter may be slow, fail any action, and be killed or paused between any two steps. The adapter
+// never:
+//   - reorders the actions of one VM;
+//   - reports success for a Start whose VM has not run;
+//   - reports a VM as Down while its shim or guest exists.
+
+// actionQueue is the queue of actions for one VM.
+type actionQueue struct {
+	uid   string
+	queue []vmm.Action
+	busy  bool
+	// killing is set while a Kill waits for the VM's processes to exit.
+	killing bool
+	// building is the id of a Start that waits for Nix, or 0.
+	building uint64
+}
+
+func (d *Daemon) dispatchAction(a vmm.Action) {
+	w, m := d.Machine.w, d.Machine
+	w.trace.AddUint(uint64(a.Verb)<<32 ^ a.ID)
+	w.trace.AddString(a.Instance.UID)
+	if a.Verb != vmm.Extend && a.Verb != vmm.Prepare && a.Verb != vmm.Keep {
+		w.LogEvent(m, a)
+	}
+	Emit(w, ActionOrdered{d, a})
+	if a.Verb == vmm.Extend {
+		d.extendedAt = max(d.extendedAt, w.Now+chance.Uniform(m.Rand, 0, 2*time.Millisecond))
+		w.push(queued{at: d.extendedAt, kind: evExtend, m: m, owner: d.PID, ref: a})
+		return
+	}
+	if a.Verb == vmm.Prepare {
+		d.setPrebuilds(a)
+		return
+	}
+	if a.Verb == vmm.Keep {
+		d.setVolumeOrders(a)
+		return
+	}
+	if a.Verb == vmm.KeepSnapshots {
+		d.keepSnapshots(a)
+		return
+	}
+	if a.Verb == vmm.Probe {
+		d.startProbe(a)
+		return
+	}
+	if a.Verb == vmm.Build {
+		d.startBuild(a)
+		return
+	}
+	if a.Verb == vmm.Kill || a.Verb == vmm.Remove || a.Verb == vmm.Stop {
+		d.cancelSaves(a.Instance.UID)
+	}
+	if a.Verb == vmm.Kill || a.Verb == vmm.Remove {
+		d.endBuild(a.Instance.UID, "cancelled")
+		d.cancelStart(d.queueOf(a.Instance.UID))
+	}
+	o := d.queueOf(a.Instance.UID)
+	o.queue = append(o.queue, a)
+	d.scheduleAction(o)
+}
+
+func (d *Daemon) queueOf(uid string) *actionQueue {
+	if d.actions[uid] == nil {
+		d.actions[uid] = &actionQueue{uid: uid}
+	}
+	return d.actions[uid]
+}
+
+// scheduleAction schedules the oldest action of a VM, unless one is in progress.
+func (d *Daemon) scheduleAction(o *actionQueue) {
+	if o.busy || len(o.queue) == 0 {
+		return
+	}
+	o.busy = true
+	m, w := d.Machine, d.Machine.w
+	after := chance.Uniform(m.Rand, 100*time.Microsecond, 10*time.Millisecond)
+	if o.queue[0].Verb == vmm.Remove {
+		slow, _ := w.DrawFailpoint("RemoveSlow", m.Place(), w.Rates.EndFails, time.Second, 10*time.Second)
+		after += int64(slow)
+	}
+	w.push(queued{at: w.Now + after, kind: evAction, m: m, owner: d.PID, ref: o})
+}
+
+// finishAction reports the current action of a VM as done, if it has this id, and schedules the next
+// one.
+func (d *Daemon) finishAction(uid string, id uint64, err string) {
+	o := d.actions[uid]
+	if o == nil || !o.busy || len(o.queue) == 0 || o.queue[0].ID != id {
+		return
+	}
+	a := o.queue[0]
+	o.queue, o.busy, o.killing = o.queue[1:], false, false
+	d.reportDone(a, err)
+	d.scheduleAction(o)
+}
+
+// startBuild begins a Build outside the VM's queue, and cancels the previous one.
+func (d *Daemon) startBuild(a vmm.Action) {
+	m, w := d.Machine, d.Machine.w
+	if m.crashesAt(ActionPoints[vmm.Build].Before) {
+		return
+	}
+	defer m.crashesAt(ActionPoints[vmm.Build].After)
+	d.endBuild(a.Instance.UID, "a newer one was ordered")
+	d.builds[a.Instance.UID] = a
+	if nixBuilt(a.Assignment) {
+		d.ensureBuildDir(a)
+		after, err := d.drawBuildResult(a.Assignment)
+		w.push(queued{at: w.Now + after, kind: evBuilt, m: m, owner: d.PID, ref: buildResult{a, err}})
+		return
+	}
+	after := chance.Uniform(m.Rand, 100*time.Microsecond, time.Second)
+	slow, _ := w.DrawFailpoint("BuildSlow", m.Place(), w.Rates.BuildSlow, 0, 40*time.Second)
+	w.push(queued{at: w.Now + after + int64(slow), kind: evBuilt, m: m, owner: d.PID, ref: buildResult{a, ""}})
+}
+
+// buildResult is a Build with the error that Nix will return, if any.
+type buildResult struct {
+	action vmm.Action
+	err    string
+}
+
+func (d *Daemon) endBuild(uid, err string) {
+	if a, ok := d.builds[uid]; ok {
+		delete(d.builds, uid)
+		d.reportDone(a, err)
+	}
+}
+
+// finishBuild completes a Build, unless it was cancelled.
+func (d *Daemon) finishBuild(b buildResult) {
+	a := b.action
+	if d.builds[a.Instance.UID].ID != a.ID {
+		return
+	}
+	if err := d.fetchImages(a.Assignment); err != "" {
+		d.endBuild(a.Instance.UID, err)
+		return
+	}
+	if b.err != "" {
+		Emit(d.Machine.w, BuildFailed{d, a})
+	}
+	if nixBuilt(a.Assignment) {
+		d.finishNixBuild(a, b.err)
+		return
+	}
+	err := ""
+	if _, fails := d.Machine.w.DrawFailpoint("BuildFails", d.Machine.Place(), d.Machine.w.Rates.BuildFails, 0, 0); fails {
+		err = "the build failed: out of luck"
+	}
+	d.endBuild(a.Instance.UID, err)
+}
+
+// runNextAction executes the oldest action of a VM, between its crash points.
+func (d *Daemon) runNextAction(o *actionQueue) {
+	a := o.queue[0]
+	p := ActionPoints[a.Verb]
+	if d.Machine.crashesAt(p.Before) {
+		return
+	}
+	d.executeAction(o, a)
+	d.Machine.crashesAt(p.After)
+}
+
+func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
+	m, w := d.Machine, d.Machine.w
+	dir, _ := m.Dirs.Get(a.Instance.UID)
+	switch a.Verb {
+	case vmm.Stop, vmm.Kill, vmm.Pause, vmm.Resume:
+		if why := dir.checkInstance(a); why != "" {
+			d.finishAction(o.uid, a.ID, why)
+			return
+		}
+	}
+	switch a.Verb {
+	case vmm.Start:
+		d.buildAndStart(o, a, dir)
+	case vmm.Receive:
+		d.startVM(a, dir)
+	case vmm.TakeOver:
+		d.takeOverVM(a, dir)
+	case vmm.Send:
+		d.sendVM(a, dir)
+	case vmm.Unsend:
+		d.unsendVM(a, dir)
+	case vmm.Stop:
+		if dir != nil && dir.Guest != nil && (dir.HandedOver != 0 || dir.Guest.Incoming != 0) {
+			dir.KillProcesses() // the guest must not run, not even to shut down
+			d.finishAction(o.uid, a.ID, "")
+			return
+		}
+		if dir != nil && dir.Guest != nil && d.apiHangs(a) {
+			return
+		}
+		if dir != nil {
+			dir.endSend()
+		}
+		if dir != nil && dir.Guest != nil && dir.Guest.Paused {
+			dir.Guest.Resume()
+			m.NotifyChange(dir)
+		}
+		if dir != nil && dir.Guest != nil && dir.Shim != nil && !dir.Guest.ignoresShutdown {
+			dir.AskedToStop = dir.Guest.Instance
+			dir.Guest.exitIn(chance.Uniform(m.Rand, 50*time.Millisecond, 4*time.Second))
+		}
+		d.finishAction(o.uid, a.ID, "")
+	case vmm.Pause, vmm.Resume:
+		d.pauseVM(a, dir)
+	case vmm.Balloon:
+		d.balloonVM(a, dir)
+	case vmm.Snapshot:
+		d.takeSnapshot(o, a, dir)
+	case vmm.Kill:
+		d.killVM(o, a, dir)
+	case vmm.Rebind:
+		d.rebindLease(a, dir)
+	case vmm.Remove:
+		switch _, fails := w.DrawFailpoint("RemoveFails", m.Place(), w.Rates.EndFails, 0, 0); {
+		case fails:
+			d.finishAction(o.uid, a.ID, "device or resource busy")
+		case dir == nil:
+			d.finishAction(o.uid, a.ID, "")
+		case dir.HasProcess():
+			d.finishAction(o.uid, a.ID, "something of the VM is alive")
+		case !dir.hasIncarnation(a.Instance):
+			d.finishAction(o.uid, a.ID, "what is here is "+dir.start.Instance.String())
+		case mutant.On("RemoveLies"):
+			d.finishAction(o.uid, a.ID, "")
+		default:
+			m.disposeDisks(dir, a.Disposal)
+			m.Dirs.Delete(o.uid)
+			delete(m.SavedBoots, o.uid)
+			m.Nix.setRoots(o.uid)
+			w.TraceText(m, "files of VM "+o.uid+" are removed")
+			d.finishAction(o.uid, a.ID, m.maybeLoseReply())
+			m.NotifyChange(dir)
+		}
+	default:
+		w.FailRun("the adapter knows every verb", "%s: %v", m.Name, a.Verb)
+	}
+}
+
+func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
+	m := d.Machine
+	if dir != nil && dir.HasProcess() {
+		err := ""
+		if dir.start.Instance != a.Instance || dir.Shim == nil {
+			err = "something of instance " + dir.start.Instance.String() + " is alive"
+		}
+		d.finishAction(a.Instance.UID, a.ID, err)
+		return
+	}
+	if dir != nil && !dir.ownedBy(a) {
+		d.finishAction(a.Instance.UID, a.ID, "the files of "+dir.start.Instance.String()+" must be removed first")
+		return
+	}
+	if m.DiskNearlyFull && (dir == nil || len(dir.Disks) == 0) {
+		d.finishAction(a.Instance.UID, a.ID, "no space left on device")
+		return
+	}
+	if dir == nil {
+		dir = newDir(a.Instance)
+		dir.Incoming = a.Verb == vmm.Receive // the real record has it from the start
+		m.Dirs.Set(dir.UID, dir)
+	}
+	if dir.shares = a.Assignment.GetSpec().GetShares(); len(dir.shares) > 0 && !m.CanServeShares(dir.shares) {
+		d.finishAction(a.Instance.UID, a.ID, "nothing here can share such a folder")
+		return
+	}
+	if missing := m.prepareDisks(dir, a.Assignment); len(missing) > 0 {
+		d.missing = missing
+		d.finishAction(a.Instance.UID, a.ID, "a disk of the VM is missing")
+		d.missing = nil
+		m.NotifyChange(dir)
+		return
+	}
+	if nixBuilt(a.Assignment) {
+		d.rootBootRunner(dir, a.Assignment)
+	}
+	dir.Lease, dir.nextLease, dir.pendingMs = leaseOf(a), nil, 0
+	dir.Exit, dir.state, dir.Reason, dir.RunGeneration = nil, nil, "", a.Assignment.GetRunGeneration()
+	dir.Policy, dir.bootID = a.Assignment.GetSpec().GetRestart(), m.BootID
+	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
+	dir.Incoming, dir.incomingState, dir.HandedOver = a.Verb == vmm.Receive, 0, 0
+	dir.mounts, dir.startFailure, dir.WarmStart = a.Assignment.GetVolumes(), nil, WarmStart{}
+	dir.recordBootMemory(a)
+	dir.SpecGeneration, dir.forks = a.Assignment.GetSpecGeneration(), a.Assignment.GetSpec().GetProcess() != nil
+	dir.start = &shim.Start{
+		Version: shim.StartVersion, Instance: a.Instance, Host: a.Host, Page: dir.Lease.Page, Argv: []string{"/bin/vm"},
+	}
+	if err := dir.start.Validate(); err != nil {
+		m.w.FailRun("an order to start is valid", "%s: %v: %v", m.Name, a.Instance, err)
+	}
+	if reason, err := d.acquireResources(dir, a); err != "" {
+		dir.startFailure = &vmm.Exit{Code: 1, Reason: reason, Message: err}
+		d.finishAction(a.Instance.UID, a.ID, err)
+		return
+	}
+	d.planWarmStart(dir, a)
+	m.spawnShim(dir, d.PID, a.ID)
+	m.NotifyChange(dir)
+}
+
+// acquireResources runs the steps of a start that follow the record of the attempt.
+func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason, err string) {
+	if err := d.Machine.openPorts(a.Assignment.GetSpec()); err != "" {
+		return ReasonPortTaken, err
+	}
+	if err = d.mountVolumes(a.Assignment); err == "" {
+		err = d.restoreDisks(dir, a)
+	}
+	return "StartFailed", err
+}
+
+// ownedBy reports whether the files of a directory are those of an order's instance: of the same
+// placement, or of an earlier one that its assignment continues.
+func (d *Dir) ownedBy(a vmm.Action) bool {
+	c := a.Assignment.GetContinues()
+	return d.hasIncarnation(a.Instance) || c != nil && d.hasIncarnation(shim.Instance{Generation: c.Generation, Index: c.Index})
+}
+
+// checkInstance returns an error text if an action is for another instance than the running one.
+func (d *Dir) checkInstance(a vmm.Action) string {
+	if d == nil || !d.HasProcess() || d.start.Instance == a.Instance {
+		return ""
+	}
+	return a.Instance.String() + " is not alive here: " + d.start.Instance.String() + " is"
+}
+
+// pauseVM executes Pause or Resume.
+func (d *Daemon) pauseVM(a vmm.Action, dir *Dir) {
+	m := d.Machine
+	if dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance {
+		d.finishAction(a.Instance.UID, a.ID, "")
+		return
+	}
+	if _, fails := m.w.DrawFailpoint("PauseFails", m.Place(), m.w.Rates.PauseFails, 0, 0); fails {
+		d.finishAction(a.Instance.UID, a.ID, "the hypervisor refused")
+		return
+	}
+	if d.apiHangs(a) {
+		return
+	}
+	if dir.HandedOver != 0 && mutant.On("HandedOverGoesOn") {
+		dir.HandedOver = 0
+		dir.Guest.resumeHalted()
+		m.NotifyChange(dir)
+		d.finishAction(a.Instance.UID, a.ID, "")
+		return
+	}
+	if dir.HandedOver != 0 || dir.Guest.Incoming != 0 {
+		d.finishAction(a.Instance.UID, a.ID, "it has no right to run here")
+		return
+	}
+	dir.endSend()
+	if g := dir.Guest; a.Verb == vmm.Pause {
+		g.Pause()
+	} else {
+		g.Resume()
+	}
+	m.w.TraceText(m, fmt.Sprintf("VM %s: %v", a.Instance, a.Verb))
+	m.NotifyChange(dir)
+	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+}
+
+// apiHangs reports whether the hypervisor ignores this call. If so, the action times out later.
+func (d *Daemon) apiHangs(a vmm.Action) bool {
+	w := d.Machine.w
+	after, hangs := w.DrawFailpoint("ApiHangs", d.Machine.Place(), w.Rates.APIHangs, time.Second, 20*time.Second)
+	if hangs && !mutant.On("AwaitedForever") {
+		w.push(queued{at: w.Now + int64(after), kind: evTimeout, m: d.Machine, owner: d.PID, n: a.ID, ref: d.actions[a.Instance.UID]})
+	}
+	return hangs
+}
+
+// maybeLoseReply returns an error text if the reply to a completed call is lost, and otherwise "".
+func (m *Machine) maybeLoseReply() string {
+	if _, lost := m.w.DrawFailpoint("ReplyLost", m.Place(), m.w.Rates.ReplyLost, 0, 0); lost {
+		return "no answer: nobody knows whether it was done"
+	}
+	return ""
+}
+
+// killTimeout is how long the real adapter waits for the processes of a killed VM.
+const killTimeout = 8 * time.Second
+
+func (d *Daemon) killVM(o *actionQueue, a vmm.Action, dir *Dir) {
+	if dir == nil || !dir.HasProcess() {
+		d.finishAction(o.uid, a.ID, "")
+		return
+	}
+	if mutant.On("KillLies") && dir.Guest != nil {
+		d.finishAction(o.uid, a.ID, "")
+		return
+	}
+	o.killing = true
+	d.runLater(int64(killTimeout), func() { d.finishAction(o.uid, a.ID, "it has not ended after SIGKILL") })
+	if _, fails := d.Machine.w.DrawFailpoint("KillFails", d.Machine.Place(), d.Machine.w.Rates.EndFails, 0, 0); fails {
+		return // for example, the daemon has no file descriptors left
+	}
+	s := dir.Shim
+	if s != nil && !s.Paused && s.Logic.Phase == shim.Running {
+		d.nextConn++
+		s.queueInput(shim.Input{Kind: shim.Asked, Conn: d.nextConn, Request: shim.Request{
+			V: 1, ID: a.ID, Type: shim.MsgKill, Signal: 9,
+		}})
+		// If the shim doesn't respond in time, handleTimeout kills the processes directly.
+		d.Machine.w.push(queued{at: d.Machine.w.Now + int64(2*time.Second), kind: evTimeout, m: d.Machine, owner: d.PID, n: a.ID, ref: o})
+		return
+	}
+	dir.KillProcesses()
+}
+
+// KillProcesses sends SIGKILL to the shim and the guest.
+func (d *Dir) KillProcesses() {
+	if d.Shim != nil {
+		d.Shim.Kill()
+	}
+	if d.Guest != nil {
+		d.Guest.kill()
+	}
+}
+
+// handleTimeout fails an action that got no response. For a Kill, it kills the processes directly.
+func (d *Daemon) handleTimeout(o *actionQueue, id uint64) {
+	if !o.busy || len(o.queue) == 0 || o.queue[0].ID != id {
+		return
+	}
+	if o.killing {
+		if dir, ok := d.Machine.Dirs.Get(o.uid); ok {
+			dir.KillProcesses()
+		}
+		return
+	}
+	d.finishAction(o.uid, id, "no answer")
+}

@@ -1,0 +1,47 @@
+package world
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// forged and ForgedTerm mark the content of forged messages.
+const (
+	Forged     = "forged"
+	ForgedTerm = 1 << 63
+)
+
+type Member struct {
+	core.Identity
+	Sender core.Sender
+}
+
+// admission is what a new server gets from the server that has admitted it.
+type admission struct {
+	endorsements []core.Endorsement
+	servers      []*logv1.Node
+}
+
+// UniqueName returns a new name that begins with prefix.
+func (w *World) UniqueName(prefix string) string {
+	w.names++
+	return fmt.Sprint(prefix, "-", w.names)
+}
+
+func (m *Machine) NewKey() string { return m.w.UniqueName("key-" + m.Name) }
+
+// endorse does what the API does when a server answers a node that joins.
+func (w *World) endorse(by *Machine, cmd *logv1.Command, n *logv1.Node) {
+	if cmd.GetAddNode() == nil && cmd.GetReadmit() == nil || !cluster.IsServer(n) || by.Daemon == nil {
+		return
+	}
+	a := admission{endorsements: append([]core.Endorsement{{Node: n.Id, Since: n.ServerSince, Signer: by.Sender.Key}}, by.Sender.Endorsements...)}
+	by.Daemon.Node.State().Servers(func(s *logv1.Node) bool {
+		a.servers = append(a.servers, core.Contact(s))
+		return true
+	})
+	w.admissions[n.Key] = a
+}

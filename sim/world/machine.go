@@ -1,0 +1,270 @@
+package world
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/tidwall/btree"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/disk"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// Machine is one simulated computer. The disk and the VM directories survive a power loss.
+// Processes, timers and lease pages don't.
+type Machine struct {
+	Index  int
+	Name   string
+	Server bool
+	Host   bool
+	location
+	Spare bool // in no cluster at first
+
+	w              *World
+	On             bool
+	Boots          uint64
+	AsleepUntil    int64 // real time at which a suspend ends
+	BootID         string
+	DiskNearlyFull bool     // the disk that VMs are on is nearly full
+	takenPorts     []uint32 // by other programs
+	Clock          Clock
+	Disk           *disk.Disk
+	IsMember       bool // its disk holds an identity
+	ID             uint64
+	Level          uint32   // the highest level that its binary supports
+	Generation     uint64   // of the cluster that it is a member of
+	NodeName       string   // its name in the cluster, new for each join
+	NamesUsed      int      // how many node names it has used
+	Busy           bool     // an operator is changing its membership
+	CloneOf        *Machine // the original, during a Clone fault
+
+	Daemon  *Daemon // nil: not running
+	lastPID uint64  // the last id of a daemon, shim or guest
+
+	vmFiles
+	Guests []*Guest              // the process table that checkers check
+	Pages  map[string]*shim.Page // by path; in memory
+
+	SavedBoots map[string]*SavedBoot // by uid; lost at a reboot
+
+	softwareOf int // the index of the machine whose software was cloned, or 0
+
+	noCrashUntil int64 // busy crash points are disabled until then
+
+	Rand    *rand.Rand // processes and their delays
+	entropy *rand.Rand // the randomness of its daemon
+
+	Capacity *logv1.Resources
+	Labels   map[string]string
+
+	Sender core.Sender // what its connections prove
+
+	IsServerCopy bool // of CopyServer, and not in World.machines
+}
+
+// location has the address of a machine, and the flags that its daemon gets after a change of it.
+type location struct {
+	listenAddress   string
+	movedTo         string   // its address, if that has changed since it joined
+	ConfirmedMove   bool     // serve --moved
+	serverAddresses []string // serve --servers
+}
+
+// vmFiles are the files of VMs on a machine, which survive a power loss.
+type vmFiles struct {
+	Dirs      *btree.Map[string, *Dir] // by uid
+	Nix       NixStore
+	Snapshots map[string]*Snapshot // snapshots, by uid
+	Volumes   map[string]*Volume   // by uid
+	Leftovers []LeftoverDisk       // its left-behind files
+}
+
+func newVMFiles() vmFiles {
+	return vmFiles{Dirs: btree.NewMap[string, *Dir](0), Nix: newNixStore(), Snapshots: map[string]*Snapshot{}, Volumes: map[string]*Volume{}}
+}
+
+func (w *World) newMachine(index int, server, host bool) *Machine {
+	m := &Machine{
+		Index: index, Name: fmt.Sprintf("n%d", index), Server: server, Host: host, w: w,
+		vmFiles: newVMFiles(), Pages: map[string]*shim.Page{}, SavedBoots: map[string]*SavedBoot{}, Level: cluster.Level,
+	}
+	m.Rand = w.Stream(m.Name + "/process")
+	m.entropy = w.Stream(m.Name + "/entropy")
+	m.listenAddress = m.Name + ":7000"
+	m.setDisk(disk.New(w.Stream(m.Name + "/disk")))
+	m.Capacity = &logv1.Resources{Vcpus: 8, MemoryMib: 8192, DiskMib: 100 << 10}
+	if w.Config.LargeMachines {
+		m.Capacity.Vcpus, m.Capacity.MemoryMib = 16, 16384
+	}
+	if w.Config.Small {
+		m.Capacity.Vcpus, m.Capacity.MemoryMib = uint32(1+m.Rand.IntN(4)), uint64(1024<<m.Rand.IntN(3))
+	}
+	m.Labels = map[string]string{"name": m.Name}
+	return m
+}
+
+func (m *Machine) setDisk(d *disk.Disk) {
+	m.Disk = d
+	d.OnEntry = func(key, value []byte) { Emit(m.w, EntryStored{m, d, key, value}) }
+}
+
+func (m *Machine) Address() string { return m.listenAddress }
+
+// PowerOn boots the machine with a new boot id and a new BOOTTIME clock.
+func (m *Machine) PowerOn() {
+	if m.On {
+		return
+	}
+	m.On = true
+	m.Boots++
+	m.BootID = fmt.Sprintf("%08x-0000-4000-8000-%012x", m.Index, m.Boots)
+	r := float64(m.w.Settings.GetDriftPpm()) / 1e6
+	m.Clock = Clock{
+		booted: m.w.Now, start: chance.Uniform(m.Rand, time.Second, 30*time.Second),
+		Rate: chance.Pick(m.Rand, 1-r, 1, 1+r, 1-r+2*r*m.Rand.Float64()),
+		Wall: m.Clock.Wall,
+	}
+	m.w.TraceText(m, fmt.Sprintf("power on, boot %d, BOOTTIME at %.3f", m.Boots, m.Clock.Rate))
+	if m.IsMember {
+		m.w.push(queued{at: m.w.Now + chance.Uniform(m.Rand, time.Second, 3*time.Second), kind: evBoot, m: m, owner: m.Boots})
+	}
+}
+
+// PowerOff ends all processes at once. Peers don't see their connections close.
+func (m *Machine) PowerOff() {
+	if !m.On {
+		return
+	}
+	m.w.TraceText(m, "power lost")
+	m.StopDaemon(false)
+	m.Dirs.Scan(func(_ string, d *Dir) bool {
+		if d.Guest != nil {
+			d.Guest.flushDisks()
+		}
+		d.Shim, d.Guest, d.zombie = nil, nil, nil
+		return true
+	})
+	for _, g := range m.Guests {
+		m.w.removeRunning(g)
+	}
+	m.Guests = nil
+	// any order: each alike
+	for _, v := range m.Volumes {
+		v.Data = v.durable
+	}
+	clear(m.Pages)
+	clear(m.SavedBoots)
+	m.On, m.AsleepUntil = false, 0
+}
+
+func (m *Machine) BootTime() int64 { return m.Clock.bootTime(m.w.Now) }
+
+func (m *Machine) coreTime() core.Time {
+	return core.Time{Boot: m.BootTime(), Wall: m.Clock.wallTime(m.w.Now)}
+}
+
+// hostFacts returns the facts that a daemon reports about this machine.
+func (m *Machine) hostFacts() *logv1.HostFacts {
+	var devices []*logv1.Device
+	for i := range (m.Index + 1) % 3 {
+		devices = append(devices, &logv1.Device{Kind: DeviceKind, Address: fmt.Sprintf("0000:%02x:00.0", i+1)})
+	}
+	return m.removeFeature(&logv1.HostFacts{
+		Capacity: m.Capacity, Devices: devices,
+		Hypervisors: []*logv1.HypervisorFact{
+			m.qemuFact(),
+			{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Version: "sim"},
+		},
+		Labels: m.Labels, Version: "sim", MachineIds: m.hardwareIDs(), HoldsForks: m.HoldsForks(),
+		Nix: true, Subnets: []string{"192.168.7.0/24"}, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(), AllowPaths: m.AllowedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
+		DiskShortage: m.diskShortage(),
+	})
+}
+
+// hardwareIDs returns the ids of the machine that don't come from its disk. A third of the machines
+// have none, and another third only a MAC address.
+func (m *Machine) hardwareIDs() []string {
+	switch m.Index % 3 {
+	case 0:
+		return nil
+	case 1:
+		return []string{"dmi:" + m.Name, "mac:" + m.Name}
+	}
+	return []string{"mac:" + m.Name}
+}
+
+func (m *Machine) sharesWhy() string {
+	if m.HasVirtiofsd() {
+		return ""
+	}
+	return "it has no virtiofsd"
+}
+
+// PortSpace identifies the nodes that share host ports with this one.
+func (m *Machine) PortSpace() string {
+	if !m.w.Config.SharedPorts {
+		return ""
+	}
+	return fmt.Sprintf("ports-%d", (m.softwareIndex()+1)/2)
+}
+
+// HoldsForks reports whether a namespace can contain the children of a process VM here.
+func (m *Machine) HoldsForks() bool { return !m.w.Config.Uncontained || m.Index%2 == 0 }
+
+func (m *Machine) nextPID() uint64 {
+	m.lastPID++
+	return m.lastPID
+}
+
+// Number is a machine by its number; it prints as n2.
+type Number int
+
+// Number is the machine's number, as faults name it.
+func (m *Machine) Number() Number { return Number(m.Index) }
+
+// Applied is the newest entry that a server has applied; 0 without a daemon.
+func (m *Machine) Applied() uint64 {
+	if m.Daemon == nil {
+		return 0
+	}
+	return m.Daemon.Node.Status().Applied
+}
+
+// Deadline returns the latest deadline of the machine's lease pages.
+func (m *Machine) Deadline() (d uint64) {
+	for _, p := range m.Pages {
+		d = max(d, p.Deadline)
+	}
+	return d
+}
+
+// WipeDisk stops the daemon, and erases the machine's identity and files.
+func (m *Machine) WipeDisk() {
+	m.StopDaemon(true)
+	m.w.TraceText(m, "disk is empty")
+	for _, dir := range m.Dirs.Values() {
+		Emit(m.w, DisksVanishing{m, dir, SortedValues(dir.Disks)})
+	}
+	m.setDisk(disk.New(m.Disk.Rand))
+	m.vmFiles = newVMFiles()
+	clear(m.SavedBoots)
+	m.IsMember, m.ID = false, 0
+}
+
+// IsOutdated reports whether the recorded start of a server was made with another disk.
+func (m *Machine) IsOutdated() bool {
+	number := m.w.Newest.Nodes[m.ID].GetStart()
+	return number != 0 && !slices.Contains(m.Disk.Starts, number)
+}
+
+// DeviceKind is a kind of device that some hosts have a few of.
+const DeviceKind = "gpu"
+
+// Rate is how fast the machine's clock is, in this boot.
+func (m *Machine) Rate() float64 { return m.Clock.Rate }

@@ -1,0 +1,416 @@
+package world
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/vmm"
+)
+
+// This file simulates live migration: see vmm.Send and vmm.Receive. The data passes through both
+// daemons.
+//
+// Writable disks and volumes are mirrored first, in pieces. Their content is one number (see
+// Snapshot). A mirror that is in sync follows the guest's writes while the stream exists. The target
+// syncs its volumes before it reports Loaded.
+//
+// Possible faults:
+//   - The stream is slow, or breaks at any piece.
+//   - The disks don't fit on the target (MirrorFull).
+//   - The stream breaks at the very end: the target has everything, but the source resumes the
+//     guest.
+//   - Either daemon is paused or crashes, also just before it records a step.
+//
+// Memory is never lost or changed. A guest never runs on the target before the takeover, or on the
+// source after the recorded handover.
+
+// Transfer is an outgoing migration. The hypervisor holds this state, so it survives the daemon.
+type Transfer struct {
+	id        uint64
+	daemonPID uint64 // the daemon that relays the data
+	peer      *Machine
+	failed    string
+	complete  bool // the target has everything; the guest is halted
+	left      int  // remaining pieces of memory
+	disks     int  // remaining pieces of the disks, which go first; -1: no disks
+}
+
+// The number of pieces in which memory and disks are sent.
+const pieces, diskPieces = 5, 2
+
+// pointHandOver is the crash point at which the adapter records a handover.
+var pointHandOver = daemonPoint("HandOver")
+
+// MayRunCode reports whether a guest is neither incoming, halted for a migration, nor waiting for a
+// saved boot.
+func (g *Guest) MayRunCode() bool { return g.Incoming == 0 && !g.Halted && !g.awaitsBoot }
+
+// haltForMigration stops a guest until resumeHalted.
+func (g *Guest) haltForMigration() {
+	if !g.Halted {
+		g.Halted, g.haltedAt = true, g.Machine.w.Now
+		g.Machine.w.removeRunning(g)
+	}
+}
+
+// resumeHalted resumes a guest whose migration has failed.
+func (g *Guest) resumeHalted() {
+	if !g.Halted {
+		return
+	}
+	w := g.Machine.w
+	g.Halted = false
+	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
+	w.TraceText(g.Machine, fmt.Sprintf("VM %s goes on", g.Instance))
+	Emit(w, GuestResumed{g})
+	g.runOverdue()
+}
+
+// runOverdue runs the event that was deferred while the guest was paused or halted.
+func (g *Guest) runOverdue() {
+	if f := g.overdue; f != nil && !g.Paused {
+		g.overdue = nil
+		f()
+	}
+}
+
+// startListening makes a new hypervisor wait for an incoming migration.
+func (g *Guest) startListening() {
+	m, w := g.Machine, g.Machine.w
+	g.Incoming = vmm.Opening
+	if early, ok := w.DrawFailpoint("EarlyExit", m.Place(), w.Rates.EarlyExit, 0, 2*time.Second); ok {
+		g.exitIn(int64(early))
+		return
+	}
+	if _, hangs := w.DrawFailpoint("BootHangs", m.Place(), w.Rates.BootHangs, 0, 0); hangs {
+		return
+	}
+	w.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, time.Second), func() {
+		if g.Dir.Guest == g && !g.Dying && g.Incoming == vmm.Opening {
+			g.Incoming, g.Dir.incomingState = vmm.Listening, vmm.Listening
+			m.NotifyChange(g.Dir)
+		}
+	})
+}
+
+// HasWritableDisks reports whether a VM has disks that a migration must copy.
+func HasWritableDisks(spec *logv1.VMSpec) bool {
+	return len(spec.GetNixos().GetVolumes()) > 0 || slices.ContainsFunc(spec.GetImage().GetDisks(), func(d *logv1.Disk) bool { return !d.ReadOnly })
+}
+
+// mirrorDisks writes the source's data to the disks and volumes of an incoming guest.
+func (g *Guest) mirrorDisks(data uint64) {
+	g.Dir.writeDisks(data)
+	for _, v := range g.WritableVolumes() {
+		if v.Arriving {
+			v.Data = data
+			g.Machine.w.CountEvent("VolumeMirrored")
+		}
+	}
+}
+
+// sendVM begins to send a guest.
+func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
+	m, order := d.Machine, a.Assignment.GetMigration()
+	switch {
+	case order.GetOffline():
+		d.handOverDirectory(a, dir)
+		return
+	case dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance || !dir.Guest.Ready:
+		d.finishAction(a.Instance.UID, a.ID, "it does not run")
+		return
+	case dir.HandedOver != 0:
+		d.finishAction(a.Instance.UID, a.ID, "")
+		return
+	}
+	g := dir.Guest
+	if s := g.Outgoing; s != nil && s.id == order.Id && s.failed == "" {
+		d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+		return
+	}
+	if order.PeerAddress == "" {
+		d.finishAction(a.Instance.UID, a.ID, "the target has no address")
+		return
+	}
+	if d.apiHangs(a) {
+		return
+	}
+	g.Outgoing = &Transfer{id: order.Id, daemonPID: d.PID, peer: m.w.ByID(order.PeerNodeId), left: pieces, disks: -1}
+	if s := a.Assignment.GetSpec(); HasWritableDisks(s) || s.GetFlake() != nil || len(g.WritableVolumes()) > 0 {
+		g.Outgoing.disks = diskPieces
+	}
+	m.w.TraceText(m, fmt.Sprintf("VM %s is sent to node %d, migration %d", a.Instance, order.PeerNodeId, order.Id))
+	g.schedulePiece(g.Outgoing)
+	m.NotifyChange(dir)
+	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+}
+
+// schedulePiece schedules the next transferPiece.
+func (g *Guest) schedulePiece(s *Transfer) {
+	m, w := g.Machine, g.Machine.w
+	after := chance.Uniform(m.Rand, 10*time.Millisecond, 400*time.Millisecond)
+	if slow, ok := w.DrawFailpoint("StreamSlow", m.Place(), w.Rates.StreamSlow, time.Second, 2*time.Minute); ok {
+		after = int64(slow)
+	}
+	w.RunLater(after, func() { g.transferPiece(s) })
+}
+
+// findReceiver returns the guest on the target that listens for this migration, or nil.
+func (s *Transfer) findReceiver(uid string) *Guest {
+	if s.peer == nil || s.peer.Daemon == nil {
+		return nil
+	}
+	d, ok := s.peer.Dirs.Get(uid)
+	if !ok || d.Guest == nil || d.Guest.Dying || d.Guest.Incoming != vmm.Listening || d.Guest.Instance.Index != s.id {
+		return nil
+	}
+	return d.Guest
+}
+
+func (g *Guest) transferPiece(s *Transfer) {
+	m, w := g.Machine, g.Machine.w
+	if g.Dir.Guest != g || g.Outgoing != s || s.failed != "" || s.complete || g.Dying {
+		return
+	}
+	to := s.findReceiver(g.Instance.UID)
+	if d := m.Daemon; d != nil && d.PID == s.daemonPID && to != nil && (d.Paused || to.Machine.Daemon.Paused || m.AsleepUntil > w.Now || to.Machine.AsleepUntil > w.Now) {
+		w.RunLater(int64(time.Second), func() { g.transferPiece(s) }) // a paused daemon relays nothing
+		return
+	}
+	why := ""
+	_, breaks := w.DrawFailpoint("StreamBreaks", m.Place(), w.Rates.StreamBreaks, 0, 0)
+	full := false
+	if s.disks == 1 && to != nil {
+		_, full = w.DrawFailpoint("MirrorFull", to.Machine.Place(), w.Rates.VolumeFull, 0, 0)
+	}
+	switch {
+	case m.Daemon == nil || m.Daemon.PID != s.daemonPID:
+		why = "the daemon that it went through has died"
+	case to == nil:
+		why = "nobody takes it there"
+	case breaks, w.Net.Cut[Link{m.Index, to.Machine.Index}] > 0, w.Net.Cut[Link{to.Machine.Index, m.Index}] > 0:
+		why = "the stream broke"
+	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, cluster.MoveObject(g.Instance.UID, s.id)):
+		why = "this host has no ticket"
+	case full:
+		why = "its disk does not fit there"
+	case to.Runner != g.Runner:
+		why = "there is another build of it there"
+	}
+	if why != "" {
+		g.failStream(s, to, why)
+		return
+	}
+	if to.transfer == nil {
+		to.transfer = s
+	}
+	if to.transfer != s {
+		g.failStream(s, nil, "another stream is there")
+		return
+	}
+	if s.disks > 0 {
+		if s.disks--; s.disks == 0 { // the mirror is in sync
+			w.CountEvent("MirrorReady")
+			to.mirrorDisks(g.CurrentData())
+		}
+		m.NotifyChange(g.Dir)
+		g.schedulePiece(s)
+		return
+	}
+	if s.left--; s.left > 0 {
+		if s.left == 1 {
+			g.haltForMigration() // the last piece is sent while the guest is halted
+		}
+		m.NotifyChange(g.Dir)
+		g.schedulePiece(s)
+		return
+	}
+	g.completeTransfer(s, to)
+}
+
+// failStream resumes the guest on the source, and makes the receiver exit.
+func (g *Guest) failStream(s *Transfer, to *Guest, why string) {
+	s.failed = why
+	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is not sent: %s", g.Instance, why))
+	g.resumeHalted()
+	if to == nil {
+		to = s.findReceiver(g.Instance.UID)
+	}
+	if to != nil && to.transfer == s {
+		to.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, 50*time.Millisecond))
+	}
+	g.Machine.NotifyChange(g.Dir)
+}
+
+// completeTransfer loads the guest on the target. The source's hypervisor and adapter may still miss
+// that the transfer has succeeded.
+func (g *Guest) completeTransfer(s *Transfer, to *Guest) {
+	m, w := g.Machine, g.Machine.w
+	to.Incoming, to.Memory, to.Unhealthy, to.IllUntil, to.ignoresShutdown = vmm.Loaded, g.Memory, g.Unhealthy, g.IllUntil, g.ignoresShutdown
+	to.Dir.incomingState = vmm.Loaded
+	to.MemoryMiB, to.Greedy = g.MemoryMiB, g.Greedy
+	if s.disks == 0 && !mutant.On("MirrorUnsettled") { // flush the mirrors
+		to.mirrorDisks(g.CurrentData())
+	}
+	for _, v := range to.WritableVolumes() {
+		if !mutant.On("MirrorUnsynced") {
+			v.syncData()
+		}
+	}
+	to.Machine.NotifyChange(to.Dir)
+	w.TraceText(to.Machine, fmt.Sprintf("VM %s is loaded", to.Instance))
+	if _, breaks := w.DrawFailpoint("LastPieceLost", m.Place(), w.Rates.StreamEnds, 0, 0); breaks {
+		s.failed = "the stream broke at its end"
+		g.resumeHalted()
+		m.NotifyChange(g.Dir)
+		return
+	}
+	s.complete = true
+	w.RunLater(chance.Uniform(m.Rand, time.Millisecond, 50*time.Millisecond), func() { g.finishSend(s) })
+}
+
+// finishSend makes the source's adapter record the handover.
+func (g *Guest) finishSend(s *Transfer) {
+	m := g.Machine
+	if g.Dir.Guest != g || g.Outgoing != s || g.Dying || m.Daemon == nil || m.Daemon.PID != s.daemonPID {
+		return // the next daemon does it in adoptMigration
+	}
+	if m.Daemon.Paused {
+		m.w.RunLater(int64(100*time.Millisecond), func() { g.finishSend(s) })
+		return
+	}
+	if m.crashesAt(pointHandOver.Before) {
+		return
+	}
+	g.handOver(s)
+	if m.crashesAt(pointHandOver.After) {
+		return
+	}
+	m.NotifyChange(g.Dir)
+}
+
+func (g *Guest) handOver(s *Transfer) {
+	g.Dir.HandedOver, g.Outgoing = s.id, nil
+	Emit(g.Machine.w, GuestHandedOver{g, s.disks == 0})
+	g.Dir.writeDisks(g.CurrentData())
+	Emit(g.Machine.w, DisksWritten{g.Machine, g.Dir})
+	for _, v := range g.WritableVolumes() {
+		Emit(g.Machine.w, VolumeWritten{v.UID, g.CurrentData()})
+	}
+	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, s.id))
+	if mutant.On("RootLeftEarly") {
+		g.Machine.Nix.setRoots(g.Dir.UID)
+	}
+	Emit(g.Machine.w, RootsChanged{g.Machine})
+}
+
+// endSend cancels an outgoing migration, if any, and resumes the guest.
+func (d *Dir) endSend() {
+	g := d.Guest
+	if g == nil || g.Outgoing == nil {
+		return
+	}
+	s := g.Outgoing
+	g.Outgoing = nil
+	if to := s.findReceiver(d.UID); to != nil && to.transfer == s {
+		to.exitIn(chance.Uniform(g.Machine.Rand, time.Millisecond, 50*time.Millisecond))
+	}
+	g.resumeHalted()
+}
+
+func (d *Daemon) unsendVM(a vmm.Action, dir *Dir) {
+	switch {
+	case dir != nil && dir.HandedOver != 0:
+		d.finishAction(a.Instance.UID, a.ID, "it was handed over")
+		return
+	case dir != nil && dir.Guest != nil && dir.Guest.Outgoing != nil:
+		if d.apiHangs(a) {
+			return
+		}
+		dir.endSend()
+		d.Machine.NotifyChange(dir)
+	}
+	d.finishAction(a.Instance.UID, a.ID, d.Machine.maybeLoseReply())
+}
+
+// takeOverVM records the takeover of a loaded guest, and then resumes it.
+func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
+	m := d.Machine
+	if dir != nil && dir.start.Instance == a.Instance && a.Instance.Attempt == 0 { // only its disks have arrived
+		dir.Incoming = false
+		m.NotifyChange(dir)
+		d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+		return
+	}
+	if dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance {
+		d.finishAction(a.Instance.UID, a.ID, "it is not there")
+		return
+	}
+	g := dir.Guest
+	switch {
+	case g.Incoming == 0:
+		d.finishAction(a.Instance.UID, a.ID, "")
+		return
+	case g.Incoming != vmm.Loaded:
+		d.finishAction(a.Instance.UID, a.ID, "its guest is not here")
+		return
+	}
+	if d.apiHangs(a) {
+		return
+	}
+	g.recordTakeover()
+	if m.crashesAt(pointTakenOver) {
+		return
+	}
+	g.Paused = false
+	m.NotifyChange(dir)
+	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
+}
+
+// pointTakenOver is the crash point between recording a takeover and resuming the guest.
+const pointTakenOver = "CrashInTakeOver"
+
+func (g *Guest) recordTakeover() {
+	w := g.Machine.w
+	g.Incoming, g.Ready, g.Paused, g.pausedAt, g.Dir.Incoming = 0, true, true, w.Now, false
+	g.ReadyAt = g.Machine.BootTime()
+	for _, v := range g.WritableVolumes() {
+		if v.Copy == g.Instance.Index {
+			g.Machine.markArrived(v)
+		}
+	}
+	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
+	w.TraceText(g.Machine, fmt.Sprintf("VM %s is taken over", g.Instance))
+	Emit(w, GuestStarted{g})
+	Emit(w, GuestTakenOver{g})
+	if late, ok := w.DrawFailpoint("LateExit", g.Machine.Place(), w.Rates.LateExit, 0, 30*time.Second); ok {
+		g.exitIn(int64(late))
+	}
+}
+
+// adoptMigration completes or cancels the outgoing migration of a crashed daemon.
+func (d *Dir) adoptMigration() {
+	g := d.Guest
+	if g == nil || g.Outgoing == nil || g.Dying {
+		return
+	}
+	if s := g.Outgoing; s.complete && s.failed == "" {
+		g.handOver(s)
+		return
+	}
+	d.endSend()
+}
+
+// qemuVersion returns the version of the machine's QEMU. Every fifth machine has another one, so
+// images can't move live between it and the others.
+func (m *Machine) qemuVersion() string {
+	if m.Index%5 == 0 {
+		return "sim-2"
+	}
+	return "sim"
+}

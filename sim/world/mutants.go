@@ -1,0 +1,146 @@
+package world
+
+import (
+	"fmt"
+	"slices"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
+)
+
+// This file has planted bugs of the simulated environment. Others are in the files of the affected
+// parts, and all are guarded by mutant.On. Package sim/mutants lists them, together with the bugs in
+// production code.
+
+// mutateOrder returns the machines in map order if MapOrder is planted.
+func mutateOrder(list []*Machine) (any []*Machine) {
+	if !mutant.On("MapOrder") {
+		return list
+	}
+	set := map[*Machine]bool{}
+	for _, m := range list {
+		set[m] = true
+	}
+	for m := range set {
+		any = append(any, m)
+	}
+	return any
+}
+
+// Clients and requests.
+
+func (d *Daemon) mutateRequest(in *core.Request) {
+	switch {
+	case mutant.On("NoDedupe") && in.Command != nil && in.Command.GetAddNode() == nil:
+		id := in.Command.RequestId
+		in.Command.RequestId = id[:len(id)-12] + fmt.Sprintf("%012x", d.Machine.w.attempts)
+	case mutant.On("StaleRead") && in.Command == nil,
+		mutant.On("LeaderReadsLocally") && in.Command == nil && d.Node.Status().Leading:
+		in.Stale = true
+	}
+}
+
+// mutateReply directs a reply to the oldest request of its kind if AnswersByOrder is planted.
+func (d *Daemon) mutateReply(r core.Reply) core.Reply {
+	if mutant.On("AnswersByOrder") {
+		for _, q := range SortedValues(d.waiting) {
+			if requestKind(q.in) == replyKind(r) {
+				r.ID = q.in.ID
+				break
+			}
+		}
+	}
+	return r
+}
+
+// requestKind returns 0 for a mutation, 1 for a read of one VM, and 2 for a read of the whole state.
+func requestKind(in core.Request) int {
+	switch {
+	case in.Command != nil:
+		return 0
+	case in.VM != "":
+		return 1
+	}
+	return 2
+}
+
+func replyKind(r core.Reply) int {
+	switch {
+	case r.One != nil:
+		return 1
+	case r.View != nil:
+		return 2
+	}
+	return 0
+}
+
+// The network.
+
+func (w *World) mutateMessage(from, to *Machine, msg *core.Message) {
+	if s := msg.Envelope.GetSync(); s != nil {
+		w.Net.nonces[s.NodeId] = s.Nonce
+	}
+	if msg.Raft != nil && mutant.On("Misheard") && to.Index == 3 {
+		corruptEntries(msg.Raft)
+	}
+}
+
+// mutateArrival changes a message at its recipient.
+func (w *World) mutateArrival(env *logv1.Envelope) {
+	if g := env.GetGrant(); mutant.On("LateGrant") && g.GetNonce() != 0 {
+		g.Nonce = w.Net.nonces[g.NodeId]
+	}
+}
+
+// mutateSnapshot changes the content of a snapshot, but never its index.
+func mutateSnapshot(from *Machine, s *logv1.Snapshot) *logv1.Snapshot {
+	if mutant.On("NewerSnapshot") {
+		old := slices.IndexFunc(s.Records, isMeta)
+		newer := from.Daemon.Node.View().Encode()
+		newer.Records[slices.IndexFunc(newer.Records, isMeta)] = s.Records[old]
+		return newer
+	}
+	if mutant.On("SnapshotMissesTable") {
+		s.Records = slices.DeleteFunc(s.Records, func(r *logv1.Record) bool { return r.Key[0] == 'd' })
+	}
+	return s
+}
+
+func isMeta(r *logv1.Record) bool { return string(r.Key) == "m" }
+
+// corruptEntries changes the memory of the VMs that a message's entries create.
+func corruptEntries(m *raftpb.Message) {
+	m.Entries = slices.Clone(m.Entries)
+	for i, e := range m.Entries {
+		cmd := &logv1.Command{}
+		if proto.Unmarshal(e.Data, cmd) != nil || cmd.GetCreateVm() == nil {
+			continue
+		}
+		cmd.GetCreateVm().Spec.MemoryMib++
+		m.Entries[i] = proto.CloneOf(e)
+		m.Entries[i].Data = logv1.Encode(cmd)
+	}
+}
+
+// Hosts.
+
+// mutateFacts doubles the reported memory if BigFacts is planted.
+func (w *World) mutateFacts(f *logv1.HostFacts) *logv1.HostFacts {
+	if mutant.On("BigFacts") {
+		f = proto.CloneOf(f)
+		f.Capacity.MemoryMib *= 2
+	}
+	return f
+}
+
+// mutateSeed makes nonces repeat in every boot if grantAcrossReboot is planted.
+func mutateSeed(seed uint64) uint64 {
+	if mutant.On("GrantAcrossReboot") {
+		return 0
+	}
+	return seed
+}

@@ -1,0 +1,276 @@
+package world
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/vmm"
+)
+
+// NixStore is a machine's Nix store with its GC roots. Both survive a power loss.
+//
+// A build may be slow, fail, hang until its timeout, be killed, or fill the disk. A failed build
+// leaves garbage without a root. The collector (NixCollect) may delete any path without a root, at
+// any time. A successful build has its root before it is reported.
+type NixStore struct {
+	Paths map[string]bool
+	Roots map[string][]string // by uid, or PrebuildPrefix + uid
+}
+
+func newNixStore() NixStore {
+	return NixStore{Paths: map[string]bool{}, Roots: map[string][]string{}}
+}
+
+// PrebuildPrefix is the prefix of roots for prebuilt VMs that run elsewhere.
+const PrebuildPrefix = "prepared."
+
+// nixTimeout is the time after which a build is killed.
+const nixTimeout = 3 * time.Minute
+
+func nixBuilt(a *logv1.Assignment) bool {
+	return vmspec.NixBuilt(a.GetSpec())
+}
+
+// NixPath returns the store path of a spec's runner, which is the same on every machine.
+func NixPath(uid string, spec *logv1.VMSpec) string {
+	b := logv1.Encode(&logv1.VMSpec{
+		Source: spec.Source, Vcpus: spec.Vcpus, MemoryMib: spec.MemoryMib, Hypervisor: spec.Hypervisor,
+	})
+	sum := sha256.Sum256(append(b, uid...))
+	return "/nix/store/" + hex.EncodeToString(sum[:8])
+}
+
+func (s *NixStore) setRoots(who string, paths ...string) {
+	if len(paths) == 0 {
+		delete(s.Roots, who)
+		return
+	}
+	s.Roots[who] = paths
+}
+
+// unrootedPaths returns the paths that the collector may delete.
+func (s *NixStore) unrootedPaths() (list []string) {
+	kept := map[string]bool{}
+	for _, who := range slices.Sorted(maps.Keys(s.Roots)) {
+		for _, p := range s.Roots[who] {
+			kept[p] = true
+		}
+	}
+	for _, p := range slices.Sorted(maps.Keys(s.Paths)) {
+		if !kept[p] {
+			list = append(list, p)
+		}
+	}
+	return list
+}
+
+func (m *Machine) NixCollect() {
+	for _, p := range m.Nix.unrootedPaths() {
+		delete(m.Nix.Paths, p)
+	}
+	Emit(m.w, RootsChanged{m})
+}
+
+// drawBuildResult draws the duration and error of a build. A runner that is local or can be copied
+// never fails.
+func (d *Daemon) drawBuildResult(a *logv1.Assignment) (after int64, err string) {
+	m, w := d.Machine, d.Machine.w
+	if copiesFromPeer(a) {
+		return chance.Uniform(m.Rand, 10*time.Millisecond, 10*time.Second), ""
+	}
+	if dir, _ := m.Dirs.Get(a.Uid); dir != nil && m.Nix.Paths[dir.Nix.ForGeneration(a.SpecGeneration)] {
+		return chance.Uniform(m.Rand, 100*time.Microsecond, 5*time.Millisecond), ""
+	}
+	if d.isRunnerAvailable(a.GetRunner(), a.GetRunnerAddresses()) {
+		return chance.Uniform(m.Rand, 10*time.Millisecond, 5*time.Second), ""
+	}
+	after = chance.Uniform(m.Rand, time.Second, 20*time.Second)
+	slow, _ := w.DrawFailpoint("BuildSlow", m.Place(), w.Rates.BuildSlow, 0, 40*time.Second)
+	after += int64(slow)
+	for _, f := range []struct{ name, err string }{
+		{"BuildFails", "error: attribute 'luck' missing"},
+		{"NixKilled", "nix was killed"},
+		{"NixFull", "there is no room on the disk"},
+		{"NixHangs", "the build took longer than it may"},
+	} {
+		if _, fails := w.DrawFailpoint(f.name, m.Place(), w.Rates.BuildFails, 0, 0); fails {
+			if f.name == "NixHangs" {
+				after = int64(nixTimeout)
+			}
+			return after, f.err
+		}
+	}
+	return after, ""
+}
+
+// isRunnerAvailable reports whether a runner is in the local store or on a reachable host.
+func (d *Daemon) isRunnerAvailable(r *logv1.Runner, addresses []string) bool {
+	if r == nil || d.Machine.Nix.Paths[r.StorePath] {
+		return r != nil
+	}
+	for _, m := range d.Machine.w.Machines {
+		if m != d.Machine && m.Daemon != nil && !m.Daemon.Paused && m.Nix.Paths[r.StorePath] && slices.Contains(addresses, m.Address()) &&
+			d.Machine.w.canTransfer(d, m.Daemon) && d.mayRequest(m, logv1.Purpose_PURPOSE_BUILD, r.StorePath) {
+			return true
+		}
+	}
+	return false
+}
+
+// obtainRunner puts an assignment's runner into the store. A local path is preferred to a copy, and
+// a copy to a build.
+func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
+	m := d.Machine
+	dir, _ := m.Dirs.Get(a.Uid)
+	path := ""
+	switch {
+	case dir != nil && m.Nix.Paths[dir.Nix.ForGeneration(a.SpecGeneration)]:
+		path = dir.Nix.ForGeneration(a.SpecGeneration)
+	case d.isRunnerAvailable(a.Runner, a.RunnerAddresses):
+		path = a.Runner.StorePath
+	default:
+		path = NixPath(a.Uid, a.Spec)
+		m.w.CountEvent("Evaluated")
+	}
+	m.Nix.Paths[path] = true
+	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, SharesHost: len(a.Spec.GetNixos().GetShares()) > 0, Hypervisor: a.Spec.GetHypervisor()}
+	if r.Movable = r.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU; !r.Movable {
+		r.Stays = "it is none that is moved"
+	}
+	return r
+}
+
+// ensureBuildDir creates the directory of a VM that was never started here, as a real build does.
+func (d *Daemon) ensureBuildDir(a vmm.Action) {
+	if _, ok := d.Machine.Dirs.Get(a.Instance.UID); ok {
+		return
+	}
+	dir := newDir(a.Instance)
+	dir.start.Instance.Attempt = 0
+	d.Machine.Dirs.Set(dir.UID, dir)
+	d.Machine.NotifyChange(dir)
+}
+
+// finishNixBuild adds a root for the result of a build, and reports it.
+func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
+	m := d.Machine
+	if err != "" {
+		m.Nix.Paths[NixPath(a.Assignment.Uid, a.Assignment.Spec)+"-"+fmt.Sprint(a.ID)] = true // garbage
+		d.endBuild(a.Instance.UID, err)
+		return
+	}
+	dir, ok := m.Dirs.Get(a.Instance.UID)
+	if !ok || !dir.ownedBy(a) {
+		d.endBuild(a.Instance.UID, "its directory is gone")
+		return
+	}
+	had := len(dir.written)
+	if err := d.copyDirectory(dir, a.Assignment); err != "" {
+		d.endBuild(a.Instance.UID, err)
+		return
+	}
+	if len(dir.written) != had {
+		d.observeVM(dir)
+	}
+	r := d.obtainRunner(a.Assignment)
+	dir.Nix = dir.Nix.WithBuilt(r.StorePath, a.Assignment.GetSpecGeneration())
+	m.Nix.setRoots(dir.UID, dir.Nix.Paths()...)
+	if _, now := m.w.DrawFailpoint("NixCollects", m.Place(), m.w.Rates.NixCollects, 0, 0); now {
+		m.NixCollect()
+	}
+	delete(d.builds, a.Instance.UID)
+	d.sendObservation(core.Observed{Done: []vmm.Done{{Action: a.ID, UID: a.Instance.UID, Runner: r}}})
+}
+
+// buildAndStart executes a Start. A fallback spec had no Build, so its runner may have to be built or
+// copied first. Later actions of the VM wait for that, but Kill and Remove cancel it.
+func (d *Daemon) buildAndStart(o *actionQueue, a vmm.Action, dir *Dir) {
+	if !nixBuilt(a.Assignment) || dir != nil && (dir.HasProcess() || d.Machine.Nix.Paths[dir.Nix.ForGeneration(a.Assignment.SpecGeneration)]) {
+		d.startVM(a, dir)
+		return
+	}
+	d.Machine.w.CountEvent("StartBuilds")
+	after, err := d.drawBuildResult(a.Assignment)
+	o.building = a.ID
+	d.runLater(after, func() {
+		if o.building != a.ID {
+			return
+		}
+		if o.building = 0; err != "" {
+			d.finishAction(o.uid, a.ID, err)
+			return
+		}
+		dir, _ := d.Machine.Dirs.Get(o.uid)
+		d.startVM(a, dir)
+	})
+}
+
+// cancelStart fails a Start that is still building.
+func (d *Daemon) cancelStart(o *actionQueue) {
+	if o.building != 0 {
+		d.Machine.w.CountEvent("StartCancelled")
+		d.finishAction(o.uid, o.building, errCanceled)
+		o.building = 0
+	}
+}
+
+// rootBootRunner adds a root for the runner that an instance starts with.
+func (d *Daemon) rootBootRunner(dir *Dir, a *logv1.Assignment) {
+	if mutant.On("WaitsWithoutClosure") && a.GetMigration() != nil {
+		dir.Nix = dir.Nix.WithBooted(a.Runner.GetStorePath(), a.GetSpecGeneration())
+		return
+	}
+	r := d.obtainRunner(a)
+	dir.Nix = dir.Nix.WithBooted(r.StorePath, a.GetSpecGeneration())
+	d.Machine.Nix.setRoots(dir.UID, dir.Nix.Paths()...)
+}
+
+// setPrebuilds replaces the list of runners to keep ready, drops outdated roots, and schedules
+// fetchPrebuilds.
+func (d *Daemon) setPrebuilds(a vmm.Action) {
+	d.preparing = a
+	wanted := map[string]bool{}
+	for _, p := range a.Preparations {
+		wanted[PrebuildPrefix+p.Uid+p.Runner.GetStorePath()] = true
+	}
+	for _, who := range slices.Sorted(maps.Keys(d.Machine.Nix.Roots)) {
+		if len(who) > len(PrebuildPrefix) && who[:len(PrebuildPrefix)] == PrebuildPrefix && !wanted[who+d.Machine.Nix.Roots[who][0]] {
+			d.Machine.Nix.setRoots(who)
+		}
+	}
+	d.prepareLater(chance.Uniform(d.Machine.Rand, time.Millisecond, 5*time.Second))
+}
+
+func (d *Daemon) prepareLater(after int64) {
+	d.Machine.w.push(queued{at: d.Machine.w.Now + after, kind: evPrepare, m: d.Machine, owner: d.PID, n: d.preparing.ID})
+}
+
+func (d *Daemon) fetchPrebuilds(order uint64) {
+	if order != d.preparing.ID {
+		return
+	}
+	ready, missing := []*logv1.Prepared{}, false
+	for _, p := range d.preparing.Preparations {
+		if !d.isRunnerAvailable(p.Runner, p.Addresses) {
+			missing = true
+			continue
+		}
+		d.Machine.Nix.Paths[p.Runner.StorePath] = true
+		d.Machine.Nix.setRoots(PrebuildPrefix+p.Uid, p.Runner.StorePath)
+		ready = append(ready, &logv1.Prepared{Uid: p.Uid, StorePath: p.Runner.StorePath})
+		d.Machine.w.CountEvent("Prepared")
+	}
+	d.sendObservation(core.Observed{Prepared: ready})
+	if missing {
+		d.prepareLater(int64(30 * time.Second))
+	}
+}

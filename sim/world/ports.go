@@ -1,0 +1,43 @@
+package world
+
+import (
+	"fmt"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Another program may use a port that a starting VM forwards: during one start (PortBusy), or
+// permanently (PortTaken). Healing doesn't release a port. The cluster has no record of such programs.
+
+// ReasonPortTaken is the exit reason of that start.
+const ReasonPortTaken = "PortTaken"
+
+func forwardedPorts(spec *logv1.VMSpec) (ports []uint32) {
+	for _, n := range spec.GetNetworks() {
+		for _, p := range n.Ports {
+			if n.GetUser() != nil {
+				ports = append(ports, p.HostPort)
+			}
+		}
+	}
+	return ports
+}
+
+// openPorts returns an error text if another program uses a port of a spec.
+func (m *Machine) openPorts(spec *logv1.VMSpec) string {
+	for _, port := range forwardedPorts(spec) {
+		if _, taken := m.w.DrawFailpoint("PortTaken", m.Place(), m.w.Rates.PortTaken, 0, 0); taken {
+			m.takenPorts = append(m.takenPorts, port)
+		}
+		if _, busy := m.w.DrawFailpoint("PortBusy", m.Place(), m.w.Rates.PortTaken, 0, 0); busy || slices.Contains(m.takenPorts, port) {
+			return fmt.Sprintf("port %d of its host is in use by another program", port)
+		}
+	}
+	return ""
+}
+
+// HasTakenPort reports whether another program permanently uses a port that a spec forwards.
+func (m *Machine) HasTakenPort(spec *logv1.VMSpec) bool {
+	return slices.ContainsFunc(forwardedPorts(spec), func(p uint32) bool { return slices.Contains(m.takenPorts, p) })
+}

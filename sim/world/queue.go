@@ -1,0 +1,148 @@
+package world
+
+import (
+	"slices"
+)
+
+// eventKind is the type of an event.
+type eventKind uint8
+
+const (
+	_ eventKind = iota
+	// Events of a daemon: dropped if it has crashed, and held while it is paused.
+	evTick
+	evReceive
+	evPeerLost
+	evSnapshotSent
+	evWrote
+	evRequest
+	evRequestEnd  // a request must have been answered
+	evObserve     // the adapter inspects a VM
+	evObserved    // an observation reaches the node
+	evAction      // the adapter runs a VM's next action
+	evBuilt       // a build ends
+	evProbed      // a health probe ends
+	evPrepare     // the adapter fetches prebuilt runners
+	evReconcile   // the adapter reconciles its volumes
+	evExtend      // the adapter writes the lease pages
+	evSaved       // a snapshot is written
+	evPrune       // the adapter prunes its snapshots
+	evTimeout     // a call to a shim or hypervisor times out
+	evAdapterCall // calls a scheduled function of the adapter
+
+	// Events of a machine: dropped after a power loss.
+	evDurable // the disk has finished a batch
+	evBoot    // starts the daemon
+	evShim    // a shim takes one input
+	evPoll    // a shim's poll ends
+	evTimer   // the kernel's timer of a shim
+	evReady   // a guest is up
+	evLoaded  // a guest has loaded saved memory
+	evExit    // a guest ends by itself
+	evDead    // a guest that was killed is gone
+	evReap    // a zombie is reaped
+
+	// Events of the world: never dropped.
+	evArrive    // a message reaches its recipient's machine
+	evPower     // a machine gets power
+	evFaultEnd  // a fault ends
+	evFault     // a fault strikes
+	evOperation // a client begins its next operation
+	evDeliver   // a client's request arrives
+	evResponse  // a client's answer arrives
+	evRetry     // a client's attempt times out
+	evJoined    // a machine that was admitted has its identity
+	evWake      // does nothing
+	evCall      // calls a scheduled function
+	evLastKind  // the number of kinds
+)
+
+var kindNames = [evLastKind]string{
+	"?", "tick", "receive", "peer lost", "snapshot sent", "wrote", "request", "request end", "observe",
+	"observed", "action", "built", "probed", "prepare", "keep", "extend", "saved", "kept", "silent", "work", "durable", "boot", "shim", "look", "timer", "ready", "loaded", "exit",
+	"dead", "reap", "arrive", "power", "fault ends", "fault", "client", "ask", "answer", "give up", "joined", "wake", "chore",
+}
+
+func (k eventKind) String() string { return kindNames[k] }
+
+// queued is a scheduled event, with n and ref as its payload.
+type queued struct {
+	at   int64 // real time
+	seq  uint64
+	kind eventKind
+	m    *Machine // nil: the world
+	// owner identifies the daemon, boot or process. The event is dropped if that has ended.
+	owner uint64
+	n     uint64
+	ref   any
+}
+
+// queue is a 4-ary heap of events on (at, seq).
+type queue struct {
+	h   []queued
+	seq uint64
+}
+
+func (e *queued) before(f *queued) bool { return e.at < f.at || e.at == f.at && e.seq < f.seq }
+
+func (q *queue) push(e queued) {
+	q.seq++
+	e.seq = q.seq
+	q.h = append(q.h, e)
+	i := len(q.h) - 1
+	for i > 0 {
+		up := (i - 1) / 4
+		if !e.before(&q.h[up]) {
+			break
+		}
+		q.h[i] = q.h[up]
+		i = up
+	}
+	q.h[i] = e
+}
+
+func (q *queue) pop() queued {
+	top := q.h[0]
+	n := len(q.h) - 1
+	e := q.h[n]
+	q.h[n] = queued{}
+	q.h = q.h[:n]
+	if n == 0 {
+		return top
+	}
+	i := 0
+	for {
+		first := 4*i + 1
+		if first >= n {
+			break
+		}
+		least := first
+		for c := first + 1; c < min(first+4, n); c++ {
+			if q.h[c].before(&q.h[least]) {
+				least = c
+			}
+		}
+		if !q.h[least].before(&e) {
+			break
+		}
+		q.h[i] = q.h[least]
+		i = least
+	}
+	q.h[i] = e
+	return top
+}
+
+// moveEvents reschedules a machine's events from one time to another, and keeps their order.
+func (q *queue) moveEvents(m *Machine, from, to int64) {
+	for i := range q.h {
+		if e := &q.h[i]; e.m == m && e.at == from && e.kind < evArrive {
+			e.at = to
+		}
+	}
+	slices.SortFunc(q.h, func(a, b queued) int { // a sorted slice is a heap
+		if a.before(&b) {
+			return -1
+		}
+		return 1
+	})
+}

@@ -1,0 +1,129 @@
+package world
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/trace"
+)
+
+// An ask is one attempt of a client at one server.
+type Request struct {
+	Server *Machine
+	Input  core.Request
+	Rand   *rand.Rand // draws the delays of the request and of its response
+	// upload, if set, is sent to a host after the request has created its snapshot.
+	Upload *Upload
+	// onArrival, if set, is called when a daemon receives the request.
+	OnArrival  func()
+	OnResponse func(Response)
+}
+
+// Response is the result of a request. A nil reply means that the connection broke.
+type Response struct {
+	Reply   *core.Reply
+	Applied uint64 // by the server that answers
+}
+
+// AttemptTimeout is how long a server works on a request of a client.
+const AttemptTimeout = 4 * time.Second
+
+// NextAttempt returns a new number for a request. No number is 0.
+func (w *World) NextAttempt() uint64 {
+	w.attempts++
+	return w.attempts
+}
+
+// SendRequest delivers a request after a short delay.
+func (w *World) SendRequest(a *Request) {
+	w.push(queued{at: w.Now + chance.Uniform(a.Rand, 100*time.Microsecond, 2*time.Millisecond), kind: evDeliver, ref: a})
+}
+
+// DeliverRequest hands a request to its server's daemon now.
+func (w *World) DeliverRequest(a *Request) {
+	d := a.Server.Daemon
+	if d == nil {
+		w.sendResponse(a, nil) // connection refused
+		return
+	}
+	if a.OnArrival != nil {
+		a.OnArrival()
+	}
+	w.runInline(queued{kind: evRequest, m: a.Server, owner: d.PID, ref: a})
+}
+
+func (w *World) sendResponse(a *Request, r *core.Reply) {
+	after := chance.Uniform(a.Rand, 100*time.Microsecond, 2*time.Millisecond)
+	o := Response{Reply: r}
+	if d := a.Server.Daemon; r != nil && d != nil && d.Node.State() != nil {
+		o.Applied = d.Node.State().Revision()
+	}
+	w.push(queued{at: w.Now + after, kind: evResponse, ref: func() { a.OnResponse(o) }})
+}
+
+// openRequest is an open client request at a server.
+type openRequest struct {
+	request  *Request
+	in       core.Request
+	accepted int64
+}
+
+// maxReplyDelay is how long after its timeout a request may be answered: a tick, and
+// what a step may take.
+const maxReplyDelay = 2 * time.Second
+
+func (d *Daemon) acceptRequest(a *Request) {
+	d.nextID++
+	in := a.Input
+	in.ID = d.nextID
+	if in.Command != nil {
+		in.Command = proto.CloneOf(in.Command)
+	}
+	d.mutateRequest(&in)
+	Emit(d.Machine.w, RequestAccepted{in.Command})
+	d.waiting[in.ID] = &openRequest{request: a, in: in, accepted: d.Machine.w.Now}
+	// The node times by its own clock, which may be slow.
+	due := int64(float64(in.Timeout)*1.2) + int64(maxReplyDelay)
+	d.Machine.w.push(queued{at: d.Machine.w.Now + due, kind: evRequestEnd, m: d.Machine, owner: d.PID, n: in.ID})
+	d.stepNode(in)
+}
+
+func (d *Daemon) sendReply(r core.Reply) {
+	r = d.mutateReply(r)
+	q := d.waiting[r.ID]
+	if q == nil {
+		d.Machine.w.FailRun("a request is answered once", "%s answered request %d, which is not open", d.Machine.Name, r.ID)
+		return
+	}
+	delete(d.waiting, r.ID)
+	d.Machine.w.handleReply(d.Machine, q, r)
+}
+
+func (w *World) handleReply(m *Machine, q *openRequest, r core.Reply) {
+	w.endorse(m, q.in.Command, r.Response.GetNode())
+	if up := r.Response.GetSnapshot(); q.request.Upload != nil && up != nil && m.Daemon != nil {
+		m.Daemon.startUpload(q.request, up)
+		return
+	}
+	switch {
+	case r.View != nil:
+		m.hashState(r.View, false)
+	case r.One != nil && m.Daemon != nil: // read from the node's current state, unless the daemon has just crashed
+		m.hashState(m.Daemon.Node.State(), false)
+	}
+	w.sendResponse(q.request, &r)
+}
+
+// checkAnswered fails the run if a request is still open after its deadline, unless the daemon was
+// paused.
+func (d *Daemon) checkAnswered(id uint64) {
+	q := d.waiting[id]
+	if q == nil || d.Machine.w.PausedSince(d.Machine, q.accepted) {
+		return
+	}
+	d.Machine.w.FailRun("a request is answered in time", "%s did not answer request %d: %s", d.Machine.Name, id, trace.Describe(q.in))
+}

@@ -1,0 +1,94 @@
+package world
+
+import (
+	"fmt"
+	"path"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/vmm/hypervisor"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// A share is a host directory that a guest mounts. The process virtiofsd serves it, under the
+// guest's shim and in its process group. virtiofsd starts before the guest, and exits with it.
+//
+// virtiofsd may fail to start (ShareFails), and the guest then never boots. virtiofsd may also
+// crash, even while the guest is paused (ShareLost). The guest is then killed, because it would
+// hang. A machine never starts a guest whose shares it can't serve.
+//
+// In worlds with shares, machines differ:
+//   - n2, n5, ... have no virtiofsd.
+//   - n4, n8, ... have a hypervisor without shares.
+//   - n3, n6, ... allow only two directories.
+
+// CanServeShares reports whether the machine can run a VM with these shares.
+func (m *Machine) CanServeShares(shares []*logv1.Share) bool {
+	return m != nil && m.HasVirtiofsd() && m.QemuShares() && !slices.ContainsFunc(shares, func(s *logv1.Share) bool {
+		return !slices.Contains(m.AllowedPaths(), path.Dir(s.Source)) && !slices.Contains(m.AllowedPaths(), s.Source)
+	})
+}
+
+// AllowedPaths returns the directories that VMs may share, including their subdirectories.
+func (m *Machine) AllowedPaths() []string {
+	if m.w.Config.LimitedShares && m.softwareIndex()%3 == 0 {
+		return []string{"/srv/0", "/srv/1"}
+	}
+	return []string{"/srv"}
+}
+
+func (m *Machine) HasVirtiofsd() bool { return !m.w.Config.LimitedShares || m.softwareIndex()%3 != 2 }
+
+func (m *Machine) QemuShares() bool { return !m.w.Config.LimitedShares || m.softwareIndex()%4 != 0 }
+
+// softwareIndex returns the index that determines the machine's software. A clone has that of its
+// original.
+func (m *Machine) softwareIndex() int {
+	if m.softwareOf != 0 {
+		return m.softwareOf
+	}
+	return m.Index
+}
+
+// qemuFact returns the host's facts about QEMU. Capabilities are listed only if they differ from the
+// default.
+func (m *Machine) qemuFact() *logv1.HypervisorFact {
+	f := &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Version: m.qemuVersion(), Kvm: true}
+	if !m.QemuShares() {
+		f.Capabilities = (hypervisor.Get(f.Hypervisor).Can() &^ hypervisor.Of(logv1.Capability_CAPABILITY_SHARES)).List()
+	}
+	return f
+}
+
+// startVirtiofsd draws the faults of a guest's virtiofsd, and reports whether it starts.
+func (g *Guest) startVirtiofsd() bool {
+	m, w := g.Machine, g.Machine.w
+	fails := func(at int64) {
+		g.Exits = true
+		w.push(queued{at: w.Now + at, kind: evExit, m: m, owner: g.pid, n: shim.StepFailed, ref: g})
+	}
+	if after, ok := w.DrawFailpoint("ShareFails", m.Place(), w.Rates.ShareFails, 0, 2*time.Second); ok {
+		fails(int64(after))
+		return false
+	}
+	if after, ok := w.DrawFailpoint("ShareLost", m.Place(), w.Rates.ShareFails, 0, 40*time.Second); ok {
+		fails(int64(after))
+	}
+	return true
+}
+
+// handleShareLoss ends a guest whose virtiofsd has failed.
+func (g *Guest) handleShareLoss() {
+	g.SharesLost = true
+	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("nothing serves the shares of VM %s", g.Instance))
+	if mutant.On("ShareLossUnseen") && g.Ready {
+		return
+	}
+	g.Dir.Reason = "BootFailed"
+	if g.Ready {
+		g.Dir.Reason = "ShareLost"
+	}
+	g.TerminateWith(shim.Status{Code: shim.StepFailed})
+}

@@ -1,0 +1,67 @@
+package world
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/sim/trace"
+)
+
+// Mark identifies an event. Hash covers the effects of all earlier events, but not of this one.
+type Mark struct {
+	Hash uint64
+	At   int64
+	Kind uint8
+	Who  uint8 // a machine's number; 0: the world
+	N    uint32
+}
+
+// markOf returns the mark of the event that was just hashed.
+func (w *World) markOf(e *queued) Mark {
+	m := Mark{Hash: w.trace.Hash, At: e.at, Kind: uint8(e.kind), N: uint32(e.n)}
+	if e.m != nil {
+		m.Who = uint8(e.m.Index)
+	}
+	return m
+}
+
+func (m Mark) String() string {
+	who := "the world"
+	if m.Who > 0 {
+		who = fmt.Sprintf("n%d", m.Who)
+	}
+	return fmt.Sprintf("%s, %s of %s (%d)", trace.FormatTime(m.At), eventKind(m.Kind), who, m.N)
+}
+
+func (w *World) CountEvent(name string) { w.Counts[name]++ }
+
+func (w *World) LogEvent(m *Machine, what any) {
+	if w.stopped {
+		return
+	}
+	who := ""
+	if m != nil {
+		who = m.Name
+	}
+	w.trace.AddLine(trace.Line{At: w.Now, Machine: who, Item: what})
+	Emit(w, LineLogged{trace.Line{At: w.Now, Machine: who, Item: what}})
+}
+
+func (w *World) TraceText(m *Machine, what string) {
+	w.trace.AddString(what)
+	w.LogEvent(m, what)
+}
+
+func (w *World) hashEvent(e *queued) {
+	who := uint64(0)
+	if e.m != nil {
+		who = uint64(e.m.Index)
+	}
+	w.trace.AddUint(uint64(e.at))
+	w.trace.AddUint(uint64(e.kind)<<32 | who<<40 | e.n)
+}
+
+// HashValue adds a number to the trace hash.
+func (w *World) HashValue(x uint64) { w.trace.AddUint(x) }
+
+// Progress returns the trace hash and the number of events so far.
+func (w *World) Progress() (hash, events uint64) { return w.trace.Hash, w.trace.Events }

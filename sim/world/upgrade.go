@@ -1,0 +1,42 @@
+package world
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/sim/chance"
+)
+
+const NextLevel = cluster.Level + 1
+
+// InstallBinary installs a binary, and restarts the daemon if there is one.
+func (m *Machine) InstallBinary(level uint32) {
+	m.Level = level
+	m.w.TraceText(m, fmt.Sprintf("binary knows level %d", level))
+	if m.Daemon != nil {
+		m.StopDaemon(true)
+		m.RestartDaemon(chance.Uniform(m.Rand, 100*time.Millisecond, 2*time.Second))
+	}
+}
+
+// retryOutdatedBinary schedules another start of a daemon whose binary is below the cluster's level,
+// as systemd would.
+func (m *Machine) retryOutdatedBinary() {
+	m.w.CountEvent("Behind")
+	m.w.TraceText(m, "binary is older than the cluster: no daemon")
+	if m.w.Phase == Healed { // healing misses a level that only an unapplied entry has raised
+		m.Level = NextLevel
+	}
+	m.RestartDaemon(chance.Uniform(m.Rand, 5*time.Second, 10*time.Second))
+}
+
+// UpgradeLagging upgrades the healed hosts whose program is below the cluster's level.
+func (w *World) UpgradeLagging() {
+	for _, m := range w.Machines {
+		if level := w.Newest.Level(); m.IsMember && m.Level < level && !slices.Contains(w.StillBroken, m) {
+			m.InstallBinary(level)
+		}
+	}
+}

@@ -1,0 +1,347 @@
+package world
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/trace"
+)
+
+// Phase is a stage of a run.
+type Phase uint8
+
+const (
+	Founding Phase = iota // the cluster grows; no fault is drawn
+	Safety                // clients work, faults strike
+	Healed                // all faults have ended, and the world must converge
+)
+
+func (p Phase) String() string { return [...]string{"founding", "safety", "healed"}[p] }
+
+// World is a set of machines with their network, on one thread. [New] creates a world.
+type World struct {
+	Config Config
+	// Settings has the largest value of each setting of the run so far, for time limits.
+	Settings *logv1.Settings
+	// SlowestKill is how long a guest can run after its SIGKILL.
+	SlowestKill time.Duration
+	Rates       *Rates
+
+	Now       int64 // real time, ns since the start
+	Phase     Phase
+	HealedAt  int64
+	queue     queue
+	trace     trace.Trace
+	observers map[reflect.Type]any // []func(E), by the type E
+
+	entropy       *rand.Rand
+	failpointRand *rand.Rand // failpoints
+	stepping      *Machine
+
+	Machines      []*Machine
+	RunningGuests map[string][]*Guest // the guests of all machines that may run code, by uid
+	byAddress     map[string]*Machine
+	machinesByID  map[uint64][]*Machine // all machines that ever had a node id, in index order
+	Net           *Network
+	ServersMoved  bool                 // a server was moved or copied
+	Members       []Member             // all that there ever were
+	admissions    map[string]admission // by key
+
+	Generation     uint64         // of the cluster
+	Newest         newest.State   // the newest state that any server has reached
+	Backup         *cluster.State // nil before TakeBackup
+	BeforeDisaster newest.State   // the last state of the previous generation
+
+	activeFaults    map[*activeFault]uint64 // faults in effect, by when they began
+	StillBroken     []*Machine              // machines that stay broken, although the world is healed
+	unpaused        map[int]int64
+	failpoints      failpoints
+	importedVolumes map[string]bool    // uids of volumes whose upload has begun
+	VanishedVolumes map[string]*Volume // by uid: files that VolumeGone has taken
+
+	// Counts has how often each fault and each notable situation has occurred.
+	Counts   map[string]int
+	Steps    uint64 // of all nodes
+	memories uint64 // counts guest boots, for guest.memory
+	attempts uint64 // counts requests, for NextAttempt
+	names    int    // counts the results of UniqueName
+
+	Failure *Failure
+	stopped bool // the last event has run, so the remaining steps of a drill or story are not traced
+}
+
+// ClusterID is the id of each simulated cluster.
+const ClusterID = "11111111-2222-4333-8444-555555555555"
+
+// New returns a world whose machines are off. The caller must close the world.
+func New(cfg Config) *World {
+	w := &World{
+		Config: cfg, Settings: cfg.Settings, Rates: cfg.Rates, Generation: 1, observers: map[reflect.Type]any{},
+		RunningGuests: map[string][]*Guest{}, byAddress: map[string]*Machine{}, machinesByID: map[uint64][]*Machine{}, admissions: map[string]admission{},
+		activeFaults: map[*activeFault]uint64{}, unpaused: map[int]int64{}, importedVolumes: map[string]bool{}, VanishedVolumes: map[string]*Volume{},
+		Counts: map[string]int{}, SlowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond,
+	}
+	w.trace.Output = cfg.Log
+	w.entropy, w.failpointRand, w.Net = w.Stream("entropy"), w.Stream("luck"), newNetwork(w.Stream("network"))
+	for i := 1; i <= cfg.Servers+cfg.Hosts+cfg.Spares; i++ {
+		spare := i - cfg.Servers - cfg.Hosts
+		m := w.newMachine(i, i <= cfg.Servers || spare > 0 && (spare+cfg.Hosts)%2 == 0, true)
+		m.Spare = spare > 0
+		w.Machines = append(w.Machines, m)
+		w.byAddress[m.Address()] = m
+	}
+	takeEntropy(w)
+	mutant.Plant(cfg.Mutant)
+	return w
+}
+
+// Stream returns the random stream of the world's seed with a name.
+func (w *World) Stream(name string) *rand.Rand { return chance.Stream(w.Config.Seed, name) }
+
+// Close restores the global state, so that another World can be created.
+func (w *World) Close() {
+	if releaseEntropy(w) {
+		mutant.Plant("")
+	}
+}
+
+func NameOf(m *Machine) string {
+	if m == nil {
+		return "the world"
+	}
+	return m.Name
+}
+
+// tickInterval returns the real time until the machine's next tick, with drift and jitter.
+func (m *Machine) tickInterval() int64 {
+	return int64(float64(m.w.Config.Tick)/m.Clock.Rate) + chance.Uniform(m.Rand, 0, m.w.Config.Tick/50)
+}
+
+// ServerList returns the servers' addresses, for a joining node.
+func (w *World) ServerList() []*logv1.Node {
+	var out []*logv1.Node
+	for _, m := range w.ServerMachines() {
+		out = append(out, &logv1.Node{Id: m.ID, Name: m.Name, Address: m.Address(), Key: m.Sender.Key, Server: logv1.ServerState_SERVER_STATE_VOTER})
+	}
+	return out
+}
+
+func (w *World) ServerMachines() []*Machine {
+	var out []*Machine
+	for _, m := range w.Machines {
+		if m.Server && m.IsMember {
+			out = append(out, m)
+		}
+	}
+	return out
+}
+
+func (w *World) ByName(name string) *Machine {
+	i := slices.IndexFunc(w.Machines, func(m *Machine) bool { return m.Name == name })
+	return w.Machines[i]
+}
+
+// MachineOf is the machine that has or had an id.
+func (w *World) MachineOf(id uint64) *Machine {
+	if m := w.ByID(id); m != nil {
+		return m
+	}
+	for _, m := range w.machinesByID[id] {
+		return m
+	}
+	return nil
+}
+
+// setNodeID gives a machine its node id, and indexes it.
+func (m *Machine) setNodeID(id uint64) {
+	m.ID = id
+	if list := m.w.machinesByID[id]; !slices.Contains(list, m) {
+		list = append(list, m)
+		slices.SortFunc(list, func(a, b *Machine) int { return cmp.Compare(a.Index, b.Index) })
+		m.w.machinesByID[id] = list
+	}
+}
+
+func (w *World) ByID(id uint64) *Machine {
+	var found *Machine
+	for _, m := range w.machinesByID[id] {
+		if !m.IsMember || m.ID != id {
+			continue
+		}
+		// Among clones with the same id, prefer the one whose boot id the cluster has recorded.
+		if found == nil || w.Newest.Nodes[id].GetHost().GetBootId() == m.BootID {
+			found = m
+		}
+	}
+	return found
+}
+
+// Leader returns the machine that leads the highest term with a quorum, or nil.
+func (w *World) Leader() *Machine {
+	var best *Machine
+	var term uint64
+	for _, m := range w.ServerMachines() {
+		if m.Daemon == nil {
+			continue
+		}
+		if st := m.Daemon.Node.Status(); st.Leading && st.Quorum && st.Term > term {
+			best, term = m, st.Term
+		}
+	}
+	return best
+}
+
+// Live counts the live instances of a VM, by uid, in every process table.
+func (w *World) Live(uid string) (n int, where []string) {
+	running := slices.Clone(w.RunningGuests[uid])
+	slices.SortFunc(running, func(a, b *Guest) int { return cmp.Compare(a.Machine.Index, b.Machine.Index) })
+	for _, g := range running {
+		where = append(where, g.Machine.Name)
+	}
+	return len(where), where
+}
+
+// EachGuest calls f for every guest of every machine.
+func (w *World) EachGuest(f func(*Guest)) {
+	for _, m := range w.Machines {
+		for _, g := range m.Guests {
+			f(g)
+		}
+	}
+}
+
+// removeRunning takes a guest out of the index of those that run.
+func (w *World) removeRunning(g *Guest) {
+	uid := g.Instance.UID
+	if w.RunningGuests[uid] = slices.DeleteFunc(w.RunningGuests[uid], func(o *Guest) bool { return o == g }); len(w.RunningGuests[uid]) == 0 {
+		delete(w.RunningGuests, uid)
+	}
+}
+
+// Bootstrap founds the cluster on the first machine, which must be on.
+func (w *World) Bootstrap() error {
+	m := w.Machines[0]
+	id := core.Identity{ClusterID: ClusterID, Generation: 1, ID: 1, Name: m.Name, Address: m.Address(), Server: true, Host: m.Host, Key: m.NewKey()}
+	b, err := core.Found(id, proto.CloneOf(w.Settings), nil, m.coreTime())
+	if err == nil {
+		m.startAsMember(id, b)
+	}
+	return err
+}
+
+func (w *World) DescribeNodes() string {
+	var s string
+	for _, m := range w.Machines {
+		if m.Daemon == nil {
+			s += fmt.Sprintf("  %s: no daemon, power %t, member %t\n", m.Name, m.On, m.IsMember)
+			continue
+		}
+		st := m.Daemon.Node.Status()
+		s += fmt.Sprintf("  %s: id %d leader %d term %d applied %d/%d quorum %t epoch %d granted %t paused %t\n",
+			m.Name, m.ID, st.Leader, st.Term, st.Applied, st.Committed, st.Quorum, st.Epoch, st.Granted, m.Daemon.Paused)
+	}
+	return s
+}
+
+// SortedValues returns a map's values in the order of its keys.
+func SortedValues[K cmp.Ordered, V any](m map[K]V) []V {
+	out := make([]V, 0, len(m))
+	for _, k := range slices.Sorted(maps.Keys(m)) {
+		out = append(out, m[k])
+	}
+	return out
+}
+
+func (w *World) MachineAt(n Number) *Machine {
+	if n < 1 || int(n) > len(w.Machines) {
+		return nil
+	}
+	return w.Machines[n-1]
+}
+
+// View returns the leader's state, or nil without a leader.
+func (w *World) View() *cluster.State {
+	if l := w.Leader(); l != nil {
+		return l.Daemon.Node.View()
+	}
+	return nil
+}
+
+// Term returns the leader's term, or 0 without a leader.
+func (w *World) Term() uint64 {
+	if l := w.Leader(); l != nil {
+		return l.Daemon.Node.Status().Term
+	}
+	return 0
+}
+
+// Running returns the uid and host of a VM that runs and is reported as running. Otherwise the uid
+// is empty.
+func (w *World) Running(name string) (uid string, host *Machine) {
+	v := w.View()
+	if v == nil {
+		return "", nil
+	}
+	vm := v.VM(name)
+	if vm == nil || vm.Status.GetPhase() != logv1.Phase_PHASE_RUNNING || vm.Placement == nil {
+		return "", nil
+	}
+	host = w.ByID(vm.Placement.NodeId)
+	if n, where := w.Live(vm.Uid); n != 1 || where[0] != host.Name {
+		return "", nil
+	}
+	return vm.Uid, host
+}
+
+// IsRemoved reports whether another server's state has no node of that name.
+func (w *World) IsRemoved(name string) bool {
+	return slices.ContainsFunc(w.Machines, func(m *Machine) bool {
+		return m.Daemon != nil && m.Server && m.IsMember && m.NodeName != name && m.Daemon.Node.View().NodeByName(name) == nil
+	})
+}
+
+// ServersStable reports whether no server is joining, leaving or lost.
+func (w *World) ServersStable() bool {
+	for _, o := range w.Machines {
+		if o.Server && o.Busy {
+			return false
+		}
+	}
+	for _, n := range w.Newest.Nodes {
+		if n.Server != logv1.ServerState_SERVER_STATE_VOTER && n.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+			return false
+		}
+	}
+	return true
+}
+
+// LiveHost returns the machine of a host, or nil if it was wiped or removed.
+func (w *World) LiveHost(id uint64) *Machine {
+	if n := w.Newest.Nodes[id]; n.GetHost() == nil || n.Lost {
+		return nil
+	}
+	return w.ByID(id)
+}
+
+func NamesOf(list []*Machine) string {
+	var s []string
+	for _, m := range list {
+		s = append(s, m.Name)
+	}
+	slices.Sort(s)
+	return strings.Join(s, ", ")
+}

@@ -11,7 +11,19 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
 )
+
+// DefaultSettings returns the settings of a cluster whose operator has changed none.
+func DefaultSettings() *blixardv1.Settings { return Settings(cluster.DefaultSettings()) }
+
+// IsTokenOfNode reports whether a node or one of its local users has created a token.
+func IsTokenOfNode(t *blixardv1.Token, node string) bool {
+	return cluster.ActsAtNode(t.GetCreator(), node)
+}
+
+// HypervisorName returns the name of a hypervisor as its makers write it.
+func HypervisorName(h blixardv1.Hypervisor) string { return hypervisor.NameOf(logv1.Hypervisor(h)) }
 
 // Settings converts the settings of a cluster.
 func Settings(s *logv1.Settings) *blixardv1.Settings {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os/signal"
-	"slices"
 
 	"github.com/alecthomas/kong"
 
@@ -18,17 +17,17 @@ import (
 )
 
 // Run runs a command line, and returns the exit code. A signal or the end of ctx interrupts the command.
-func Run(ctx context.Context, args []string, in io.Reader, out, err io.Writer) int {
+func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	if shims.Called() { // the daemon starts this program again as the parent of each VM
 		return shims.Main()
 	}
 	ctx, stop := signal.NotifyContext(ctx, session.EndSignals(args)...)
 	defer stop()
 	var root rootCmd
-	exited := -1
-	parser := newParser(&root, kong.Writers(out, err), kong.Exit(func(code int) {
-		if exited < 0 {
-			exited = code
+	exitCode := -1
+	parser := newParser(&root, kong.Writers(stdout, stderr), kong.Exit(func(code int) {
+		if exitCode < 0 {
+			exitCode = code
 		}
 	}))
 	if runCompletion(parser) {
@@ -37,27 +36,28 @@ func Run(ctx context.Context, args []string, in io.Reader, out, err io.Writer) i
 	if len(args) == 0 {
 		args = []string{"--help"}
 	}
-	k, e := parser.Parse(args)
-	if exited >= 0 { // --help
-		return exited
+	t := &output.Terminal{In: stdin, Out: stdout, Err: stderr}
+	k, err := parser.Parse(args)
+	if exitCode >= 0 { // --help
+		return exitCode
 	}
-	if e != nil {
+	if err != nil {
 		var command *kong.Node
-		if p := (*kong.ParseError)(nil); errors.As(e, &p) && p.Context != nil {
+		if p := (*kong.ParseError)(nil); errors.As(err, &p) && p.Context != nil {
 			command = p.Context.Selected()
 		}
-		return explainError(err, command, failure.UsageError(args, e), "")
+		return printError(t, command, usageError(args, err), "")
 	}
-	t := &output.Terminal{In: in, Out: out, Err: err, Format: output.Format(root.Output), Yes: root.Yes}
-	if _, folder := k.Selected().Target.Addr().Interface().(folderWriter); !folder && !t.Format.IsValid() {
-		return failure.Explain(err, failure.Usagef("--output must be one of table, wide, json, yaml, name, not %q", root.Output), "")
+	t.Format, t.Yes = output.Format(root.Output), root.Yes
+	if _, writesDir := k.Selected().Target.Addr().Interface().(dirWriter); !writesDir && !t.Format.IsValid() {
+		return t.PrintError(failure.Usagef("--output must be one of table, wide, json, yaml, name, not %q", root.Output), "")
 	}
-	e = runCommand(ctx, k, &root.Flags, t)
-	if ctx.Err() != nil && failure.IsUnanswered(e) {
-		fmt.Fprintln(err, "blixard: interrupted")
+	err = runCommand(ctx, k, &root.Flags, t)
+	if ctx.Err() != nil && failure.IsUnanswered(err) {
+		fmt.Fprintln(stderr, "blixard: interrupted")
 		return failure.ExitInterrupted
 	}
-	return explainError(err, k.Selected(), adviseStale(k.Selected(), e), root.RequestID)
+	return printError(t, k.Selected(), adviseStale(k.Selected(), err), root.RequestID)
 }
 
 // Grammar returns the tree of all commands and flags.
@@ -70,55 +70,6 @@ func newParser(root *rootCmd, options ...kong.Option) *kong.Kong {
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, WrapUpperBound: 100}),
 		kong.Help(printHelp),
 	)...)
-}
-
-// explainError prints the error of a command, which may be nil, and returns the exit code.
-func explainError(w io.Writer, command *kong.Node, err error, requestID string) int {
-	code := failure.Explain(w, err, requestID)
-	if command != nil && err != nil && !errors.As(err, new(failure.ProgramExit)) {
-		if _, ok := command.Target.Addr().Interface().(programRunner); ok {
-			return failure.ExitNotRun
-		}
-	}
-	return code
-}
-
-// adviseStale recommends --stale if a command that has this flag failed without a quorum.
-func adviseStale(command *kong.Node, err error) error {
-	if err == nil || !slices.ContainsFunc(command.Flags, func(f *kong.Flag) bool { return f.Name == "stale" }) {
-		return err
-	}
-	f := *failure.AsFailure(err)
-	if f.Code != failure.ExitNoQuorum {
-		return err
-	}
-	f.Next += "; --stale shows the copy of one server, which may be old"
-	return &f
-}
-
-const description = `Runs microVMs on a cluster of machines.
-
-Examples:
-  blixard run -it debian:12
-  blixard run -d --name web -p 8080:80 nginx
-  blixard vm explain web
-
-` + failure.ExitCodes
-
-// printHelp prints the help of a command. The flags of every command are listed only by
-// 'blixard --help'.
-func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
-	if !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Command != nil }) {
-		return kong.DefaultHelpPrinter(options, ctx)
-	}
-	for _, f := range ctx.Model.Flags {
-		f.Hidden = f.Name != "help"
-	}
-	if err := kong.DefaultHelpPrinter(options, ctx); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintln(ctx.Stdout, "\nFlags of every command: blixard --help")
-	return err
 }
 
 // runCommand runs the selected command. kong passes its Run method the arguments that it declares. A
@@ -152,5 +103,5 @@ type localStarter interface{ LocalNode() local.Demand }
 // errors have the exit code failure.ExitNotRun.
 type programRunner interface{ RunsProgram() }
 
-// A folderWriter is a command whose -o is an output directory instead of a format.
-type folderWriter interface{ WritesFolder() }
+// A dirWriter is a command whose -o is an output directory instead of a format.
+type dirWriter interface{ WritesDirectory() }

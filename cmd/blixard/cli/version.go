@@ -13,7 +13,7 @@ type versionCmd struct{}
 func (c *versionCmd) Run(t *output.Terminal) error {
 	switch t.Format {
 	case output.FormatJSON, output.FormatYAML:
-		return t.Print(&blixardv1.ClusterStatus{Version: version.String()}, nil)
+		return t.PrintData(&blixardv1.ClusterStatus{Version: version.String()})
 	case output.FormatName:
 		fmt.Fprintln(t.Out, version.String())
 		return nil

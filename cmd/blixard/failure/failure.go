@@ -5,18 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 
 	"connectrpc.com/connect"
-	"github.com/alecthomas/kong"
 
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
 // Exit codes. Scripts depend on these values.
 const (
-	exitOK       = 0
 	ExitError    = 1
 	ExitUsage    = 2
 	ExitNotFound = 3
@@ -31,6 +28,7 @@ const (
 	ExitInterrupted = 130
 )
 
+// ExitCodes describes the exit codes for the help text.
 const ExitCodes = "Exit codes: 1 error, 2 wrong usage or input, 3 not found, 4 conflict with current state, " +
 	"5 no quorum, 6 timeout, 7 some items failed, 8 not permitted, 130 interrupted."
 
@@ -51,49 +49,30 @@ func (f *Failure) Error() string {
 	return f.What + ": " + f.Why
 }
 
+// Usagef returns a failure for wrong usage or input.
 func Usagef(format string, args ...any) *Failure {
 	return &Failure{Code: ExitUsage, What: fmt.Sprintf(format, args...)}
 }
 
-// Explain prints an error and returns the exit code it stands for.
-func Explain(w io.Writer, err error, requestID string) int {
-	if err == nil {
-		return exitOK
-	}
-	var program ProgramExit
-	if errors.As(err, &program) {
-		return int(program)
-	}
-	f := AsFailure(err)
-	fmt.Fprintf(w, "blixard: %s\n", f.What)
-	if f.Why != "" {
-		fmt.Fprintf(w, "  why:     %s\n", f.Why)
-	}
-	if f.Next != "" {
-		fmt.Fprintf(w, "  next:    %s\n", f.Next)
-	}
-	if f.request != "" {
-		requestID = f.request
-	}
-	var made *RequestError
-	if errors.As(err, &made) {
-		requestID = made.Id
-	}
-	if requestID != "" {
-		fmt.Fprintf(w, "  request: %s\n", requestID)
-	}
-	return f.Code
-}
-
 // RequestError adds the request id of a change to its error.
 type RequestError struct {
-	Id  string
+	ID  string
 	Err error
 }
 
 func (e *RequestError) Error() string { return e.Err.Error() }
 func (e *RequestError) Unwrap() error { return e.Err }
 
+// RequestID returns the id of the change that has failed with err, or "".
+func RequestID(err error) string {
+	var request *RequestError
+	if errors.As(err, &request) {
+		return request.ID
+	}
+	return AsFailure(err).request
+}
+
+// AsFailure returns what a user should see of an error.
 func AsFailure(err error) *Failure {
 	var f *Failure
 	if errors.As(err, &f) {
@@ -187,29 +166,10 @@ func IsUnanswered(err error) bool {
 	return false
 }
 
-// UsageError converts a parse error of kong to a failure, with a pointer to --help instead of the
-// full usage.
-func UsageError(args []string, err error) *Failure {
-	f := Usagef("%s", err.Error())
-	path := []string{"blixard"}
-	var p *kong.ParseError
-	if errors.As(err, &p) && p.Context != nil {
-		for _, n := range p.Context.Path {
-			if n.Command != nil {
-				path = append(path, n.Command.Name)
-			}
-		}
-	}
-	f.Next = strings.Join(path, " ") + " --help"
-	if len(args) > 0 && dockerCommands[args[0]] != "" {
-		f.What, f.Next = fmt.Sprintf("there is no command %q", args[0]), dockerCommands[args[0]]
-	}
-	return f
-}
+// ProgramExit is the exit code of a program in a guest. The command exits with this code, and prints
+// nothing.
+type ProgramExit int
 
-// dockerCommands are the replacements of Docker's commands that have another name here.
-var dockerCommands = map[string]string{
-	"pull": "blixard image pull IMAGE", "images": "blixard image list", "load": "blixard image import FILE", "rmi": "blixard image delete IMAGE",
-	"restart": "blixard vm restart NAME", "kill": "blixard stop NAME", "pause": "blixard vm pause NAME", "unpause": "blixard vm resume NAME",
-	"inspect": "blixard vm get NAME -o json", "stats": "blixard vm top",
+func (e ProgramExit) Error() string {
+	return fmt.Sprintf("the program ended with exit code %d", int(e))
 }

@@ -13,8 +13,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
-	"github.com/blixard/blixard/core/cluster"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -36,10 +34,10 @@ func (c *backupCmd) Run(s *session.Session) error {
 	}
 	defer f.Close()
 	err = downloadBackup(s, c.Stale, f)
-	var header *logv1.BackupHeader
+	var header *blixardv1.ClusterBackup
 	if err == nil { // verify the backup by reading all of it
 		if _, err = f.Seek(0, io.SeekStart); err == nil {
-			header, _, err = cluster.ReadBackup(f)
+			header, err = backupfile.VerifyCluster(f)
 		}
 	}
 	if err != nil {
@@ -49,10 +47,10 @@ func (c *backupCmd) Run(s *session.Session) error {
 		return err
 	}
 	if s.Format.IsData() {
-		return s.Print(backupfile.DescribeBackup(header), nil)
+		return s.PrintData(header)
 	}
 	fmt.Fprintf(s.Out, "%s contains cluster %s, generation %d, at revision %d: %d VMs on %d nodes.\nThe backup does not include disks or images.\n",
-		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), header.GetVms(), len(header.GetNodes()))
+		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), header.GetVmCount(), len(header.GetNodes()))
 	return nil
 }
 
@@ -101,7 +99,7 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read the backup", Why: err.Error(), Next: "use a file written by 'blixard cluster backup'"}
 	}
 	defer f.Close()
-	header, _, err := cluster.ReadBackup(f)
+	header, err := backupfile.VerifyCluster(f)
 	if err != nil {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: "use a complete file written by 'blixard cluster backup'"}
 	}
@@ -132,7 +130,7 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		return err
 	}
 	if s.Format.IsData() {
-		return s.Print(m, nil)
+		return s.PrintData(m)
 	}
 	fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %d VMs.\n", m.GetCluster().GetId(), m.GetCluster().GetGeneration(), m.GetVmCount())
 	if m.GetWait().AsDuration() > 0 {
@@ -144,7 +142,7 @@ func (c *restoreCmd) Run(s *session.Session) error {
 }
 
 // confirmRestore has the user confirm the assumptions that make a restore safe.
-func (c *restoreCmd) confirmRestore(t *output.Terminal, h *logv1.BackupHeader) error {
+func (c *restoreCmd) confirmRestore(t *output.Terminal, h *blixardv1.ClusterBackup) error {
 	if !t.CanConfirm() {
 		why := "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
 			"(2) its leases were not made longer after the backup; (3) it never had only one host, where VMs need no lease. If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
@@ -156,7 +154,7 @@ func (c *restoreCmd) confirmRestore(t *output.Terminal, h *logv1.BackupHeader) e
 			Next: "check all of this, then confirm it with -y"}
 	}
 	fmt.Fprintf(t.Err, "%s contains cluster %s, generation %d: %d VMs on %d nodes, written %s.\nLater changes are lost. You confirm that no server of that cluster will run again",
-		c.File, h.GetClusterId(), h.GetGeneration(), h.GetVms(), len(h.GetNodes()), h.GetCreateTime().AsTime().Local().Format(time.DateTime))
+		c.File, h.GetClusterId(), h.GetGeneration(), h.GetVmCount(), len(h.GetNodes()), h.GetCreateTime().AsTime().Local().Format(time.DateTime))
 	if c.HostsOff {
 		fmt.Fprint(t.Err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\nOn each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
 	} else {
@@ -216,7 +214,7 @@ func (c *rejoinCmd) Run(s *session.Session) error {
 		return err
 	}
 	if s.Format.IsData() {
-		return s.Print(r, nil)
+		return s.PrintData(r)
 	}
 	name := r.GetStatus().GetNode()
 	fmt.Fprintf(s.Out, "Rejoined cluster %s, generation %d, as %s.\n", r.GetId(), r.GetGeneration(), name)

@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/local"
-	"github.com/blixard/blixard/core/cluster"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -40,7 +38,7 @@ type initCmd struct {
 func (c *initCmd) LocalNode() local.Demand { return c.demand() }
 
 func (c *initCmd) Run(s *session.Session) error {
-	settings, err := c.toSettings("blixard cluster init", resource.Settings(cluster.DefaultSettings()))
+	settings, err := c.toSettings("blixard cluster init", resource.DefaultSettings())
 	if err != nil {
 		return err
 	}
@@ -56,7 +54,7 @@ func (c *initCmd) Run(s *session.Session) error {
 		fmt.Fprintf(s.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.GetId())
 		return nil
 	}
-	return s.Print(r, nil)
+	return s.PrintData(r)
 }
 
 type joinCmd struct {
@@ -84,15 +82,11 @@ func (c *joinCmd) Run(t *output.Terminal, open session.Opener) error {
 		fmt.Fprintf(t.Out, "Joined cluster %s as %s.\n", r.GetId(), r.GetStatus().GetNode())
 		return nil
 	}
-	return s.Print(r, nil)
+	return s.PrintData(r)
 }
 
 func getCluster(s *session.Session) (*blixardv1.Cluster, error) {
-	r, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
-	if err != nil {
-		return nil, err
-	}
-	return r, nil
+	return s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
 }
 
 type statusCmd struct{}
@@ -117,12 +111,10 @@ func (c *statusCmd) Run(s *session.Session) error {
 			return nil
 		}
 	}
-	return s.Print(m, func() output.Table {
-		if m.GetRevision() == 0 { // a host has only the list of servers
-			return serverTable(st.GetNodes())
-		}
-		return nodeTable(st.GetNodes(), time.Now())
-	})
+	if m.GetRevision() == 0 { // a host has only the list of servers
+		return s.Print(m, serverTable(st.GetNodes()))
+	}
+	return s.Print(m, nodeTable(st.GetNodes()...))
 }
 
 // AdvertiseFlag is for commands that make the local cluster open a port.
@@ -153,8 +145,7 @@ func (f *NodeFlags) demand() local.Demand {
 func serverTable(nodes []*blixardv1.Node) output.Table {
 	t := output.Table{Head: []string{"NAME", "SERVER", "ADDRESS"}, Wide: []string{"UID"}}
 	for _, n := range nodes {
-		t.Names = append(t.Names, n.GetName())
-		t.Rows = append(t.Rows, []string{n.GetName(), serverText(n), n.GetStatus().GetAddress(), n.GetUid()})
+		t.AddRow(n.GetName(), n.GetName(), serverText(n), n.GetStatus().GetAddress(), n.GetUid())
 	}
 	return t
 }

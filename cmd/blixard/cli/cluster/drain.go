@@ -72,7 +72,7 @@ func (c *nodeDrainCmd) Run(s *session.Session) error {
 			return d[name].err
 		}
 		n := d[name].seen
-		tab := nodeTable([]*blixardv1.Node{n}, time.Now())
+		tab := nodeTable(n)
 		if tab.Notes = drainNotes(n); len(names) > 1 && len(tab.Notes) > 0 {
 			tab.Notes[0] = name + ": " + tab.Notes[0]
 		}
@@ -88,7 +88,7 @@ func (c *nodeDrainCmd) dryRun(s *session.Session, names []string) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(r, func() output.Table { return moveTable(r.GetMoves(), names) })
+	return s.Print(r, moveTable(r.GetMoves(), names))
 }
 
 type nodeRestoreCmd struct {
@@ -272,8 +272,7 @@ func moveTable(moves []*blixardv1.DrainMove, nodes []string) output.Table {
 	has := map[string]bool{}
 	for _, m := range moves {
 		has[m.GetNode()] = true
-		t.Names = append(t.Names, m.GetVm())
-		t.Rows = append(t.Rows, []string{m.GetVm(), m.GetNode(), output.KebabCase(m.GetStep().String(), "DRAIN_STEP_"), m.GetTarget(), m.GetMessage()})
+		t.AddRow(m.GetVm(), m.GetVm(), m.GetNode(), output.KebabCase(m.GetStep().String(), "DRAIN_STEP_"), m.GetTarget(), m.GetMessage())
 	}
 	for _, n := range nodes {
 		if !has[n] {

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"strings"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/contexts"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -14,13 +14,6 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 )
-
-// ContextCmd manages the user's logins.
-type ContextCmd struct {
-	List   contextListCmd   `cmd:"" aliases:"ls" help:"List contexts."`
-	Use    contextUseCmd    `cmd:"" help:"Choose the context for later commands."`
-	Delete contextDeleteCmd `cmd:"" aliases:"rm" help:"Delete a context and its key."`
-}
 
 // LoginCmd spends the invitation of a user.
 type LoginCmd struct {
@@ -33,9 +26,9 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	if err != nil {
 		return err
 	}
-	store, servers := session.OpenContexts(), token.Addresses
-	if c.Name != "" && (!session.ContextName.MatchString(c.Name) || c.Name == session.LocalContext || c.Name == session.CurrentFile) {
-		return failure.Usagef("--name %q: use letters, digits and @._-, but not %s or %s", c.Name, session.LocalContext, session.CurrentFile)
+	store, servers := contexts.Open(), token.Addresses
+	if err := contexts.CheckName(c.Name); err != nil && c.Name != "" {
+		return err
 	}
 	if len(g.Server) > 0 && !strings.HasPrefix(g.Server[0], client.UnixScheme) {
 		if servers, err = session.ParseServers(g.Server); err != nil {
@@ -56,7 +49,7 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	if err != nil {
 		return err
 	}
-	l := session.Login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Invitation: token.Hash()}
+	l := contexts.Login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Invitation: token.Hash()}
 	name := cmp.Or(c.Name, earlier, fmt.Sprintf("%s@%.8s", l.User, l.Cluster))
 	if err := key.Install([]byte(r.Certificates)); err != nil {
 		return err
@@ -67,26 +60,29 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", output.OneLine(l.User), roleText(r.User.GetRole()), name))
 }
 
+// ContextCmd manages the user's logins.
+type ContextCmd struct {
+	List   contextListCmd   `cmd:"" aliases:"ls" help:"List contexts."`
+	Use    contextUseCmd    `cmd:"" help:"Choose the context for later commands."`
+	Delete contextDeleteCmd `cmd:"" aliases:"rm" help:"Delete a context and its key."`
+}
+
 type contextListCmd struct{}
 
 func (c *contextListCmd) Run(t *output.Terminal) error {
 	if t.Format.IsData() {
 		return failure.Usagef("--output %s is not available for contexts: use table or name", t.Format)
 	}
-	store := session.OpenContexts()
+	store := contexts.Open()
 	tab := output.Table{Head: []string{"NAME", "CURRENT", "USER", "SERVERS"}}
 	row := func(name, user, servers string) {
-		tab.Names = append(tab.Names, name)
-		tab.Rows = append(tab.Rows, []string{name, map[bool]string{true: "yes", false: "no"}[name == store.Current()], user, servers})
+		tab.AddRow(name, name, map[bool]string{true: "yes", false: "no"}[name == store.Current()], user, servers)
 	}
-	row(session.LocalContext, "-", "this machine")
-	entries, _ := os.ReadDir(store.Path()) // there is no directory before the first login
-	for _, e := range entries {
-		if l, err := store.Read(e.Name()); err == nil {
-			row(e.Name(), l.User, strings.Join(l.Servers, ","))
-		}
+	row(contexts.Local, "-", "this machine")
+	for name, l := range store.All() {
+		row(name, l.User, strings.Join(l.Servers, ","))
 	}
-	return t.Print(nil, func() output.Table { return tab })
+	return t.Print(nil, tab)
 }
 
 type contextUseCmd struct {
@@ -94,10 +90,10 @@ type contextUseCmd struct {
 }
 
 func (c *contextUseCmd) Run() error {
-	if _, err := session.OpenContexts().Read(c.Name); err != nil && c.Name != session.LocalContext {
+	if _, err := contexts.Open().Read(c.Name); err != nil && c.Name != contexts.Local {
 		return err
 	}
-	return session.OpenContexts().Use(c.Name)
+	return contexts.Open().Use(c.Name)
 }
 
 type contextDeleteCmd struct {
@@ -105,15 +101,12 @@ type contextDeleteCmd struct {
 }
 
 func (c *contextDeleteCmd) Run(t *output.Terminal) error {
-	store := session.OpenContexts()
+	store := contexts.Open()
 	if _, err := store.Read(c.Name); err != nil {
 		return err
 	}
 	if err := t.Confirm(fmt.Sprintf("Delete the context %s? Another login needs a new invitation.", c.Name)); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(store.Path(c.Name)); err != nil || store.Current() != c.Name {
-		return err
-	}
-	return store.Use(session.LocalContext)
+	return store.Delete(c.Name)
 }

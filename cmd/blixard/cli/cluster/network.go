@@ -3,7 +3,6 @@ package cluster
 import (
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -38,16 +37,15 @@ func (c *networkCreateCmd) Run(s *session.Session) error {
 }
 
 func showNetwork(s *session.Session, n *blixardv1.Network) error {
-	return s.Print(n, func() output.Table { return networkTable([]*blixardv1.Network{n}, time.Now()) })
+	return s.Print(n, networkTable(n))
 }
 
-func networkTable(list []*blixardv1.Network, now time.Time) output.Table {
+func networkTable(list ...*blixardv1.Network) output.Table {
 	t := output.Table{Head: []string{"NAME", "CIDR", "GATEWAY", "BRIDGE", "DNS", "AGE"}}
 	for _, n := range list {
-		t.Names = append(t.Names, n.GetName())
-		t.Rows = append(t.Rows, []string{
-			n.GetName(), n.GetSpec().GetCidr(), n.GetSpec().GetGateway(), n.GetSpec().GetBridge(), strings.Join(n.GetSpec().GetDns(), " "), output.Age(n.GetCreateTime(), now),
-		})
+		t.AddRow(n.GetName(),
+			n.GetName(), n.GetSpec().GetCidr(), n.GetSpec().GetGateway(), n.GetSpec().GetBridge(), strings.Join(n.GetSpec().GetDns(), " "), output.Age(n.GetCreateTime()),
+		)
 	}
 	return t
 }
@@ -61,7 +59,7 @@ func (c *networkListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(all, func() output.Table { return networkTable(all.GetNetworks(), time.Now()) })
+	return s.Print(all, networkTable(all.GetNetworks()...))
 }
 
 type networkGetCmd struct {
@@ -74,17 +72,15 @@ func (c *networkGetCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(r, func() output.Table {
-		tab, st := networkTable([]*blixardv1.Network{r}, time.Now()), r.GetStatus()
-		tab.Notes = append(tab.Notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
-		for _, a := range st.GetAddresses() {
-			tab.Notes = append(tab.Notes, a.GetAddress()+" "+a.GetVm())
-		}
-		if more := int(st.GetUsedAddresses()) - len(st.GetAddresses()); more > 0 {
-			tab.Notes = append(tab.Notes, fmt.Sprintf("and %d more", more))
-		}
-		return tab
-	})
+	tab, st := networkTable(r), r.GetStatus()
+	tab.Notes = append(tab.Notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
+	for _, a := range st.GetAddresses() {
+		tab.Notes = append(tab.Notes, a.GetAddress()+" "+a.GetVm())
+	}
+	if more := int(st.GetUsedAddresses()) - len(st.GetAddresses()); more > 0 {
+		tab.Notes = append(tab.Notes, fmt.Sprintf("and %d more", more))
+	}
+	return s.Print(r, tab)
 }
 
 type networkDeleteCmd struct {

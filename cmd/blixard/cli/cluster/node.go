@@ -35,15 +35,11 @@ func (c *nodeListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(all, func() output.Table { return nodeTable(all.GetNodes(), time.Now()) })
+	return s.Print(all, nodeTable(all.GetNodes()...))
 }
 
 func getNode(s *session.Session, name string) (*blixardv1.Node, error) {
-	r, err := s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: name})
-	if err != nil {
-		return nil, err
-	}
-	return r, nil
+	return s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: name})
 }
 
 // vmsOn returns the names of the VMs on a node.
@@ -64,17 +60,15 @@ func (c *nodeGetCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	err = s.Print(n, func() output.Table {
-		tab := nodeTable([]*blixardv1.Node{n}, time.Now())
-		if why := n.GetStatus().GetMessage(); why != "" {
-			tab.Notes = append(tab.Notes, "accepts no new VMs: "+why)
-		}
-		if labels := output.Labels(n.GetLabels()); labels != "" {
-			tab.Notes = append(tab.Notes, "labels: "+labels)
-		}
-		tab.Notes = append(append(tab.Notes, drainNotes(n)...), n.GetStatus().GetDetails()...)
-		return tab
-	})
+	tab := nodeTable(n)
+	if why := n.GetStatus().GetMessage(); why != "" {
+		tab.Notes = append(tab.Notes, "accepts no new VMs: "+why)
+	}
+	if labels := output.Labels(n.GetLabels()); labels != "" {
+		tab.Notes = append(tab.Notes, "labels: "+labels)
+	}
+	tab.Notes = append(append(tab.Notes, drainNotes(n)...), n.GetStatus().GetDetails()...)
+	err = s.Print(n, tab)
 	if err != nil || !s.Format.IsTable() || n.GetStatus().GetVmCount() == 0 {
 		return err
 	}
@@ -133,9 +127,7 @@ func changeNodes(s *session.Session, names []string, ask func(id, name string) (
 		if err != nil {
 			return nil, err
 		}
-		return &session.Change{Show: func() output.Result {
-			return output.Result{Message: r, Table: nodeTable([]*blixardv1.Node{r}, time.Now())}
-		}}, nil
+		return session.Completed(output.Result{Message: r, Table: nodeTable(r)}), nil
 	})
 }
 
@@ -157,7 +149,7 @@ func (c *nodeInviteCmd) Run(s *session.Session) error {
 	}, "Run this on one other machine:", "blixard cluster join ")
 }
 
-func nodeTable(nodes []*blixardv1.Node, now time.Time) output.Table {
+func nodeTable(nodes ...*blixardv1.Node) output.Table {
 	t := output.Table{
 		Head: []string{"NAME", "STATUS", "SERVER", "HOST", "VMS", "VCPUS", "MEMORY", "AGE"},
 		Wide: []string{"UID", "ADDRESS", "DISK", "HYPERVISORS", "LABELS", "VERSION"},
@@ -173,11 +165,10 @@ func nodeTable(nodes []*blixardv1.Node, now time.Time) output.Table {
 			memory = output.Size(a.GetMemoryBytes()) + "/" + output.Size(c.GetMemoryBytes())
 			disk = output.Size(a.GetDiskBytes()) + "/" + output.Size(c.GetDiskBytes())
 		}
-		t.Names = append(t.Names, n.GetName())
-		t.Rows = append(t.Rows, []string{
-			n.GetName(), nodeStatus(n), serverText(n), host, vms, vcpus, memory, output.Age(n.GetCreateTime(), now),
+		t.AddRow(n.GetName(),
+			n.GetName(), nodeStatus(n), serverText(n), host, vms, vcpus, memory, output.Age(n.GetCreateTime()),
 			n.GetUid(), st.GetAddress(), disk, hypervisorsText(st.GetHypervisors()), output.Labels(n.GetLabels()), st.GetVersion(),
-		})
+		)
 	}
 	return t
 }

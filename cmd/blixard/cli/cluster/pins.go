@@ -37,23 +37,20 @@ func (c *pinsShowCmd) Run(s *session.Session) error {
 }
 
 func showPins(s *session.Session, p *blixardv1.Pins) error {
-	return s.Print(p, func() output.Table {
-		t := output.Table{Head: []string{"INPUT", "FROM"}}
-		for _, i := range listPins(p) {
-			from := i.ref
-			if i.isDefault {
-				from += " (the default)"
-			}
-			t.Names = append(t.Names, i.name)
-			t.Rows = append(t.Rows, []string{i.name, from})
+	t := output.Table{Head: []string{"INPUT", "FROM"}}
+	for _, i := range listPins(p) {
+		from := i.ref
+		if i.isDefault {
+			from += " (the default)"
 		}
-		if l := p.GetLock(); l != nil {
-			t.Notes = append(t.Notes, fmt.Sprintf("Locked by sha256:%s (%s).", l.GetDigest(), output.Bytes(l.GetSizeBytes())))
-		} else {
-			t.Notes = append(t.Notes, "Not locked: the first build of each VM locks the newest versions for that VM. 'blixard cluster pins set --lock FILE' locks them for all VMs.")
-		}
-		return t
-	})
+		t.AddRow(i.name, i.name, from)
+	}
+	if l := p.GetLock(); l != nil {
+		t.Notes = append(t.Notes, fmt.Sprintf("Locked by sha256:%s (%s).", l.GetDigest(), output.Bytes(l.GetSizeBytes())))
+	} else {
+		t.Notes = append(t.Notes, "Not locked: the first build of each VM locks the newest versions for that VM. 'blixard cluster pins set --lock FILE' locks them for all VMs.")
+	}
+	return s.Print(p, t)
 }
 
 // pin is one input of the generated flakes.

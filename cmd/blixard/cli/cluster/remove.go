@@ -14,8 +14,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/cluster"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 type removeCmd struct {
@@ -63,7 +63,7 @@ func (c *removeCmd) Run(s *session.Session) error {
 				return nil
 			}
 		}
-		return s.Print(n, func() output.Table { return nodeTable([]*blixardv1.Node{n}, time.Now()) })
+		return s.Print(n, nodeTable(n))
 	})
 }
 
@@ -73,7 +73,7 @@ func printTokensOf(s *session.Session, node, outcome string) error {
 	if err != nil {
 		return err
 	}
-	tokens := slices.DeleteFunc(r.Tokens, func(t *blixardv1.Token) bool { return !cluster.ActsAtNode(t.Creator, node) })
+	tokens := slices.DeleteFunc(r.Tokens, func(t *blixardv1.Token) bool { return !resource.IsTokenOfNode(t, node) })
 	if len(tokens) > 0 {
 		fmt.Fprintf(s.Err, "These tokens were created on %s. They %s:\n", node, outcome)
 	}

@@ -118,28 +118,22 @@ func (c *settingsSetCmd) Run(s *session.Session) error {
 }
 
 func getSettings(s *session.Session) (*blixardv1.Settings, error) {
-	r, err := s.API.Cluster.GetSettings(s.Context(), &blixardv1.GetSettingsRequest{})
-	if err != nil {
-		return nil, err
-	}
-	return r, nil
+	return s.API.Cluster.GetSettings(s.Context(), &blixardv1.GetSettingsRequest{})
 }
 
 func showSettings(s *session.Session, m *blixardv1.Settings) error {
-	return s.Print(m, func() output.Table {
-		t := output.Table{Head: []string{"SETTING", "VALUE", "MEANS"}}
-		row := func(name, value, means string) { t.Rows = append(t.Rows, []string{name, value, means}) }
-		text := func(d *durationpb.Duration) string { return d.AsDuration().Round(100 * time.Millisecond).String() }
-		row("renew", text(m.GetRenew()), "how often hosts renew their leases")
-		row("lease", text(m.GetLease()), "for VMs that are replaced; after the loss of a host, they run elsewhere within "+text(m.GetReplaceTime()))
-		row("long lease", text(m.GetLongLease()), "for VMs that stay on their host; they have certainly ended after "+text(m.GetEndTime()))
-		row("max VM lease", text(m.GetMaxVmLease()), "the longest lease that a VM may set; a restored cluster waits for it")
-		row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
-		row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
-		row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")
-		row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of writable layers for each GiB of disk")
-		row("request memory", text(m.GetRequestMemory()), "how long a repeated request gets the first answer")
-		row("level", fmt.Sprint(m.GetLevel()), "the features that all members support")
-		return t
-	})
+	t := output.Table{Head: []string{"SETTING", "VALUE", "MEANS"}}
+	row := func(name, value, means string) { t.Rows = append(t.Rows, []string{name, value, means}) }
+	text := func(d *durationpb.Duration) string { return d.AsDuration().Round(100 * time.Millisecond).String() }
+	row("renew", text(m.GetRenew()), "how often hosts renew their leases")
+	row("lease", text(m.GetLease()), "for VMs that are replaced; after the loss of a host, they run elsewhere within "+text(m.GetReplaceTime()))
+	row("long lease", text(m.GetLongLease()), "for VMs that stay on their host; they have certainly ended after "+text(m.GetEndTime()))
+	row("max VM lease", text(m.GetMaxVmLease()), "the longest lease that a VM may set; a restored cluster waits for it")
+	row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
+	row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
+	row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")
+	row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of writable layers for each GiB of disk")
+	row("request memory", text(m.GetRequestMemory()), "how long a repeated request gets the first answer")
+	row("level", fmt.Sprint(m.GetLevel()), "the features that all members support")
+	return s.Print(m, t)
 }

@@ -64,10 +64,9 @@ func (c *tokenListCmd) Run(s *session.Session) error {
 				role = output.KebabCase(t.NodeRole.String(), "NODE_ROLE_")
 			}
 		}
-		tab.Names = append(tab.Names, id)
-		tab.Rows = append(tab.Rows, []string{id, output.KebabCase(t.Kind.String(), "TOKEN_KIND_"), cmp.Or(t.Name, "-"), role, output.Date(t.ExpireTime), t.Creator})
+		tab.AddRow(id, id, output.KebabCase(t.Kind.String(), "TOKEN_KIND_"), cmp.Or(t.Name, "-"), role, output.Date(t.ExpireTime), t.Creator)
 	}
-	return s.Print(r, func() output.Table { return tab })
+	return s.Print(r, tab)
 }
 
 type tokenRevokeCmd struct {

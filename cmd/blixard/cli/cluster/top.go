@@ -71,7 +71,7 @@ func nodeTopTable(nodes []*blixardv1.Node, before, now *blixardv1.ListVMStatsRes
 		if slices.Contains(now.GetUnreachableNodes(), n.GetName()) {
 			row = []string{n.GetName(), "no answer", "", "", "", "", "", ""}
 		}
-		t.Names, t.Rows = append(t.Names, n.GetName()), append(t.Rows, row)
+		t.AddRow(n.GetName(), row...)
 	}
 	return t
 }

@@ -60,8 +60,7 @@ func (c *userInviteCmd) Run(s *session.Session) error {
 func userTable(users ...*blixardv1.User) output.Table {
 	tab := output.Table{Head: []string{"NAME", "ROLE", "AGE"}, Wide: []string{"KEY"}}
 	for _, u := range users {
-		tab.Names = append(tab.Names, u.Name)
-		tab.Rows = append(tab.Rows, []string{u.Name, roleText(u.Role), output.Age(u.CreateTime, time.Now()), cmp.Or(u.Key, "-")})
+		tab.AddRow(u.Name, u.Name, roleText(u.Role), output.Age(u.CreateTime), cmp.Or(u.Key, "-"))
 	}
 	return tab
 }
@@ -73,7 +72,7 @@ func (c *userListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(r, func() output.Table { return userTable(r.Users...) })
+	return s.Print(r, userTable(r.Users...))
 }
 
 type userSetRoleCmd struct {
@@ -87,7 +86,7 @@ func (c *userSetRoleCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
-		return s.Print(r, func() output.Table { return userTable(r) })
+		return s.Print(r, userTable(r))
 	})
 }
 

@@ -90,7 +90,7 @@ func showDeployed(s *session.Session, plan []*deployStep) error {
 			list.Vms = append(list.Vms, st.vm)
 		}
 	}
-	return s.Print(list, func() output.Table { return vmview.Table(list.Vms, time.Now()) })
+	return s.Print(list, vmview.Table(list.Vms...))
 }
 
 func (c *DeployCmd) evaluateFlake(s *session.Session, local *localNix) (draft.EvaluatedFlake, error) {

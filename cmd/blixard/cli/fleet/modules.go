@@ -11,7 +11,7 @@ import (
 
 type ModulesCmd struct{}
 
-func (*ModulesCmd) WritesFolder() {}
+func (*ModulesCmd) WritesDirectory() {}
 
 func (c *ModulesCmd) Run(g *session.Flags, t *output.Terminal) error {
 	dir, err := g.OutputDir()

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"golang.org/x/term"
-
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 )
 
 // terminalWidth returns the number of columns of a terminal, or 0 if that is unknown.
@@ -43,7 +41,7 @@ func (p *Progress) Set(format string, args ...any) {
 	}
 	text := fmt.Sprintf(format, args...)
 	if n := terminalWidth(p.w); n > 1 { // a wrapped line cannot be overwritten
-		text = daemon.Shorten(text, n-1)
+		text = Shorten(text, n-1)
 	}
 	fmt.Fprintf(p.w, "\r\x1b[K%s", text)
 	p.drawn = true

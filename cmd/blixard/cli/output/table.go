@@ -5,16 +5,7 @@ import (
 	"io"
 	"slices"
 	"text/tabwriter"
-
-	"google.golang.org/protobuf/proto"
 )
-
-// Result is the output of a command for one name.
-type Result struct {
-	Message proto.Message
-	Table   Table
-	Text    string // replaces the table, if set
-}
 
 // Table is the human-readable output of a command. The wide columns appear only with -o wide.
 type Table struct {
@@ -22,6 +13,11 @@ type Table struct {
 	Rows       [][]string // head's cells, then wide's
 	Notes      []string   // lines below
 	Names      []string   // for -o name
+}
+
+// AddRow appends a row. name is what -o name prints for it.
+func (t *Table) AddRow(name string, cells ...string) {
+	t.Names, t.Rows = append(t.Names, name), append(t.Rows, cells)
 }
 
 func (t Table) Print(w io.Writer, wide bool) error {
@@ -58,33 +54,4 @@ func (t Table) Print(w io.Writer, wide bool) error {
 		}
 	}
 	return nil
-}
-
-// PrintAll prints the results for several names as one table.
-func (t *Terminal) PrintAll(results []Result) error {
-	if !t.Format.IsTable() {
-		for i, r := range results {
-			if t.Format == FormatYAML && i > 0 {
-				fmt.Fprintln(t.Out, "---")
-			}
-			if err := t.Print(r.Message, func() Table { return r.Table }); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	var all Table
-	for _, r := range results {
-		if r.Text != "" {
-			fmt.Fprint(t.Out, r.Text)
-			continue
-		}
-		all.Head, all.Wide = r.Table.Head, r.Table.Wide
-		all.Rows = append(all.Rows, r.Table.Rows...)
-		all.Notes = append(all.Notes, r.Table.Notes...)
-	}
-	if len(all.Rows) == 0 {
-		return nil
-	}
-	return all.Print(t.Out, t.Format == FormatWide)
 }

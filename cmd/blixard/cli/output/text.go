@@ -87,11 +87,11 @@ func Bytes(n uint64) string {
 	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
 }
 
-func Age(t *timestamppb.Timestamp, now time.Time) string {
+func Age(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return ""
 	}
-	d := max(now.Sub(t.AsTime()), 0)
+	d := max(time.Since(t.AsTime()), 0)
 	switch {
 	case d < 2*time.Minute:
 		return fmt.Sprintf("%ds", int(d.Seconds()))
@@ -120,4 +120,12 @@ func FirstLine(s string) string {
 		first += " ..."
 	}
 	return first
+}
+
+// Shorten limits a text to a number of runes, and marks a cut with an ellipsis.
+func Shorten(s string, limit int) string {
+	if r := []rune(s); len(r) > limit {
+		return string(r[:limit-1]) + "…"
+	}
+	return s
 }

@@ -12,12 +12,17 @@ import (
 // A command with several names requests all changes, waits for all of them, and prints one table. So
 // the changes run in parallel, and a failure affects only its own name.
 
-// Change is a change that the cluster has accepted.
+// Change is a change that the cluster has accepted. Wait.Change and Completed create one.
 type Change struct {
-	name    string
-	request string // the id of the change
-	Wait    *Wait  // nil if nothing is left to wait for
-	Show    func() output.Result
+	name      string
+	requestID string
+	wait      *poller // nil if nothing is left to wait for
+	show      func() output.Result
+}
+
+// Completed returns a change that needs no wait.
+func Completed(result output.Result) *Change {
+	return &Change{show: func() output.Result { return result }}
 }
 
 // ChangeAll requests a change for each name, waits if --wait is set, and prints the results. If
@@ -33,17 +38,17 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, ask
 		return s.RunChange(func(id string) error {
 			c, err := ask(id, name)
 			if err == nil {
-				c.name, c.request = name, id
+				c.name, c.requestID = name, id
 				accepted = append(accepted, c)
 			}
 			return err
 		})
 	})
 	if s.Flags.Wait {
-		var waits []*Wait
+		var waits []*poller
 		for _, c := range accepted {
-			if c.Wait != nil {
-				waits = append(waits, c.Wait)
+			if c.wait != nil {
+				waits = append(waits, c.wait)
 			}
 		}
 		s.awaitAll(waits)
@@ -51,11 +56,11 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, ask
 	var results []output.Result
 	failed := map[string]error{}
 	for _, c := range accepted {
-		if c.Wait != nil && c.Wait.err != nil {
-			failed[c.name] = &failure.RequestError{Id: c.request, Err: c.Wait.err}
+		if c.wait != nil && c.wait.err != nil {
+			failed[c.name] = &failure.RequestError{ID: c.requestID, Err: c.wait.err}
 			continue
 		}
-		results = append(results, c.Show())
+		results = append(results, c.show())
 	}
 	if err := s.PrintAll(results); err != nil {
 		return err
@@ -82,7 +87,7 @@ func (s *Session) summarizeFailures(names []string, explained int, failed map[st
 		if first == nil {
 			first = err
 		}
-		failure.Explain(s.Err, err, "")
+		s.PrintError(err, "")
 	}
 	count := explained + len(failed)
 	if count == 0 {
@@ -99,7 +104,7 @@ func (s *Session) summarizeFailures(names []string, explained int, failed map[st
 func (s *Session) RunChange(do func(requestID string) error) error {
 	named := func(id string) error {
 		if err := do(id); err != nil {
-			return &failure.RequestError{Id: id, Err: err}
+			return &failure.RequestError{ID: id, Err: err}
 		}
 		return nil
 	}
@@ -139,7 +144,7 @@ func (s *Session) ForEachName(names []string, do func(name string) error) error 
 				first = err
 			}
 			if len(names) > 1 {
-				failure.Explain(s.Err, err, "")
+				s.PrintError(err, "")
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/contexts"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -83,8 +84,8 @@ func (g *Flags) credentials(node local.Demand) (*mtls.TLS, []string, error) {
 		}
 		return token.TLS(), token.Addresses, nil
 	}
-	store := OpenContexts()
-	if g.Context = cmp.Or(g.Context, store.Current()); g.Context == LocalContext {
+	store := contexts.Open()
+	if g.Context = cmp.Or(g.Context, store.Current()); g.Context == contexts.Local {
 		return nil, nil, nil
 	}
 	l, err := store.Read(g.Context)

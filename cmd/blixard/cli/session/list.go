@@ -64,11 +64,7 @@ func (s *Session) ListSnapshots(vm string, stale bool) (*blixardv1.ListSnapshots
 }
 
 func (s *Session) GetVM(name string) (*blixardv1.VM, error) {
-	r, err := s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: name})
-	if err != nil {
-		return nil, err
-	}
-	return r, nil
+	return s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: name})
 }
 
 // ListVMs returns all pages of a list.

@@ -21,7 +21,7 @@ func Top[T proto.Message](s *Session, interval time.Duration, once bool, look fu
 	}
 	if !s.Format.IsTable() {
 		var none T
-		return s.Print(last, func() output.Table { return show(none, last) })
+		return s.Print(last, show(none, last))
 	}
 	live := output.IsTerminal(s.Out) && !once
 	for {

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -13,12 +12,21 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Wait describes how to poll a change until it is complete.
-type Wait struct {
+// GoneReason explains the failure of a wait whose resource no longer exists.
+const GoneReason = "the resource was deleted during the wait"
+
+// Wait describes how to poll a resource of type T until a change is complete.
+type Wait[T any] struct {
+	poller
+	last T // as last seen; the zero value once the resource is gone
+}
+
+// poller is the part of a Wait that doesn't depend on the type of the resource.
+type poller struct {
 	what string // such as "create web"
 	next string // the advice if the wait ends early
-	// get fetches the current state, and may block until the state changes, for at most patience.
-	get  func(patience time.Duration) error
+	// get fetches the current state, and may block until the state changes, for at most maxWait.
+	get  func(maxWait time.Duration) error
 	done func() (state string, done bool, err error) // evaluates the result of get
 	// detail returns extra progress text, shown on a terminal if this is the only wait. close releases
 	// its resources. Both may be nil.
@@ -27,20 +35,14 @@ type Wait struct {
 
 	state    string // as last seen
 	throttle output.Throttle
-	Ended    bool
+	ended    bool
 	err      error
-}
-
-// WaitFor is a wait for a resource of type T.
-type WaitFor[T any] struct {
-	Wait
-	last T // as last seen; the zero value once it is gone
 }
 
 // NewWait returns a wait that calls get and then done. For a deleted resource, get returns the zero
 // value or a NotFound error.
-func NewWait[T any](what, next string, get func() (T, error), done func(T) (state string, ended bool, err error)) *WaitFor[T] {
-	w := &WaitFor[T]{Wait: Wait{what: what, next: next}}
+func NewWait[T any](what, next string, get func() (T, error), done func(T) (state string, ended bool, err error)) *Wait[T] {
+	w := &Wait[T]{poller: poller{what: what, next: next}}
 	w.get = func(time.Duration) error {
 		now, err := get()
 		if connect.CodeOf(err) == connect.CodeNotFound {
@@ -55,12 +57,23 @@ func NewWait[T any](what, next string, get func() (T, error), done func(T) (stat
 	return w
 }
 
+// Await waits alone, and returns the changed resource.
+func (w *Wait[T]) Await(s *Session) (T, error) {
+	s.awaitAll([]*poller{&w.poller})
+	return w.last, w.err
+}
+
+// Change returns a change for ChangeAll that waits with w. The argument of show is false with --no-wait.
+func (w *Wait[T]) Change(show func(complete bool) output.Result) *Change {
+	return &Change{wait: &w.poller, show: func() output.Result { return show(w.ended) }}
+}
+
 // longestPause is the longest time between two updates of the progress.
 const longestPause = 500 * time.Millisecond
 
 // awaitAll waits until each change is done or has failed, and shows the progress. The wait continues
 // while no server answers or the cluster has no leader.
-func (s *Session) awaitAll(all []*Wait) {
+func (s *Session) awaitAll(all []*poller) {
 	p := s.NewProgress()
 	defer p.Clear()
 	defer func() {
@@ -73,13 +86,13 @@ func (s *Session) awaitAll(all []*Wait) {
 	start := time.Now()
 	for pause := 20 * time.Millisecond; ; pause = min(pause*3/2, longestPause) {
 		round := time.Now()
-		var waiting []*Wait
+		var waiting []*poller
 		var states []string
 		for _, w := range all {
-			if !w.Ended {
+			if !w.ended {
 				s.pollChange(w, max(0, longestPause-time.Since(round)))
 			}
-			if !w.Ended {
+			if !w.ended {
 				waiting = append(waiting, w)
 				states = append(states, w.what+": "+w.state)
 			}
@@ -107,31 +120,31 @@ func (s *Session) awaitAll(all []*Wait) {
 		case <-s.ctx.Done():
 		}
 		for _, w := range waiting {
-			w.Ended, w.err = true, s.unfinishedError(w)
+			w.ended, w.err = true, s.unfinishedError(w)
 		}
 		return
 	}
 }
 
 // pollChange fetches the state of a change once, and updates w.
-func (s *Session) pollChange(w *Wait, patience time.Duration) {
+func (s *Session) pollChange(w *poller, maxWait time.Duration) {
 	if w.state == "" {
 		w.state = "no answer yet"
 	}
-	switch err := w.get(patience); {
+	switch err := w.get(maxWait); {
 	case err == nil:
-		w.state, w.Ended, w.err = w.done()
-		w.Ended = w.Ended || w.err != nil
+		w.state, w.ended, w.err = w.done()
+		w.ended = w.ended || w.err != nil
 	case s.IsTimeUp(err):
 	case connect.CodeOf(err) == connect.CodeUnavailable:
 		w.state = failure.AsFailure(err).What
 	default:
-		w.Ended, w.err = true, err
+		w.ended, w.err = true, err
 	}
 }
 
 // unfinishedError returns the error for a wait that timed out or was interrupted.
-func (s *Session) unfinishedError(w *Wait) error {
+func (s *Session) unfinishedError(w *poller) error {
 	f := &failure.Failure{Code: failure.ExitTimeout,
 		What: fmt.Sprintf("%s: not done within %s; the cluster continues", w.what, s.timeLimit),
 		Why:  "last seen: " + w.state, Next: w.next}
@@ -141,15 +154,9 @@ func (s *Session) unfinishedError(w *Wait) error {
 	return f
 }
 
-// Await waits for one change, and returns the changed resource.
-func Await[T any](s *Session, w *WaitFor[T]) (T, error) {
-	s.awaitAll([]*Wait{&w.Wait})
-	return w.last, w.err
-}
-
 // SnapshotWait returns a wait that ends when a snapshot has left a phase. The result is nil if the
 // snapshot was deleted.
-func (s *Session) SnapshotWait(p *blixardv1.Snapshot, what string, while blixardv1.SnapshotPhase) *WaitFor[*blixardv1.Snapshot] {
+func (s *Session) SnapshotWait(p *blixardv1.Snapshot, what string, while blixardv1.SnapshotPhase) *Wait[*blixardv1.Snapshot] {
 	return NewWait(what+" "+p.GetName(), "blixard snapshot get "+p.GetName(), func() (*blixardv1.Snapshot, error) {
 		r, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: p.GetName()})
 		if err != nil || r.GetUid() != p.GetUid() {
@@ -160,5 +167,3 @@ func (s *Session) SnapshotWait(p *blixardv1.Snapshot, what string, while blixard
 		return "on " + p.GetStatus().GetNode(), now == nil || now.GetStatus().GetPhase() != while, nil
 	})
 }
-
-var ErrGone = errors.New("it was deleted during the wait")

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -47,7 +46,7 @@ func (b *buildLines) readLog(ctx context.Context, s *Session, name string) {
 	rest := ""
 	for stream.Receive() {
 		lines := strings.Split(rest+string(stream.Msg().GetData()), "\n")
-		rest = daemon.Shorten(lines[len(lines)-1], 1000)
+		rest = output.Shorten(lines[len(lines)-1], 1000)
 		for i := len(lines) - 1; i >= 0; i-- {
 			if l := strings.TrimSpace(output.OneLine(lines[i])); l != "" {
 				b.mu.Lock()

@@ -26,34 +26,35 @@ const (
 // VMChange requests a change of a VM.
 type VMChange func(requestID, name string) (*blixardv1.VM, error)
 
-// vmGoal returns the conditions to wait for after a change, in their order.
-type vmGoal func(changed *blixardv1.VM) []blixardv1.VMCondition
+// VMGoal returns the conditions to wait for after a change, in their order.
+type VMGoal func(changed *blixardv1.VM) []blixardv1.VMCondition
 
 // Until returns a goal that is the same for all VMs.
-func Until(conditions ...blixardv1.VMCondition) vmGoal {
+func Until(conditions ...blixardv1.VMCondition) VMGoal {
 	return func(*blixardv1.VM) []blixardv1.VMCondition { return conditions }
 }
 
 // ChangeVMs requests a change of each VM, waits for all of them, and shows them in one table.
-func (s *Session) ChangeVMs(what string, names []string, prepare func(name string) error, ask VMChange, goal vmGoal) error {
+func (s *Session) ChangeVMs(what string, names []string, prepare func(name string) error, ask VMChange, goal VMGoal) error {
 	return s.ChangeAll(names, prepare, func(id, name string) (*Change, error) {
 		r, err := ask(id, name)
 		if err != nil {
 			return nil, err
 		}
 		w := s.VMWait(what, r, goal(r)...)
-		return &Change{Wait: &w.Wait, Show: func() output.Result { return vmview.Result(w.last, len(names) > 1) }}, nil
+		return w.Change(func(bool) output.Result { return vmview.Result(w.last, len(names) > 1) }), nil
 	})
 }
 
 // VMWait returns a wait for some conditions, one after the other. vm is the answer to the change.
-func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) *WaitFor[*blixardv1.VM] {
+func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) *Wait[*blixardv1.VM] {
 	name := vm.GetName()
-	w := &WaitFor[*blixardv1.VM]{last: vm, Wait: Wait{what: what + " " + name, next: fmt.Sprintf("blixard vm get %s -o wide, or blixard vm explain %s", name, name)}}
-	w.state = vmview.Progress(vm)
-	w.get = func(patience time.Duration) error {
+	w := &Wait[*blixardv1.VM]{last: vm, poller: poller{
+		what: what + " " + name, state: vmview.Progress(vm), next: fmt.Sprintf("blixard vm get %s -o wide, or blixard vm explain %[1]s", name),
+	}}
+	w.get = func(maxWait time.Duration) error {
 		for ; len(conditions) > 0; conditions = conditions[1:] {
-			now, reached, err := s.CheckCondition(vm, conditions[0], patience)
+			now, reached, err := s.CheckCondition(vm, conditions[0], maxWait)
 			if w.last = cmp.Or(now, w.last); !reached {
 				return err
 			}
@@ -77,11 +78,11 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 	return w
 }
 
-// CheckCondition waits for a condition for at most patience. checkCondition also returns the current
+// CheckCondition waits for a condition for at most maxWait. checkCondition also returns the current
 // state of the VM, or nil.
-func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, patience time.Duration) (now *blixardv1.VM, reached bool, err error) {
+func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, maxWait time.Duration) (now *blixardv1.VM, reached bool, err error) {
 	r, err := s.API.VM.WaitVM(s.ctx, &blixardv1.WaitVMRequest{
-		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(patience)})
+		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(maxWait)})
 	if err == nil {
 		return r, true, nil
 	}
@@ -91,7 +92,7 @@ func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMConditi
 		now, _ = s.GetVM(vm.GetName()) // only for the progress: the next WaitVM reports an error
 		return now, false, nil
 	case "NotFound":
-		err = &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: ErrGone.Error()}
+		err = &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: GoneReason}
 	case "FailedPrecondition":
 		now, _ = s.GetVM(vm.GetName())
 		what, why, _ := strings.Cut(detail.Message, ": ")
@@ -113,5 +114,5 @@ func hasFailedSince(vm *blixardv1.VM, revision uint64) bool {
 
 // AwaitVM waits for a change of one VM, and shows the progress. vm is the answer to the change.
 func (s *Session) AwaitVM(what string, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) (*blixardv1.VM, error) {
-	return Await(s, s.VMWait(what, vm, conditions...))
+	return s.VMWait(what, vm, conditions...).Await(s)
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -32,7 +31,7 @@ func (c *imagePullCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(image, func() output.Table { return imageTable([]*blixardv1.Image{image}, time.Now()) })
+	return s.Print(image, imageTable(image))
 }
 
 type imageImportCmd struct {
@@ -83,7 +82,7 @@ func (c *imageImportCmd) Run(s *session.Session) error {
 		return err
 	}
 	p.Clear()
-	return s.Print(image, func() output.Table { return imageTable([]*blixardv1.Image{image}, time.Now()) })
+	return s.Print(image, imageTable(image))
 }
 
 // openArchive opens an archive, or packs the directory of an image layout. The size is 0 if it is

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -30,13 +29,13 @@ func (c *diskListCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
-		return s.Print(all, func() output.Table { return diskTable(all.GetVms()) })
+		return s.Print(all, diskTable(all.GetVms()))
 	}
 	r, err := s.API.Disk.ListLeftDisks(s.Context(), &blixardv1.ListLeftDisksRequest{})
 	if err != nil {
 		return err
 	}
-	if err := s.Print(r, func() output.Table { return leftDiskTable(r.GetDisks(), time.Now()) }); err != nil {
+	if err := s.Print(r, leftDiskTable(r.GetDisks()...)); err != nil {
 		return err
 	}
 	if silent := r.GetUnreachableNodes(); len(silent) > 0 {
@@ -57,21 +56,19 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 			case d.GetCreated():
 				state = "ready"
 			}
-			t.Names = append(t.Names, vm.GetName()+"/"+d.GetName())
-			t.Rows = append(t.Rows, []string{vm.GetName(), d.GetName(), d.GetNode(), state, d.GetUid(), d.GetMissing()})
+			t.AddRow(vm.GetName()+"/"+d.GetName(), vm.GetName(), d.GetName(), d.GetNode(), state, d.GetUid(), d.GetMissing())
 		}
 	}
 	return t
 }
 
-func leftDiskTable(list []*blixardv1.LeftDisk, now time.Time) output.Table {
+func leftDiskTable(list ...*blixardv1.LeftDisk) output.Table {
 	t := output.Table{Head: []string{"ID", "HOST", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
 	for _, d := range list {
-		t.Names = append(t.Names, d.GetId())
-		t.Rows = append(t.Rows, []string{
-			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetLeaveTime(), now), d.GetReason(),
+		t.AddRow(d.GetId(),
+			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetLeaveTime()), d.GetReason(),
 			d.GetVmUid(), d.GetPath(),
-		})
+		)
 	}
 	return t
 }
@@ -103,7 +100,7 @@ func (c *diskDeleteCmd) Run(s *session.Session) error {
 	err := s.ChangeEach(c.IDs, func(id string) error {
 		r, err := s.API.Disk.DeleteLeftDisk(s.Context(), &blixardv1.DeleteLeftDiskRequest{Id: id})
 		if err == nil {
-			deleted = append(deleted, output.Result{Message: r, Table: leftDiskTable([]*blixardv1.LeftDisk{r}, time.Now())})
+			deleted = append(deleted, output.Result{Message: r, Table: leftDiskTable(r)})
 		}
 		return err
 	})

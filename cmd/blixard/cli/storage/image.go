@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"connectrpc.com/connect"
 
@@ -55,7 +54,7 @@ func (c *imagePushCmd) Run(s *session.Session) error {
 	for _, b := range before.GetImages() {
 		noteRename(s.Terminal, b, a)
 	}
-	return s.Print(a, func() output.Table { return imageTable([]*blixardv1.Image{a}, time.Now()) })
+	return s.Print(a, imageTable(a))
 }
 
 // noteRename prints a note if a push has renamed the image before, or has given its name to another
@@ -80,17 +79,16 @@ func (c *imageListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(all, func() output.Table { return imageTable(all.GetImages(), time.Now()) })
+	return s.Print(all, imageTable(all.GetImages()...))
 }
 
-func imageTable(images []*blixardv1.Image, now time.Time) output.Table {
+func imageTable(images ...*blixardv1.Image) output.Table {
 	t := output.Table{Head: []string{"NAME", "DIGEST", "SIZE", "NODES", "USED BY", "AGE"}}
 	for _, a := range images {
 		id := "sha256:" + a.GetUid()
 		names := strings.Join(imageNames(a), ", ")
-		t.Names = append(t.Names, cmp.Or(a.GetName(), id))
-		t.Rows = append(t.Rows, []string{names, id, output.Bytes(a.GetSpec().GetSizeBytes()),
-			fmt.Sprint(len(a.GetStatus().GetNodes())), imageUsersText(a.GetStatus()), output.Age(a.GetCreateTime(), now)})
+		t.AddRow(cmp.Or(a.GetName(), id), names, id, output.Bytes(a.GetSpec().GetSizeBytes()),
+			fmt.Sprint(len(a.GetStatus().GetNodes())), imageUsersText(a.GetStatus()), output.Age(a.GetCreateTime()))
 	}
 	return t
 }
@@ -116,36 +114,30 @@ func (c *imageInspectCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(image, func() output.Table {
-		t := output.Table{Head: []string{"FIELD", "VALUE"}}
-		row := func(name, value string) {
-			if value != "" {
-				t.Rows = append(t.Rows, []string{name, value})
-			}
+	t := output.Table{Head: []string{"FIELD", "VALUE"}}
+	row := func(name, value string) {
+		if value != "" {
+			t.Rows = append(t.Rows, []string{name, value})
 		}
-		o := image.GetSpec().GetContainer()
-		row("name", strings.Join(imageNames(image), ", "))
-		row("digest", "sha256:"+image.GetUid())
-		row("size", output.Bytes(image.GetSpec().GetSizeBytes()))
-		row("nodes", strings.Join(image.GetStatus().GetNodes(), ", "))
-		row("used by", strings.Join(image.GetStatus().GetVms(), ", "))
-		row("entry point", strings.Join(o.GetEntrypoint(), " "))
-		row("command", strings.Join(o.GetCommand(), " "))
-		row("user", o.GetUser())
-		row("directory", o.GetWorkingDir())
-		row("stop signal", o.GetStopSignal())
-		row("architecture", o.GetArchitecture())
-		row("volumes", strings.Join(o.GetVolumes(), ", "))
-		return t
-	})
+	}
+	o := image.GetSpec().GetContainer()
+	row("name", strings.Join(imageNames(image), ", "))
+	row("digest", "sha256:"+image.GetUid())
+	row("size", output.Bytes(image.GetSpec().GetSizeBytes()))
+	row("nodes", strings.Join(image.GetStatus().GetNodes(), ", "))
+	row("used by", strings.Join(image.GetStatus().GetVms(), ", "))
+	row("entry point", strings.Join(o.GetEntrypoint(), " "))
+	row("command", strings.Join(o.GetCommand(), " "))
+	row("user", o.GetUser())
+	row("directory", o.GetWorkingDir())
+	row("stop signal", o.GetStopSignal())
+	row("architecture", o.GetArchitecture())
+	row("volumes", strings.Join(o.GetVolumes(), ", "))
+	return s.Print(image, t)
 }
 
 func getImage(s *session.Session, name string) (*blixardv1.Image, error) {
-	r, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
-	if err != nil {
-		return nil, err
-	}
-	return r, nil
+	return s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
 }
 
 type imageDeleteCmd struct {
@@ -166,7 +158,7 @@ func (c *imageDeleteCmd) Run(s *session.Session) error {
 			return err
 		}
 	}
-	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, func() output.Table { return imageTable(deleted, time.Now()) })
+	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, imageTable(deleted...))
 }
 
 type imagePruneCmd struct {
@@ -196,7 +188,7 @@ func (c *imagePruneCmd) Run(s *session.Session) error {
 			deleted = append(deleted, i)
 		}
 	}
-	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, func() output.Table { return imageTable(deleted, time.Now()) })
+	return s.Print(&blixardv1.ListImagesResponse{Images: deleted}, imageTable(deleted...))
 }
 
 // imageNames returns all names of an image.

@@ -1,8 +1,6 @@
 package storage
 
 import (
-	"time"
-
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -20,7 +18,7 @@ func (c *kernelListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(r, func() output.Table { return kernelTable(r.GetKernels()) })
+	return s.Print(r, kernelTable(r.GetKernels()...))
 }
 
 type kernelSetCmd struct {
@@ -36,11 +34,11 @@ func (c *kernelSetCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
-		return s.Print(r, func() output.Table { return kernelTable([]*blixardv1.GuestKernel{r}) })
+		return s.Print(r, kernelTable(r))
 	})
 }
 
-func kernelTable(kernels []*blixardv1.GuestKernel) output.Table {
+func kernelTable(kernels ...*blixardv1.GuestKernel) output.Table {
 	t := output.Table{Head: []string{"VERSION", "NEW VMS", "KERNEL", "INITRD", "AGE"}}
 	for i, k := range kernels {
 		used := ""
@@ -49,8 +47,7 @@ func kernelTable(kernels []*blixardv1.GuestKernel) output.Table {
 		} else if i == 0 {
 			used = "yes (newest)"
 		}
-		t.Names = append(t.Names, k.GetVersion())
-		t.Rows = append(t.Rows, []string{k.GetVersion(), used, output.Bytes(k.GetKernel().GetSizeBytes()), output.Bytes(k.GetInitrd().GetSizeBytes()), output.Age(k.GetCreateTime(), time.Now())})
+		t.AddRow(k.GetVersion(), k.GetVersion(), used, output.Bytes(k.GetKernel().GetSizeBytes()), output.Bytes(k.GetInitrd().GetSizeBytes()), output.Age(k.GetCreateTime()))
 	}
 	return t
 }

@@ -34,12 +34,12 @@ func (c *snapshotCreateCmd) Run(s *session.Session) error {
 			return err
 		}
 		if s.Flags.Wait {
-			if p, err = session.Await(s, s.SnapshotWait(p, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING)); err != nil {
+			if p, err = s.SnapshotWait(p, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s); err != nil {
 				return err
 			}
 			switch {
 			case p == nil:
-				return &failure.Failure{Code: failure.ExitConflict, What: "the snapshot " + name + " is gone", Why: session.ErrGone.Error()}
+				return &failure.Failure{Code: failure.ExitConflict, What: "the snapshot " + name + " is gone", Why: session.GoneReason}
 			case p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY:
 				return &failure.Failure{Code: failure.ExitError, What: "no snapshot of the VM " + c.VM + " was taken", Why: p.GetStatus().GetMessage(), Next: "blixard snapshot delete " + name + ", and try again"}
 			}
@@ -49,10 +49,10 @@ func (c *snapshotCreateCmd) Run(s *session.Session) error {
 }
 
 func showSnapshot(s *session.Session, p *blixardv1.Snapshot) error {
-	return s.Print(p, func() output.Table { return snapshotTable([]*blixardv1.Snapshot{p}, time.Now()) })
+	return s.Print(p, snapshotTable(p))
 }
 
-func snapshotTable(list []*blixardv1.Snapshot, now time.Time) output.Table {
+func snapshotTable(list ...*blixardv1.Snapshot) output.Table {
 	t := output.Table{Head: []string{"NAME", "VM", "STATE", "SIZE", "PAUSED", "NODE", "AGE"}, Wide: []string{"UID", "HYPERVISOR", "SHA256"}}
 	for _, p := range list {
 		st := p.GetStatus()
@@ -60,11 +60,10 @@ func snapshotTable(list []*blixardv1.Snapshot, now time.Time) output.Table {
 		if st.GetPause() != nil {
 			size, paused = fmt.Sprintf("%d MiB", (st.GetSizeBytes()+1<<20-1)>>20), fmt.Sprintf("%d ms", st.GetPause().AsDuration().Milliseconds())
 		}
-		t.Names = append(t.Names, p.GetName())
-		t.Rows = append(t.Rows, []string{
-			p.GetName(), p.GetSpec().GetVm(), output.KebabCase(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(), output.Age(p.GetCreateTime(), now),
-			p.GetUid(), strings.TrimSpace(output.KebabCase(st.GetHypervisor().String(), "HYPERVISOR_") + " " + st.GetHypervisorVersion()), st.GetDigest(),
-		})
+		t.AddRow(p.GetName(),
+			p.GetName(), p.GetSpec().GetVm(), output.KebabCase(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(), output.Age(p.GetCreateTime()),
+			p.GetUid(), strings.TrimSpace(output.KebabCase(st.GetHypervisor().String(), "HYPERVISOR_")+" "+st.GetHypervisorVersion()), st.GetDigest(),
+		)
 		if st.GetMessage() != "" {
 			t.Notes = append(t.Notes, p.GetName()+": "+st.GetMessage())
 		}
@@ -95,7 +94,7 @@ func (c *snapshotListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(all, func() output.Table { return snapshotTable(all.GetSnapshots(), time.Now()) })
+	return s.Print(all, snapshotTable(all.GetSnapshots()...))
 }
 
 type snapshotDeleteCmd struct {
@@ -116,12 +115,12 @@ func (c *snapshotDeleteCmd) Run(s *session.Session) error {
 			return nil, err
 		}
 		w := s.SnapshotWait(r, "snapshot delete", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_DELETING)
-		return &session.Change{Wait: &w.Wait, Show: func() output.Result {
-			if w.Ended && s.Format.IsTable() {
+		return w.Change(func(complete bool) output.Result {
+			if complete && s.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("Snapshot %s is deleted\n", name)}
 			}
-			return output.Result{Message: r, Table: snapshotTable([]*blixardv1.Snapshot{r}, time.Now())}
-		}}, nil
+			return output.Result{Message: r, Table: snapshotTable(r)}
+		}), nil
 	})
 }
 

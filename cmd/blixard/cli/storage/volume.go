@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -75,12 +74,12 @@ func (c *volumeDeleteCmd) Run(s *session.Session) error {
 			return nil, err
 		}
 		w := volumeWait(s, "delete", r, func(v *blixardv1.Volume) (bool, error) { return v == nil, nil })
-		return &session.Change{Wait: &w.Wait, Show: func() output.Result {
-			if w.Ended && s.Format.IsTable() {
+		return w.Change(func(complete bool) output.Result {
+			if complete && s.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("Volume %s is deleted\n", name)}
 			}
 			return output.Result{Message: r, Table: volumeDetails(r)}
-		}}, nil
+		}), nil
 	})
 }
 
@@ -106,21 +105,19 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(all, func() output.Table {
-		tab := volumeTable(all.GetVolumes(), time.Now())
-		for _, v := range all.GetUnknownVolumes() {
-			tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s NAME' adds it to the cluster",
-				v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes()), v.GetId()))
-		}
-		return tab
-	})
+	tab := volumeTable(all.GetVolumes()...)
+	for _, v := range all.GetUnknownVolumes() {
+		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s NAME' adds it to the cluster",
+			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes()), v.GetId()))
+	}
+	return s.Print(all, tab)
 }
 
 // awaitAndShowVolume waits until a changed volume is ready, if --wait is set, and prints it.
 func awaitAndShowVolume(s *session.Session, what string, v *blixardv1.Volume) error {
 	if s.Flags.Wait {
 		var err error
-		if v, err = session.Await(s, volumeWait(s, what, v, volumeReady)); err != nil {
+		if v, err = volumeWait(s, what, v, volumeReady).Await(s); err != nil {
 			return err
 		}
 	}
@@ -131,7 +128,7 @@ func awaitAndShowVolume(s *session.Session, what string, v *blixardv1.Volume) er
 func volumeReady(v *blixardv1.Volume) (bool, error) {
 	switch v.GetStatus().GetPhase() {
 	case blixardv1.VolumePhase_VOLUME_PHASE_UNSPECIFIED, blixardv1.VolumePhase_VOLUME_PHASE_DELETING:
-		return false, &failure.Failure{Code: failure.ExitConflict, What: "the volume is gone", Why: session.ErrGone.Error()}
+		return false, &failure.Failure{Code: failure.ExitConflict, What: "the volume is gone", Why: session.GoneReason}
 	case blixardv1.VolumePhase_VOLUME_PHASE_FAILED, blixardv1.VolumePhase_VOLUME_PHASE_LOST:
 		return false, &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("volume %s has a problem", v.GetName()), Why: v.GetStatus().GetMessage(),
 			Next: "the host retries; blixard volume get " + v.GetName() + " shows the progress"}
@@ -143,7 +140,7 @@ func volumeReady(v *blixardv1.Volume) (bool, error) {
 	return false, nil
 }
 
-func volumeWait(s *session.Session, what string, v *blixardv1.Volume, done func(*blixardv1.Volume) (bool, error)) *session.WaitFor[*blixardv1.Volume] {
+func volumeWait(s *session.Session, what string, v *blixardv1.Volume, done func(*blixardv1.Volume) (bool, error)) *session.Wait[*blixardv1.Volume] {
 	return session.NewWait(what+" volume "+v.GetName(), "blixard volume get "+v.GetName(), func() (*blixardv1.Volume, error) {
 		r, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: v.GetName()})
 		if err != nil || r.GetUid() != v.GetUid() {
@@ -157,19 +154,19 @@ func volumeWait(s *session.Session, what string, v *blixardv1.Volume, done func(
 }
 
 func showVolume(s *session.Session, v *blixardv1.Volume) error {
-	return s.Print(v, func() output.Table { return volumeDetails(v) })
+	return s.Print(v, volumeDetails(v))
 }
 
 // volumeDetails returns a table of one volume with notes.
 func volumeDetails(v *blixardv1.Volume) output.Table {
-	t := volumeTable([]*blixardv1.Volume{v}, time.Now())
+	t := volumeTable(v)
 	if m := v.GetStatus().GetMessage(); m != "" {
 		t.Notes = append(t.Notes, m)
 	}
 	return t
 }
 
-func volumeTable(list []*blixardv1.Volume, now time.Time) output.Table {
+func volumeTable(list ...*blixardv1.Volume) output.Table {
 	t := output.Table{Head: []string{"NAME", "SIZE", "FORMAT", "HOST", "STATE", "USED BY", "AGE"}, Wide: []string{"UID", "MESSAGE"}}
 	for _, v := range list {
 		var by []string
@@ -180,11 +177,10 @@ func volumeTable(list []*blixardv1.Volume, now time.Time) output.Table {
 			}
 			by = append(by, text)
 		}
-		t.Names = append(t.Names, v.GetName())
-		t.Rows = append(t.Rows, []string{
+		t.AddRow(v.GetName(),
 			v.GetName(), output.Size(v.GetSpec().GetSizeBytes()), output.KebabCase(v.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"), v.GetStatus().GetNode(), volumePhase(v),
-			strings.Join(by, " "), output.Age(v.GetCreateTime(), now), v.GetUid(), v.GetStatus().GetMessage(),
-		})
+			strings.Join(by, " "), output.Age(v.GetCreateTime()), v.GetUid(), v.GetStatus().GetMessage(),
+		)
 	}
 	return t
 }

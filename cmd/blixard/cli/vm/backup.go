@@ -88,7 +88,7 @@ func (c *backupCmd) backupDisks(s *session.Session, vm *blixardv1.VM) error {
 		return err
 	}
 	if s.Format.IsData() {
-		return s.Print(head, nil)
+		return s.PrintData(head)
 	}
 	fmt.Fprintf(s.Out, "%s contains VM %s with %s.\n", c.File, head.GetName(), output.Count(len(head.GetDisks()), "disk"))
 	if head.GetPaused() {

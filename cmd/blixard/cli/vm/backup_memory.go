@@ -16,9 +16,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/version"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/hypervisor"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 // A backup with memory is a snapshot in a file, either a temporary snapshot or an existing one. A
@@ -58,11 +57,11 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 		return err
 	}
 	if s.Format.IsData() {
-		return s.Print(head, nil)
+		return s.PrintData(head)
 	}
 	m := head.GetMemory()
 	fmt.Fprintf(s.Out, "%s contains VM %s with its memory and %s.\n", c.File, head.GetName(), output.Count(len(head.GetDisks()), "disk"))
-	fmt.Fprintf(s.Out, "It can only be restored with its memory by %s %s, on %s.\n", hypervisor.NameOf(logv1.Hypervisor(m.GetHypervisor())), m.GetHypervisorVersion(), m.GetMachine())
+	fmt.Fprintf(s.Out, "It can only be restored with its memory by %s %s, on %s.\n", resource.HypervisorName(m.GetHypervisor()), m.GetHypervisorVersion(), m.GetMachine())
 	return nil
 }
 
@@ -87,7 +86,7 @@ func takeSnapshot(s *session.Session, sessionID uint64, name, vm string) error {
 		if err != nil {
 			return err
 		}
-		p, err := session.Await(s, s.SnapshotWait(r, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING))
+		p, err := s.SnapshotWait(r, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s)
 		if err == nil && p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
 			err = &failure.Failure{Code: failure.ExitError, What: "the snapshot of VM " + vm + " failed", Why: cmp.Or(p.GetStatus().GetMessage(), "the snapshot was deleted"), Next: "see 'blixard vm get " + vm + "', and try again"}
 		}

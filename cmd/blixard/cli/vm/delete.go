@@ -81,12 +81,12 @@ func (c *deleteCmd) Run(s *session.Session) error {
 			return nil, err
 		}
 		w := s.VMWait("delete", r, session.VMDeleted)
-		return &session.Change{Wait: &w.Wait, Show: func() output.Result {
-			if w.Ended && s.Format.IsTable() {
+		return w.Change(func(complete bool) output.Result {
+			if complete && s.Format.IsTable() {
 				return output.Result{Text: fmt.Sprintf("VM %s is deleted\n", name) + deletedVMVolumesText(r, c.Volumes)}
 			}
 			return vmview.Result(r, len(c.Names) > 1)
-		}}, nil
+		}), nil
 	})
 }
 

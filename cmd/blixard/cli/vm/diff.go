@@ -33,7 +33,7 @@ func (c *diffCmd) Run(s *session.Session) error {
 		}
 		pair = append(pair, found)
 	}
-	return s.Print(&blixardv1.ListVMGenerationsResponse{Generations: pair}, func() output.Table { return diffTable(pair[0], pair[1]) })
+	return s.Print(&blixardv1.ListVMGenerationsResponse{Generations: pair}, diffTable(pair[0], pair[1]))
 }
 
 func diffTable(from, to *blixardv1.VMGeneration) output.Table {

@@ -32,7 +32,7 @@ func (c *explainCmd) Run(s *session.Session) error {
 		}
 		fmt.Fprintln(s.Out)
 	}
-	return s.Print(r, func() output.Table { return verdictTable(r.GetVerdicts()) })
+	return s.Print(r, verdictTable(r.GetVerdicts()))
 }
 
 func verdictTable(verdicts []*blixardv1.PlacementVerdict) output.Table {
@@ -45,9 +45,8 @@ func verdictTable(verdicts []*blixardv1.PlacementVerdict) output.Table {
 		case v.GetFits():
 			verdict = "fits"
 		}
-		t.Names = append(t.Names, v.GetNode())
-		t.Rows = append(t.Rows, []string{v.GetNode(), verdict,
-			fmt.Sprintf("%.1f%%", v.GetLoadPercent()), strings.Join(v.GetReasons(), "; ")})
+		t.AddRow(v.GetNode(), v.GetNode(), verdict,
+			fmt.Sprintf("%.1f%%", v.GetLoadPercent()), strings.Join(v.GetReasons(), "; "))
 	}
 	return t
 }

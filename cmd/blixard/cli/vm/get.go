@@ -12,7 +12,7 @@ import (
 
 // showVM prints one VM with its standard notes and those in more.
 func showVM(s *session.Session, vm *blixardv1.VM, more ...string) error {
-	return s.Print(vm, func() output.Table { return vmview.Details(vm, more...) })
+	return s.Print(vm, vmview.Details(vm, more...))
 }
 
 type getCmd struct {

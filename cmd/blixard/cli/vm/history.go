@@ -3,7 +3,6 @@ package vm
 import (
 	"fmt"
 	"strings"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -36,11 +35,11 @@ func (c *historyCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(r, func() output.Table { return historyTable(vm, r.GetGenerations(), time.Now()) })
+	return s.Print(r, historyTable(vm, r.GetGenerations()))
 }
 
 // historyTable lists the generations of a VM, newest first.
-func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration, now time.Time) output.Table {
+func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration) output.Table {
 	t := output.Table{
 		Head: []string{"GENERATION", "STATE", "WHAT", "MEMORY", "SIZE", "REPLACED"},
 		Wide: []string{"RUNNER"},
@@ -53,8 +52,7 @@ func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration, now t
 		if bytes := g.GetBuild().GetSizeBytes(); bytes > 0 {
 			size = output.Bytes(bytes)
 		}
-		t.Names = append(t.Names, fmt.Sprint(n))
-		t.Rows = append(t.Rows, []string{fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, output.Age(g.GetReplaceTime(), now), g.GetBuild().GetPath()})
+		t.AddRow(fmt.Sprint(n), fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, output.Age(g.GetReplaceTime()), g.GetBuild().GetPath())
 	}
 	if len(generations) > 1 {
 		t.Notes = []string{fmt.Sprintf("'blixard vm rollback %s [--to GENERATION]' restores an earlier spec.", vm.GetName())}

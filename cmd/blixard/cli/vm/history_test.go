@@ -23,7 +23,7 @@ func TestHistoryTable(t *testing.T) {
 		Build: &blixardv1.VMBuild{Path: "/nix/store/abc-web", SizeBytes: 1 << 30}, ReplaceTime: timestamppb.New(now.Add(-time.Hour)),
 	}}
 	var b bytes.Buffer
-	if err := historyTable(v, generations, now).Print(&b, true); err != nil {
+	if err := historyTable(v, generations).Print(&b, true); err != nil {
 		t.Fatal(err)
 	}
 	want := `

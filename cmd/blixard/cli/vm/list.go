@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -27,7 +26,7 @@ func (c *listCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(all, func() output.Table { return vmview.Table(all.GetVms(), time.Now()) })
+	return s.Print(all, vmview.Table(all.GetVms()...))
 }
 
 // watchVMs prints VMs as they change, until the user interrupts it.

@@ -5,12 +5,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -30,20 +28,17 @@ func (c *PsCmd) Run(s *session.Session) error {
 	if c.Quiet {
 		s.Format = output.FormatName
 	}
-	return s.Print(list, func() output.Table {
-		t := output.Table{Head: []string{"NAME", "IMAGE", "COMMAND", "STATUS", "PORTS", "NODE", "AGE"}}
-		for _, vm := range list.Vms {
-			spec := vm.GetEffectiveSpec()
-			command := strings.Join(slices.Concat(spec.GetBoot().GetProgram().GetArgv(), spec.GetProcess().GetArgv()), " ")
-			if s.Format != output.FormatWide {
-				command = daemon.Shorten(command, 24)
-			}
-			t.Names = append(t.Names, vm.GetName())
-			t.Rows = append(t.Rows, []string{vm.GetName(), vm.GetSpec().GetImage().GetReference(), output.OneLine(command),
-				programStatus(vm), publishedPorts(spec), vm.GetStatus().GetNode(), output.Age(vm.GetCreateTime(), time.Now())})
+	t := output.Table{Head: []string{"NAME", "IMAGE", "COMMAND", "STATUS", "PORTS", "NODE", "AGE"}}
+	for _, vm := range list.Vms {
+		spec := vm.GetEffectiveSpec()
+		command := strings.Join(slices.Concat(spec.GetBoot().GetProgram().GetArgv(), spec.GetProcess().GetArgv()), " ")
+		if s.Format != output.FormatWide {
+			command = output.Shorten(command, 24)
 		}
-		return t
-	})
+		t.AddRow(vm.GetName(), vm.GetName(), vm.GetSpec().GetImage().GetReference(), output.OneLine(command),
+			programStatus(vm), publishedPorts(spec), vm.GetStatus().GetNode(), output.Age(vm.GetCreateTime()))
+	}
+	return s.Print(list, t)
 }
 
 // hasEnded reports whether a VM does not run, and does not start without a command.

@@ -30,7 +30,7 @@ type renderCmd struct {
 	Nix            string `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that checks inline modules (default: nix in PATH)." predictor:"file"`
 }
 
-func (*renderCmd) WritesFolder() {}
+func (*renderCmd) WritesDirectory() {}
 
 func (c *renderCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
 	dir, err := g.OutputDir()

@@ -140,11 +140,7 @@ func writeDisk(s *session.Session, session uint64, name, disk, host string, besi
 		}
 		opts = nil
 	}
-	r, err := stream.CloseAndReceive()
-	if err != nil {
-		return nil, err
-	}
-	return r, nil
+	return stream.CloseAndReceive()
 }
 
 // restoreWithMemory creates a VM that resumes from the memory in a backup. The temporary snapshot is

@@ -25,11 +25,7 @@ type topCmd struct {
 
 func (c *topCmd) Run(s *session.Session) error {
 	return session.Top(s, c.Interval, c.Once, func() (*blixardv1.ListVMStatsResponse, error) {
-		r, err := s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{Names: c.Names})
-		if err != nil {
-			return nil, err
-		}
-		return r, nil
+		return s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{Names: c.Names})
 	}, func(last, now *blixardv1.ListVMStatsResponse) output.Table { return topTable(last, now, c.Sort) })
 }
 
@@ -72,12 +68,11 @@ func topTable(before, now *blixardv1.ListVMStatsResponse, by string) output.Tabl
 		if o != nil {
 			percent = fmt.Sprintf("%.1f%%", cpu(v))
 		}
-		t.Names = append(t.Names, v.GetName())
-		t.Rows = append(t.Rows, []string{
+		t.AddRow(v.GetName(),
 			v.GetName(), v.GetNode(), percent, output.Bytes(v.GetMemoryUsedBytes()), output.Size(v.GetMemoryBytes()),
 			per(read), per(written), per((*blixardv1.VMStats).GetNetworkReceivedBytes), per((*blixardv1.VMStats).GetNetworkSentBytes),
-			fmt.Sprint(v.GetVcpus()), v.GetCpuTime().AsDuration().Round(10 * time.Millisecond).String(), fmt.Sprint(v.GetProcessCount()), v.GetUid(),
-		})
+			fmt.Sprint(v.GetVcpus()), v.GetCpuTime().AsDuration().Round(10*time.Millisecond).String(), fmt.Sprint(v.GetProcessCount()), v.GetUid(),
+		)
 	}
 	if n := now.GetUnreachableNodes(); len(n) > 0 {
 		t.Notes = append(t.Notes, fmt.Sprintf("%s did not answer: what runs there is not shown", strings.Join(n, ", ")))

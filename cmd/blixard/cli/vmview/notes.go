@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -141,7 +140,7 @@ func StatusNotes(v *blixardv1.VM) []string {
 	}
 	if f := st.GetLastFailure(); f != nil && st.GetStartCount() > f.GetStart() {
 		notes = append(notes, fmt.Sprintf("Restarted %s ago, after attempt %d: %s: %s",
-			output.Age(f.GetTime(), time.Now()), f.GetStart(), f.GetReason(), output.FirstLine(f.GetMessage())))
+			output.Age(f.GetTime()), f.GetStart(), f.GetReason(), output.FirstLine(f.GetMessage())))
 	}
 	if st.GetMessage() == "" {
 		return notes

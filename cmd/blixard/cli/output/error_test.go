@@ -1,4 +1,4 @@
-package failure
+package output
 
 import (
 	"context"
@@ -9,12 +9,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 )
 
 func TestErrorsHaveDocumentedExitCodes(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/scripts.md")
+	page, err := os.ReadFile("../../../../docs/scripts.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,19 +23,28 @@ func TestErrorsHaveDocumentedExitCodes(t *testing.T) {
 	for meaning, list := range map[string][]error{
 		"done":                            {nil},
 		"error":                           {errors.New("broken")},
-		"wrong usage or input":            {Usagef("wrong"), refusal(logv1.ErrorCode_ERROR_CODE_INVALID)},
+		"wrong usage or input":            {failure.Usagef("wrong"), refusal(logv1.ErrorCode_ERROR_CODE_INVALID)},
 		"not found":                       {refusal(logv1.ErrorCode_ERROR_CODE_NOT_FOUND)},
 		"conflict with the present state": {refusal(logv1.ErrorCode_ERROR_CODE_CONFLICT), refusal(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION)},
 		"no quorum":                       {refusal(logv1.ErrorCode_ERROR_CODE_NO_QUORUM)},
 		"time limit reached":              {context.DeadlineExceeded},
-		"some of several items failed":    {&Failure{Code: ExitPartial}},
+		"some of several items failed":    {&failure.Failure{Code: failure.ExitPartial}},
 		"not permitted, or not logged in": {refusal(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED), refusal(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED)},
-		"interrupted":                     {&Failure{Code: ExitInterrupted}},
+		"interrupted":                     {&failure.Failure{Code: failure.ExitInterrupted}},
 	} {
 		for _, err := range list {
-			if row := fmt.Sprintf("| %d | %s |", Explain(io.Discard, err, ""), meaning); !strings.Contains(string(page), row) {
+			if row := fmt.Sprintf("| %d | %s |", (&Terminal{Err: io.Discard}).PrintError(err, ""), meaning); !strings.Contains(string(page), row) {
 				t.Errorf("%v: docs/scripts.md lacks the row %s", err, row)
 			}
 		}
+	}
+}
+
+func TestPrintErrorShowsCauseAdviceAndRequest(t *testing.T) {
+	var out strings.Builder
+	err := &failure.RequestError{ID: "7-a", Err: &failure.Failure{Code: failure.ExitConflict, What: "a", Why: "b", Next: "c"}}
+	code := (&Terminal{Err: &out}).PrintError(err, "other")
+	if want := "blixard: a\n  why:     b\n  next:    c\n  request: 7-a\n"; code != failure.ExitConflict || out.String() != want {
+		t.Errorf("exit code %d:\n%s", code, &out)
 	}
 }

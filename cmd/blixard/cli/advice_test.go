@@ -25,10 +25,7 @@ import (
 // loadGrammar returns the grammar of the command line.
 func loadGrammar(t testing.TB) *kong.Application {
 	t.Helper()
-	k, err := kong.New(new(rootCmd), kong.Name("blixard"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	k := newParser(new(rootCmd))
 	return k.Model
 }
 

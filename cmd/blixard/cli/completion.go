@@ -83,16 +83,16 @@ func repeatLast(node *kong.Node, command complete.Command) {
 func completeNames(line []string, list func(*session.Session) ([]string, error)) []string {
 	var flags []string
 	for i, word := range line {
-		name, _, whole := strings.Cut(word, "=")
+		name, _, hasValue := strings.Cut(word, "=")
 		if !slices.Contains([]string{"--server", "--context", "--tls-cert", "--tls-key", "--tls-ca"}, name) {
 			continue
 		}
-		if flags = append(flags, word); !whole && i+1 < len(line) {
+		if flags = append(flags, word); !hasValue && i+1 < len(line) {
 			flags = append(flags, line[i+1])
 		}
 	}
-	var g session.Flags
-	parser, err := kong.New(&g, kong.Exit(func(int) {}), kong.Writers(io.Discard, io.Discard))
+	var global session.Flags
+	parser, err := kong.New(&global, session.LongHelp, kong.Exit(func(int) {}), kong.Writers(io.Discard, io.Discard))
 	if err != nil {
 		return nil
 	}
@@ -101,7 +101,7 @@ func completeNames(line []string, list func(*session.Session) ([]string, error))
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), completionTimeout)
 	defer cancel()
-	s, err := session.Open(ctx, &g, &output.Terminal{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard}, local.Demand{})
+	s, err := session.Open(ctx, &global, &output.Terminal{In: strings.NewReader(""), Out: io.Discard, Err: io.Discard}, local.Demand{})
 	if err != nil {
 		return nil
 	}

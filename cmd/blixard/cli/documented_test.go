@@ -99,10 +99,7 @@ func TestDocumentedCommandsParse(t *testing.T) {
 					if len(args) == 0 || args[0] != "blixard" {
 						continue
 					}
-					k, err := kong.New(new(rootCmd), kong.Name("blixard"), kong.Writers(io.Discard, io.Discard))
-					if err != nil {
-						t.Fatal(err)
-					}
+					k := newParser(new(rootCmd), kong.Writers(io.Discard, io.Discard))
 					if _, err := k.Parse(args[1:]); err != nil {
 						t.Errorf("%s: %s: %v", page, line, err)
 					}

@@ -1,3 +1,4 @@
+// Package version reports the version of this program.
 package version
 
 import (

@@ -20,6 +20,7 @@ type File struct {
 	temp string // the temporary name, if it needs one
 }
 
+// Create creates a file that Commit will name path.
 func Create(path string) (*File, error) {
 	fd, err := unix.Open(filepath.Dir(path), unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err == nil {
@@ -35,7 +36,12 @@ func Create(path string) (*File, error) {
 func tempPattern(path string) string { return "." + filepath.Base(path) + ".*" }
 
 func writeError(path string, err error) error {
-	return &failure.Failure{Code: failure.ExitError, What: "cannot write " + path, Why: err.Error(), Next: "free some space, or name a file in a directory that you may write to"}
+	return &failure.Failure{
+		Code: failure.ExitError,
+		What: "cannot write " + path,
+		Why:  err.Error(),
+		Next: "free some space, or name a file in a directory that you may write to",
+	}
 }
 
 // Commit syncs the file and gives it its final name, replacing any existing file.

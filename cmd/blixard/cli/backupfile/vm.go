@@ -23,6 +23,7 @@ import (
 // and read one part at a time, so it can have any size.
 const vmBackupMagic = "blixard vm backup 2\n"
 
+// ErrIncomplete means that the backup of a VM is cut off or damaged.
 var ErrIncomplete = errors.New("the file is not a complete VM backup")
 
 // Writer writes the backup file of a VM.
@@ -32,30 +33,39 @@ type Writer struct {
 	all io.Writer
 }
 
+// NewWriter begins a backup with its header.
 func NewWriter(w io.Writer, h *blixardv1.VMBackup) (*Writer, error) {
 	b := &Writer{to: bufio.NewWriter(w), sum: sha256.New()}
 	b.all = io.MultiWriter(b.to, b.sum)
 	if _, err := io.WriteString(b.all, vmBackupMagic); err != nil {
 		return nil, err
 	}
-	return b, b.WriteMessage(h)
+	return b, b.writeMessage(h)
 }
 
-func (b *Writer) WriteMessage(m proto.Message) error {
+func (b *Writer) writeMessage(m proto.Message) error {
 	_, err := protodelim.MarshalTo(b.all, m)
 	return err
 }
 
+// WriteImagePart writes a part of an image.
+func (b *Writer) WriteImagePart(data []byte) error {
+	return b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Image{Image: data}})
+}
+
+// WriteDiskPart writes a part of a disk.
 func (b *Writer) WriteDiskPart(p *blixardv1.DiskData) error {
-	return b.WriteMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Disk{Disk: p}})
+	return b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Disk{Disk: p}})
 }
 
+// WriteFilePart writes a part of a file of a snapshot.
 func (b *Writer) WriteFilePart(p *blixardv1.DiskData) error {
-	return b.WriteMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_File{File: p}})
+	return b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_File{File: p}})
 }
 
+// WriteTrailer completes the backup with the end marker and the checksum.
 func (b *Writer) WriteTrailer() error {
-	err := b.WriteMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_End{End: true}})
+	err := b.writeMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_End{End: true}})
 	if err == nil {
 		_, err = b.to.Write(b.sum.Sum(nil))
 	}
@@ -72,6 +82,7 @@ type Reader struct {
 	inDisk bool // the current snapshot file is the requested disk
 }
 
+// NewReader reads the header of a backup.
 func NewReader(r io.Reader) (*Reader, error) {
 	b := &Reader{r: cluster.NewSummed(r), head: &blixardv1.VMBackup{}}
 	if !b.r.Begins(vmBackupMagic) {

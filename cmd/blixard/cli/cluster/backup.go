@@ -62,11 +62,21 @@ func confirmOverwrite(t *output.Terminal, path string) error {
 	case err != nil: // the write reports any real problem
 		return nil
 	case info.IsDir():
-		return &failure.Failure{Code: failure.ExitUsage, What: path + " is a directory", Why: "a backup is a single file", Next: "blixard cluster backup " + filepath.Join(path, "cluster.backup")}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: path + " is a directory",
+			Why:  "a backup is a single file",
+			Next: "blixard cluster backup " + filepath.Join(path, "cluster.backup"),
+		}
 	case t.Yes:
 		return nil
 	case !t.IsInteractive():
-		return &failure.Failure{Code: failure.ExitConflict, What: path + " exists", Why: "it may be the only good backup of this cluster", Next: "use another file name, or overwrite the file with -y"}
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: path + " exists",
+			Why:  "the file may be the only good backup of this cluster",
+			Next: "use another file name, or overwrite the file with -y",
+		}
 	}
 	return t.Confirm("Overwrite " + path + "?")
 }
@@ -96,12 +106,22 @@ func (*restoreCmd) LocalNode() local.Demand { return local.Demand{NoInit: true} 
 func (c *restoreCmd) Run(s *session.Session) error {
 	f, err := os.Open(c.File)
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read the backup", Why: err.Error(), Next: "use a file written by 'blixard cluster backup'"}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "cannot read the backup",
+			Why:  err.Error(),
+			Next: "use a file written by 'blixard cluster backup'",
+		}
 	}
 	defer f.Close()
 	header, err := backupfile.VerifyCluster(f)
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: "use a complete file written by 'blixard cluster backup'"}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "cannot restore " + c.File,
+			Why:  err.Error(),
+			Next: "use a complete file written by 'blixard cluster backup'",
+		}
 	}
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
@@ -134,10 +154,12 @@ func (c *restoreCmd) Run(s *session.Session) error {
 	}
 	fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %d VMs.\n", m.GetCluster().GetId(), m.GetCluster().GetGeneration(), m.GetVmCount())
 	if m.GetWait().AsDuration() > 0 {
-		fmt.Fprintf(s.Out, "These VMs may still run on other machines, so they start in %s. New VMs start at once.\nIf all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
+		fmt.Fprintf(s.Out, "These VMs may still run on other machines, so they start in %s. New VMs start at once.\n"+
+			"If all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
 			m.GetWait().AsDuration().Round(time.Second))
 	}
-	fmt.Fprintf(s.Out, "On each surviving node of the old cluster:\n  blixard cluster rejoin %s\nfor each new one:\n  blixard node invite\nand for each lost machine:\n  blixard cluster remove --lost NODE\n", ownAddress(m.GetCluster()))
+	fmt.Fprintf(s.Out, "On each surviving node of the old cluster:\n  blixard cluster rejoin %s\nfor each new one:\n  blixard node invite\n"+
+		"and for each lost machine:\n  blixard cluster remove --lost NODE\n", ownAddress(m.GetCluster()))
 	return nil
 }
 
@@ -145,18 +167,22 @@ func (c *restoreCmd) Run(s *session.Session) error {
 func (c *restoreCmd) confirmRestore(t *output.Terminal, h *blixardv1.ClusterBackup) error {
 	if !t.CanConfirm() {
 		why := "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
-			"(2) its leases were not made longer after the backup; (3) it never had only one host, where VMs need no lease. If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
+			"(2) its leases were not made longer after the backup; (3) it never had only one host, where VMs need no lease. " +
+			"If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
 		if c.HostsOff {
 			why = "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
-				"(2) no VM of the old cluster is running on any machine: such a VM would run twice (restart the daemon there, and then 'pgrep blixard-shim' must find nothing)"
+				"(2) no VM of the old cluster is running on any machine: " +
+				"such a VM would run twice (restart the daemon there, and then 'pgrep blixard-shim' must find nothing)"
 		}
 		return &failure.Failure{Code: failure.ExitUsage, What: "a restore needs a confirmation", Why: why,
 			Next: "check all of this, then confirm it with -y"}
 	}
-	fmt.Fprintf(t.Err, "%s contains cluster %s, generation %d: %d VMs on %d nodes, written %s.\nLater changes are lost. You confirm that no server of that cluster will run again",
+	fmt.Fprintf(t.Err, "%s contains cluster %s, generation %d: %d VMs on %d nodes, written %s.\n"+
+		"Later changes are lost. You confirm that no server of that cluster will run again",
 		c.File, h.GetClusterId(), h.GetGeneration(), h.GetVmCount(), len(h.GetNodes()), h.GetCreateTime().AsTime().Local().Format(time.DateTime))
 	if c.HostsOff {
-		fmt.Fprint(t.Err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\nOn each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
+		fmt.Fprint(t.Err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\n"+
+			"On each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
 	} else {
 		fmt.Fprint(t.Err, ",\nthat its leases were not made longer after the backup, and that it never had only one host, where VMs need no lease")
 	}
@@ -181,7 +207,8 @@ func (c *confirmOffCmd) Run(s *session.Session) error {
 	if list := r.GetResponding(); len(list) > 0 {
 		fmt.Fprintf(s.Err, "These respond, and need not be off: %s. VMs that are placed there continue.\n", strings.Join(session.Names(list), ", "))
 	}
-	fmt.Fprint(s.Err, "If one of them still runs a VM, that VM runs twice. On a machine that is on, restart the daemon. Then 'pgrep blixard-shim' must find nothing.\n")
+	fmt.Fprint(s.Err, "If one of them still runs a VM, that VM runs twice. On a machine that is on, restart the daemon. "+
+		"Then 'pgrep blixard-shim' must find nothing.\n")
 	if !s.CanConfirm() {
 		return &failure.Failure{Code: failure.ExitUsage, What: "confirm-off needs a confirmation", Why: "the cluster cannot check these machines",
 			Next: "check them; then blixard cluster confirm-off -y confirms it in a script"}

@@ -39,7 +39,8 @@ func (c *caReplaceCmd) Run(s *session.Session) error {
 		return err
 	}
 	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
-		return &failure.Failure{Code: failure.ExitUsage, What: "the CA can only be replaced on a node", Why: "this client would not accept the servers afterwards",
+		return &failure.Failure{Code: failure.ExitUsage, What: "the CA can only be replaced on a node",
+			Why:  "this client would not accept the servers afterwards",
 			Next: "run 'blixard --context local cluster ca replace' on a server"}
 	}
 	if err := s.Confirm("Replace the CA? All tokens are revoked, and each user must log in again."); err != nil {

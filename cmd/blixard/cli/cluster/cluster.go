@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
+// Cmd is 'blixard cluster'.
 type Cmd struct {
 	Init   initCmd   `cmd:"" help:"Create a cluster with this node as its first member."`
 	Join   joinCmd   `cmd:"" help:"Add this node to an existing cluster."`
@@ -26,6 +27,30 @@ type Cmd struct {
 	Rejoin  rejoinCmd     `cmd:"" help:"Add a surviving node to the restored cluster."`
 
 	Settings settingsCmd `cmd:"" help:"Show or change leases and CPU overcommit."`
+}
+
+// AdvertiseFlag is for commands that make the local cluster open a port.
+type AdvertiseFlag struct {
+	Advertise string `placeholder:"HOST:PORT" help:"Address or DNS name of this node, if it has no port yet (default: its address, port 7946)."`
+}
+
+// NodeFlags configure the node that a command starts if none runs on this machine.
+type NodeFlags struct {
+	Allow      []string `enum:"process,nix" placeholder:"KIND" help:"If this command starts the node: VMs that may run programs on this host (process, nix)."`
+	AllowInput []string `placeholder:"PATH|HOST" help:"If this command starts the node: path or internal server for the inputs of flakes, or any."`
+}
+
+// demand returns the node to start for a command that creates or joins a cluster.
+func (f *NodeFlags) demand() local.Demand {
+	var flags []string
+	for _, kind := range f.Allow {
+		flags = append(flags, "--allow="+kind)
+	}
+	for _, input := range f.AllowInput {
+		flags = append(flags, "--allow-input="+input)
+	}
+	slices.Sort(flags)
+	return local.Demand{Policy: local.StartAlways, NoInit: true, Flags: flags}
 }
 
 type initCmd struct {
@@ -104,7 +129,8 @@ func (c *statusCmd) Run(s *session.Session) error {
 			fmt.Fprintf(s.Out, "\nRevision: %d of %d, state %s", m.GetRevision(), st.GetCommittedRevision(), cmp.Or(st.GetStateHash(), "-"))
 		}
 		if st.GetCaExpireTime() != nil {
-			fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s", output.Date(st.CertificateExpireTime), output.Date(st.CaExpireTime))
+			fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s", output.Date(st.CertificateExpireTime),
+				output.Date(st.CaExpireTime))
 		}
 		fmt.Fprintf(s.Out, "\n%s\n\n", output.OneLine(st.GetMessage()))
 		if len(st.GetNodes()) == 0 {
@@ -115,30 +141,6 @@ func (c *statusCmd) Run(s *session.Session) error {
 		return s.Print(m, serverTable(st.GetNodes()))
 	}
 	return s.Print(m, nodeTable(st.GetNodes()...))
-}
-
-// AdvertiseFlag is for commands that make the local cluster open a port.
-type AdvertiseFlag struct {
-	Advertise string `placeholder:"HOST:PORT" help:"Address or DNS name of this node, if it has no port yet (default: its address, port 7946)."`
-}
-
-// NodeFlags configure the node that a command starts if none runs on this machine.
-type NodeFlags struct {
-	Allow      []string `enum:"process,nix" placeholder:"KIND" help:"If this command starts the node: VMs that may run programs on this host (process, nix)."`
-	AllowInput []string `placeholder:"PATH|HOST" help:"If this command starts the node: path or internal server for the inputs of flakes, or any."`
-}
-
-// demand returns the node to start for a command that creates or joins a cluster.
-func (f *NodeFlags) demand() local.Demand {
-	var flags []string
-	for _, kind := range f.Allow {
-		flags = append(flags, "--allow="+kind)
-	}
-	for _, input := range f.AllowInput {
-		flags = append(flags, "--allow-input="+input)
-	}
-	slices.Sort(flags)
-	return local.Demand{Policy: local.StartAlways, NoInit: true, Flags: flags}
 }
 
 // serverTable lists servers with the few fields that a host stores about them.

@@ -17,7 +17,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// drainTimeout is the default --timeout of a drain. Each of many moves can take a stop grace period
+// drainTimeout is the default --timeout of a drain. Each of many migrations can take a stop grace period
 // and a boot.
 const drainTimeout = time.Hour
 
@@ -88,7 +88,7 @@ func (c *nodeDrainCmd) dryRun(s *session.Session, names []string) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(r, moveTable(r.GetMoves(), names))
+	return s.Print(r, drainPlanTable(r.GetMoves(), names))
 }
 
 type nodeRestoreCmd struct {
@@ -118,27 +118,27 @@ func awaitDrains(s *session.Session, names []string) map[string]*drainState {
 	for _, name := range names {
 		all[name] = &drainState{last: "nothing yet"}
 	}
-	var said output.Throttle
-	for pause := 50 * time.Millisecond; ; pause = min(pause*3/2, time.Second) {
-		var under []string
+	var throttle output.Throttle
+	for interval := 50 * time.Millisecond; ; interval = min(interval*3/2, time.Second) {
+		var pending []string
 		for _, name := range names {
 			if d := all[name]; !d.done && d.err == nil {
 				pollDrain(s, name, d)
 			}
 			if d := all[name]; !d.done && d.err == nil {
-				under = append(under, name+": "+d.last)
+				pending = append(pending, name+": "+d.last)
 			}
 		}
-		if len(under) == 0 {
+		if len(pending) == 0 {
 			return all
 		}
-		text := strings.Join(under, " | ")
+		text := strings.Join(pending, " | ")
 		p.Set("draining %s (%ds)", text, int(time.Since(start).Seconds()))
-		if !p.IsVisible() && said.ShouldPrint(text, time.Now()) {
+		if !p.IsVisible() && throttle.ShouldPrint(text, time.Now()) {
 			fmt.Fprintf(s.Err, "draining %s\n", text)
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(interval):
 			continue
 		case <-s.Context().Done():
 		}
@@ -165,7 +165,11 @@ func pollDrain(s *session.Session, name string, d *drainState) {
 	n, err := getNode(s, name)
 	switch {
 	case err == nil && n.GetSpec().GetDrain() == nil:
-		d.err = &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("node %s is not drained any more", name), Why: "the node was restored during the drain"}
+		d.err = &failure.Failure{
+			Code: failure.ExitConflict,
+			What: fmt.Sprintf("node %s is not drained any more", name),
+			Why:  "the node was restored during the drain",
+		}
 	case err == nil:
 		d.seen, d.last, d.done = n, drainText(n), true
 		for _, m := range n.GetStatus().GetDrain().GetMoves() {
@@ -192,15 +196,15 @@ func isFinalStep(s blixardv1.DrainStep) bool {
 // drainText returns the progress of a drain in one line.
 func drainText(n *blixardv1.Node) string {
 	moved := int(n.GetStatus().GetDrain().GetMovedVms())
-	by, left := map[blixardv1.DrainStep][]string{}, 0
+	byStep, remaining := map[blixardv1.DrainStep][]string{}, 0
 	for _, m := range n.GetStatus().GetDrain().GetMoves() {
-		by[m.GetStep()] = append(by[m.GetStep()], m.GetVm())
+		byStep[m.GetStep()] = append(byStep[m.GetStep()], m.GetVm())
 		switch m.GetStep() {
 		case blixardv1.DrainStep_DRAIN_STEP_MOVING, blixardv1.DrainStep_DRAIN_STEP_NEXT, blixardv1.DrainStep_DRAIN_STEP_WAITS:
-			left++
+			remaining++
 		}
 	}
-	text := fmt.Sprintf("%d of %d moved", moved, moved+left)
+	text := fmt.Sprintf("%d of %d moved", moved, moved+remaining)
 	for _, w := range []struct {
 		step blixardv1.DrainStep
 		word string
@@ -209,7 +213,7 @@ func drainText(n *blixardv1.Node) string {
 		{blixardv1.DrainStep_DRAIN_STEP_STOPPING, "stopping"},
 		{blixardv1.DrainStep_DRAIN_STEP_WAITS, "no other host for"},
 	} {
-		if names := by[w.step]; len(names) > 0 {
+		if names := byStep[w.step]; len(names) > 0 {
 			text += "; " + w.word + " " + abbreviateNames(names)
 		}
 	}
@@ -218,9 +222,9 @@ func drainText(n *blixardv1.Node) string {
 
 // abbreviateNames lists the first few names and counts the rest.
 func abbreviateNames(names []string) string {
-	const most = 4
-	if len(names) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	const limit = 4
+	if len(names) > limit {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 	}
 	return strings.Join(names, ", ")
 }
@@ -267,7 +271,7 @@ func checkDrained(n *blixardv1.Node) error {
 		Next: fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node restore %s", name, name)}
 }
 
-func moveTable(moves []*blixardv1.DrainMove, nodes []string) output.Table {
+func drainPlanTable(moves []*blixardv1.DrainMove, nodes []string) output.Table {
 	t := output.Table{Head: []string{"VM", "FROM", "STEP", "TO", "WHY"}}
 	has := map[string]bool{}
 	for _, m := range moves {

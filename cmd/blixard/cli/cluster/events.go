@@ -17,6 +17,7 @@ import (
 // errShown ends a watch without --follow after the existing events.
 var errShown = errors.New("all is shown")
 
+// EventsCmd is 'blixard events'.
 type EventsCmd struct {
 	Follow bool   `short:"f" help:"Show new events as they occur."`
 	VM     string `name:"vm" placeholder:"NAME" help:"Only events of this VM." predictor:"vm"`
@@ -33,12 +34,13 @@ func (c *EventsCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	use := w.Context()
+	ctx := w.Context()
 	if c.Follow {
-		use = s.CommandContext()
+		ctx = s.CommandContext()
 	}
 	shown := 0
-	err = w.FollowChanges(use, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}, Name: c.VM, Node: c.Node, Revision: revision}, func(step *blixardv1.WatchResponse, since uint64) error {
+	err = w.FollowChanges(ctx, &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_EVENT}, Name: c.VM, Node: c.Node,
+		Revision: revision}, func(step *blixardv1.WatchResponse, since uint64) error {
 		for _, e := range step.Events {
 			if e.GetTime().AsTime().UnixNano() < from || e.Revision <= since {
 				continue
@@ -89,16 +91,16 @@ func explainNoEvents(w *session.Watch, name string) error {
 }
 
 func eventLine(e *blixardv1.Event) string {
-	about := e.GetVm()
-	if n := e.GetNode(); n != "" && about != "" {
-		about += " on " + n
+	subject := e.GetVm()
+	if n := e.GetNode(); n != "" && subject != "" {
+		subject += " on " + n
 	} else if n != "" {
-		about = n
+		subject = n
 	}
-	who := ""
+	principal := ""
 	if p := e.GetPrincipal(); p != "" {
-		who = "  (" + p + ")"
+		principal = "  (" + p + ")"
 	}
 	return fmt.Sprintf("%s  %6d  %-16s  %-20s  %s%s", e.GetTime().AsTime().Local().Format("2006-01-02 15:04:05"),
-		e.GetRevision(), e.GetType(), about, e.GetMessage(), who)
+		e.GetRevision(), e.GetType(), subject, e.GetMessage(), principal)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// LoginCmd spends the invitation of a user.
+// LoginCmd is 'blixard login', which spends the invitation of a user.
 type LoginCmd struct {
 	Token string `arg:"" help:"Token from 'blixard user invite', or - for standard input."`
 	Name  string `help:"Name of the new context (default USER@CLUSTER)."`
@@ -57,7 +57,8 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	if err := store.Add(name, pending, l); err != nil {
 		return err
 	}
-	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", output.OneLine(l.User), roleText(r.User.GetRole()), name))
+	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", output.OneLine(l.User),
+		roleText(r.User.GetRole()), name))
 }
 
 // ContextCmd manages the user's logins.

@@ -9,6 +9,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// NetworkCmd is 'blixard network'.
 type NetworkCmd struct {
 	Create networkCreateCmd `cmd:"" help:"Create a network: a bridge on each host and a pool of addresses."`
 	Get    networkGetCmd    `cmd:"" help:"Show a network and the addresses of its VMs."`
@@ -44,7 +45,8 @@ func networkTable(list ...*blixardv1.Network) output.Table {
 	t := output.Table{Head: []string{"NAME", "CIDR", "GATEWAY", "BRIDGE", "DNS", "AGE"}}
 	for _, n := range list {
 		t.AddRow(n.GetName(),
-			n.GetName(), n.GetSpec().GetCidr(), n.GetSpec().GetGateway(), n.GetSpec().GetBridge(), strings.Join(n.GetSpec().GetDns(), " "), output.Age(n.GetCreateTime()),
+			n.GetName(), n.GetSpec().GetCidr(), n.GetSpec().GetGateway(), n.GetSpec().GetBridge(), strings.Join(n.GetSpec().GetDns(), " "),
+			output.Age(n.GetCreateTime()),
 		)
 	}
 	return t

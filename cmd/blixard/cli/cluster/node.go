@@ -13,6 +13,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// NodeCmd is 'blixard node'.
 type NodeCmd struct {
 	List     nodeListCmd       `cmd:"" aliases:"ls" help:"List nodes."`
 	Get      nodeGetCmd        `cmd:"" help:"Show a node."`
@@ -121,9 +122,9 @@ func (c *nodeLabelCmd) Run(s *session.Session) error {
 }
 
 // changeNodes requests a change of each node, and prints the nodes.
-func changeNodes(s *session.Session, names []string, ask func(id, name string) (*blixardv1.Node, error)) error {
+func changeNodes(s *session.Session, names []string, request func(id, name string) (*blixardv1.Node, error)) error {
 	return s.ChangeAll(names, nil, func(id, name string) (*session.Change, error) {
-		r, err := ask(id, name)
+		r, err := request(id, name)
 		if err != nil {
 			return nil, err
 		}

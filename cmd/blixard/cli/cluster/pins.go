@@ -48,7 +48,8 @@ func showPins(s *session.Session, p *blixardv1.Pins) error {
 	if l := p.GetLock(); l != nil {
 		t.Notes = append(t.Notes, fmt.Sprintf("Locked by sha256:%s (%s).", l.GetDigest(), output.Bytes(l.GetSizeBytes())))
 	} else {
-		t.Notes = append(t.Notes, "Not locked: the first build of each VM locks the newest versions for that VM. 'blixard cluster pins set --lock FILE' locks them for all VMs.")
+		t.Notes = append(t.Notes, "Not locked: the first build of each VM locks the newest versions for that VM. "+
+			"'blixard cluster pins set --lock FILE' locks them for all VMs.")
 	}
 	return s.Print(p, t)
 }
@@ -74,7 +75,7 @@ func listPins(p *blixardv1.Pins) []pin {
 
 // pinsSetCmd changes the given pins. An empty reference restores the default.
 type pinsSetCmd struct {
-	File           string  `short:"f" placeholder:"FILE" help:"YAML file with nixpkgs, flake_parts, microvm, modules and lock. Missing keys get their default." predictor:"file"`
+	File           string  `short:"f" placeholder:"FILE" help:"${pins_file_help}" predictor:"file"`
 	Nixpkgs        *string `placeholder:"FLAKE" help:"Flake reference of nixpkgs (default: its unstable branch)."`
 	FlakeParts     *string `placeholder:"FLAKE" help:"Flake reference of flake-parts."`
 	Microvm        *string `placeholder:"FLAKE" help:"Flake reference of microvm.nix."`
@@ -84,7 +85,11 @@ type pinsSetCmd struct {
 
 func (c *pinsSetCmd) Run(s *session.Session) error {
 	if *c == (pinsSetCmd{}) {
-		return &failure.Failure{Code: failure.ExitUsage, What: "nothing to change", Next: "use references such as --nixpkgs github:NixOS/nixpkgs/nixos-25.11, --lock FILE, or -f FILE for all pins"}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "nothing to change",
+			Next: "use references such as --nixpkgs github:NixOS/nixpkgs/nixos-25.11, --lock FILE, or -f FILE for all pins",
+		}
 	}
 	if c.File != "" && *c != (pinsSetCmd{File: c.File}) {
 		return failure.Usagef("-f replaces all pins, and cannot be combined with other flags")

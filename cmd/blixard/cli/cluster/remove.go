@@ -30,7 +30,12 @@ func (c *removeCmd) Run(s *session.Session) error {
 	c.Lost = c.Lost || c.Evict
 	switch {
 	case c.Off && !c.Lost:
-		return &failure.Failure{Code: failure.ExitUsage, What: "--off needs --lost", Why: "a node whose machine is off is removed as lost", Next: "blixard cluster remove --lost --off " + c.Name}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "--off needs --lost",
+			Why:  "a node whose machine is off is removed as lost",
+			Next: "blixard cluster remove --lost --off " + c.Name,
+		}
 	case c.Lost:
 		n, err := c.confirmLost(s)
 		if err != nil {
@@ -58,7 +63,8 @@ func (c *removeCmd) Run(s *session.Session) error {
 			if s.Format.IsTable() {
 				fmt.Fprintf(s.Out, "Node %s is removed\n", c.Name)
 				if k := n.GetStatus().GetVmCount(); k > 0 && !c.Off {
-					fmt.Fprintf(s.Out, "%d of its VMs may still run on its machine, and are shown on %s until they have ended.\nIf the machine is off: blixard node confirm-off %s\n", k, n.GetName(), n.GetName())
+					fmt.Fprintf(s.Out, "%d of its VMs may still run on its machine, and are shown on %s until they have ended.\n"+
+						"If the machine is off: blixard node confirm-off %s\n", k, n.GetName(), n.GetName())
 				}
 				return nil
 			}
@@ -86,6 +92,7 @@ func printTokensOf(s *session.Session, node, outcome string) error {
 // awaitRemoved waits until a leaving server no longer votes, so that its machine can be switched
 // off. The removal of a host is complete at once.
 func awaitRemoved(s *session.Session, n *blixardv1.Node) error {
+	isServer := func(m *blixardv1.Node) bool { return m.GetUid() == n.GetUid() && m.GetStatus().GetServer() }
 	p := s.NewProgress()
 	defer p.Clear()
 	for start := time.Now(); ; {
@@ -93,24 +100,23 @@ func awaitRemoved(s *session.Session, n *blixardv1.Node) error {
 		now, err := s.API.Node.GetNode(ctx, &blixardv1.GetNodeRequest{Name: n.GetName()})
 		cancel()
 		switch {
-		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && (now.GetUid() != n.GetUid() || !now.GetStatus().GetServer()):
+		case connect.CodeOf(err) == connect.CodeNotFound, err == nil && !isServer(now):
 			return nil
 		case connect.CodeOf(err) == connect.CodeUnauthenticated: // the removal has revoked the caller
 			return nil
 		case err != nil:
 			// The call fails if it goes to the removed server, which no longer follows the cluster.
-			if c, err := getCluster(s); err == nil && c.GetRevision() >= n.GetRevision() && !slices.ContainsFunc(c.GetStatus().GetNodes(), func(m *blixardv1.Node) bool {
-				return m.GetUid() == n.GetUid() && m.GetStatus().GetServer()
-			}) {
+			if c, err := getCluster(s); err == nil && c.GetRevision() >= n.GetRevision() && !slices.ContainsFunc(c.GetStatus().GetNodes(), isServer) {
 				return nil
 			}
 		}
-		p.Set("remove %s: it leaves the group of servers (%ds)", n.GetName(), int(time.Since(start).Seconds()))
+		p.Set("remove %s: the node leaves the group of servers (%ds)", n.GetName(), int(time.Since(start).Seconds()))
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-s.Context().Done():
-			f := &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("remove %s: not done within %s; the cluster continues", n.GetName(), s.TimeLimit()),
-				Why: "a majority of the servers must agree to the removal", Next: "blixard cluster status"}
+			f := &failure.Failure{Code: failure.ExitTimeout,
+				What: fmt.Sprintf("remove %s: not done within %s; the cluster continues", n.GetName(), s.TimeLimit()),
+				Why:  "a majority of the servers must agree to the removal", Next: "blixard cluster status"}
 			if errors.Is(s.Context().Err(), context.Canceled) {
 				f.Code, f.What = failure.ExitInterrupted, fmt.Sprintf("remove %s: interrupted; the cluster continues", n.GetName())
 			}
@@ -160,7 +166,8 @@ func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
 
 // warnOff prints the risk of confirming that a machine is off.
 func warnOff(t *output.Terminal, name string) {
-	fmt.Fprintf(t.Err, "You confirm that the machine of %s is off, or was switched off or rebooted since it last responded.\nIf it was not, VMs that still run there run twice.\n", name)
+	fmt.Fprintf(t.Err, "You confirm that the machine of %s is off, or was switched off or rebooted since it last responded.\n"+
+		"If it was not, VMs that still run there run twice.\n", name)
 }
 
 // awaitUnreachable returns a node once it no longer responds. A machine that was just switched off
@@ -173,13 +180,14 @@ func awaitUnreachable(s *session.Session, name string, wait bool) (*blixardv1.No
 	}
 	p := s.NewProgress()
 	defer p.Clear()
-	patience := 4 * settings.GetRenew().AsDuration()
+	maxWait := 4 * settings.GetRenew().AsDuration()
 	for start := time.Now(); ; {
 		n, err := getNode(s, name)
 		if err != nil {
 			return nil, err
 		}
-		if phase := n.GetStatus().GetPhase(); phase == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE || phase == blixardv1.NodePhase_NODE_PHASE_LOST || !wait || time.Since(start) > patience {
+		phase := n.GetStatus().GetPhase()
+		if phase == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE || phase == blixardv1.NodePhase_NODE_PHASE_LOST || !wait || time.Since(start) > maxWait {
 			return n, nil
 		}
 		p.Set("%s responded a few seconds ago: waiting until it stops responding (%ds)", name, int(time.Since(start).Seconds()))

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/alecthomas/kong"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
@@ -15,16 +17,15 @@ import (
 	"github.com/blixard/blixard/vmm/driver/kvm"
 )
 
-// ServeCmd is serve's flags. Each may be in the file, in the environment, or
-// here; the later wins.
+// ServeCmd is 'blixard serve'. A flag overrides the environment, which overrides the configuration file.
 type ServeCmd struct {
 	Config     string            `short:"c" env:"BLIXARD_CONFIG" placeholder:"FILE" help:"Configuration file (TOML)."`
 	Name       string            `env:"BLIXARD_NAME" help:"Name of the node (default: the host name)."`
-	DataDir    string            `env:"BLIXARD_DATA_DIR" placeholder:"DIR" help:"Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root)."`
-	RunDir     string            `env:"BLIXARD_RUN_DIR" placeholder:"DIR" help:"Directory for sockets and runtime files; use a short path in memory (default /run/blixard)."`
+	DataDir    string            `env:"BLIXARD_DATA_DIR" placeholder:"DIR" help:"${data_dir_help}"`
+	RunDir     string            `env:"BLIXARD_RUN_DIR" placeholder:"DIR" help:"${run_dir_help}"`
 	Cache      string            `env:"BLIXARD_CACHE_DIR" placeholder:"DIR" help:"Directory for files that can be recreated (default DATA_DIR/cache)."`
-	Listen     string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on (default: that of invite or join, or 127.0.0.1:7946). With none, only invite and join open a port."`
-	Advertise  string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"Address or DNS name that other nodes use to reach this one (default: --listen)."`
+	Listen     string            `env:"BLIXARD_LISTEN" placeholder:"HOST:PORT" help:"${listen_help}"`
+	Advertise  string            `env:"BLIXARD_ADVERTISE" placeholder:"HOST:PORT" help:"${advertise_help}"`
 	Moved      bool              `env:"BLIXARD_MOVED" help:"Confirm that this server has a new address and is not a copy, if the others have no quorum."`
 	Servers    []string          `env:"BLIXARD_MOVED_SERVERS" placeholder:"HOST:PORT" help:"New addresses of the servers, if they have moved too."`
 	Role       []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
@@ -33,18 +34,33 @@ type ServeCmd struct {
 	Disk       uint64            `env:"BLIXARD_DISK_MIB" placeholder:"MIB" help:"Disk space available to VMs, in MiB (default: the free space)."`
 	Label      map[string]string `env:"BLIXARD_LABELS" mapsep:"," placeholder:"KEY=VALUE" help:"Label that VMs can require. Repeatable."`
 	Device     []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device for VMs, bound to vfio-pci (gpu=0000:65:00.0). Repeatable."`
-	Cgroup     string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root)."`
-	VMUsers    string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root)."`
+	Cgroup     string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"${cgroup_help}"`
+	VMUsers    string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"${vm_users_help}"`
 	Jailer     string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root)."`
-	KVM        string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto)."`
+	KVM        string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"${kvm_help}"`
 	Nix        string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that builds NixOS VMs (default: nix in PATH)."`
-	Allow      []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`
+	Allow      []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"${allow_help}"`
 	NoInit     bool              `hidden:"" help:"With --listen none: do not create a cluster."`
 	AllowPath  []string          `env:"BLIXARD_ALLOW_PATHS" placeholder:"DIR" help:"Directory that VMs may share. Repeatable."`
-	AllowInput []string          `env:"BLIXARD_ALLOW_INPUTS" placeholder:"PATH|HOST" help:"Path or internal server that flakes may use as an input, or any. Repeatable."`
-	Registry   []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"Registry that may have a private address, and may lack TLS. Repeatable."`
+	AllowInput []string          `env:"BLIXARD_ALLOW_INPUTS" placeholder:"PATH|HOST" help:"${allow_input_help}"`
+	Registry   []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"${registry_help}"`
 	LogLevel   string            `env:"BLIXARD_LOG_LEVEL" placeholder:"LEVEL" help:"Log level: debug, info, warn or error (default info)."`
 	LogFormat  string            `env:"BLIXARD_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json (default text)."`
+}
+
+// LongHelp has the help texts that don't fit in the line of their flag.
+var LongHelp = kong.Vars{
+	"data_dir_help":    "Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root).",
+	"run_dir_help":     "Directory for sockets and runtime files; use a short path in memory (default /run/blixard).",
+	"listen_help":      "Address to listen on (default: that of invite or join, or 127.0.0.1:7946). With none, only invite and join open a port.",
+	"advertise_help":   "Address or DNS name that other nodes use to reach this one (default: --listen).",
+	"cgroup_help":      "Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root).",
+	"vm_users_help":    "User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root).",
+	"kvm_help":         "Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto).",
+	"allow_help":       "VMs that may run programs on this host: process, nix or both (default: neither).",
+	"allow_input_help": "Path or internal server that flakes may use as an input, or any. Repeatable.",
+	"registry_help":    "Registry that may have a private address, and may lack TLS. Repeatable.",
+	"pins_file_help":   "YAML file with nixpkgs, flake_parts, microvm, modules and lock. Missing keys get their default.",
 }
 
 func (c *ServeCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {

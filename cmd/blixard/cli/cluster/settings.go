@@ -28,15 +28,15 @@ type SettingsFlags struct {
 	LayerOvercommit *float64       `placeholder:"10" help:"GiB of writable layers allowed per GiB of disk (default 10)."`
 }
 
-// toSettings returns the settings in the flags, which will override those in over. If the lease is
+// toSettings returns the settings in the flags, which will override those in current. If the lease is
 // too short, the error suggests a valid command.
-func (f *SettingsFlags) toSettings(command string, over *blixardv1.Settings) (*blixardv1.Settings, error) {
+func (f *SettingsFlags) toSettings(command string, current *blixardv1.Settings) (*blixardv1.Settings, error) {
 	s := &blixardv1.Settings{}
 	for _, given := range []struct {
-		flag  string
-		value *time.Duration
-		field **durationpb.Duration
-		most  string
+		flag   string
+		value  *time.Duration
+		field  **durationpb.Duration
+		bounds string
 	}{
 		{"--lease", f.Lease, &s.Lease, "1s to 1h"}, {"--renew", f.Renew, &s.Renew, "100ms to 1m"}, {"--long-lease", f.LongLease, &s.LongLease, "10s to 24h"},
 		{"--max-vm-lease", f.MaxVMLease, &s.MaxVmLease, "1s to 1h"},
@@ -44,7 +44,7 @@ func (f *SettingsFlags) toSettings(command string, over *blixardv1.Settings) (*b
 		switch {
 		case given.value == nil:
 		case *given.value <= 0:
-			return nil, failure.Usagef("%s %s is out of range: want %s", given.flag, durationAsTyped(*given.value), given.most)
+			return nil, failure.Usagef("%s %s is out of range: want %s", given.flag, durationAsTyped(*given.value), given.bounds)
 		default:
 			*given.field = durationpb.New(*given.value)
 		}
@@ -59,7 +59,7 @@ func (f *SettingsFlags) toSettings(command string, over *blixardv1.Settings) (*b
 			return nil, failure.Usagef("--layer-overcommit %v is out of range: want a number from 1 to 100", *f.LayerOvercommit)
 		}
 	}
-	lease, renew := over.GetLease().AsDuration(), over.GetRenew().AsDuration()
+	lease, renew := current.GetLease().AsDuration(), current.GetRenew().AsDuration()
 	if s.Lease != nil {
 		lease = s.Lease.AsDuration()
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
+// TokenCmd is 'blixard token'.
 type TokenCmd struct {
 	Create tokenCreateCmd `cmd:"" help:"Create an API token, and print it."`
 	List   tokenListCmd   `cmd:"" aliases:"ls" help:"List API tokens and open invitations."`

@@ -32,7 +32,11 @@ func (c *nodeTopCmd) Run(s *session.Session) error {
 		})
 		for _, name := range c.Names {
 			if !slices.ContainsFunc(nodes, func(n *blixardv1.Node) bool { return n.GetName() == name }) {
-				return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("found no host named %q", name), Next: "'blixard node list' shows the nodes"}
+				return nil, &failure.Failure{
+					Code: failure.ExitNotFound,
+					What: fmt.Sprintf("found no host named %q", name),
+					Next: "'blixard node list' shows the nodes",
+				}
 			}
 		}
 		stats, err := s.API.Guest.ListVMStats(s.Context(), &blixardv1.ListVMStatsRequest{})

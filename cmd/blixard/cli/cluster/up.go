@@ -41,7 +41,8 @@ func (c *UpCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) (
 		}
 		flags = append(flags, "--allow-path", path)
 	}
-	d, err := local.OpenDevCluster(local.DevConfig{Size: c.Nodes, Dir: c.Dir, Keep: c.Keep, Lease: c.Lease, Flags: append(flags, c.ServeFlag...)}, session.LocalOutput(t))
+	d, err := local.OpenDevCluster(local.DevConfig{Size: c.Nodes, Dir: c.Dir, Keep: c.Keep, Lease: c.Lease, Flags: append(flags, c.ServeFlag...)},
+		session.LocalOutput(t))
 	if err != nil {
 		return err
 	}

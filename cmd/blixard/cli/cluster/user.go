@@ -10,26 +10,16 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
-	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// UserCmd is 'blixard user'.
 type UserCmd struct {
 	Invite  userInviteCmd  `cmd:"" help:"Print the command with which a user logs in."`
 	List    userListCmd    `cmd:"" aliases:"ls" help:"List users."`
 	SetRole userSetRoleCmd `cmd:"" help:"Change the role of a user."`
 	Remove  userRemoveCmd  `cmd:"" aliases:"rm" help:"Remove a user, and revoke the tokens that the user has created."`
 }
-
-type AuthCmd struct {
-	CanI authCanICmd `cmd:"" name:"can-i" help:"Show whether you have a right, and why."`
-}
-
-func parseRole(name string) blixardv1.Role {
-	return blixardv1.Role(blixardv1.Role_value["ROLE_"+strings.ToUpper(name)])
-}
-
-func roleText(r blixardv1.Role) string { return output.KebabCase(r.String(), "ROLE_") }
 
 type userInviteCmd struct {
 	Name string        `arg:"" help:"Name of the user. The login replaces the key of an existing user."`
@@ -55,14 +45,6 @@ func (c *userInviteCmd) Run(s *session.Session) error {
 	return printToken(s, &blixardv1.CreateTokenRequest{
 		Kind: blixardv1.TokenKind_TOKEN_KIND_USER, Name: c.Name, Role: role, Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
 	}, note+"Send this line to "+c.Name+", who can use it once:", "blixard login ")
-}
-
-func userTable(users ...*blixardv1.User) output.Table {
-	tab := output.Table{Head: []string{"NAME", "ROLE", "AGE"}, Wide: []string{"KEY"}}
-	for _, u := range users {
-		tab.AddRow(u.Name, u.Name, roleText(u.Role), output.Age(u.CreateTime), cmp.Or(u.Key, "-"))
-	}
-	return tab
 }
 
 type userListCmd struct{}
@@ -107,22 +89,16 @@ func (c *userRemoveCmd) Run(s *session.Session) error {
 	})
 }
 
-type authCanICmd struct {
-	Verb string `arg:"" help:"view, operate, edit, exec, reach-host or administer."`
+func userTable(users ...*blixardv1.User) output.Table {
+	tab := output.Table{Head: []string{"NAME", "ROLE", "AGE"}, Wide: []string{"KEY"}}
+	for _, u := range users {
+		tab.AddRow(u.Name, u.Name, roleText(u.Role), output.Age(u.CreateTime), cmp.Or(u.Key, "-"))
+	}
+	return tab
 }
 
-func (c *authCanICmd) Run(s *session.Session) error {
-	r, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: c.Verb})
-	if err != nil {
-		return err
-	}
-	m, answer := r, "no"
-	if m.Allowed {
-		answer = "yes"
-	}
-	err = s.PrintText(m, answer, fmt.Sprintf("%s: %s has the role %s, and '%s' requires at least %s\n", answer, m.Principal, roleText(m.Role), c.Verb, roleText(m.RequiredRole)))
-	if err == nil && !m.Allowed {
-		return failure.ProgramExit(failure.ExitDenied)
-	}
-	return err
+func parseRole(name string) blixardv1.Role {
+	return blixardv1.Role(blixardv1.Role_value["ROLE_"+strings.ToUpper(name)])
 }
+
+func roleText(r blixardv1.Role) string { return output.KebabCase(r.String(), "ROLE_") }

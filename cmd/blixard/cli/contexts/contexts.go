@@ -115,7 +115,12 @@ func (s Store) Add(name, dir string, l Login) error {
 	old, err := s.Read(name)
 	_, statErr := os.Stat(s.Path(name))
 	if !validName.MatchString(name) || statErr == nil && (err != nil || old.User != l.User || old.Cluster != l.Cluster) {
-		return &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("the context can't be named %q", name), Why: "the name is in use or invalid", Next: "repeat the command with another --name"}
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: fmt.Sprintf("the context can't be named %q", name),
+			Why:  "the name is in use or invalid",
+			Next: "repeat the command with another --name",
+		}
 	}
 	b, _ := json.MarshalIndent(l, "", "  ") // only strings
 	if err := os.WriteFile(filepath.Join(dir, loginFile), append(b, '\n'), 0o600); err != nil {

@@ -19,9 +19,10 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-// startPatience is how long a deploy waits for each VM that was built.
-const startPatience = 15 * time.Minute
+// startTimeout is how long a deploy waits for each VM that was built.
+const startTimeout = 15 * time.Minute
 
+// DeployCmd is 'blixard deploy'.
 type DeployCmd struct {
 	Flake     string            `arg:"" optional:"" default:"." help:"Directory or reference of the flake (default: this directory)." predictor:"file"`
 	On        map[string]string `placeholder:"KEY=VALUE" help:"Label that the hosts of all VMs must have. Repeatable."`
@@ -61,13 +62,13 @@ func (c *DeployCmd) Run(s *session.Session) (err error) {
 	if err != nil {
 		return err
 	}
-	out, forPeople := s.Err, s.Format.IsTable()
-	if forPeople {
+	out, isTable := s.Err, s.Format.IsTable()
+	if isTable {
 		out = s.Out
 	}
 	printPlan(out, plan)
 	switch {
-	case !slices.ContainsFunc(plan, (*deployStep).changesCluster):
+	case !slices.ContainsFunc(plan, (*step).changesCluster):
 		fmt.Fprintln(out, "Nothing to change.")
 	case !c.DryRun:
 		if err := c.applyPlan(s, plan, local); err != nil {
@@ -77,13 +78,13 @@ func (c *DeployCmd) Run(s *session.Session) (err error) {
 	case local == nil:
 		err = c.validatePlan(s, plan)
 	}
-	if forPeople || err != nil {
+	if isTable || err != nil {
 		return err
 	}
 	return showDeployed(s, plan)
 }
 
-func showDeployed(s *session.Session, plan []*deployStep) error {
+func showDeployed(s *session.Session, plan []*step) error {
 	list := &blixardv1.ListVMsResponse{}
 	for _, st := range plan {
 		if st.spec != nil && st.vm != nil {
@@ -115,7 +116,8 @@ func (c *DeployCmd) checkFleet(e draft.EvaluatedFlake) error {
 	case c.Fleet != "" && vmspec.ValidateName(c.Fleet) != nil:
 		return failure.Usagef("the name of the fleet is %q: use lowercase letters, digits and hyphens", c.Fleet)
 	case c.Prune && c.Fleet == "":
-		return &failure.Failure{Code: failure.ExitUsage, What: "--prune needs a name for the fleet", Why: "without one, a flake would delete the VMs of other flakes",
+		return &failure.Failure{Code: failure.ExitUsage, What: "--prune needs a name for the fleet",
+			Why:  "without one, a flake would delete the VMs of other flakes",
 			Next: `set blixard.fleet = "NAME" in the flake, or use --fleet NAME`}
 	case len(e.Vms) == 0 && e.Fleet == "":
 		return &failure.Failure{Code: failure.ExitNotFound, What: "the flake " + c.Flake + " has no VMs",
@@ -124,7 +126,7 @@ func (c *DeployCmd) checkFleet(e draft.EvaluatedFlake) error {
 	return nil
 }
 
-func (c *DeployCmd) applyPlan(s *session.Session, plan []*deployStep, local *localNix) error {
+func (c *DeployCmd) applyPlan(s *session.Session, plan []*step, local *localNix) error {
 	if err := s.Confirm("Deploy?"); err != nil {
 		return err
 	}
@@ -144,7 +146,7 @@ func (c *DeployCmd) applyPlan(s *session.Session, plan []*deployStep, local *loc
 		return err
 	}
 	for _, st := range plan { // VMs to prune are last
-		s.RenewTimeout(startPatience)
+		s.RenewTimeout(startTimeout)
 		if err := activateStep(s, st); err != nil {
 			fmt.Fprintf(s.Err, "The deploy has stopped at %s. The VMs after it in the plan were not restarted or deleted.\n", st.name)
 			return err
@@ -154,7 +156,7 @@ func (c *DeployCmd) applyPlan(s *session.Session, plan []*deployStep, local *loc
 }
 
 // submitSpec creates or updates a VM. An update fails if a user has changed the VM since the plan.
-func (c *DeployCmd) submitSpec(s *session.Session, st *deployStep, spec *blixardv1.VMSpec, validateOnly bool) (err error) {
+func (c *DeployCmd) submitSpec(s *session.Session, st *step, spec *blixardv1.VMSpec, validateOnly bool) (err error) {
 	annotations := map[string]string{fleetAnnotation: c.Fleet}
 	var r *blixardv1.VM
 	if st.create {
@@ -174,7 +176,7 @@ func (c *DeployCmd) submitSpec(s *session.Session, st *deployStep, spec *blixard
 	return nil
 }
 
-func (c *DeployCmd) validatePlan(s *session.Session, plan []*deployStep) error {
+func (c *DeployCmd) validatePlan(s *session.Session, plan []*step) error {
 	for _, st := range plan {
 		if st.create || st.update {
 			if err := c.submitSpec(s, st, st.spec, true); err != nil {
@@ -187,9 +189,9 @@ func (c *DeployCmd) validatePlan(s *session.Session, plan []*deployStep) error {
 
 // buildAll has the hosts build all new specs while the VMs run. New VMs come last, because they
 // start as soon as they are built.
-func (c *DeployCmd) buildAll(s *session.Session, plan []*deployStep) error {
+func (c *DeployCmd) buildAll(s *session.Session, plan []*step) error {
 	for _, creates := range []bool{false, true} {
-		var submitted []*deployStep
+		var submitted []*step
 		for _, st := range plan {
 			if creates && st.create || !creates && st.update {
 				if err := c.submitSpec(s, st, st.spec, false); err != nil {
@@ -211,7 +213,7 @@ func (c *DeployCmd) buildAll(s *session.Session, plan []*deployStep) error {
 }
 
 // undoUpdates gives VMs their specs back, so that a later start doesn't run a part of a failed deploy.
-func (c *DeployCmd) undoUpdates(s *session.Session, plan []*deployStep) {
+func (c *DeployCmd) undoUpdates(s *session.Session, plan []*step) {
 	for _, st := range plan {
 		if !st.update || st.vm == st.before {
 			continue
@@ -225,7 +227,7 @@ func (c *DeployCmd) undoUpdates(s *session.Session, plan []*deployStep) {
 }
 
 // activateStep restarts or deletes a VM if the plan says so, and waits for the result.
-func activateStep(s *session.Session, st *deployStep) (err error) {
+func activateStep(s *session.Session, st *step) (err error) {
 	what, goal, r := "start", []blixardv1.VMCondition{session.VMStarted}, st.vm
 	if st.spec.GetHealth() != nil {
 		goal = append(goal, blixardv1.VMCondition_VM_CONDITION_HEALTHY)

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/nixflake"
 )
 
+// ModulesCmd is 'blixard modules'.
 type ModulesCmd struct{}
 
 func (*ModulesCmd) WritesDirectory() {}

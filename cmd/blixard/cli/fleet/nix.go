@@ -37,7 +37,12 @@ func openLocalNix(program string) (*localNix, error) {
 	b, err := nix.Open(cfg)
 	if err != nil {
 		os.RemoveAll(dir)
-		return nil, &failure.Failure{Code: failure.ExitError, What: "--build-here needs Nix on this machine", Why: err.Error(), Next: "set --nix, or leave out --build-here"}
+		return nil, &failure.Failure{
+			Code: failure.ExitError,
+			What: "--build-here needs Nix on this machine",
+			Why:  err.Error(),
+			Next: "set --nix, or leave out --build-here",
+		}
 	}
 	return &localNix{builder: b, dir: dir}, nil
 }

@@ -23,8 +23,8 @@ import (
 // fleetAnnotation marks the VMs that a deploy has created. The value is the name of the fleet, or empty.
 const fleetAnnotation = "blixard/fleet"
 
-// deployStep is what a deploy does with one VM.
-type deployStep struct {
+// step is what a deploy does with one VM.
+type step struct {
 	name string
 	// before is nil for a new VM. vm is the answer to the last change.
 	before, vm *blixardv1.VM
@@ -36,10 +36,10 @@ type deployStep struct {
 	changes                               []string
 }
 
-func (st *deployStep) changesCluster() bool { return st.create || st.update || st.restart || st.prune }
+func (st *step) changesCluster() bool { return st.create || st.update || st.restart || st.prune }
 
 // planDeploy compares the VMs of a flake with those of the cluster.
-func (c *DeployCmd) planDeploy(s *session.Session, e draft.EvaluatedFlake) (plan []*deployStep, err error) {
+func (c *DeployCmd) planDeploy(s *session.Session, e draft.EvaluatedFlake) (plan []*step, err error) {
 	all, err := s.ListVMs(nil, false)
 	if err != nil {
 		return nil, err
@@ -50,7 +50,7 @@ func (c *DeployCmd) planDeploy(s *session.Session, e draft.EvaluatedFlake) (plan
 	}
 	for _, vm := range e.Vms {
 		proto.Merge(vm.Spec, &blixardv1.VMSpec{Require: c.On})
-		st := &deployStep{name: vm.Name, before: existing[vm.Name], vm: existing[vm.Name], spec: vm.Spec}
+		st := &step{name: vm.Name, before: existing[vm.Name], vm: existing[vm.Name], spec: vm.Spec}
 		delete(existing, vm.Name)
 		if st.before == nil {
 			st.create, st.build, st.takeOver = true, true, draft.ParseTakeOver(c.TakeOver, vm.Name)
@@ -61,7 +61,7 @@ func (c *DeployCmd) planDeploy(s *session.Session, e draft.EvaluatedFlake) (plan
 	}
 	for _, name := range slices.Sorted(maps.Keys(existing)) {
 		if vm := existing[name]; c.Fleet != "" && vm.Annotations[fleetAnnotation] == c.Fleet && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
-			plan = append(plan, &deployStep{name: name, before: vm, vm: vm, prune: c.Prune})
+			plan = append(plan, &step{name: name, before: vm, vm: vm, prune: c.Prune})
 		}
 	}
 	return plan, nil
@@ -83,7 +83,7 @@ func (c *DeployCmd) checkOwner(vm *blixardv1.VM) error {
 	return f
 }
 
-func (c *DeployCmd) planUpdate(s *session.Session, st *deployStep, buildInputs []string) error {
+func (c *DeployCmd) planUpdate(s *session.Session, st *step, buildInputs []string) error {
 	vm, path := st.before, st.spec.GetFlake().GetStorePath()
 	if err := c.checkOwner(vm); err != nil {
 		return err
@@ -120,10 +120,10 @@ func (c *DeployCmd) planUpdate(s *session.Session, st *deployStep, buildInputs [
 }
 
 // describe returns the columns of a step in the plan.
-func (st *deployStep) describe() (state, changes, effect string) {
-	const mostChanges = 3
-	changes = strings.Join(st.changes[:min(len(st.changes), mostChanges)], ", ")
-	if more := len(st.changes) - mostChanges; more > 0 {
+func (st *step) describe() (state, changes, effect string) {
+	const maxChanges = 3
+	changes = strings.Join(st.changes[:min(len(st.changes), maxChanges)], ", ")
+	if more := len(st.changes) - maxChanges; more > 0 {
 		changes += fmt.Sprintf(" and %d more", more)
 	}
 	switch {
@@ -149,7 +149,7 @@ func (st *deployStep) describe() (state, changes, effect string) {
 	return "unchanged", "", ""
 }
 
-func printPlan(w io.Writer, plan []*deployStep) {
+func printPlan(w io.Writer, plan []*step) {
 	var text strings.Builder
 	columns := tabwriter.NewWriter(&text, 0, 0, 3, ' ', 0)
 	for _, st := range plan {

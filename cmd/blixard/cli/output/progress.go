@@ -24,6 +24,7 @@ type Progress struct {
 	drawn bool
 }
 
+// NewProgress returns a status line on standard error.
 func (t *Terminal) NewProgress() *Progress {
 	if !IsTerminal(t.Err) {
 		return &Progress{}
@@ -47,6 +48,7 @@ func (p *Progress) Set(format string, args ...any) {
 	p.drawn = true
 }
 
+// Clear removes the line.
 func (p *Progress) Clear() {
 	if p.drawn {
 		fmt.Fprint(p.w, "\r\x1b[K")
@@ -62,6 +64,7 @@ type Throttle struct {
 	printed bool
 }
 
+// ShouldPrint reports whether the current text is due.
 func (w *Throttle) ShouldPrint(text string, now time.Time) bool {
 	if text != w.text {
 		*w = Throttle{text: text, since: now}

@@ -10,7 +10,7 @@ import (
 // Table is the human-readable output of a command. The wide columns appear only with -o wide.
 type Table struct {
 	Head, Wide []string
-	Rows       [][]string // head's cells, then wide's
+	Rows       [][]string // the cells for Head, then those for Wide
 	Notes      []string   // lines below
 	Names      []string   // for -o name
 }
@@ -20,6 +20,7 @@ func (t *Table) AddRow(name string, cells ...string) {
 	t.Names, t.Rows = append(t.Names, name), append(t.Rows, cells)
 }
 
+// Print writes the table and its notes. An empty cell is shown as "-".
 func (t Table) Print(w io.Writer, wide bool) error {
 	tw := tabwriter.NewWriter(w, 2, 8, 3, ' ', 0)
 	line := func(cells []string) {

@@ -31,7 +31,7 @@ func IsTerminal(w any) bool {
 // IsInteractive reports whether the user can answer a prompt.
 func (t *Terminal) IsInteractive() bool { return IsTerminal(t.Err) && IsTerminal(t.In) }
 
-// CanConfirm reports whether confirm gets a real answer, from -y or from the user.
+// CanConfirm reports whether Confirm gets a real answer, from -y or from the user.
 func (t *Terminal) CanConfirm() bool { return t.Yes || t.IsInteractive() }
 
 // Confirm prompts the user, and returns an error unless the answer is yes. With -y or without a

@@ -10,13 +10,14 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
+// Date formats a time in UTC, to the minute.
 func Date(t *timestamppb.Timestamp) string { return t.AsTime().Format("2006-01-02 15:04 UTC") }
 
 // OneLine replaces newlines and other control characters with spaces, so that untrusted text cannot
 // control the terminal.
 func OneLine(s string) string { return strings.ReplaceAll(stripControls(s), "\n", " ") }
 
-// stripControls is like oneLine, but keeps newlines.
+// stripControls is like OneLine, but keeps newlines.
 func stripControls(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' && r != '\n' || r == 0x7f || r >= 0x80 && r < 0xa0 {
@@ -26,6 +27,7 @@ func stripControls(s string) string {
 	}, s)
 }
 
+// Labels formats labels as a=1,b=2, sorted by key.
 func Labels(m map[string]string) string {
 	var s []string
 	for _, k := range slices.Sorted(maps.Keys(m)) {
@@ -75,6 +77,7 @@ func Count(n int, what string) string {
 	return fmt.Sprintf("%d %s", n, what)
 }
 
+// Bytes formats a measured size, such as "1.5 MiB".
 func Bytes(n uint64) string {
 	switch {
 	case n < 1<<10:
@@ -87,6 +90,7 @@ func Bytes(n uint64) string {
 	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
 }
 
+// Age formats the time since t, such as "5m", or returns "" for nil.
 func Age(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return ""
@@ -103,12 +107,12 @@ func Age(t *timestamppb.Timestamp) string {
 	return fmt.Sprintf("%dd", int(d.Hours()/24))
 }
 
-// ElideLines indents a text for an error message, and cuts it to most lines. elideLines drops the
-// middle, because Nix prints the failure first and the cause last.
-func ElideLines(s string, most int) string {
+// ElideLines indents a text for an error message, and limits its number of lines. The middle is
+// dropped, because Nix prints the failure first and the cause last.
+func ElideLines(s string, limit int) string {
 	lines := strings.Split(stripControls(strings.TrimSpace(s)), "\n")
-	if len(lines) > most {
-		lines = slices.Concat(lines[:1], []string{"..."}, lines[len(lines)-most+2:])
+	if len(lines) > limit {
+		lines = slices.Concat(lines[:1], []string{"..."}, lines[len(lines)-limit+2:])
 	}
 	return strings.Join(lines, "\n           ")
 }

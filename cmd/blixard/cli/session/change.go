@@ -9,9 +9,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
-// A command with several names requests all changes, waits for all of them, and prints one table. So
-// the changes run in parallel, and a failure affects only its own name.
-
 // Change is a change that the cluster has accepted. Wait.Change and Completed create one.
 type Change struct {
 	name      string
@@ -27,16 +24,16 @@ func Completed(result output.Result) *Change {
 
 // ChangeAll requests a change for each name, waits if --wait is set, and prints the results. If
 // prepare is not nil, it runs before each request, for example to upload files.
-func (s *Session) ChangeAll(names []string, prepare func(name string) error, ask func(requestID, name string) (*Change, error)) error {
+func (s *Session) ChangeAll(names []string, prepare func(name string) error, request func(requestID, name string) (*Change, error)) error {
 	var accepted []*Change
-	refused := s.ChangeEach(names, func(name string) error {
+	requestErr := s.ChangeEach(names, func(name string) error {
 		if prepare != nil {
 			if err := prepare(name); err != nil {
 				return err
 			}
 		}
 		return s.RunChange(func(id string) error {
-			c, err := ask(id, name)
+			c, err := request(id, name)
 			if err == nil {
 				c.name, c.requestID = name, id
 				accepted = append(accepted, c)
@@ -65,8 +62,8 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, ask
 	if err := s.PrintAll(results); err != nil {
 		return err
 	}
-	if len(accepted) == 0 || s.parent.Err() != nil && refused != nil {
-		return refused
+	if len(accepted) == 0 || s.parent.Err() != nil && requestErr != nil {
+		return requestErr
 	}
 	return s.summarizeFailures(names, len(names)-len(accepted), failed)
 }
@@ -74,7 +71,7 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, ask
 // summarizeFailures prints the failures of several names and returns one error. The exit code is 7
 // if some names failed, and that of the first failure if all did. explained counts the failures that
 // were already printed.
-func (s *Session) summarizeFailures(names []string, explained int, failed map[string]error) error {
+func (s *Session) summarizeFailures(names []string, printed int, failed map[string]error) error {
 	var first error
 	for _, name := range names {
 		err := failed[name]
@@ -89,7 +86,7 @@ func (s *Session) summarizeFailures(names []string, explained int, failed map[st
 		}
 		s.PrintError(err, "")
 	}
-	count := explained + len(failed)
+	count := printed + len(failed)
 	if count == 0 {
 		return nil
 	}
@@ -102,19 +99,19 @@ func (s *Session) summarizeFailures(names []string, explained int, failed map[st
 
 // RunChange runs one mutation with the user's request id or a new one. Errors include the id.
 func (s *Session) RunChange(do func(requestID string) error) error {
-	named := func(id string) error {
+	withID := func(id string) error {
 		if err := do(id); err != nil {
 			return &failure.RequestError{ID: id, Err: err}
 		}
 		return nil
 	}
 	if s.Flags.RequestID != "" {
-		return named(s.Flags.RequestID)
+		return withID(s.Flags.RequestID)
 	}
-	return s.Change(s.ctx, named)
+	return s.Change(s.ctx, withID)
 }
 
-// ChangeEach is like forEachName for mutations, but rejects --request-id with several names, and
+// ChangeEach is like ForEachName for mutations, but rejects --request-id with several names, and
 // fails the remaining names after the time limit.
 func (s *Session) ChangeEach(names []string, do func(name string) error) error {
 	if len(names) > 1 && s.Flags.RequestID != "" {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/alecthomas/kong"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/contexts"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
@@ -18,14 +20,32 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// defaultTimeout is the default of --timeout.
-const defaultTimeout = 2 * time.Minute
+// Flags are the flags of every command.
+type Flags struct {
+	Server    []string       `env:"BLIXARD_SERVER" placeholder:"ADDRESS" help:"${server_help}"`
+	Context   string         `name:"context" env:"BLIXARD_CONTEXT" placeholder:"NAME" help:"${context_help}"`
+	TLSCert   string         `name:"tls-cert" env:"BLIXARD_TLS_CERT" placeholder:"FILE" help:"Client certificate file (PEM)." predictor:"file"`
+	TLSKey    string         `name:"tls-key" env:"BLIXARD_TLS_KEY" placeholder:"FILE" help:"Private key file for --tls-cert (PEM)." predictor:"file"`
+	TLSCA     string         `name:"tls-ca" env:"BLIXARD_TLS_CA" placeholder:"FILE" help:"CA certificate file (PEM)." predictor:"file"`
+	Output    string         `short:"o" default:"table" help:"Output format: table, wide, json, yaml or name."`
+	Timeout   *time.Duration `env:"BLIXARD_TIMEOUT" placeholder:"2m" help:"Maximum time to wait (default 2m, or 1h if Nix builds the VM)."`
+	RequestID string         `name:"request-id" placeholder:"ID" help:"Retry a failed change with the id from its error. The change is made at most once."`
+	Wait      bool           `negatable:"" default:"true" help:"Wait until the operation is complete."`
+	Yes       bool           `short:"y" help:"Answer yes to all questions."`
+}
 
-func (g *Flags) TimeLimit() time.Duration {
-	if g.Timeout == nil {
+// LongHelp has the help texts that don't fit in the line of their flag.
+var LongHelp = kong.Vars{
+	"server_help":  "Cluster node: HOST:PORT or unix:///PATH (default: the node of this machine). Repeat to add fallbacks.",
+	"context_help": "Context to use (default: the API token in BLIXARD_TOKEN, or the current context).",
+}
+
+// TimeLimit returns --timeout, or its default.
+func (f *Flags) TimeLimit() time.Duration {
+	if f.Timeout == nil {
 		return defaultTimeout
 	}
-	return *g.Timeout
+	return *f.Timeout
 }
 
 // ParseServers validates the values of --server, and adds the default port where it is missing.
@@ -58,26 +78,26 @@ func ParseServers(given []string) ([]string, error) {
 }
 
 // OutputDir returns the absolute path of the directory in -o.
-func (g *Flags) OutputDir() (string, error) {
-	if output.Format(g.Output) == output.FormatTable {
+func (f *Flags) OutputDir() (string, error) {
+	if output.Format(f.Output) == output.FormatTable {
 		return "", failure.Usagef("the output directory is missing: -o DIR")
 	}
-	return filepath.Abs(g.Output)
+	return filepath.Abs(f.Output)
 }
 
 // credentials returns what a command shows to servers, and the servers that belong to that.
-func (g *Flags) credentials(node local.Demand) (*mtls.TLS, []string, error) {
-	if node.NoInit && len(g.Server) == 0 {
+func (f *Flags) credentials(node local.Demand) (*mtls.TLS, []string, error) {
+	if node.NoInit && len(f.Server) == 0 {
 		return nil, nil, nil
 	}
-	tls, err := mtls.LoadTLS(g.TLSCert, g.TLSKey, g.TLSCA)
+	tls, err := mtls.LoadTLS(f.TLSCert, f.TLSKey, f.TLSCA)
 	if err != nil {
 		return nil, nil, failure.Usagef("%v", err)
 	}
 	if tls != nil {
 		return tls, nil, nil
 	}
-	if text := os.Getenv("BLIXARD_TOKEN"); text != "" && g.Context == "" {
+	if text := os.Getenv("BLIXARD_TOKEN"); text != "" && f.Context == "" {
 		token, err := mtls.ParseToken(text)
 		if err != nil {
 			return nil, nil, failure.Usagef("BLIXARD_TOKEN: %v", err)
@@ -85,27 +105,13 @@ func (g *Flags) credentials(node local.Demand) (*mtls.TLS, []string, error) {
 		return token.TLS(), token.Addresses, nil
 	}
 	store := contexts.Open()
-	if g.Context = cmp.Or(g.Context, store.Current()); g.Context == contexts.Local {
+	if f.Context = cmp.Or(f.Context, store.Current()); f.Context == contexts.Local {
 		return nil, nil, nil
 	}
-	l, err := store.Read(g.Context)
+	l, err := store.Read(f.Context)
 	if err != nil {
 		return nil, nil, err
 	}
-	tls, err = mtls.Open(store.Path(g.Context))
+	tls, err = mtls.Open(store.Path(f.Context))
 	return tls, l.Servers, err
-}
-
-// Flags are the flags of every command.
-type Flags struct {
-	Server    []string       `env:"BLIXARD_SERVER" placeholder:"ADDRESS" help:"Cluster node: HOST:PORT or unix:///PATH (default: the node of this machine). Repeat to add fallbacks."`
-	Context   string         `name:"context" env:"BLIXARD_CONTEXT" placeholder:"NAME" help:"Context to use (default: the API token in BLIXARD_TOKEN, or the current context)."`
-	TLSCert   string         `name:"tls-cert" env:"BLIXARD_TLS_CERT" placeholder:"FILE" help:"Client certificate file (PEM)." predictor:"file"`
-	TLSKey    string         `name:"tls-key" env:"BLIXARD_TLS_KEY" placeholder:"FILE" help:"Private key file for --tls-cert (PEM)." predictor:"file"`
-	TLSCA     string         `name:"tls-ca" env:"BLIXARD_TLS_CA" placeholder:"FILE" help:"CA certificate file (PEM)." predictor:"file"`
-	Output    string         `short:"o" default:"table" help:"Output format: table, wide, json, yaml or name."`
-	Timeout   *time.Duration `env:"BLIXARD_TIMEOUT" placeholder:"2m" help:"Maximum time to wait (default 2m, or 1h if Nix builds the VM)."`
-	RequestID string         `name:"request-id" placeholder:"ID" help:"Retry a failed change with the id from its error. The change is made at most once."`
-	Wait      bool           `negatable:"" default:"true" help:"Wait until the operation is complete."`
-	Yes       bool           `short:"y" help:"Answer yes to all questions."`
 }

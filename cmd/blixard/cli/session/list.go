@@ -31,6 +31,20 @@ func AllPages[T any, P page[T]](get func(token string) (*T, error)) (*T, error) 
 	}
 }
 
+// GetVM returns the VM with a name.
+func (s *Session) GetVM(name string) (*blixardv1.VM, error) {
+	return s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: name})
+}
+
+// ListVMs returns all VMs that have the labels. With stale, this and the other lists come from the
+// local copy of a server.
+func (s *Session) ListVMs(labels map[string]string, stale bool) (*blixardv1.ListVMsResponse, error) {
+	return AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Labels: labels})
+	})
+}
+
+// ListGenerations returns the generations of a VM, newest first.
 func (s *Session) ListGenerations(vm string) ([]*blixardv1.VMGeneration, error) {
 	r, err := s.API.VM.ListVMGenerations(s.ctx, &blixardv1.ListVMGenerationsRequest{Name: vm})
 	if err != nil {
@@ -39,47 +53,42 @@ func (s *Session) ListGenerations(vm string) ([]*blixardv1.VMGeneration, error) 
 	return r.Generations, nil
 }
 
+// ListImages returns all images.
 func (s *Session) ListImages(stale bool) (*blixardv1.ListImagesResponse, error) {
 	return AllPages(func(token string) (*blixardv1.ListImagesResponse, error) {
 		return s.API.Image.ListImages(s.ctx, &blixardv1.ListImagesRequest{PageToken: token, Stale: stale})
 	})
 }
 
+// ListNetworks returns all networks.
 func (s *Session) ListNetworks(stale bool) (*blixardv1.ListNetworksResponse, error) {
 	return AllPages(func(token string) (*blixardv1.ListNetworksResponse, error) {
 		return s.API.Network.ListNetworks(s.ctx, &blixardv1.ListNetworksRequest{PageToken: token, Stale: stale})
 	})
 }
 
+// ListNodes returns all nodes.
 func (s *Session) ListNodes(stale bool) (*blixardv1.ListNodesResponse, error) {
 	return AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
 		return s.API.Node.ListNodes(s.ctx, &blixardv1.ListNodesRequest{PageToken: token, Stale: stale})
 	})
 }
 
+// ListSnapshots returns the snapshots of a VM, or all if vm is empty.
 func (s *Session) ListSnapshots(vm string, stale bool) (*blixardv1.ListSnapshotsResponse, error) {
 	return AllPages(func(token string) (*blixardv1.ListSnapshotsResponse, error) {
 		return s.API.Snapshot.ListSnapshots(s.ctx, &blixardv1.ListSnapshotsRequest{PageToken: token, Vm: vm, Stale: stale})
 	})
 }
 
-func (s *Session) GetVM(name string) (*blixardv1.VM, error) {
-	return s.API.VM.GetVM(s.ctx, &blixardv1.GetVMRequest{Name: name})
-}
-
-// ListVMs returns all pages of a list.
-func (s *Session) ListVMs(labels map[string]string, stale bool) (*blixardv1.ListVMsResponse, error) {
-	return AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
-		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Labels: labels})
-	})
-}
-
+// ListVolumes returns all volumes.
 func (s *Session) ListVolumes(stale bool) (*blixardv1.ListVolumesResponse, error) {
 	return AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
 		return s.API.Volume.ListVolumes(s.ctx, &blixardv1.ListVolumesRequest{PageToken: token, Stale: stale})
 	})
 }
 
+// Names returns the names of the resources that have one.
 func Names[T interface{ GetName() string }](list []T) (names []string) {
 	for _, x := range list {
 		if x.GetName() != "" {

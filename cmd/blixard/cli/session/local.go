@@ -12,6 +12,7 @@ func LocalMachine(t *output.Terminal) *local.Machine {
 	return local.NewMachine(os.Getenv("BLIXARD_DATA_DIR"), os.Getenv("BLIXARD_RUN_DIR"), LocalOutput(t))
 }
 
+// LocalOutput returns where package local prints its messages and progress.
 func LocalOutput(t *output.Terminal) local.Output {
 	p := t.NewProgress()
 	return local.Output{Messages: t.Err, Progress: func(line string) {

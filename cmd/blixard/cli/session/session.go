@@ -36,37 +36,37 @@ type Opener func() (*Session, error)
 
 // Open connects to the servers in the flags, or to the local cluster. --timeout limits all
 // calls of the session except streams, which use the context of the command.
-func Open(ctx context.Context, g *Flags, t *output.Terminal, node local.Demand) (*Session, error) {
-	if g.TimeLimit() <= 0 {
-		return nil, failure.Usagef("--timeout must be greater than 0, got %s", g.TimeLimit())
+func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Demand) (*Session, error) {
+	if flags.TimeLimit() <= 0 {
+		return nil, failure.Usagef("--timeout must be greater than 0, got %s", flags.TimeLimit())
 	}
-	tls, servers, err := g.credentials(node)
+	tls, servers, err := flags.credentials(node)
 	if err != nil {
 		return nil, err
 	}
-	if len(node.Flags) > 0 && len(g.Server) > 0 {
+	if len(node.Flags) > 0 && len(flags.Server) > 0 {
 		return nil, local.AlreadyRunningError(node.Flags)
 	}
-	if len(g.Server) == 0 {
-		g.Server = servers
+	if len(flags.Server) == 0 {
+		flags.Server = servers
 	}
-	if len(g.Server) == 0 {
-		limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
+	if len(flags.Server) == 0 {
+		limited, cancel := context.WithTimeout(ctx, flags.TimeLimit())
 		defer cancel()
 		server, err := LocalMachine(t).FindOrStart(limited, node)
 		if err != nil {
 			return nil, err
 		}
-		g.Server = []string{server}
+		flags.Server = []string{server}
 	}
-	if g.Server, err = ParseServers(g.Server); err != nil {
+	if flags.Server, err = ParseServers(flags.Server); err != nil {
 		return nil, err
 	}
-	s := &Session{Client: client.Dial(g.Server, tls), Terminal: t, Flags: g, tls: tls, parent: ctx, began: time.Now(), cancel: func() {}}
+	s := &Session{Client: client.Dial(flags.Server, tls), Terminal: t, Flags: flags, tls: tls, parent: ctx, began: time.Now(), cancel: func() {}}
 	s.Interrupted = func(err error) {
 		fmt.Fprintf(t.Err, "Waiting for an answer: %s\n", output.OneLine(failure.AsFailure(err).What))
 	}
-	s.endAfter(g.TimeLimit())
+	s.endAfter(flags.TimeLimit())
 	t.OnAnswer = s.restartTimeout // time spent at a prompt does not count
 	if len(servers) > 0 {         // of a context or a token
 		s.renewCertificate()
@@ -74,6 +74,7 @@ func Open(ctx context.Context, g *Flags, t *output.Terminal, node local.Demand) 
 	return s, nil
 }
 
+// Close closes the connections.
 func (s *Session) Close() {
 	s.cancel()
 	s.Client.Close()

@@ -9,6 +9,13 @@ import (
 	"connectrpc.com/connect"
 )
 
+// defaultTimeout is the default of --timeout.
+const defaultTimeout = 2 * time.Minute
+
+// BuildTimeout is the default --timeout for a VM that Nix builds: a host's limit for one build, plus
+// a margin.
+const BuildTimeout = time.Hour + 5*time.Minute
+
 // Context returns the context for calls, which ends with the time limit.
 func (s *Session) Context() context.Context { return s.ctx }
 
@@ -22,7 +29,7 @@ func (s *Session) TimeLimit() time.Duration { return s.timeLimit }
 func (s *Session) endAfter(d time.Duration) {
 	s.cancel()
 	s.timeLimit = d
-	s.ctx, s.cancel = context.WithDeadlineCause(s.parent, s.began.Add(d), errTimeout(d))
+	s.ctx, s.cancel = context.WithDeadlineCause(s.parent, s.began.Add(d), fmt.Errorf("not done within %s", d))
 }
 
 // restartTimeout starts the time limit again.
@@ -40,8 +47,6 @@ func (s *Session) ExtendTimeout(d time.Duration) {
 		s.endAfter(d)
 	}
 }
-
-func errTimeout(d time.Duration) error { return fmt.Errorf("not done within %s", d) }
 
 // SuspendTimeout lifts the default time limit during the transfer of an image, which can take any
 // time. The limit starts again afterwards.
@@ -68,10 +73,3 @@ func (s *Session) IsTimeUp(err error) bool {
 	return s.ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded ||
 		ok && time.Until(at) < 20*time.Millisecond
 }
-
-// Waiting for a build is special: it takes long, only its log explains a failure, and the VM may run
-// during it.
-
-// BuildTimeout is the default --timeout for a VM that Nix builds: a host's limit for one build, plus
-// a margin.
-const BuildTimeout = time.Hour + 5*time.Minute

@@ -11,11 +11,11 @@ import (
 )
 
 // Top shows the usage between two samples, once or until the user interrupts it.
-func Top[T proto.Message](s *Session, interval time.Duration, once bool, look func() (T, error), show func(last, now T) output.Table) error {
+func Top[T proto.Message](s *Session, interval time.Duration, once bool, sample func() (T, error), show func(last, now T) output.Table) error {
 	if interval < 100*time.Millisecond || interval > time.Hour {
 		return failure.Usagef("--interval %s is out of range: want 100ms to 1h", interval)
 	}
-	last, err := look()
+	last, err := sample()
 	if err != nil {
 		return err
 	}
@@ -33,7 +33,7 @@ func Top[T proto.Message](s *Session, interval time.Duration, once bool, look fu
 		if live { // the time limit applies to each sample
 			s.restartTimeout()
 		}
-		now, err := look()
+		now, err := sample()
 		if err != nil && (!live || s.parent.Err() != nil) {
 			return err
 		}

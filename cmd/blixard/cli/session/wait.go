@@ -9,7 +9,6 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // GoneReason explains the failure of a wait whose resource no longer exists.
@@ -68,8 +67,8 @@ func (w *Wait[T]) Change(show func(complete bool) output.Result) *Change {
 	return &Change{wait: &w.poller, show: func() output.Result { return show(w.ended) }}
 }
 
-// longestPause is the longest time between two updates of the progress.
-const longestPause = 500 * time.Millisecond
+// maxPollInterval is the longest time between two updates of the progress.
+const maxPollInterval = 500 * time.Millisecond
 
 // awaitAll waits until each change is done or has failed, and shows the progress. The wait continues
 // while no server answers or the cluster has no leader.
@@ -84,13 +83,13 @@ func (s *Session) awaitAll(all []*poller) {
 		}
 	}()
 	start := time.Now()
-	for pause := 20 * time.Millisecond; ; pause = min(pause*3/2, longestPause) {
+	for interval := 20 * time.Millisecond; ; interval = min(interval*3/2, maxPollInterval) {
 		round := time.Now()
 		var waiting []*poller
 		var states []string
 		for _, w := range all {
 			if !w.ended {
-				s.pollChange(w, max(0, longestPause-time.Since(round)))
+				s.pollChange(w, max(0, maxPollInterval-time.Since(round)))
 			}
 			if !w.ended {
 				waiting = append(waiting, w)
@@ -104,18 +103,18 @@ func (s *Session) awaitAll(all []*poller) {
 		if len(all) > 1 {
 			text = fmt.Sprintf("%d of %d done | %s", len(all)-len(waiting), len(all), text)
 		}
-		more := ""
+		detail := ""
 		if w := waiting[0]; p.IsVisible() && len(all) == 1 && w.detail != nil {
-			more = w.detail()
+			detail = w.detail()
 		}
-		p.Set("%s (%ds)%s", text, int(time.Since(start).Seconds()), more)
+		p.Set("%s (%ds)%s", text, int(time.Since(start).Seconds()), detail)
 		for _, w := range waiting {
 			if !p.IsVisible() && w.throttle.ShouldPrint(w.state, time.Now()) {
 				fmt.Fprintf(s.Err, "%s: %s\n", w.what, w.state)
 			}
 		}
 		select {
-		case <-time.After(pause - time.Since(round)):
+		case <-time.After(interval - time.Since(round)):
 			continue
 		case <-s.ctx.Done():
 		}
@@ -152,18 +151,4 @@ func (s *Session) unfinishedError(w *poller) error {
 		f.Code, f.What = failure.ExitInterrupted, w.what+": interrupted; the cluster continues"
 	}
 	return f
-}
-
-// SnapshotWait returns a wait that ends when a snapshot has left a phase. The result is nil if the
-// snapshot was deleted.
-func (s *Session) SnapshotWait(p *blixardv1.Snapshot, what string, while blixardv1.SnapshotPhase) *Wait[*blixardv1.Snapshot] {
-	return NewWait(what+" "+p.GetName(), "blixard snapshot get "+p.GetName(), func() (*blixardv1.Snapshot, error) {
-		r, err := s.API.Snapshot.GetSnapshot(s.ctx, &blixardv1.GetSnapshotRequest{Name: p.GetName()})
-		if err != nil || r.GetUid() != p.GetUid() {
-			return nil, err
-		}
-		return r, nil
-	}, func(now *blixardv1.Snapshot) (string, bool, error) {
-		return "on " + p.GetStatus().GetNode(), now == nil || now.GetStatus().GetPhase() != while, nil
-	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
+// The conditions that commands wait for most often.
 const (
 	VMStarted = blixardv1.VMCondition_VM_CONDITION_STARTED
 	VMStopped = blixardv1.VMCondition_VM_CONDITION_STOPPED
@@ -35,9 +36,9 @@ func Until(conditions ...blixardv1.VMCondition) VMGoal {
 }
 
 // ChangeVMs requests a change of each VM, waits for all of them, and shows them in one table.
-func (s *Session) ChangeVMs(what string, names []string, prepare func(name string) error, ask VMChange, goal VMGoal) error {
+func (s *Session) ChangeVMs(what string, names []string, prepare func(name string) error, request VMChange, goal VMGoal) error {
 	return s.ChangeAll(names, prepare, func(id, name string) (*Change, error) {
-		r, err := ask(id, name)
+		r, err := request(id, name)
 		if err != nil {
 			return nil, err
 		}
@@ -78,8 +79,8 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 	return w
 }
 
-// CheckCondition waits for a condition for at most maxWait. checkCondition also returns the current
-// state of the VM, or nil.
+// CheckCondition waits for a condition for at most maxWait. It also returns the current state of the
+// VM, or nil.
 func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, maxWait time.Duration) (now *blixardv1.VM, reached bool, err error) {
 	r, err := s.API.VM.WaitVM(s.ctx, &blixardv1.WaitVMRequest{
 		Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: condition, Timeout: durationpb.New(maxWait)})

@@ -19,6 +19,7 @@ type Watch struct {
 	json *json.Encoder
 }
 
+// NewWatch returns a watch, or an error if the format of -o can't be printed line by line.
 func NewWatch(s *Session) (*Watch, error) {
 	w := &Watch{Session: s}
 	switch s.Format {
@@ -50,6 +51,7 @@ func (w *Watch) FollowChanges(ctx context.Context, req *blixardv1.WatchRequest, 
 	}
 }
 
+// PrintLine prints a message as one line of JSON, or else the text.
 func (w *Watch) PrintLine(m proto.Message, text string) error {
 	if w.json == nil {
 		_, err := fmt.Fprintln(w.Out, output.OneLine(text))

@@ -44,7 +44,12 @@ func (*imageImportCmd) LocalNode() local.Demand { return local.Demand{Policy: lo
 func (c *imageImportCmd) Run(s *session.Session) error {
 	r, size, err := openArchive(c.File)
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitUsage, What: "cannot import " + c.File, Why: err.Error(), Next: "use an archive of 'docker save', the directory of an OCI image layout, or - for standard input"}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "cannot import " + c.File,
+			Why:  err.Error(),
+			Next: "use an archive of 'docker save', the directory of an OCI image layout, or - for standard input",
+		}
 	}
 	defer r.Close()
 	defer s.SuspendTimeout()()

@@ -11,6 +11,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// DiskCmd is 'blixard disk'.
 type DiskCmd struct {
 	List   diskListCmd   `cmd:"" aliases:"ls" help:"List the disks that belong to VMs, or left-behind disks."`
 	Attach diskAttachCmd `cmd:"" help:"Turn a left-behind disk into a volume on the same host."`
@@ -35,11 +36,16 @@ func (c *diskListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	if err := s.Print(r, leftDiskTable(r.GetDisks()...)); err != nil {
+	if err := s.Print(r, leftoverTable(r.GetDisks()...)); err != nil {
 		return err
 	}
-	if silent := r.GetUnreachableNodes(); len(silent) > 0 {
-		return &failure.Failure{Code: failure.ExitPartial, What: "the list is incomplete", Why: strings.Join(silent, ", ") + " did not answer", Next: "blixard node list"}
+	if unreachable := r.GetUnreachableNodes(); len(unreachable) > 0 {
+		return &failure.Failure{
+			Code: failure.ExitPartial,
+			What: "the list is incomplete",
+			Why:  strings.Join(unreachable, ", ") + " did not answer",
+			Next: "blixard node list",
+		}
 	}
 	return nil
 }
@@ -62,11 +68,12 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 	return t
 }
 
-func leftDiskTable(list ...*blixardv1.LeftDisk) output.Table {
+func leftoverTable(list ...*blixardv1.LeftDisk) output.Table {
 	t := output.Table{Head: []string{"ID", "HOST", "VM", "DISK", "SPACE", "AGE", "REASON"}, Wide: []string{"VM UID", "PATH"}}
 	for _, d := range list {
 		t.AddRow(d.GetId(),
-			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetLeaveTime()), d.GetReason(),
+			d.GetId(), d.GetNode(), cmp.Or(d.GetVm(), "-"), cmp.Or(d.GetDisk(), "-"), output.Bytes(d.GetUsedBytes()), output.Age(d.GetLeaveTime()),
+			d.GetReason(),
 			d.GetVmUid(), d.GetPath(),
 		)
 	}
@@ -100,7 +107,7 @@ func (c *diskDeleteCmd) Run(s *session.Session) error {
 	err := s.ChangeEach(c.IDs, func(id string) error {
 		r, err := s.API.Disk.DeleteLeftDisk(s.Context(), &blixardv1.DeleteLeftDiskRequest{Id: id})
 		if err == nil {
-			deleted = append(deleted, output.Result{Message: r, Table: leftDiskTable(r)})
+			deleted = append(deleted, output.Result{Message: r, Table: leftoverTable(r)})
 		}
 		return err
 	})

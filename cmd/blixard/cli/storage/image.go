@@ -16,6 +16,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// ImageCmd is 'blixard image'.
 type ImageCmd struct {
 	Pull    imagePullCmd    `cmd:"" help:"Get a container image from a registry."`
 	Import  imageImportCmd  `cmd:"" help:"Store a container image from an archive or a directory."`
@@ -34,27 +35,32 @@ type imagePushCmd struct {
 func (c *imagePushCmd) Run(s *session.Session) error {
 	f, err := draft.OpenRegular(c.File)
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitUsage, What: "cannot push " + c.File, Why: err.Error(), Next: "use a readable file, such as a kernel, an initrd or a disk image"}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "cannot push " + c.File,
+			Why:  err.Error(),
+			Next: "use a readable file, such as a kernel, an initrd or a disk image",
+		}
 	}
 	defer f.Close()
 	name := cmp.Or(c.Name, filepath.Base(c.File))
-	if refused := vmspec.ValidateImageName(name); refused != nil && c.Name == "" {
-		f := failure.Usagef("%s is not a valid image name: %s", name, refused.GetMessage())
-		f.Next = fmt.Sprintf("choose a name: blixard image push %s NAME; %s", c.File, refused.GetAdvice())
+	if invalid := vmspec.ValidateImageName(name); invalid != nil && c.Name == "" {
+		f := failure.Usagef("%s is not a valid image name: %s", name, invalid.GetMessage())
+		f.Next = fmt.Sprintf("choose a name: blixard image push %s NAME; %s", c.File, invalid.GetAdvice())
 		return f
 	}
 	before, err := s.ListImages(false)
 	if err != nil {
 		return err
 	}
-	a, _, err := draft.UploadImage(s, f, name)
+	image, _, err := draft.UploadImage(s, f, name)
 	if err != nil {
 		return fmt.Errorf("cannot push %s: %w", c.File, err)
 	}
-	for _, b := range before.GetImages() {
-		noteRename(s.Terminal, b, a)
+	for _, earlier := range before.GetImages() {
+		noteRename(s.Terminal, earlier, image)
 	}
-	return s.Print(a, imageTable(a))
+	return s.Print(image, imageTable(image))
 }
 
 // noteRename prints a note if a push has renamed the image before, or has given its name to another
@@ -84,11 +90,11 @@ func (c *imageListCmd) Run(s *session.Session) error {
 
 func imageTable(images ...*blixardv1.Image) output.Table {
 	t := output.Table{Head: []string{"NAME", "DIGEST", "SIZE", "NODES", "USED BY", "AGE"}}
-	for _, a := range images {
-		id := "sha256:" + a.GetUid()
-		names := strings.Join(imageNames(a), ", ")
-		t.AddRow(cmp.Or(a.GetName(), id), names, id, output.Bytes(a.GetSpec().GetSizeBytes()),
-			fmt.Sprint(len(a.GetStatus().GetNodes())), imageUsersText(a.GetStatus()), output.Age(a.GetCreateTime()))
+	for _, image := range images {
+		id := "sha256:" + image.GetUid()
+		names := strings.Join(imageNames(image), ", ")
+		t.AddRow(cmp.Or(image.GetName(), id), names, id, output.Bytes(image.GetSpec().GetSizeBytes()),
+			fmt.Sprint(len(image.GetStatus().GetNodes())), imageUsersText(image.GetStatus()), output.Age(image.GetCreateTime()))
 	}
 	return t
 }

@@ -6,6 +6,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// KernelCmd is 'blixard kernel'.
 type KernelCmd struct {
 	List kernelListCmd `cmd:"" aliases:"ls" help:"List the kernels for VMs with container images."`
 	Set  kernelSetCmd  `cmd:"" help:"Choose the kernel for new VMs with container images."`
@@ -47,7 +48,8 @@ func kernelTable(kernels ...*blixardv1.GuestKernel) output.Table {
 		} else if i == 0 {
 			used = "yes (newest)"
 		}
-		t.AddRow(k.GetVersion(), k.GetVersion(), used, output.Bytes(k.GetKernel().GetSizeBytes()), output.Bytes(k.GetInitrd().GetSizeBytes()), output.Age(k.GetCreateTime()))
+		t.AddRow(k.GetVersion(), k.GetVersion(), used, output.Bytes(k.GetKernel().GetSizeBytes()), output.Bytes(k.GetInitrd().GetSizeBytes()),
+			output.Age(k.GetCreateTime()))
 	}
 	return t
 }

@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// SnapshotCmd is 'blixard snapshot'.
 type SnapshotCmd struct {
 	Create  snapshotCreateCmd  `cmd:"" help:"Take a snapshot of a VM. The VM is paused during the snapshot."`
 	Get     snapshotGetCmd     `cmd:"" help:"Show a snapshot."`
@@ -29,43 +30,49 @@ func (c *snapshotCreateCmd) Run(s *session.Session) error {
 	stamp := time.Now().UTC().Format("-20060102-150405")
 	name := cmp.Or(c.Name, c.VM[:min(len(c.VM), 63-len(stamp))]+stamp)
 	return s.RunChange(func(id string) error {
-		p, err := s.API.Snapshot.CreateSnapshot(s.Context(), &blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM})
+		snapshot, err := s.API.Snapshot.CreateSnapshot(s.Context(), &blixardv1.CreateSnapshotRequest{RequestId: id, Name: name, Vm: c.VM})
 		if err != nil {
 			return err
 		}
 		if s.Flags.Wait {
-			if p, err = s.SnapshotWait(p, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s); err != nil {
+			if snapshot, err = s.SnapshotWait(snapshot, "snapshot create", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s); err != nil {
 				return err
 			}
 			switch {
-			case p == nil:
+			case snapshot == nil:
 				return &failure.Failure{Code: failure.ExitConflict, What: "the snapshot " + name + " is gone", Why: session.GoneReason}
-			case p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY:
-				return &failure.Failure{Code: failure.ExitError, What: "no snapshot of the VM " + c.VM + " was taken", Why: p.GetStatus().GetMessage(), Next: "blixard snapshot delete " + name + ", and try again"}
+			case snapshot.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY:
+				return &failure.Failure{
+					Code: failure.ExitError,
+					What: "no snapshot of the VM " + c.VM + " was taken",
+					Why:  snapshot.GetStatus().GetMessage(),
+					Next: "blixard snapshot delete " + name + ", and try again",
+				}
 			}
 		}
-		return showSnapshot(s, p)
+		return showSnapshot(s, snapshot)
 	})
 }
 
-func showSnapshot(s *session.Session, p *blixardv1.Snapshot) error {
-	return s.Print(p, snapshotTable(p))
+func showSnapshot(s *session.Session, snapshot *blixardv1.Snapshot) error {
+	return s.Print(snapshot, snapshotTable(snapshot))
 }
 
 func snapshotTable(list ...*blixardv1.Snapshot) output.Table {
 	t := output.Table{Head: []string{"NAME", "VM", "STATE", "SIZE", "PAUSED", "NODE", "AGE"}, Wide: []string{"UID", "HYPERVISOR", "SHA256"}}
-	for _, p := range list {
-		st := p.GetStatus()
+	for _, snapshot := range list {
+		st := snapshot.GetStatus()
 		size, paused := "-", "-"
 		if st.GetPause() != nil {
 			size, paused = fmt.Sprintf("%d MiB", (st.GetSizeBytes()+1<<20-1)>>20), fmt.Sprintf("%d ms", st.GetPause().AsDuration().Milliseconds())
 		}
-		t.AddRow(p.GetName(),
-			p.GetName(), p.GetSpec().GetVm(), output.KebabCase(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(), output.Age(p.GetCreateTime()),
-			p.GetUid(), strings.TrimSpace(output.KebabCase(st.GetHypervisor().String(), "HYPERVISOR_")+" "+st.GetHypervisorVersion()), st.GetDigest(),
+		t.AddRow(snapshot.GetName(),
+			snapshot.GetName(), snapshot.GetSpec().GetVm(), output.KebabCase(st.GetPhase().String(), "SNAPSHOT_PHASE_"), size, paused, st.GetNode(),
+			output.Age(snapshot.GetCreateTime()),
+			snapshot.GetUid(), strings.TrimSpace(output.KebabCase(st.GetHypervisor().String(), "HYPERVISOR_")+" "+st.GetHypervisorVersion()), st.GetDigest(),
 		)
 		if st.GetMessage() != "" {
-			t.Notes = append(t.Notes, p.GetName()+": "+st.GetMessage())
+			t.Notes = append(t.Notes, snapshot.GetName()+": "+st.GetMessage())
 		}
 	}
 	return t
@@ -102,11 +109,11 @@ type snapshotDeleteCmd struct {
 }
 
 func (c *snapshotDeleteCmd) Run(s *session.Session) error {
-	what := "Delete the snapshot " + c.Names[0] + "?"
+	question := "Delete the snapshot " + c.Names[0] + "?"
 	if k := len(c.Names); k > 1 {
-		what = fmt.Sprintf("Delete %d snapshots?", k)
+		question = fmt.Sprintf("Delete %d snapshots?", k)
 	}
-	if err := s.Confirm(what); err != nil {
+	if err := s.Confirm(question); err != nil {
 		return err
 	}
 	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {

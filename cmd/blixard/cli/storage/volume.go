@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// VolumeCmd is 'blixard volume'.
 type VolumeCmd struct {
 	Create volumeCreateCmd `cmd:"" help:"Create a volume."`
 	Get    volumeGetCmd    `cmd:"" help:"Show a volume and the VMs that use it."`
@@ -48,7 +49,9 @@ type volumeGrowCmd struct {
 
 func (c *volumeGrowCmd) Run(s *session.Session) error {
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{RequestId: id, Name: c.Name, Spec: &blixardv1.VolumeSpec{SizeBytes: c.Size << 20}})
+		r, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
+			RequestId: id, Name: c.Name, Spec: &blixardv1.VolumeSpec{SizeBytes: c.Size << 20},
+		})
 		if err != nil {
 			return err
 		}
@@ -169,17 +172,18 @@ func volumeDetails(v *blixardv1.Volume) output.Table {
 func volumeTable(list ...*blixardv1.Volume) output.Table {
 	t := output.Table{Head: []string{"NAME", "SIZE", "FORMAT", "HOST", "STATE", "USED BY", "AGE"}, Wide: []string{"UID", "MESSAGE"}}
 	for _, v := range list {
-		var by []string
+		var users []string
 		for _, u := range v.GetStatus().GetUsers() {
 			text := u.GetVm()
 			if u.GetReadOnly() {
 				text += ":ro"
 			}
-			by = append(by, text)
+			users = append(users, text)
 		}
 		t.AddRow(v.GetName(),
-			v.GetName(), output.Size(v.GetSpec().GetSizeBytes()), output.KebabCase(v.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"), v.GetStatus().GetNode(), volumePhase(v),
-			strings.Join(by, " "), output.Age(v.GetCreateTime()), v.GetUid(), v.GetStatus().GetMessage(),
+			v.GetName(), output.Size(v.GetSpec().GetSizeBytes()), output.KebabCase(v.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"),
+			v.GetStatus().GetNode(), volumePhase(v),
+			strings.Join(users, " "), output.Age(v.GetCreateTime()), v.GetUid(), v.GetStatus().GetMessage(),
 		)
 	}
 	return t

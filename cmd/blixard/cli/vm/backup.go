@@ -32,7 +32,12 @@ func (c *backupCmd) Run(s *session.Session) error {
 	s.ExtendTimeout(session.BuildTimeout)
 	err := c.runBackup(s)
 	if err != nil && s.Context().Err() != nil { // unlike other changes, a backup ends with its command
-		f := &failure.Failure{Code: failure.ExitTimeout, What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.TimeLimit()), Why: "the incomplete file was removed, and the VM is unchanged", Next: "increase --timeout"}
+		f := &failure.Failure{
+			Code: failure.ExitTimeout,
+			What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.TimeLimit()),
+			Why:  "the incomplete file was removed, and the VM is unchanged",
+			Next: "increase --timeout",
+		}
 		if errors.Is(s.Context().Err(), context.Canceled) {
 			f.Code, f.What, f.Next = failure.ExitInterrupted, "the backup of "+c.Name+" was interrupted", ""
 		}
@@ -68,7 +73,12 @@ func (c *backupCmd) runBackup(s *session.Session) error {
 func (c *backupCmd) backupDisks(s *session.Session, vm *blixardv1.VM) error {
 	image := vm.GetEffectiveSpec().GetBoot()
 	if image == nil {
-		return &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", c.Name), Why: "the VM does not boot from an image", Next: "copy its data from inside the VM"}
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: fmt.Sprintf("VM %s cannot be backed up", c.Name),
+			Why:  "the VM does not boot from an image",
+			Next: "copy its data from inside the VM",
+		}
 	}
 	f, err := backupfile.Create(c.File)
 	if err != nil {
@@ -81,17 +91,22 @@ func (c *backupCmd) backupDisks(s *session.Session, vm *blixardv1.VM) error {
 	now, err := getQuiescedVM(s, c.Name)
 	if err != nil || now.GetUid() != vm.GetUid() || now.GetStatus().GetStartCount() != vm.GetStatus().GetStartCount() ||
 		now.GetGeneration() != vm.GetGeneration() || now.GetPauseRevision() != vm.GetPauseRevision() {
-		return errors.Join(&failure.Failure{Code: failure.ExitConflict, What: "the backup failed", Why: "the VM was started, resumed or changed while its disks were copied", Next: "run the command again"}, err)
+		return errors.Join(&failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the backup failed",
+			Why:  "the VM was started, resumed or changed while its disks were copied",
+			Next: "run the command again",
+		}, err)
 	}
-	head, err := commitBackup(f)
+	header, err := commitBackup(f)
 	if err != nil {
 		return err
 	}
 	if s.Format.IsData() {
-		return s.PrintData(head)
+		return s.PrintData(header)
 	}
-	fmt.Fprintf(s.Out, "%s contains VM %s with %s.\n", c.File, head.GetName(), output.Count(len(head.GetDisks()), "disk"))
-	if head.GetPaused() {
+	fmt.Fprintf(s.Out, "%s contains VM %s with %s.\n", c.File, header.GetName(), output.Count(len(header.GetDisks()), "disk"))
+	if header.GetPaused() {
 		fmt.Fprintln(s.Out, "The VM was paused: the disks in the backup are in the same state as after a power failure.")
 	}
 	return nil
@@ -102,14 +117,14 @@ func commitBackup(f *backupfile.File) (*blixardv1.VMBackup, error) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return nil, err
 	}
-	head, err := backupfile.VerifyVM(f)
+	header, err := backupfile.VerifyVM(f)
 	if err == nil {
 		err = f.Commit()
 	}
-	return head, err
+	return header, err
 }
 
-var errVMRunning = errors.New("it runs")
+var errVMRunning = errors.New("the VM runs")
 
 // getQuiescedVM returns a VM if it is stopped or paused, and otherwise an error that wraps
 // errVMRunning. A paused VM is returned with the spec it was started with, because an update may
@@ -138,7 +153,8 @@ func getQuiescedVM(s *session.Session, name string) (*blixardv1.VM, error) {
 			}
 		}
 		return nil, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", name),
-			Why: "it runs with a spec that is no longer in its history, and may write other disks than its newest spec names", Next: "blixard vm restart " + name}
+			Why:  "the VM runs with a spec that is no longer in its history, and may write other disks than its newest spec names",
+			Next: "blixard vm restart " + name}
 	}
 	return nil, errors.Join(&failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s is %s", name, vmview.Phase(vm)),
 		Why:  "a copy of disks that the VM writes to would be inconsistent",
@@ -187,8 +203,8 @@ func backupVM(s *session.Session, vm *blixardv1.VM, to io.Writer) error {
 	if err != nil {
 		return err
 	}
-	for _, a := range h.Images {
-		if err := backupImage(s, a, w); err != nil {
+	for _, ref := range h.Images {
+		if err := backupImage(s, ref, w); err != nil {
 			return err
 		}
 	}
@@ -200,8 +216,8 @@ func backupVM(s *session.Session, vm *blixardv1.VM, to io.Writer) error {
 	return w.WriteTrailer()
 }
 
-func backupImage(s *session.Session, a *blixardv1.ImageRef, w *backupfile.Writer) error {
-	stream, err := s.API.Image.DownloadImage(s.Context(), &blixardv1.DownloadImageRequest{Name: a.GetDigest()})
+func backupImage(s *session.Session, ref *blixardv1.ImageRef, w *backupfile.Writer) error {
+	stream, err := s.API.Image.DownloadImage(s.Context(), &blixardv1.DownloadImageRequest{Name: ref.GetDigest()})
 	if err != nil {
 		return err
 	}
@@ -210,15 +226,15 @@ func backupImage(s *session.Session, a *blixardv1.ImageRef, w *backupfile.Writer
 	for stream.Receive() {
 		b := stream.Msg().GetData()
 		n += uint64(len(b))
-		if err := w.WriteMessage(&blixardv1.VMBackupPart{Part: &blixardv1.VMBackupPart_Image{Image: b}}); err != nil {
+		if err := w.WriteImagePart(b); err != nil {
 			return err
 		}
 	}
 	if err := stream.Err(); err != nil {
 		return err
 	}
-	if n != a.GetSizeBytes() {
-		return fmt.Errorf("received %d bytes of %s, expected %d", n, a.GetDigest(), a.GetSizeBytes())
+	if n != ref.GetSizeBytes() {
+		return fmt.Errorf("received %d bytes of %s, expected %d", n, ref.GetDigest(), ref.GetSizeBytes())
 	}
 	return nil
 }

@@ -52,16 +52,17 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 	if err := backupSnapshot(s, name, c.Name, f.File); err != nil {
 		return err
 	}
-	head, err := commitBackup(f)
+	header, err := commitBackup(f)
 	if err != nil {
 		return err
 	}
 	if s.Format.IsData() {
-		return s.PrintData(head)
+		return s.PrintData(header)
 	}
-	m := head.GetMemory()
-	fmt.Fprintf(s.Out, "%s contains VM %s with its memory and %s.\n", c.File, head.GetName(), output.Count(len(head.GetDisks()), "disk"))
-	fmt.Fprintf(s.Out, "It can only be restored with its memory by %s %s, on %s.\n", resource.HypervisorName(m.GetHypervisor()), m.GetHypervisorVersion(), m.GetMachine())
+	m := header.GetMemory()
+	fmt.Fprintf(s.Out, "%s contains VM %s with its memory and %s.\n", c.File, header.GetName(), output.Count(len(header.GetDisks()), "disk"))
+	fmt.Fprintf(s.Out, "It can only be restored with its memory by %s %s, on %s.\n", resource.HypervisorName(m.GetHypervisor()),
+		m.GetHypervisorVersion(), m.GetMachine())
 	return nil
 }
 
@@ -72,8 +73,8 @@ func (c *backupCmd) advisePause(s *session.Session, err error) error {
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition || f.Next != "" {
 		return err
 	}
-	vm, gone := s.GetVM(c.Name)
-	if gone != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
+	vm, getErr := s.GetVM(c.Name)
+	if getErr != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		return err
 	}
 	f.Next = fmt.Sprintf("'blixard vm backup --pause %s %s' copies the disks and volumes, without the memory", c.Name, c.File)
@@ -88,7 +89,12 @@ func takeSnapshot(s *session.Session, sessionID uint64, name, vm string) error {
 		}
 		p, err := s.SnapshotWait(r, "backup", blixardv1.SnapshotPhase_SNAPSHOT_PHASE_CREATING).Await(s)
 		if err == nil && p.GetStatus().GetPhase() != blixardv1.SnapshotPhase_SNAPSHOT_PHASE_READY {
-			err = &failure.Failure{Code: failure.ExitError, What: "the snapshot of VM " + vm + " failed", Why: cmp.Or(p.GetStatus().GetMessage(), "the snapshot was deleted"), Next: "see 'blixard vm get " + vm + "', and try again"}
+			err = &failure.Failure{
+				Code: failure.ExitError,
+				What: "the snapshot of VM " + vm + " failed",
+				Why:  cmp.Or(p.GetStatus().GetMessage(), "the snapshot was deleted"),
+				Next: "see 'blixard vm get " + vm + "', and try again",
+			}
 		}
 		return err
 	})
@@ -110,7 +116,11 @@ func backupSnapshot(s *session.Session, name, vm string, to *os.File) error {
 	snapshot := stream.Msg().GetSnapshot()
 	p, st := snapshot.GetSpec(), snapshot.GetStatus()
 	if p.GetVm() != vm {
-		return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("the snapshot %s belongs to the VM %s", name, p.GetVm()), Next: "'blixard snapshot list " + vm + "' shows the snapshots of " + vm}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: fmt.Sprintf("the snapshot %s belongs to the VM %s", name, p.GetVm()),
+			Next: "'blixard snapshot list " + vm + "' shows the snapshots of " + vm,
+		}
 	}
 	original, err := vmOfSnapshot(s, snapshot)
 	if err != nil {
@@ -120,7 +130,8 @@ func backupSnapshot(s *session.Session, name, vm string, to *os.File) error {
 	h := &blixardv1.VMBackup{
 		Name: vm, Uid: p.GetVmUid(), ClusterId: status.GetId(), Spec: p.GetVmSpec(), CreateTime: timestamppb.Now(), Version: version.String(),
 		Labels: original.GetLabels(), Annotations: original.GetAnnotations(),
-		Memory: &blixardv1.VMBackupMemory{Hypervisor: st.GetHypervisor(), HypervisorVersion: st.GetHypervisorVersion(), Machine: st.GetMachine(), SizeBytes: st.GetSizeBytes()},
+		Memory: &blixardv1.VMBackupMemory{Hypervisor: st.GetHypervisor(), HypervisorVersion: st.GetHypervisorVersion(), Machine: st.GetMachine(),
+			SizeBytes: st.GetSizeBytes()},
 	}
 	for _, a := range []*blixardv1.ImageRef{image.GetKernel(), image.GetInitrd()} {
 		if a != nil {
@@ -166,7 +177,12 @@ func checkFreeSpace(f *os.File, need uint64) error {
 		return err
 	}
 	if free := st.Bavail * uint64(st.Bsize); free < need {
-		return &failure.Failure{Code: failure.ExitError, What: "no space for the backup", Why: fmt.Sprintf("the backup needs about %d MiB, and %d MiB are free", need>>20, free>>20), Next: "use a file on another disk"}
+		return &failure.Failure{
+			Code: failure.ExitError,
+			What: "no space for the backup",
+			Why:  fmt.Sprintf("the backup needs about %d MiB, and %d MiB are free", need>>20, free>>20),
+			Next: "use a file on another disk",
+		}
 	}
 	return nil
 }

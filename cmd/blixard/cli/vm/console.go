@@ -33,9 +33,9 @@ type consoleCmd struct {
 }
 
 func (c *consoleCmd) Run(s *session.Session) error {
-	both, end := context.WithCancel(s.CommandContext())
-	defer end()
-	typed, restore := make(chan error, 1), func() {}
+	ctx, cancel := context.WithCancel(s.CommandContext())
+	defer cancel()
+	inputErr, restore := make(chan error, 1), func() {}
 	defer func() { restore() }()
 	begin := sync.OnceValue(func() error {
 		if c.ReadOnly {
@@ -52,13 +52,13 @@ func (c *consoleCmd) Run(s *session.Session) error {
 			restore = func() { _ = term.Restore(int(f.Fd()), old) }
 		}
 		go func() {
-			typed <- forwardConsoleInput(both, s, c.Name, s.In, keyboard)
-			end()
+			inputErr <- forwardConsoleInput(ctx, s, c.Name, s.In, keyboard)
+			cancel()
 		}()
 		return nil
 	})
 	out := output.FilterEscapes(s.Out, output.ScreenEscapes)
-	err := s.FollowLogs(both, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: c.Tail}, func(m *blixardv1.StreamVMLogsResponse) error {
+	err := s.FollowLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: c.Tail}, func(m *blixardv1.StreamVMLogsResponse) error {
 		if err := begin(); err != nil { // a server has answered
 			return err
 		}
@@ -66,7 +66,7 @@ func (c *consoleCmd) Run(s *session.Session) error {
 		return err
 	})
 	select {
-	case err := <-typed:
+	case err := <-inputErr:
 		return err
 	default:
 	}
@@ -82,13 +82,13 @@ func forwardConsoleInput(ctx context.Context, s *session.Session, name string, i
 	buf := make([]byte, 4096)
 	for {
 		n, err := in.Read(buf)
-		data, left := buf[:n], false
+		data, escaped := buf[:n], false
 		if i := bytes.IndexByte(data, consoleEscape); i >= 0 {
-			data, left = data[:i], true
+			data, escaped = data[:i], true
 		}
 		if len(data) > 0 {
-			one, cancel := context.WithTimeout(ctx, s.Flags.TimeLimit())
-			_, werr := s.API.Guest.WriteVMConsole(one, &blixardv1.WriteVMConsoleRequest{Name: name, Data: data})
+			callCtx, cancel := context.WithTimeout(ctx, s.Flags.TimeLimit())
+			_, werr := s.API.Guest.WriteVMConsole(callCtx, &blixardv1.WriteVMConsoleRequest{Name: name, Data: data})
 			cancel()
 			if werr != nil && keyboard && ctx.Err() == nil {
 				fmt.Fprintf(s.Err, "\r\nNot typed: %s\r\n", output.OneLine(failure.AsFailure(werr).What))
@@ -97,7 +97,7 @@ func forwardConsoleInput(ctx context.Context, s *session.Session, name string, i
 			}
 		}
 		switch {
-		case left || err == io.EOF:
+		case escaped || err == io.EOF:
 			return nil
 		case err != nil:
 			return err

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/archive"
 )
 
+// CopyCmd is 'blixard cp'.
 type CopyCmd struct {
 	From string `arg:"" help:"Source: PATH, VM:PATH, or - for a tar archive. DIR/. is the content of a directory." predictor:"file"`
 	To   string `arg:"" help:"Destination: PATH, VM:PATH, or - for a tar archive." predictor:"file"`

@@ -13,26 +13,6 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-type RmCmd struct {
-	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
-	Force bool     `short:"f" help:"Also delete VMs that are running."`
-}
-
-func (c *RmCmd) Run(s *session.Session) error {
-	if s.Format == output.FormatTable {
-		s.Format = output.FormatName
-	}
-	found := map[string]*blixardv1.VM{}
-	return s.ChangeVMs("delete", c.Names, func(name string) (err error) {
-		if found[name], err = s.GetVM(name); err == nil && !c.Force && !hasEnded(found[name]) {
-			return &failure.Failure{Code: failure.ExitConflict, What: "the VM " + name + " has not ended", Next: fmt.Sprintf("run 'blixard stop %s' first, or 'blixard rm -f %[1]s'", name)}
-		}
-		return err
-	}, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: found[name].GetUid()})
-	}, session.Until(session.VMDeleted))
-}
-
 type deleteCmd struct {
 	Names []string          `arg:"" optional:"" name:"name" help:"Names of VMs." predictor:"vm"`
 	Label map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Delete all VMs with this label. Repeatable. Asks first."`
@@ -68,15 +48,17 @@ func (c *deleteCmd) Run(s *session.Session) error {
 			fmt.Fprintln(s.Err, strings.Join(c.Names, " "))
 		}
 	}
-	what := "Delete VM " + c.Names[0] + " and its disks?"
+	question := "Delete VM " + c.Names[0] + " and its disks?"
 	if k := len(c.Names); k > 1 {
-		what = fmt.Sprintf("Delete %d VMs and their disks?", k)
+		question = fmt.Sprintf("Delete %d VMs and their disks?", k)
 	}
-	if err := s.Confirm(what); err != nil {
+	if err := s.Confirm(question); err != nil {
 		return err
 	}
 	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		r, err := s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: cmp.Or(c.UID, uids[name]), DeleteVolumes: c.Volumes})
+		r, err := s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{
+			RequestId: id, Name: name, Uid: cmp.Or(c.UID, uids[name]), DeleteVolumes: c.Volumes,
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -92,21 +74,46 @@ func (c *deleteCmd) Run(s *session.Session) error {
 
 // deletedVMVolumesText lists which volumes of a deleted VM are kept, and which are deleted.
 func deletedVMVolumesText(vm *blixardv1.VM, deleted bool) (text string) {
-	var kept, gone []string
+	var kept, removed []string
 	for _, h := range vm.GetStatus().GetVolumes() {
 		list := &kept
 		if deleted && !h.GetReadOnly() && !h.GetDetaching() {
-			list = &gone
+			list = &removed
 		}
 		if !slices.Contains(*list, h.GetVolume()) {
 			*list = append(*list, h.GetVolume())
 		}
 	}
-	if len(gone) > 0 {
-		text += fmt.Sprintf("Deleted, unless another VM uses it: volume %s\n", strings.Join(gone, ", volume "))
+	if len(removed) > 0 {
+		text += fmt.Sprintf("Deleted, unless another VM uses it: volume %s\n", strings.Join(removed, ", volume "))
 	}
 	if len(kept) > 0 {
 		text += fmt.Sprintf("Kept: volume %s. 'blixard volume delete %s' deletes them\n", strings.Join(kept, ", volume "), strings.Join(kept, " "))
 	}
 	return text
+}
+
+// RmCmd is 'blixard rm'.
+type RmCmd struct {
+	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
+	Force bool     `short:"f" help:"Also delete VMs that are running."`
+}
+
+func (c *RmCmd) Run(s *session.Session) error {
+	if s.Format == output.FormatTable {
+		s.Format = output.FormatName
+	}
+	found := map[string]*blixardv1.VM{}
+	return s.ChangeVMs("delete", c.Names, func(name string) (err error) {
+		if found[name], err = s.GetVM(name); err == nil && !c.Force && !hasEnded(found[name]) {
+			return &failure.Failure{
+				Code: failure.ExitConflict,
+				What: "the VM " + name + " has not ended",
+				Next: fmt.Sprintf("run 'blixard stop %s' first, or 'blixard rm -f %[1]s'", name),
+			}
+		}
+		return err
+	}, func(id, name string) (*blixardv1.VM, error) {
+		return s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: found[name].GetUid()})
+	}, session.Until(session.VMDeleted))
 }

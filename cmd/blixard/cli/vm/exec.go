@@ -24,6 +24,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// ExecCmd is 'blixard exec'.
 type ExecCmd struct {
 	Words []string `arg:"" name:"vm" passthrough:"partial" help:"The name of the VM, the command and its arguments." predictor:"vm"`
 	ProgramFlags
@@ -45,6 +46,7 @@ func (c *ExecCmd) Run(s *session.Session) error {
 	return runProgram(s, &blixardv1.ExecVMStart{Name: name, Argv: argv, Env: env, WorkingDir: c.Workdir, User: c.User}, c.Interactive, c.TTY)
 }
 
+// AttachCmd is 'blixard attach'.
 type AttachCmd struct {
 	Name string `arg:"" help:"Name of the VM." predictor:"vm"`
 }

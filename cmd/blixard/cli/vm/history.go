@@ -52,7 +52,8 @@ func historyTable(vm *blixardv1.VM, generations []*blixardv1.VMGeneration) outpu
 		if bytes := g.GetBuild().GetSizeBytes(); bytes > 0 {
 			size = output.Bytes(bytes)
 		}
-		t.AddRow(fmt.Sprint(n), fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, output.Age(g.GetReplaceTime()), g.GetBuild().GetPath())
+		t.AddRow(fmt.Sprint(n), fmt.Sprint(n), generationState(vm, n), sourceText(g.GetSpec()), memory, size, output.Age(g.GetReplaceTime()),
+			g.GetBuild().GetPath())
 	}
 	if len(generations) > 1 {
 		t.Notes = []string{fmt.Sprintf("'blixard vm rollback %s [--to GENERATION]' restores an earlier spec.", vm.GetName())}

@@ -25,5 +25,6 @@ func (c *keyCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(r, output.Table{Head: []string{"KIND", "PUBLIC KEY"}, Rows: [][]string{{"ssh", r.PublicKey}, {"age", r.AgeRecipient}}, Names: []string{c.Name}})
+	return s.Print(r, output.Table{Head: []string{"KIND", "PUBLIC KEY"}, Rows: [][]string{{"ssh", r.PublicKey}, {"age", r.AgeRecipient}},
+		Names: []string{c.Name}})
 }

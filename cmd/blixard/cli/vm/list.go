@@ -39,35 +39,36 @@ func (c *listCmd) watchVMs(s *session.Session) error {
 		return err
 	}
 	vms := map[string]string{} // names by uid
-	return w.FollowChanges(s.CommandContext(), &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label}, func(step *blixardv1.WatchResponse, since uint64) error {
-		if since != 0 { // the step has every VM that exists
-			for _, uid := range slices.Sorted(maps.Keys(vms)) {
-				if !slices.ContainsFunc(step.Vms, func(vm *blixardv1.VM) bool { return vm.Uid == uid }) {
-					step.Removed = append(step.Removed, &blixardv1.Removal{Kind: blixardv1.Kind_KIND_VM, Name: vms[uid], Uid: uid})
+	return w.FollowChanges(s.CommandContext(), &blixardv1.WatchRequest{Kinds: []blixardv1.Kind{blixardv1.Kind_KIND_VM}, Labels: c.Label},
+		func(step *blixardv1.WatchResponse, since uint64) error {
+			if since != 0 { // the step has every VM that exists
+				for _, uid := range slices.Sorted(maps.Keys(vms)) {
+					if !slices.ContainsFunc(step.Vms, func(vm *blixardv1.VM) bool { return vm.Uid == uid }) {
+						step.Removed = append(step.Removed, &blixardv1.Removal{Kind: blixardv1.Kind_KIND_VM, Name: vms[uid], Uid: uid})
+					}
 				}
 			}
-		}
-		for _, r := range step.Removed {
-			if vms[r.Uid] == "" && len(c.Label) > 0 { // removals are not filtered by labels
-				continue
+			for _, r := range step.Removed {
+				if vms[r.Uid] == "" && len(c.Label) > 0 { // removals are not filtered by labels
+					continue
+				}
+				delete(vms, r.Uid)
+				if err := w.PrintLine(r, vmLine(r.Name, "", "Gone", "")); err != nil {
+					return err
+				}
 			}
-			delete(vms, r.Uid)
-			if err := w.PrintLine(r, vmLine(r.Name, "", "Gone", "")); err != nil {
-				return err
+			for _, vm := range step.Vms {
+				vms[vm.Uid] = vm.Name
+				note := ""
+				if notes := vmview.StatusNotes(vm); len(notes) > 0 {
+					note = notes[0]
+				}
+				if err := w.PrintLine(vm, vmLine(vm.Name, vm.GetStatus().GetNode(), vmview.Phase(vm), note)); err != nil {
+					return err
+				}
 			}
-		}
-		for _, vm := range step.Vms {
-			vms[vm.Uid] = vm.Name
-			note := ""
-			if notes := vmview.StatusNotes(vm); len(notes) > 0 {
-				note = notes[0]
-			}
-			if err := w.PrintLine(vm, vmLine(vm.Name, vm.GetStatus().GetNode(), vmview.Phase(vm), note)); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+			return nil
+		})
 }
 
 func vmLine(name, node, phase, note string) string {

@@ -16,6 +16,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// LogsCmd is 'blixard logs'.
 type LogsCmd struct {
 	Name   string `arg:"" help:"Name of the VM." predictor:"vm"`
 	Follow bool   `short:"f" help:"Show new output until the VM ends."`
@@ -44,7 +45,7 @@ func (c *LogsCmd) Run(s *session.Session) error {
 			}
 		}
 	}()
-	err := s.FollowLogs(running, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogPiece(out, req, m) })
+	err := s.FollowLogs(running, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
 	if running.Err() == nil || s.CommandContext().Err() != nil {
 		return cmp.Or(s.CommandContext().Err(), err)
 	}
@@ -62,12 +63,12 @@ func copyLog(ctx context.Context, s *session.Session, w io.Writer, req *blixardv
 	}
 	defer stream.Close()
 	for err == nil && stream.Receive() {
-		err = writeLogPiece(w, req, stream.Msg())
+		err = writeLogChunk(w, req, stream.Msg())
 	}
 	return cmp.Or(err, stream.Err())
 }
 
-func writeLogPiece(w io.Writer, req *blixardv1.StreamVMLogsRequest, m *blixardv1.StreamVMLogsResponse) error {
+func writeLogChunk(w io.Writer, req *blixardv1.StreamVMLogsRequest, m *blixardv1.StreamVMLogsResponse) error {
 	req.Position = cmp.Or(m.Position, req.Position)
 	_, err := w.Write(m.Data)
 	return err
@@ -91,7 +92,7 @@ func (c *consoleLogCmd) Run(s *session.Session) error {
 // followLogs prints a log until it ends, or ctx does.
 func followLogs(ctx context.Context, s *session.Session, req *blixardv1.StreamVMLogsRequest) error {
 	out := output.FilterEscapes(s.Out, output.ColorEscapes)
-	err := s.FollowLogs(ctx, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogPiece(out, req, m) })
+	err := s.FollowLogs(ctx, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
 	if ctx.Err() != nil {
 		return errors.Join(ctx.Err(), err)
 	}

@@ -9,6 +9,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// StartCmd is 'blixard start'.
 type StartCmd struct {
 	Names    []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 	NewDisks []string `placeholder:"DISK" help:"Give up these missing disks, and start with new ones. Asks first."`
@@ -18,7 +19,8 @@ func (*StartCmd) LocalNode() local.Demand { return local.Demand{Policy: local.St
 
 func (c *StartCmd) Run(s *session.Session) error {
 	if len(c.NewDisks) > 0 {
-		if err := s.Confirm(fmt.Sprintf("Give up %s of %s, and start with new disks?", strings.Join(c.NewDisks, ", "), strings.Join(c.Names, ", "))); err != nil {
+		if err := s.Confirm(fmt.Sprintf("Give up %s of %s, and start with new disks?", strings.Join(c.NewDisks, ", "),
+			strings.Join(c.Names, ", "))); err != nil {
 			return err
 		}
 	}
@@ -27,6 +29,7 @@ func (c *StartCmd) Run(s *session.Session) error {
 	}, session.Until(session.VMStarted))
 }
 
+// StopCmd is 'blixard stop'.
 type StopCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
 }

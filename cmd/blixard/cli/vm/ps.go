@@ -12,6 +12,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// PsCmd is 'blixard ps'.
 type PsCmd struct {
 	All   bool `short:"a" help:"Also list VMs that have ended."`
 	Quiet bool `short:"q" help:"Print only the names."`

@@ -32,43 +32,48 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read the backup", Why: err.Error(), Next: "use a file written by 'blixard vm backup'"}
 	}
 	defer f.Close()
-	head, err := backupfile.VerifyVM(f)
+	header, err := backupfile.VerifyVM(f)
 	if err == nil {
 		_, err = f.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + c.File, Why: err.Error(), Next: "use a complete file written by 'blixard vm backup'"}
+		return &failure.Failure{
+			Code: failure.ExitUsage,
+			What: "cannot restore " + c.File,
+			Why:  err.Error(),
+			Next: "use a complete file written by 'blixard vm backup'",
+		}
 	}
 	s.ExtendTimeout(session.BuildTimeout)
-	return s.WithClusterSession(func(id uint64) error { return c.runRestore(s, id, head, f) })
+	return s.WithClusterSession(func(id uint64) error { return c.runRestore(s, id, header, f) })
 }
 
-func (c *restoreCmd) runRestore(s *session.Session, id uint64, head *blixardv1.VMBackup, f io.Reader) error {
-	name := cmp.Or(c.Name, head.GetName())
+func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1.VMBackup, f io.Reader) error {
+	name := cmp.Or(c.Name, header.GetName())
 	b, err := backupfile.NewReader(f)
 	if err != nil {
 		return err
 	}
-	for _, a := range head.GetImages() {
-		if err := restoreImage(s, a, b); err != nil {
+	for _, ref := range header.GetImages() {
+		if err := restoreImage(s, ref, b); err != nil {
 			return err
 		}
 	}
-	if head.GetMemory() != nil && c.Memory {
-		return c.restoreWithMemory(s, id, name, head, b)
+	if header.GetMemory() != nil && c.Memory {
+		return c.restoreWithMemory(s, id, name, header, b)
 	}
-	spec, volumes := restoredSpec(name, head)
+	spec, volumes := restoredSpec(name, header)
 	host := c.Host
 	for i, v := range volumes {
-		is, err := writeDisk(s, id, v, head.GetDisks()[i].GetDisk(), host, spec, b)
+		volume, err := writeDisk(s, id, v, header.GetDisks()[i].GetDisk(), host, spec, b)
 		if err != nil {
 			return err
 		}
-		host = is.GetStatus().GetNode()
+		host = volume.GetStatus().GetNode()
 	}
 	return s.ChangeVMs("restore", []string{name}, nil, func(request, name string) (*blixardv1.VM, error) {
 		return s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
-			RequestId: request, Name: name, Labels: head.GetLabels(), Annotations: head.GetAnnotations(), Spec: spec})
+			RequestId: request, Name: name, Labels: header.GetLabels(), Annotations: header.GetAnnotations(), Spec: spec})
 	}, session.Until(session.VMStarted))
 }
 
@@ -92,7 +97,9 @@ func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []stri
 	var names []string
 	for _, d := range h.GetDisks() {
 		v := name[:min(len(name), 42)] + "-" + d.GetDisk()
-		spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{Volume: v, Disk: d.GetDisk(), ReadOnly: readOnly[d.GetDisk()], MountPoint: mountPoints[d.GetDisk()]})
+		spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{
+			Volume: v, Disk: d.GetDisk(), ReadOnly: readOnly[d.GetDisk()], MountPoint: mountPoints[d.GetDisk()],
+		})
 		names = append(names, v)
 	}
 	if len(names) > 0 {
@@ -102,13 +109,13 @@ func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []stri
 }
 
 // restoreImage uploads the next image of a backup.
-func restoreImage(s *session.Session, a *blixardv1.ImageRef, b *backupfile.Reader) error {
+func restoreImage(s *session.Session, ref *blixardv1.ImageRef, b *backupfile.Reader) error {
 	f, err := draft.ScratchFile()
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	for n := uint64(0); n < a.GetSizeBytes(); {
+	for n := uint64(0); n < ref.GetSizeBytes(); {
 		p, err := b.NextPart()
 		if err != nil {
 			return err
@@ -118,13 +125,13 @@ func restoreImage(s *session.Session, a *blixardv1.ImageRef, b *backupfile.Reade
 		}
 		n += uint64(len(p.GetImage()))
 	}
-	_, err = s.Upload(s.Context(), &blixardv1.UploadImageHeader{Digest: a.GetDigest(), SizeBytes: a.GetSizeBytes()}, f)
+	_, err = s.Upload(s.Context(), &blixardv1.UploadImageHeader{Digest: ref.GetDigest(), SizeBytes: ref.GetSizeBytes()}, f)
 	return err
 }
 
 // writeDisk creates a volume from the next disk of a backup.
-func writeDisk(s *session.Session, session uint64, name, disk, host string, beside *blixardv1.VMSpec, b *backupfile.Reader) (*blixardv1.Volume, error) {
-	opts := &blixardv1.WriteVolumeOptions{Name: name, Node: host, VmSpec: beside, Session: session}
+func writeDisk(s *session.Session, session uint64, name, disk, host string, spec *blixardv1.VMSpec, b *backupfile.Reader) (*blixardv1.Volume, error) {
+	opts := &blixardv1.WriteVolumeOptions{Name: name, Node: host, VmSpec: spec, Session: session}
 	stream, err := s.API.Disk.WriteVolume(s.Context())
 	if err != nil {
 		return nil, err

@@ -27,6 +27,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// RunCmd is 'blixard run'.
 type RunCmd struct {
 	Words []string `arg:"" name:"image" passthrough:"partial" help:"The image, optionally followed by a command to run in it." predictor:"image"`
 

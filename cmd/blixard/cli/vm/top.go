@@ -30,7 +30,7 @@ func (c *topCmd) Run(s *session.Session) error {
 }
 
 // topTable lists the usage of each VM between two samples. before may be nil.
-func topTable(before, now *blixardv1.ListVMStatsResponse, by string) output.Table {
+func topTable(before, now *blixardv1.ListVMStatsResponse, sortKey string) output.Table {
 	old := map[string]*blixardv1.VMStats{}
 	for _, v := range before.GetVms() {
 		old[v.GetUid()+" "+v.GetNode()] = v
@@ -40,7 +40,7 @@ func topTable(before, now *blixardv1.ListVMStatsResponse, by string) output.Tabl
 		return vmview.RatePerSecond(old[v.GetUid()+" "+v.GetNode()], v, vmview.CPUNanoseconds) / 1e7
 	}
 	slices.SortStableFunc(list, func(a, b *blixardv1.VMStats) int {
-		switch by {
+		switch sortKey {
 		case "cpu":
 			return cmp.Compare(cpu(b), cpu(a))
 		case "memory":
@@ -58,11 +58,11 @@ func topTable(before, now *blixardv1.ListVMStatsResponse, by string) output.Tabl
 		if v.DiskReadBytes != nil { // the guest's I/O is more useful than the host's writeback
 			read, written = (*blixardv1.VMStats).GetDiskReadBytes, (*blixardv1.VMStats).GetDiskWrittenBytes
 		}
-		per := func(of func(*blixardv1.VMStats) uint64) string {
+		rate := func(counter func(*blixardv1.VMStats) uint64) string {
 			if o == nil {
 				return ""
 			}
-			return output.Bytes(uint64(vmview.RatePerSecond(o, v, of)))
+			return output.Bytes(uint64(vmview.RatePerSecond(o, v, counter)))
 		}
 		percent := ""
 		if o != nil {
@@ -70,7 +70,7 @@ func topTable(before, now *blixardv1.ListVMStatsResponse, by string) output.Tabl
 		}
 		t.AddRow(v.GetName(),
 			v.GetName(), v.GetNode(), percent, output.Bytes(v.GetMemoryUsedBytes()), output.Size(v.GetMemoryBytes()),
-			per(read), per(written), per((*blixardv1.VMStats).GetNetworkReceivedBytes), per((*blixardv1.VMStats).GetNetworkSentBytes),
+			rate(read), rate(written), rate((*blixardv1.VMStats).GetNetworkReceivedBytes), rate((*blixardv1.VMStats).GetNetworkSentBytes),
 			fmt.Sprint(v.GetVcpus()), v.GetCpuTime().AsDuration().Round(10*time.Millisecond).String(), fmt.Sprint(v.GetProcessCount()), v.GetUid(),
 		)
 	}

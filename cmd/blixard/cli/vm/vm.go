@@ -1,5 +1,6 @@
 package vm
 
+// Cmd is 'blixard vm'.
 type Cmd struct {
 	Create   createCmd     `cmd:"" help:"Create and start a VM."`
 	Get      getCmd        `cmd:"" help:"Show a VM."`

@@ -10,6 +10,50 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
+// StatusNotes returns lines with the details of a VM's status, beyond its phase.
+func StatusNotes(v *blixardv1.VM) []string {
+	st := v.GetStatus()
+	if ShouldPause(v) && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
+		return []string{"Paused by its user (blixard vm resume " + v.GetName() + ")"}
+	}
+	var notes []string
+	if m := v.GetStatus().GetMigration(); m.GetState() != 0 && m.GetState() != blixardv1.MigrationState_MIGRATION_STATE_DONE {
+		notes = append(notes, migrationText(m))
+	}
+	if st.GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {
+		notes = append(notes, "Unhealthy: "+output.FirstLine(st.GetHealthMessage()))
+	}
+	if isCrashLooping(v) {
+		notes = append(notes, fmt.Sprintf("CrashLoop: the VM has failed %d times in a row, the last time %s; "+
+			"the delay before each restart grows (blixard vm logs %s)",
+			st.GetFailureCount(), lastEnd(st), v.GetName()))
+	}
+	if f := st.GetLastFailure(); f != nil && st.GetStartCount() > f.GetStart() {
+		notes = append(notes, fmt.Sprintf("Restarted %s ago, after attempt %d: %s: %s",
+			output.Age(f.GetTime()), f.GetStart(), f.GetReason(), output.FirstLine(f.GetMessage())))
+	}
+	if st.GetMessage() == "" {
+		return notes
+	}
+	note := st.GetReason() + ": " + output.FirstLine(st.GetMessage())
+	if st.GetReason() == "BuildFailed" && UsesNix(v) {
+		note += " (blixard vm logs --build " + v.GetName() + ")"
+	}
+	return append(notes, note)
+}
+
+// lastEnd returns how a VM ended last. A VM that did not start has no exit code.
+func lastEnd(st *blixardv1.VMStatus) string {
+	reason, code := st.GetLastFailure().GetReason(), st.GetLastFailure().GetExitCode()
+	if st.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED {
+		reason, code = st.GetReason(), st.GetExitCode()
+	}
+	if code == 0 && reason != "" {
+		return "by " + reason
+	}
+	return fmt.Sprintf("with exit code %d", code)
+}
+
 // migrationText returns one line with the progress of a migration, or why the last one failed.
 func migrationText(m *blixardv1.VMMigration) string {
 	s := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(m.GetState().String(), "MIGRATION_STATE_"), "_", " "))
@@ -64,7 +108,8 @@ func buildNotes(v *blixardv1.VM) (notes []string) {
 	st, gen := v.GetStatus(), v.GetGeneration()
 	build := st.GetBuild()
 	if build.GetPath() != "" {
-		note("Runner: %s (%s with its dependencies), on %s", build.GetPath(), output.Bytes(build.GetSizeBytes()), cmp.Or(strings.Join(build.GetNodes(), ", "), "no host"))
+		note("Runner: %s (%s with its dependencies), on %s", build.GetPath(), output.Bytes(build.GetSizeBytes()),
+			cmp.Or(strings.Join(build.GetNodes(), ", "), "no host"))
 	}
 	others := build.GetPrebuildNodes()
 	if len(others) > 0 {
@@ -107,7 +152,8 @@ func volumeNotes(vm *blixardv1.VM) (notes []string) {
 	}
 	for _, h := range vm.GetStatus().GetVolumes() {
 		if h.GetDetaching() {
-			notes = append(notes, fmt.Sprintf("Volume %s belongs to an earlier spec, and is released at the next start (blixard vm restart %s)", h.GetVolume(), vm.GetName()))
+			notes = append(notes, fmt.Sprintf("Volume %s belongs to an earlier spec, and is released at the next start (blixard vm restart %s)",
+				h.GetVolume(), vm.GetName()))
 		}
 	}
 	return notes
@@ -119,47 +165,4 @@ func deviceNotes(vm *blixardv1.VM) (notes []string) {
 		notes = append(notes, fmt.Sprintf("device %s: %s of %s", d.GetKind(), d.GetAddress(), vm.GetStatus().GetNode()))
 	}
 	return notes
-}
-
-// StatusNotes returns lines with the details of a VM's status, beyond its phase.
-func StatusNotes(v *blixardv1.VM) []string {
-	st := v.GetStatus()
-	if ShouldPause(v) && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
-		return []string{"Paused by its user (blixard vm resume " + v.GetName() + ")"}
-	}
-	var notes []string
-	if m := v.GetStatus().GetMigration(); m.GetState() != 0 && m.GetState() != blixardv1.MigrationState_MIGRATION_STATE_DONE {
-		notes = append(notes, migrationText(m))
-	}
-	if st.GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNHEALTHY {
-		notes = append(notes, "Unhealthy: "+output.FirstLine(st.GetHealthMessage()))
-	}
-	if isCrashLooping(v) {
-		notes = append(notes, fmt.Sprintf("CrashLoop: the VM has failed %d times in a row, the last time %s; the delay before each restart grows (blixard vm logs %s)",
-			st.GetFailureCount(), lastEnd(st), v.GetName()))
-	}
-	if f := st.GetLastFailure(); f != nil && st.GetStartCount() > f.GetStart() {
-		notes = append(notes, fmt.Sprintf("Restarted %s ago, after attempt %d: %s: %s",
-			output.Age(f.GetTime()), f.GetStart(), f.GetReason(), output.FirstLine(f.GetMessage())))
-	}
-	if st.GetMessage() == "" {
-		return notes
-	}
-	note := st.GetReason() + ": " + output.FirstLine(st.GetMessage())
-	if st.GetReason() == "BuildFailed" && UsesNix(v) {
-		note += " (blixard vm logs --build " + v.GetName() + ")"
-	}
-	return append(notes, note)
-}
-
-// lastEnd returns how a VM ended last. A VM that did not start has no exit code.
-func lastEnd(st *blixardv1.VMStatus) string {
-	reason, code := st.GetLastFailure().GetReason(), st.GetLastFailure().GetExitCode()
-	if st.GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED {
-		reason, code = st.GetReason(), st.GetExitCode()
-	}
-	if code == 0 && reason != "" {
-		return "by " + reason
-	}
-	return fmt.Sprintf("with exit code %d", code)
 }

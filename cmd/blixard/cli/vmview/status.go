@@ -13,10 +13,12 @@ func ShouldRun(v *blixardv1.VM) bool {
 	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_RUNNING || ShouldPause(v)
 }
 
+// ShouldPause reports whether a user has paused a VM.
 func ShouldPause(v *blixardv1.VM) bool {
 	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_PAUSED
 }
 
+// Phase returns the phase of a VM as one word, such as "Running".
 func Phase(v *blixardv1.VM) string {
 	return output.CamelCase(v.GetStatus().GetPhase().String(), "VM_PHASE_")
 }
@@ -48,6 +50,7 @@ func hypervisorText(v *blixardv1.VM) string {
 	return output.KebabCase(h.String(), "HYPERVISOR_")
 }
 
+// UsesNix reports whether Nix builds a VM.
 func UsesNix(v *blixardv1.VM) bool {
 	return v.GetEffectiveSpec().GetNixos() != nil || v.GetEffectiveSpec().GetFlake() != nil
 }

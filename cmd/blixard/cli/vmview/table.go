@@ -8,13 +8,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Details returns a table of one VM with notes.
-func Details(vm *blixardv1.VM, more ...string) output.Table {
-	t := Table(vm)
-	t.Notes = slices.Concat(StatusNotes(vm), more, memoryNotes(vm), buildNotes(vm), networkNotes(vm), volumeNotes(vm), deviceNotes(vm))
-	return t
-}
-
+// Table returns a table with a row for each VM.
 func Table(vms ...*blixardv1.VM) output.Table {
 	t := output.Table{
 		Head: []string{"NAME", "NODE", "PHASE", "HEALTH", "HYPERVISOR", "VCPUS", "MEMORY", "AGE"},
@@ -28,6 +22,13 @@ func Table(vms ...*blixardv1.VM) output.Table {
 			v.GetStatus().GetReason(), output.FirstLine(v.GetStatus().GetMessage()),
 		)
 	}
+	return t
+}
+
+// Details returns a table of one VM with notes.
+func Details(vm *blixardv1.VM, more ...string) output.Table {
+	t := Table(vm)
+	t.Notes = slices.Concat(StatusNotes(vm), more, memoryNotes(vm), buildNotes(vm), networkNotes(vm), volumeNotes(vm), deviceNotes(vm))
 	return t
 }
 

@@ -6,11 +6,12 @@ import (
 
 // RatePerSecond returns the increase of a counter per second, or 0 if a restart between the samples
 // has reset the counter.
-func RatePerSecond(old, now *blixardv1.VMStats, of func(*blixardv1.VMStats) uint64) float64 {
-	if old == nil || of(now) < of(old) || now.GetClock().AsDuration() <= old.GetClock().AsDuration() {
+func RatePerSecond(old, now *blixardv1.VMStats, counter func(*blixardv1.VMStats) uint64) float64 {
+	if old == nil || counter(now) < counter(old) || now.GetClock().AsDuration() <= old.GetClock().AsDuration() {
 		return 0
 	}
-	return float64(of(now)-of(old)) / (float64(now.GetClock().AsDuration()-old.GetClock().AsDuration()) / 1e9)
+	return float64(counter(now)-counter(old)) / (float64(now.GetClock().AsDuration()-old.GetClock().AsDuration()) / 1e9)
 }
 
+// CPUNanoseconds returns the CPU time of a VM as a counter for RatePerSecond.
 func CPUNanoseconds(v *blixardv1.VMStats) uint64 { return uint64(v.GetCpuTime().AsDuration()) }

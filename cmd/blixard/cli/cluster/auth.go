@@ -1,0 +1,35 @@
+package cluster
+
+import (
+	"fmt"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// AuthCmd is 'blixard auth'.
+type AuthCmd struct {
+	CanI authCanICmd `cmd:"" name:"can-i" help:"Show whether you have a right, and why."`
+}
+
+type authCanICmd struct {
+	Verb string `arg:"" help:"view, operate, edit, exec, reach-host or administer."`
+}
+
+func (c *authCanICmd) Run(s *session.Session) error {
+	r, err := s.API.Access.CheckAccess(s.Context(), &blixardv1.CheckAccessRequest{Verb: c.Verb})
+	if err != nil {
+		return err
+	}
+	m, answer := r, "no"
+	if m.Allowed {
+		answer = "yes"
+	}
+	err = s.PrintText(m, answer, fmt.Sprintf("%s: %s has the role %s, and '%s' requires at least %s\n", answer, m.Principal, roleText(m.Role), c.Verb,
+		roleText(m.RequiredRole)))
+	if err == nil && !m.Allowed {
+		return failure.ProgramExit(failure.ExitDenied)
+	}
+	return err
+}

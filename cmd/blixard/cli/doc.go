@@ -1,0 +1,15 @@
+// Package cli is the command line of Blixard: the root of the grammar, help and completion.
+//
+// A command is a struct whose fields are its flags, as kong reads them. The command groups vm, storage,
+// cluster and fleet declare the commands, and are ordinary clients of the public API. A command's Run
+// method takes any of these arguments:
+//
+//	*session.Session   the connection to the cluster, which is opened before Run
+//	session.Opener     opens that connection later, after the command has checked its input
+//	*output.Terminal   the standard files, -o and -y
+//	*session.Flags     the flags of every command
+//	context.Context    ends when the user interrupts the command
+//
+// The optional methods LocalNode, RunsProgram and WritesDirectory change how Run treats a command. An
+// error of a command becomes a message and an exit code; see package failure.
+package cli

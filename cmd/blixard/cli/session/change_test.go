@@ -1,0 +1,72 @@
+package session
+
+import (
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/local"
+)
+
+// openOffline returns a session that the test must not use for calls.
+func openOffline(t *testing.T, flags Flags) *Session {
+	t.Helper()
+	t.Setenv("BLIXARD_CONTEXT_DIR", t.TempDir())
+	t.Setenv("BLIXARD_TOKEN", "")
+	flags.Server = []string{"127.0.0.1:1"}
+	s, err := Open(t.Context(), &flags, &output.Terminal{Out: io.Discard, Err: io.Discard, Format: output.FormatTable}, local.Demand{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.Close)
+	return s
+}
+
+func TestExitCodeOfSeveralNames(t *testing.T) {
+	for names, want := range map[string]int{"a b": 0, "missing": failure.ExitNotFound, "missing b": failure.ExitPartial, "missing missing": failure.ExitNotFound} {
+		s := openOffline(t, Flags{})
+		err := s.ForEachName(strings.Fields(names), func(name string) error {
+			if name == "missing" {
+				return &failure.Failure{Code: failure.ExitNotFound, What: name}
+			}
+			return nil
+		})
+		if got := s.PrintError(err, ""); got != want {
+			t.Errorf("%s: exit code %d, want %d", names, got, want)
+		}
+	}
+}
+
+func TestWaitContinuesWithoutLeader(t *testing.T) {
+	s := openOffline(t, Flags{})
+	polls := 0
+	w := NewWait("create web", "", func() (int, error) {
+		if polls++; polls == 1 {
+			return 0, connect.NewError(connect.CodeUnavailable, errors.New("no leader"))
+		}
+		return polls, nil
+	}, func(n int) (string, bool, error) { return "starting", n == 3, nil })
+	if last, err := w.Await(s); last != 3 || err != nil {
+		t.Errorf("got %d, %v", last, err)
+	}
+}
+
+func TestTimedOutChangeReportsStateAndRequest(t *testing.T) {
+	limit := 50 * time.Millisecond
+	s := openOffline(t, Flags{Wait: true, Timeout: &limit, RequestID: "7-a"})
+	s.ExtendTimeout(time.Hour) // must not override --timeout
+	err := s.ChangeAll([]string{"web"}, nil, func(_, name string) (*Change, error) {
+		w := NewWait("create "+name, "blixard vm get web", func() (int, error) { return 0, nil },
+			func(int) (string, bool, error) { return "starting", false, nil })
+		return w.Change(func(bool) output.Result { return output.Result{} }), nil
+	})
+	if f := failure.AsFailure(err); f.Code != failure.ExitTimeout || f.Why != "last seen: starting" || failure.RequestID(err) != "7-a" {
+		t.Errorf("got %+v", f)
+	}
+}

@@ -51,6 +51,9 @@ func listTests(t *testing.T) (names []string) {
 				names = append(names, name, filepath.Base(filepath.Dir(path))+"."+name)
 			}
 		}
+		if script, ok := strings.CutSuffix(filepath.Base(path), ".txtar"); ok {
+			names = append(names, "TestScripts/"+script)
+		}
 		return err
 	})
 	if err != nil {

@@ -28,17 +28,6 @@ func (c *Cluster) invite(flags ...string) string {
 	return strings.TrimSpace(c.Must(append([]string{"node", "invite", "-o", "name"}, flags...)...))
 }
 
-// Says waits until a command succeeds and prints a text.
-func (c *Cluster) Says(want string, args ...string) {
-	c.t.Helper()
-	c.Eventually(time.Minute, fmt.Sprintf("%v prints %q", args, want), func() error {
-		if r := c.Run(args...); r.code != 0 || !strings.Contains(r.out, want) {
-			return errors.New(r.String())
-		}
-		return nil
-	})
-}
-
 // laptop returns a machine that has no node and no context.
 func laptop(t *testing.T, env ...string) *Cluster {
 	return &Cluster{t: t, env: append(env, "BLIXARD_CONTEXT_DIR="+t.TempDir(), "BLIXARD_DATA_DIR="+t.TempDir(), "BLIXARD_RUN_DIR="+t.TempDir())}
@@ -63,12 +52,11 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 	t.Parallel()
 	var o options
 	withNamespaces(t)(&o)
-	var machines []*local
+	var machines []*machine
 	for i := 1; i <= 4; i++ {
-		n := &Node{}
-		o.network.addNode(i, n)
+		wrapper := o.network.addNamespace(i)
 		m := newLocal(t)
-		m.ns = n.ns
+		m.wrapper = wrapper
 		machines = append(machines, m)
 	}
 	first, host := machines[0], machines[3]
@@ -90,14 +78,14 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 		} else if r := machines[1].RunInput(line[2], "cluster", "join", "-"); r.code != 0 {
 			t.Fatal(r)
 		}
-		machines[i+1].Says("web", "vm", "list") // it has caught up
-		first.Says(status, "cluster", "status")
+		machines[i+1].AwaitOutput("web", "vm", "list") // it has caught up
+		first.AwaitOutput(status, "cluster", "status")
 	}
-	host.Says("This host has a lease", "cluster", "status")
+	host.AwaitOutput("This host has a lease", "cluster", "status")
 	if out := host.Must("vm", "logs", "web"); strings.Count(out, "started") != 1 {
 		t.Errorf("the VM did not keep running:\n%s", out)
 	}
-	first.Says("does not allow process VMs", "vm", "explain", "web")
+	first.AwaitOutput("does not allow process VMs", "vm", "explain", "web")
 	first.Fails(failure.ExitConflict, []string{"other machines"}, "down")
 
 	names := strings.Fields(first.Must("node", "list", "-o", "name"))
@@ -108,7 +96,7 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 	first.Must("user", "set-role", "local/"+names[3]+"/0", "operator")
 	host.Must("vm", "stop", "web")
 	machines[1].Must("user", "set-role", "local/"+names[1], "admin") // root of a server
-	first.Says("local/"+names[1]+"/0", "events", "-o", "json")
+	first.AwaitOutput("local/"+names[1]+"/0", "events", "-o", "json")
 	first.Must("user", "set-role", "local/"+names[3]+"/0", "none")
 	first.Must("user", "set-role", "local/"+names[2], "none")
 	for _, m := range machines[2:] {
@@ -124,9 +112,9 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 
 	user := laptop(t)
 	user.Must(strings.Fields(first.Must("user", "invite", "ann"))[1:]...)
-	user.Says("web", "--server", o.network.addressOf(4), "vm", "list")
+	user.AwaitOutput("web", "--server", o.network.addressOf(4), "vm", "list")
 	first.Must("cluster", "remove", "-y", names[3])
-	host.Says("was removed", "cluster", "status")
+	host.AwaitOutput("was removed", "cluster", "status")
 	host.Fails(failure.ExitDenied, nil, "vm", "list")
 }
 
@@ -142,7 +130,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 	if out := user.Must("login", token); !strings.Contains(out, "the context work") {
 		t.Errorf("a repeated login: %s", out)
 	}
-	user.Says("work", "context", "list")
+	user.AwaitOutput("work", "context", "list")
 	if want, got := c.Must("vm", "key", "web"), user.Must("vm", "key", "web"); got != want {
 		t.Errorf("a viewer gets the key %s", got)
 	}
@@ -200,7 +188,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 	}
 
 	script := laptop(t, "BLIXARD_TOKEN="+user.Must("token", "create", "ci"))
-	script.Says("token/ci has the role viewer", "auth", "can-i", "view")
+	script.AwaitOutput("token/ci has the role viewer", "auth", "can-i", "view")
 	c.Must("user", "remove", "-y", "ann")
 	user.Fails(failure.ExitDenied, []string{"blixard login"}, "vm", "list")
 	script.Fails(failure.ExitDenied, nil, "vm", "list")
@@ -233,7 +221,7 @@ func TestStrangersGetNothing(t *testing.T) {
 		"POST https /grpc.health.v1.Health/Check":          200,
 	} {
 		f := strings.Fields(request)
-		r, _ := http.NewRequest(f[0], f[1]+"://"+n.Addr+f[2], strings.NewReader("{}"))
+		r, _ := http.NewRequest(f[0], f[1]+"://"+n.Address+f[2], strings.NewReader("{}"))
 		r.Host, r.Header = "evil.example", http.Header{"Origin": {"http://evil.example"}, "Content-Type": {"application/json"}, "Blixard-Local-User": {"0"}}
 		resp, err := browser.Do(r)
 		if err != nil {
@@ -248,7 +236,7 @@ func TestStrangersGetNothing(t *testing.T) {
 		t.Skip("only root can run a program as another user")
 	}
 	program, err := os.Open(filepath.Join(bin, "blixard")) // the other user can't enter its directory
-	if err = errors.Join(err, os.Chmod(n.RunAt, 0o755)); err != nil {
+	if err = errors.Join(err, os.Chmod(n.RunDir, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	defer program.Close()
@@ -271,12 +259,10 @@ func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if host.Addr, err = freeAddress(); err != nil {
-		t.Fatal(err)
-	}
+	host.Address = freeAddress(t)
 	for _, n := range c.nodes {
 		n.Kill()
-		backdateCertificate(t, filepath.Join(n.Data, "tls"), rpc.AuthorityOf(state), 365)
+		backdateCertificate(t, filepath.Join(n.DataDir, "tls"), rpc.AuthorityOf(state), 365)
 		n.Start()
 		c.Eventually(time.Minute, n.Name+" has renewed its certificate", func() error {
 			if s, err := n.Status(); err != nil || s.Status.CertificateExpireTime.AsTime().Before(time.Now()) {
@@ -285,7 +271,7 @@ func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 			return nil
 		})
 	}
-	c.Says(host.Addr, "node", "get", "n2", "-o", "json")
+	c.AwaitOutput(host.Address, "node", "get", "n2", "-o", "json")
 	resp, err := c.Node(1).HTTP().Get("https://blixard/metrics?node=n2")
 	if err != nil {
 		t.Fatal(err)
@@ -301,8 +287,8 @@ func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 		t.Error("a token of the old CA is accepted")
 	}
 	c.Authorize()
-	c.Says(string(own.PEM()), "cluster", "ca")
-	c.Says("tick 1", "vm", "logs", "web")
+	c.AwaitOutput(string(own.PEM()), "cluster", "ca")
+	c.AwaitOutput("tick 1", "vm", "logs", "web")
 }
 
 // writeOwnCA returns a CA that was created at a time, and its file for --ca.
@@ -317,15 +303,14 @@ func writeOwnCA(t *testing.T, created time.Time) (mtls.Authority, string) {
 
 func TestEndOfOwnCAIsInStatusAndLog(t *testing.T) {
 	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.tearDown)
+	c := newCluster(t)
 	n, end := c.Add(), time.Now().UTC().AddDate(0, 0, 30)
 	n.Start().Await()
 	_, file := writeOwnCA(t, end.AddDate(0, 0, -20*365))
 	c.Must("cluster", "init", "--ca", file)
-	c.Says("(renews itself), the CA "+end.Format(time.DateOnly), "cluster", "status")
+	c.AwaitOutput("(renews itself), the CA "+end.Format(time.DateOnly), "cluster", "status")
 	c.Eventually(time.Minute, "the log has a warning", func() error {
-		if log := readTail(n.log, 1<<20); !strings.Contains(log, "after the cluster's CA expires") {
+		if log := n.LogTail(1 << 20); !strings.Contains(log, "after the cluster's CA expires") {
 			return errors.New(log)
 		}
 		return nil
@@ -334,11 +319,9 @@ func TestEndOfOwnCAIsInStatusAndLog(t *testing.T) {
 
 func TestRunGuestGetsNothingFromItsHost(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	c, registry := newMachine(t)
-	address, err := freeAddress()
-	if err != nil {
-		t.Fatal(err)
-	}
+	address := freeAddress(t)
 	c.Must("cluster", "init")
 	c.invite("--advertise", address)
 	c.expectOutput(`^400\n401\n$`, "run", "--rm", registry.Image("python:3.13"), "python", "-c", `

@@ -120,7 +120,7 @@ func runLoad(b *testing.B, c *Cluster, clients int, call func(context.Context, *
 	var group sync.WaitGroup
 	b.ResetTimer()
 	for i := range clients {
-		r := client.Dial([]string{c.nodes[i%len(c.nodes)].Addr}, c.tls)
+		r := client.Dial([]string{c.nodes[i%len(c.nodes)].Address}, c.tls)
 		defer r.Close()
 		group.Add(1)
 		go func() {

@@ -7,10 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
-
-	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // Bash completes commands, flags, and the names of VMs and nodes.
@@ -70,56 +66,4 @@ func TestZshAndFishCompleteCommandLines(t *testing.T) {
 			}
 		})
 	}
-}
-
-// Events can be filtered by node and period, and VMs can be deleted by label.
-func TestEventsAndDeleteAcceptFilters(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 2)
-	c.Must("vm", "create", "a", "--label", "run=7", "--process", "--", "/bin/sleep", "1000")
-	c.Must("vm", "create", "b", "--label", "run=7", "--process", "--", "/bin/sleep", "1000")
-	c.Must("vm", "create", "c", "--process", "--", "/bin/sleep", "1000")
-	host := c.HostOf("a").Name
-	for _, line := range strings.Split(strings.TrimSpace(c.Must("events", "--node", host)), "\n") {
-		if !strings.Contains(line, host) {
-			t.Errorf("this is not an event of %s: %s", host, line)
-		}
-	}
-	if out := c.Must("events", "--since", "1h"); !strings.Contains(out, "VMPlaced") {
-		t.Errorf("nothing happened within an hour:\n%s", out)
-	}
-	if out := c.Must("events", "--since", "1ns"); out != "" {
-		t.Errorf("this is older than a nanosecond:\n%s", out)
-	}
-	c.Fails(2, []string{"neither a revision nor a period"}, "events", "--since", "yesterday")
-	if out := c.Must("node", "top", "--once", "--interval", "1s"); !strings.Contains(out, "n1") || !strings.Contains(out, "n2") {
-		t.Error(out)
-	}
-	c.Fails(2, []string{"--label cannot be combined"}, "vm", "delete", "-l", "run=7", "c")
-	c.Must("vm", "delete", "-l", "run=7")
-	if out := c.Must("vm", "list", "-o", "name"); strings.TrimSpace(out) != "c" {
-		t.Errorf("these are left: %s", out)
-	}
-}
-
-// A node's labels change without a restart, and VMs that waited for one start.
-func TestNodeLabelsChangeWhileItRuns(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 2, func(o *options) { o.flags = func(int) []string { return []string{"--label", "rack=a"} } })
-	create := []string{"vm", "create", "web", "--require", "zone=b", "--process", "--", "/bin/sleep", "1000"}
-	c.Fails(failure.ExitConflict, []string{"does not have the label zone=b"}, create...)
-	c.Must("node", "label", "n2", "zone=b", "rack=b")
-	c.Await("web", 30*time.Second, "runs on n2", func(v *logv1.VM, node string) bool {
-		return node == "n2" && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
-	})
-	c.Must("node", "label", "n2", "zone-", "rack-")
-	if out := c.Must("node", "get", "n2"); !strings.Contains(out, "labels: rack=a\n") {
-		t.Errorf("n2 has its first label again: %s", out)
-	}
-	if vm, _ := c.VM("web"); vm.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
-		t.Errorf("a VM stays when a label is removed: %v", vm.GetStatus())
-	}
-	c.Fails(failure.ExitConflict, []string{"was started with --label rack=a"}, "node", "label", "n2", "rack-")
-	c.Fails(failure.ExitUsage, []string{"want KEY=VALUE"}, "node", "label", "n2", "rack")
-	c.Fails(failure.ExitNotFound, nil, "node", "label", "n9", "zone=b")
 }

@@ -58,7 +58,7 @@ func TestControllersSurviveLeaderCrashes(t *testing.T) {
 		go func() {
 			err := cmd.Wait()
 			log.Close()
-			ended <- fmt.Errorf("the controller in %s has ended: %v\n%s", x.app, err, readTail(log.Name(), 3000))
+			ended <- fmt.Errorf("the controller in %s has ended: %v\n%s", x.app, err, orPanic(os.ReadFile(log.Name())))
 		}()
 	}
 	all := client.Dial(strings.Split(servers, ","), c.tls)

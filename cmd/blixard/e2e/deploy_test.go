@@ -122,14 +122,14 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 		_ = errors.Join(archive.AddFS(os.DirFS(remote)), archive.Close()) // Nix reports a broken archive
 	}))
 	defer server.Close()
-	if n, address := c.Node(1), server.Listener.Addr().String(); !slices.Contains(n.env, "BLIXARD_ALLOW_INPUTS=any") {
+	if n, address := c.Node(1), server.Listener.Addr().String(); !slices.Contains(n.Env, "BLIXARD_ALLOW_INPUTS=any") {
 		c.Fails(failure.ExitError, []string{"--allow-input " + address}, "deploy", server.URL+"/flake.tar")
 		thief := t.TempDir()
-		putFile(t, thief+"/flake.nix", `{ inputs.tls = { url = "path:`+n.Data+`/tls"; flake = false; };
+		putFile(t, thief+"/flake.nix", `{ inputs.tls = { url = "path:`+n.DataDir+`/tls"; flake = false; };
 			outputs = { tls, ... }: throw (builtins.readFile "${tls}/key.pem"); }`)
 		c.Fails(failure.ExitError, []string{"--allow-input PATH", "Permission denied"}, "deploy", thief)
 		n.Kill()
-		n.flags = append(n.flags, "--allow-input", address, "--allow-input", filepath.Dir(c.real))
+		n.Flags = append(n.Flags, "--allow-input", address, "--allow-input", filepath.Dir(c.real))
 		n.Start().Await()
 		c.AwaitReady()
 	}
@@ -171,7 +171,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 		o.flags = func(i int) []string { return append(flags(i), "--allow-path", dir+"/microvms") }
 		o.change = func(i int, n *Node) {
 			change(i, n)
-			n.env = append(n.env, "PATH="+dir+"/bin:"+os.Getenv("PATH"))
+			n.Env = append(n.Env, "PATH="+dir+"/bin:"+os.Getenv("PATH"))
 		}
 	})
 	deploy := []string{"deploy", c.fleetFlake(`nixosConfigurations.db = guest { };`, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
@@ -187,7 +187,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	expectData := func(n *Node) {
 		t.Helper()
 		c.Eventually(time.Minute, "the VM adds to its old data on "+n.Name, func() error {
-			b, err := os.ReadFile(filepath.Join(n.Data, "host", "vms", vm.Uid, "vm", "data.img"))
+			b, err := os.ReadFile(filepath.Join(n.DataDir, "host", "vms", vm.Uid, "vm", "data.img"))
 			if added, kept := strings.CutPrefix(string(b), written); !kept || added == "" {
 				return fmt.Errorf("the disk has %q, and had %q (%v)", b, written, err)
 			}
@@ -198,7 +198,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 	expectData(c.Node(2))
 	c.Must("vm", "migrate", "db", "--offline", "--to", "n3")
 	expectData(c.Node(3))
-	if left := c.Must("disk", "list", "--left", "-o", "name"); left != "" || fileExists(filepath.Join(c.Node(2).Data, "host", "vms", vm.Uid)) {
+	if left := c.Must("disk", "list", "--left", "-o", "name"); left != "" || fileExists(filepath.Join(c.Node(2).DataDir, "host", "vms", vm.Uid)) {
 		t.Errorf("n2 still has files of the VM; left behind: %q", left)
 	}
 	c.Must("node", "drain", "n3", "--stop-local")

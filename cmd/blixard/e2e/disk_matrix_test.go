@@ -25,9 +25,9 @@ import (
 //
 // A cell is a subtest: TestDiskMatrix/disasters/cluster_restore/qcow2-volume.
 //
-// Guests of images run in package fakevmm, which boots in 150 ms. scripts/test-slow sets
-// BLIXARD_MATRIX: all tries every row, and guests does so with real guests under QEMU,
-// which also move live.
+// Guests of images run in package fakevmm, which boots in 150 ms. scripts/test-slow tries
+// every row, and then does so with BLIXARD_MATRIX=guests: with real guests under QEMU, which also
+// migrate.
 
 // storage is a kind of storage, with the VM and the disk that represent it in the matrix.
 type storage struct {
@@ -59,7 +59,7 @@ type row struct {
 	name  string // the event, or the commands separated by commas
 	cells string
 	do    func(m *matrix)
-	slow  bool // only with BLIXARD_MATRIX
+	slow  bool // only in scripts/test-slow
 }
 
 // calmRows are tried one after the other on the same VMs.
@@ -93,7 +93,7 @@ var calmRows = []row{
 	{"hypervisors killed", "========", func(m *matrix) {
 		for _, vm := range m.existingVMs() {
 			v, _ := m.VM(vm)
-			syscall.Kill(m.HostOf(vm).PID(v), syscall.SIGKILL)
+			syscall.Kill(m.HostOf(vm).PIDOf(v), syscall.SIGKILL)
 			m.Await(vm, 90*time.Second, "runs again", func(is *logv1.VM, _ string) bool {
 				return is.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && is.GetStatus().GetAttempt() > v.GetStatus().GetAttempt()
 			})
@@ -160,7 +160,7 @@ func TestDiskMatrix(t *testing.T) {
 			t.Parallel()
 			m := newMatrix(t)
 			for _, r := range part.rows {
-				if !r.slow || os.Getenv("BLIXARD_MATRIX") != "" {
+				if !r.slow || slow {
 					m.runRow(t, r)
 				}
 			}
@@ -201,7 +201,7 @@ func everyCellExists(t *testing.T) {
 		}
 	}
 	for n, format := range logv1.VolumeFormat_name {
-		kind := kebabCase(format, "VOLUME_FORMAT_") + "-volume"
+		kind := strings.ToLower(strings.TrimPrefix(format, "VOLUME_FORMAT_")) + "-volume"
 		if n != 0 && !slices.ContainsFunc(storages, func(s storage) bool { return s.name == kind }) {
 			t.Errorf("no column is %s", kind)
 		}
@@ -238,7 +238,7 @@ func newMatrix(t *testing.T) *matrix {
 		o.change = func(i int, n *Node) {
 			change(i, n)
 			if !m.real {
-				n.env = append(n.env, "BLIXARD_KVM=yes", "PATH="+programs+":"+os.Getenv("PATH"))
+				n.Env = append(n.Env, "BLIXARD_KVM=yes", "PATH="+programs+":"+os.Getenv("PATH"))
 			}
 		}
 	})
@@ -486,7 +486,7 @@ func (m *matrix) hideFiles() {
 			continue
 		}
 		vm, node := m.VM(s.vm)
-		host := filepath.Join(m.Named(node).Data, "host")
+		host := filepath.Join(m.Named(node).DataDir, "host")
 		path := filepath.Join(host, "vms", vm.GetUid())
 		switch {
 		case len(vm.GetVolumes()) > 0:
@@ -599,7 +599,7 @@ func (m *matrix) growVolumes() {
 // attachLeft turns one left-behind disk into a volume, and deletes another.
 func (m *matrix) attachLeft() {
 	vm, node := m.VM("data")
-	volumes := filepath.Join(m.Named(node).Data, "host", "volumes")
+	volumes := filepath.Join(m.Named(node).DataDir, "host", "volumes")
 	for _, uid := range []string{"9-8", "9-9"} {
 		for _, v := range vm.GetVolumes() {
 			if v.GetVolume() != "raw" {
@@ -651,7 +651,7 @@ func (m *matrix) loseHost() {
 		m.Eventually(90*time.Second, n.Name+" is fenced", func() error {
 			r, err := m.Client().API.Node.GetNode(testContext(m.t), &blixardv1.GetNodeRequest{Name: n.Name})
 			if err == nil && r.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_LOST {
-				err = fmt.Errorf("it is %s", nodeStatus(r))
+				err = fmt.Errorf("it is %s", r.GetStatus())
 			}
 			return err
 		})
@@ -692,7 +692,7 @@ func (m *matrix) restoreCluster() {
 	m.Must("-y", "cluster", "restore", file)
 	for _, n := range m.nodes[1:] {
 		n.Start().Await()
-		if r := runAndCapture(m.t, m.commandAt(n, "-y", "cluster", "rejoin", m.nodes[0].Addr), ""); r.code != 0 {
+		if r := runAndCapture(m.t, m.commandAt(n, "-y", "cluster", "rejoin", m.nodes[0].Address), ""); r.code != 0 {
 			m.t.Fatal(r)
 		}
 	}

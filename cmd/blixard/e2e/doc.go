@@ -6,4 +6,9 @@
 //
 // Each node has private directories. All remaining processes are killed at the end of a test. A
 // failed test prints the end of every node's log.
+//
+// A dialogue of commands and their output is a file in testdata/script; see TestScripts.
+//
+// Each feature has one short test with real guests. Its other long tests call skipUnlessSlow, and run
+// in scripts/test-slow. With -short, no test runs.
 package e2e

@@ -89,7 +89,7 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 		})
 	}
 	keep, node := c.VM("keep")
-	if len(c.Named("n1").Running()) != 1 || node != "n1" || keep.GetStatus().GetAttempt() != 1 {
+	if len(c.Named("n1").RunningVMs()) != 1 || node != "n1" || keep.GetStatus().GetAttempt() != 1 {
 		t.Errorf("keep was disturbed: %v", keep)
 	}
 	events := c.Must("events")
@@ -109,7 +109,7 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	}
 
 	c.Must("node", "drain", "n1", "--stop-local")
-	if n := len(c.Named("n1").Running()); n != 0 {
+	if n := len(c.Named("n1").RunningVMs()); n != 0 {
 		t.Errorf("%d VMs run on a drained node", n)
 	}
 	c.Fails(failure.ExitConflict, []string{"keep does not start", "node restore n1"}, "vm", "start", "keep")
@@ -147,19 +147,19 @@ func TestDrainEndsWhenNothingCanMove(t *testing.T) {
 	host := c.HostOf("a").Name
 	big("b")
 	vm, _ := c.VM("a")
-	pid := c.Named(host).PID(vm)
+	pid := c.Named(host).PIDOf(vm)
 	c.Fails(failure.ExitPartial, []string{host + " still runs a", "no other host can run a", "has 1096 MiB of free memory, and 3000 are needed", "node restore " + host}, "node", "drain", host)
 	if out := c.Must("node", "get", host); !strings.Contains(out, "has 1096 MiB of free memory, and 3000 are needed") || !strings.Contains(out, "Draining") {
 		t.Errorf("node get:\n%s", out)
 	}
-	if c.Named(host).PID(vm) != pid {
+	if c.Named(host).PIDOf(vm) != pid {
 		t.Error("what can go nowhere was disturbed")
 	}
 	c.Must("vm", "delete", "b")
 	c.Await("a", 60*time.Second, "runs elsewhere", func(v *logv1.VM, node string) bool {
 		return node != host && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 	})
-	if running := c.Named(host).Running(); len(running) != 0 {
+	if running := c.Named(host).RunningVMs(); len(running) != 0 {
 		t.Errorf("%v still run there", slices.Sorted(maps.Keys(running)))
 	}
 }

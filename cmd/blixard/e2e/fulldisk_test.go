@@ -14,13 +14,13 @@ import (
 // smallDisk mounts a tmpfs of the given size as a node's data directory.
 func smallDisk(t *testing.T, n *Node, mib int) {
 	t.Helper()
-	if err := os.MkdirAll(n.Data, 0o700); err != nil {
+	if err := os.MkdirAll(n.DataDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := syscall.Mount("tmpfs", n.Data, "tmpfs", 0, fmt.Sprintf("size=%dm", mib)); err != nil {
+	if err := syscall.Mount("tmpfs", n.DataDir, "tmpfs", 0, fmt.Sprintf("size=%dm", mib)); err != nil {
 		t.Skipf("only root can mount a small disk: %v", err)
 	}
-	t.Cleanup(func() { syscall.Unmount(n.Data, syscall.MNT_DETACH) })
+	t.Cleanup(func() { syscall.Unmount(n.DataDir, syscall.MNT_DETACH) })
 }
 
 // fillDisk writes to a file until its disk has no free byte.
@@ -42,17 +42,16 @@ func fillDisk(t *testing.T, file string) {
 // exits and logs the cause. The VMs keep running, and no acknowledged change is lost.
 func TestFullDiskKillsNoVM(t *testing.T) {
 	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.tearDown)
+	c := newCluster(t)
 	n := c.Add()
 	smallDisk(t, n, 24)
 	n.Start().Await()
 	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
 	c.AwaitReady()
 	vm := c.createOnNode(1, "web")
-	pid := n.PID(vm)
+	pid := n.PIDOf(vm)
 
-	filler := filepath.Join(n.Data, "filler")
+	filler := filepath.Join(n.DataDir, "filler")
 	fillDisk(t, filler)
 	acknowledged := []string{"web"}
 	create := func(i int, arg string) result {
@@ -84,7 +83,7 @@ func TestFullDiskKillsNoVM(t *testing.T) {
 		}
 		return nil
 	})
-	log := readTail(n.log, 1500)
+	log := n.LogTail(1500)
 	t.Logf("the daemon's last words:\n%s", log)
 	if !strings.Contains(log, "no space left on device") {
 		t.Error("it does not say why it ended")
@@ -94,7 +93,7 @@ func TestFullDiskKillsNoVM(t *testing.T) {
 	// The disk is still full. The daemon may fail to start, but must do no harm.
 	n.Start()
 	time.Sleep(2 * time.Second)
-	t.Logf("started on the full disk, alive: %t\n%s", n.Alive(), readTail(n.log, 600))
+	t.Logf("started on the full disk, alive: %t\n%s", n.Alive(), n.LogTail(600))
 	n.Kill()
 	c.checkUndisturbed(n, vm, pid, time.Second)
 
@@ -128,12 +127,12 @@ func TestFullHostGetsNoVMs(t *testing.T) {
 		}
 	})
 	n := c.Node(2)
-	filler := filepath.Join(n.Data, "filler")
+	filler := filepath.Join(n.DataDir, "filler")
 	if err := os.WriteFile(filler, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var st syscall.Statfs_t
-	if err := syscall.Statfs(n.Data, &st); err != nil {
+	if err := syscall.Statfs(n.DataDir, &st); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(filler, make([]byte, int64(st.Bavail)*st.Bsize-6<<20), 0o600); err != nil {

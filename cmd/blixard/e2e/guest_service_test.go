@@ -31,7 +31,7 @@ func TestTopShowsUsageFromAnyNode(t *testing.T) {
 				CPUTime     string `json:"cpu_time"`
 			}
 		}
-		text := c.Must("--server", n.Addr, "vm", "top", "-o", "json")
+		text := c.Must("--server", n.Address, "vm", "top", "-o", "json")
 		if err := json.Unmarshal([]byte(text), &out); err != nil || len(out.Vms) != 2 || out.Vms[0].Name != "busy" || out.Vms[1].Name != "idle" ||
 			out.Vms[0].Node != c.HostOf("busy").Name || out.Vms[1].MemoryBytes < 10_000 || out.Vms[0].CPUTime == "" {
 			t.Errorf("%s says %v:\n%s", n.Name, err, text)
@@ -54,7 +54,7 @@ func TestTopShowsUsageFromAnyNode(t *testing.T) {
 	other := c.HostOf("busy")
 	asked := c.Named(map[string]string{"n1": "n2", "n2": "n1"}[other.Name])
 	other.Signal(syscall.SIGSTOP)
-	out := c.Must("--server", asked.Addr, "vm", "top", "--once", "--interval", "100ms")
+	out := c.Must("--server", asked.Address, "vm", "top", "--once", "--interval", "100ms")
 	other.Signal(syscall.SIGCONT)
 	if !strings.Contains(out, other.Name+" did not answer") || strings.Contains(out, "busy") {
 		t.Errorf("one host is stopped:\n%s", out)
@@ -84,7 +84,7 @@ func TestExecCopyAndConsoleReachGuest(t *testing.T) {
 	if c.HostOf("web").Name == far {
 		far = "n2"
 	}
-	at := func(args ...string) []string { return append([]string{"--server", c.Named(far).Addr}, args...) }
+	at := func(args ...string) []string { return append([]string{"--server", c.Named(far).Address}, args...) }
 	if out := c.Must(at("vm", "exec", "--env", "A=b", "web", "--", "env")...); !strings.Contains(out, "A=b\n") {
 		t.Errorf("env says %q", out)
 	}
@@ -174,7 +174,7 @@ func TestExecCopyAndConsoleReachGuest(t *testing.T) {
 // owner can access the VM's files.
 func checkConfined(t *testing.T, n *Node, vm *logv1.VM) {
 	t.Helper()
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.PID(vm)))
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.PIDOf(vm)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,7 +184,7 @@ func checkConfined(t *testing.T, n *Node, vm *logv1.VM) {
 		}
 	}
 	looked := 0
-	for _, dir := range append(n.vmDirs(), filepath.Join(n.Data, "vms")) {
+	for _, dir := range append(n.VMDirs(), filepath.Join(n.DataDir, "vms")) {
 		filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 			if err != nil {
 				return nil

@@ -58,11 +58,11 @@ func TestRealVMRecoversFromKills(t *testing.T) {
 	c.Must(create("web")...)
 	c.awaitTick("web", 1)
 	vm, _ := c.VM("web")
-	first := host.PID(vm)
+	first := host.PIDOf(vm)
 
 	begin := time.Now()
 	c.Must("--timeout", "120s", "vm", "restart", "web")
-	second := host.PID(vm)
+	second := host.PIDOf(vm)
 	t.Logf("restarted in %s", time.Since(begin))
 	if second == first {
 		t.Error("restart returned before it was another process")
@@ -88,7 +88,7 @@ func TestRealVMRecoversFromKills(t *testing.T) {
 	for _, n := range c.nodes {
 		c.Must("node", "uncordon", n.Name)
 	}
-	state := host.Running()[vm.GetUid()]
+	state := host.RunningVMs()[vm.GetUid()]
 	if err := syscall.Kill(state.Shim.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}

@@ -34,7 +34,7 @@ func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, err := hostkey.NewKeyring(c.Node(1).Data).Decrypt("web", state.HostKey("web").GetEncrypted())
+	key, err := hostkey.NewKeyring(c.Node(1).DataDir).Decrypt("web", state.HostKey("web").GetEncrypted())
 	if err != nil || printed["public_key"] != key.Public() || printed["age_recipient"] != key.AgeRecipient() {
 		t.Fatalf("vm key prints %v (%v)", printed, err)
 	}
@@ -68,7 +68,7 @@ func TestGuestHasOneHostKeyOnAllHosts(t *testing.T) {
 		})
 	}
 	vm, _ := c.VM("web")
-	own := filepath.Join(first.Data, "host", "vms", vm.Uid)
+	own := filepath.Join(first.DataDir, "host", "vms", vm.Uid)
 	if got, want := strings.Join(copies, " "), own+"/ssh_host_ed25519_key "+own+"/vm/.host-key.img"; got != want {
 		t.Errorf("the key is in clear text in %s, want %s", got, want)
 	}

@@ -152,6 +152,7 @@ func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 
 func TestKernelOfServerIsStoredIfNewerAndBootable(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	if installed, _ := filepath.Glob("/lib/modules/*/kernel"); len(installed) > 0 {
 		t.Skip("the server would prefer the kernel of this machine")
 	}
@@ -165,7 +166,7 @@ func TestKernelOfServerIsStoredIfNewerAndBootable(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c := upForImages(t, 1, func(o *options) { o.change = func(_ int, n *Node) { n.env = append(n.env, "BLIXARD_CACHE="+cache) } })
+	c := upForImages(t, 1, func(o *options) { o.change = func(_ int, n *Node) { n.Env = append(n.Env, "BLIXARD_CACHE="+cache) } })
 	c.Fails(failure.ExitConflict, []string{"has no kernel", "install the package"}, "image", "pull", image)
 	install("6.8", notKernel)
 	c.Fails(failure.ExitConflict, []string{"6.8 failed its test"}, "image", "pull", image)

@@ -76,7 +76,7 @@ func (c *Cluster) checkUndisturbed(n *Node, vm *logv1.VM, pid int, d time.Durati
 func (c *Cluster) samePID(n *Node, vm *logv1.VM, pid int, d time.Duration) {
 	c.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
-		if now := n.PID(vm); now != pid {
+		if now := n.PIDOf(vm); now != pid {
 			c.t.Fatalf("%s was process %d and is %d", vm.GetName(), pid, now)
 		}
 	}
@@ -97,7 +97,7 @@ func TestDaemonRestartRenewsLease(t *testing.T) {
 	for _, host := range []*Node{c.Node(c.otherIndex(c.Leader())), c.Leader()} {
 		name := "on-" + host.Name
 		vm := c.createOnNode(c.indexOf(host), name)
-		pid := host.PID(vm)
+		pid := host.PIDOf(vm)
 		host.Kill()
 		begin := time.Now()
 		host.Start().Await()
@@ -116,9 +116,9 @@ func TestKilledShimRestartsVM(t *testing.T) {
 	c := startCluster(t, 3)
 	vm := c.createOnNode(1, "web")
 	n := c.Node(1)
-	pid := n.PID(vm)
+	pid := n.PIDOf(vm)
 	killed := sinceBoot()
-	if err := syscall.Kill(n.Running()[vm.GetUid()].Shim.PID, syscall.SIGKILL); err != nil {
+	if err := syscall.Kill(n.RunningVMs()[vm.GetUid()].Shim.PID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	c.awaitBeat(vm.GetUid(), 2)
@@ -129,7 +129,7 @@ func TestKilledShimRestartsVM(t *testing.T) {
 	}
 	c.Await("web", 20*time.Second, "runs", isRunning)
 	v, node := c.VM("web")
-	if node != "n1" || v.GetStatus().GetAttempt() != 2 || n.PID(v) == pid {
+	if node != "n1" || v.GetStatus().GetAttempt() != 2 || n.PIDOf(v) == pid {
 		t.Errorf("it is on %s: %v", node, v.GetStatus())
 	}
 }
@@ -142,7 +142,7 @@ func TestKilledVMRestartsWithBackoff(t *testing.T) {
 	n := c.Node(1)
 	kill := func(vm *logv1.VM) {
 		t.Helper()
-		if err := syscall.Kill(n.PID(vm), syscall.SIGKILL); err != nil {
+		if err := syscall.Kill(n.PIDOf(vm), syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -213,7 +213,7 @@ func loseHost(t *testing.T, c *Cluster, host *Node, lease, window time.Duration)
 	}
 	host.Start().Await()
 	c.AwaitReady()
-	if left := host.Running(); len(left) != 0 {
+	if left := host.RunningVMs(); len(left) != 0 {
 		t.Errorf("the host that came back runs %v", left)
 	}
 	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return checkNoVMFiles(host) })
@@ -224,9 +224,9 @@ func loseHost(t *testing.T, c *Cluster, host *Node, lease, window time.Duration)
 
 // checkNoVMFiles returns an error if a node still has directories of VMs.
 func checkNoVMFiles(n *Node) error {
-	state, _ := filepath.Glob(filepath.Join(n.Data, "host", "vms", "*"))
-	trash, _ := filepath.Glob(filepath.Join(n.Data, "host", "trash", "*"))
-	if left := slices.Concat(n.vmDirs(), state, trash); len(left) > 0 {
+	state, _ := filepath.Glob(filepath.Join(n.DataDir, "host", "vms", "*"))
+	trash, _ := filepath.Glob(filepath.Join(n.DataDir, "host", "trash", "*"))
+	if left := slices.Concat(n.VMDirs(), state, trash); len(left) > 0 {
 		return fmt.Errorf("%v is left", left)
 	}
 	return nil
@@ -238,7 +238,7 @@ func TestKernelTimerAloneKillsVM(t *testing.T) {
 	c := startCluster(t, 3)
 	host := c.Node(c.otherIndex(c.Leader()))
 	vm := c.createOnNode(c.indexOf(host), "web")
-	state := host.Running()[vm.GetUid()]
+	state := host.RunningVMs()[vm.GetUid()]
 	if err := syscall.Kill(state.Shim.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -253,7 +253,7 @@ func TestKernelTimerAloneKillsVM(t *testing.T) {
 	host.Start().Await()
 	c.AwaitReady()
 	c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error { return checkNoVMFiles(host) })
-	if left := host.Running(); len(left) != 0 {
+	if left := host.RunningVMs(); len(left) != 0 {
 		t.Errorf("the host that came back runs %v", left)
 	}
 }
@@ -265,7 +265,7 @@ func TestStoppedShimEndsAtDeadline(t *testing.T) {
 	c := startCluster(t, 3)
 	vm := c.createOnNode(1, "web")
 	stopped := sinceBoot()
-	if err := syscall.Kill(c.Node(1).Running()[vm.GetUid()].Shim.PID, syscall.SIGSTOP); err != nil {
+	if err := syscall.Kill(c.Node(1).RunningVMs()[vm.GetUid()].Shim.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	c.awaitBeat(vm.GetUid(), 2)
@@ -299,7 +299,7 @@ func TestKillDuringStartLeavesOneCopy(t *testing.T) {
 		time.Sleep(delay)
 		n.Kill()
 		var files []string
-		for _, d := range n.vmDirs() {
+		for _, d := range n.VMDirs() {
 			f, _ := filepath.Glob(d + "/*")
 			files = append(files, f...)
 		}
@@ -312,7 +312,7 @@ func TestKillDuringStartLeavesOneCopy(t *testing.T) {
 		vm, _ := c.VM(name)
 		c.awaitBeat(vm.GetUid(), 1)
 		host := c.HostOf(name)
-		if all := host.Running(); len(all) != 1 {
+		if all := host.RunningVMs(); len(all) != 1 {
 			t.Errorf("round %d: %d run", i, len(all))
 		}
 		t.Logf("round %d: killed after %s (%d files, %d processes), attempt %d runs", i, delay, len(files), alive, vm.GetStatus().GetAttempt())

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/blixard/blixard/cmd/blixard/local"
+
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -22,11 +24,12 @@ func idleImage(config v1.Config) testImage {
 
 // findLayers returns the files of the writable layers on a node.
 func (n *Node) findLayers() []string {
-	return orPanic(filepath.Glob(filepath.Join(n.Data, "host", "vms", "*", "disks", "layer.raw")))
+	return orPanic(filepath.Glob(filepath.Join(n.DataDir, "host", "vms", "*", "disks", "layer.raw")))
 }
 
 func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{User: "mail", WorkingDir: "/tmp", Env: []string{"MODE=fast"}, Volumes: map[string]struct{}{"/var/mail/": {}}}))
 	c := upForImages(t, 2, longLease)
 	c.Must("run", "-d", "--name", "db", image)
@@ -62,6 +65,7 @@ func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 
 func TestLayerAfterHostLoss(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 3, longLease)
 	c.Must("node", "cordon", "n1", "n2")
@@ -85,18 +89,19 @@ func TestLayerAfterHostLoss(t *testing.T) {
 
 func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 1, func(o *options) { o.change = func(_ int, n *Node) { smallDisk(t, n, 1200) } })
 	c.Must("run", "-d", "--name", "writer", image, "sh", "-c", "while sleep 1; do head -c 100k /dev/urandom >>/file && sync || exit; done")
 	c.Must("exec", "writer", "true")
 	freeBytes := func() int64 {
 		var st syscall.Statfs_t
-		if err := syscall.Statfs(c.Node(1).Data, &st); err != nil {
+		if err := syscall.Statfs(c.Node(1).DataDir, &st); err != nil {
 			t.Fatal(err)
 		}
 		return int64(st.Bavail) * st.Bsize
 	}
-	filler := orPanic(os.Create(filepath.Join(c.Node(1).Data, "filler")))
+	filler := orPanic(os.Create(filepath.Join(c.Node(1).DataDir, "filler")))
 	defer filler.Close()
 	if err := syscall.Fallocate(int(filler.Fd()), 0, 0, freeBytes()-50<<20); err != nil {
 		t.Fatal(err)
@@ -127,6 +132,7 @@ func openDir(t *testing.T, dir string) {
 
 func TestLayerIsClonedUnderVMUsers(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 1)
 	c.Must("run", "-d", "--name", "a", image)
@@ -139,6 +145,7 @@ func TestLayerIsClonedUnderVMUsers(t *testing.T) {
 
 func TestRunWithoutRoot(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	const user = 65534
 	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/data": {}}}))
 	kernel, _ := guestFiles(t)
@@ -176,6 +183,7 @@ func TestRunWithoutRoot(t *testing.T) {
 // The machine of this local cluster is a guest with systemd.
 func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	c, registry := newMachine(t)
 	c.Must("run", "-d", "--name", "machine", "-m", "1g", registry.Image("systemd"))
 	for _, program := range []string{"blixard", "blixard-shim"} {
@@ -195,5 +203,5 @@ func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
 	await("test -s /starts && sync")
 	c.Must("vm", "restart", "machine")
 	await("test $(wc -l </starts) = 2")
-	c.expectOutput(`^inactive\ndisabled\n$`, "exec", "machine", "sh", "-c", "blixard down; systemctl is-active "+localUnit+"; systemctl is-enabled "+localUnit+" || :")
+	c.expectOutput(`^inactive\ndisabled\n$`, "exec", "machine", "sh", "-c", "blixard down; systemctl is-active "+local.Unit+"; systemctl is-enabled "+local.Unit+" || :")
 }

@@ -130,7 +130,7 @@ func (l *leaks) checkDetection() {
 	}
 	before := l.listResources()
 	l.Must("vm", "create", "seen", "--process", "--memory", "32", "--env", "LEAK="+l.mark, "--", "/bin/sh", "-c", "while :; do sleep 0.2; done")
-	want := []string{"process 1 of sh -c", "file " + l.HostOf("seen").Data, "socket ", "room on"}
+	want := []string{"process 1 of sh -c", "file " + l.HostOf("seen").DataDir, "socket ", "room on"}
 	if tree, err := cgroup.Open("", "seen"); err == nil {
 		tree.Close()
 		want = append(want, "cgroup /sys/fs/cgroup")
@@ -228,7 +228,7 @@ func (l *leaks) killProcess(name, what string) {
 		return
 	}
 	for _, n := range l.nodes {
-		s, ok := n.Running()[r.GetUid()]
+		s, ok := n.RunningVMs()[r.GetUid()]
 		if !ok {
 			continue
 		}
@@ -316,7 +316,7 @@ func (l *leaks) listResources() map[string]bool {
 		for line := range strings.Lines(string(out)) {
 			add("link %s on %s", strings.TrimSuffix(strings.Fields(line)[1], ":"), n.Name)
 		}
-		for _, dir := range []string{n.RunAt, n.Data} {
+		for _, dir := range []string{n.RunDir, n.DataDir} {
 			filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 				if err == nil && !transientFiles.MatchString(path) {
 					add("%s %s", map[bool]string{true: "socket", false: "file"}[d.Type()&fs.ModeSocket != 0], path)
@@ -366,7 +366,7 @@ func (l *leaks) listProcesses() []string {
 		text := string(cmdline) + string(environ) + cwd
 		ours := strings.Contains(text, l.mark)
 		for _, n := range l.nodes {
-			ours = ours || strings.Contains(text, n.RunAt) || strings.Contains(text, n.Data)
+			ours = ours || strings.Contains(text, n.RunDir) || strings.Contains(text, n.DataDir)
 		}
 		if words := strings.Split(string(cmdline), "\x00"); ours && len(words) > 1 {
 			found[filepath.Base(words[0])+" "+words[1]]++

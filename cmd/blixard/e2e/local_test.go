@@ -3,7 +3,6 @@ package e2e
 import (
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,9 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/local"
+
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/rpc/client"
-	"github.com/blixard/blixard/rpc/socket"
 )
 
 // The socket of a node serves commands, but not the processes of VMs, even if they run as the
@@ -23,7 +22,7 @@ import (
 func TestVMCannotUseSocket(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	server := client.UnixScheme + filepath.Join(c.Node(1).RunAt, socket.Name)
+	server := c.Node(1).Socket()
 	script := fmt.Sprintf("%s --server %s --timeout 5s vm list; echo ended with $?; sleep 1000", filepath.Join(bin, "blixard"), server)
 	c.Must("--server", server, "vm", "create", "spy", "--process", "--", "/bin/sh", "-c", script)
 	c.Eventually(30*time.Second, "the answer in the VM", func() error {
@@ -36,52 +35,44 @@ func TestVMCannotUseSocket(t *testing.T) {
 		}
 		return nil
 	})
-	if log := readTail(c.Node(1).log, 10_000); !strings.Contains(log, "the process belongs to a VM") {
+	if log := c.Node(1).LogTail(10_000); !strings.Contains(log, "the process belongs to a VM") {
 		t.Errorf("the daemon does not report it:\n%s", log)
 	}
 }
 
-// local is a machine without a cluster.
-type local struct {
+// machine runs commands on a machine whose node starts on demand.
+type machine struct {
 	*Cluster
-	data, run string
+	node *local.Node
 }
 
-func newLocal(t testing.TB) *local {
+func newLocal(t testing.TB) *machine {
 	t.Helper()
-	run, err := os.MkdirTemp(runBase(), "bx-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	l := &local{Cluster: &Cluster{t: t}, data: filepath.Join(t.TempDir(), "data"), run: run}
-	l.env = []string{"BLIXARD_SERVER=", "BLIXARD_DATA_DIR=" + l.data, "BLIXARD_RUN_DIR=" + run}
+	dirs := orPanic(local.NewNode(t.TempDir(), "local"))
+	onDemand := local.NewMachine(dirs.DataDir, dirs.RunDir, local.Output{})
+	m := &machine{Cluster: &Cluster{t: t}, node: onDemand.Node}
+	m.env = []string{"BLIXARD_SERVER=", "BLIXARD_DATA_DIR=" + dirs.DataDir, "BLIXARD_RUN_DIR=" + dirs.RunDir}
 	t.Cleanup(func() {
-		if fileExists(filepath.Join(l.data, localStateFile)) {
-			if r := l.Run("down"); r.code != 0 {
+		if onDemand.Exists() {
+			if r := m.Run("down"); r.code != 0 {
 				t.Errorf("down: %v", r)
 			}
 		}
 		if t.Failed() {
-			t.Logf("--- the end of the daemon's log\n%s", readTail(filepath.Join(l.data, localLogFile), 6000))
+			t.Logf("--- the end of the daemon's log\n%s", m.node.LogTail(6000))
 		}
-		os.RemoveAll(run)
+		m.node.Release()
 	})
-	return l
+	return m
 }
 
 // daemonPID returns the id of the process that serves the socket.
-func (l *local) daemonPID() int {
-	l.t.Helper()
-	conn, err := net.Dial("unix", filepath.Join(l.run, socket.Name))
-	if err != nil {
-		l.t.Fatal(err)
+func (m *machine) daemonPID() int {
+	m.t.Helper()
+	if err := m.node.Attach(); err != nil {
+		m.t.Fatal(err)
 	}
-	defer conn.Close()
-	peer, err := socket.PeerOf(conn.(*net.UnixConn))
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	return peer.PID
+	return m.node.PID
 }
 
 func TestLocalClusterStartsOnDemand(t *testing.T) {
@@ -98,7 +89,7 @@ func TestLocalClusterStartsOnDemand(t *testing.T) {
 		t.Errorf("the daemon listens on a port:\n%s", out)
 	}
 	pid := func() int { // the VM sees another pid, in its PID namespace
-		for _, s := range (&Node{t: t, RunAt: l.run}).Running() {
+		for _, s := range l.node.RunningVMs() {
 			return s.VM.PID
 		}
 		return 0
@@ -147,15 +138,15 @@ func TestLocalClusterStartsOnce(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if log, err := os.ReadFile(filepath.Join(l.data, localLogFile)); err != nil || strings.Count(string(log), "msg=ready") != 1 {
+	if log, err := os.ReadFile(l.node.LogFile); err != nil || strings.Count(string(log), "msg=ready") != 1 {
 		t.Errorf("%v\n%s", err, log)
 	}
 	l.Must("down")
-	if err := os.WriteFile(filepath.Join(l.data, "artifacts"), nil, 0o600); err == nil {
+	if err := os.WriteFile(filepath.Join(l.node.DataDir, "artifacts"), nil, 0o600); err == nil {
 		t.Fatal("the daemon has no directory for artifacts")
 	}
-	if err := errors.Join(os.RemoveAll(filepath.Join(l.data, "artifacts")), os.WriteFile(filepath.Join(l.data, "artifacts"), nil, 0o600)); err != nil {
+	if err := errors.Join(os.RemoveAll(filepath.Join(l.node.DataDir, "artifacts")), os.WriteFile(filepath.Join(l.node.DataDir, "artifacts"), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	l.Fails(failure.ExitError, []string{"the local cluster did not start", "the daemon has ended", "artifacts", localLogFile}, "vm", "start", "vm0")
+	l.Fails(failure.ExitError, []string{"the local cluster did not start", "the daemon has ended", "artifacts", l.node.LogFile}, "vm", "start", "vm0")
 }

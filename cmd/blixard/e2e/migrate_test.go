@@ -43,7 +43,7 @@ const (
 var roamCmdline = "blixard.count=data blixard.tick=" + roamTick.String()
 
 func (r *roamer) consolePath(n *Node) string {
-	return filepath.Join(n.Data, "host", "vms", r.vm.GetUid(), "console.log")
+	return filepath.Join(n.DataDir, "host", "vms", r.vm.GetUid(), "console.log")
 }
 
 // openConsoles opens new console logs on all nodes, so that they stay readable after their removal.
@@ -341,11 +341,10 @@ func TestKillWhileItMoves(t *testing.T) {
 	type state = logv1.MigrationState
 	steps := []state{logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING,
 		logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, logv1.MigrationState_MIGRATION_STATE_SWITCHED}
-	// A sample covers each victim and each step. 'scripts/soak migrations' runs all twenty pairs.
-	all := os.Getenv("BLIXARD_MIGRATIONS") != ""
+	// A sample covers each victim and each step. scripts/test-slow runs all twenty pairs.
 	for i, victim := range []string{"target's daemon", "target's hypervisor", "source's daemon", "source's hypervisor", "leader"} {
 		for j, at := range steps {
-			if !all && (i+j)%3 != 0 {
+			if !slow && (i+j)%3 != 0 {
 				continue
 			}
 			name := victim + " at " + strings.ToLower(strings.TrimPrefix(at.String(), "MIGRATION_STATE_"))
@@ -373,7 +372,7 @@ func TestKillWhileItMoves(t *testing.T) {
 					n.Start().Await()
 				}
 				hypervisor := func(n *Node) {
-					if s, ok := n.Running()[r.vm.GetUid()]; ok {
+					if s, ok := n.RunningVMs()[r.vm.GetUid()]; ok {
 						syscall.Kill(s.VM.PID, syscall.SIGKILL)
 					}
 				}
@@ -400,7 +399,7 @@ func TestKillWhileItMoves(t *testing.T) {
 					}
 					var on []string
 					for _, n := range c.nodes {
-						if _, ok := n.Running()[r.vm.GetUid()]; ok {
+						if _, ok := n.RunningVMs()[r.vm.GetUid()]; ok {
 							on = append(on, n.Name)
 						}
 					}

@@ -140,10 +140,7 @@ func linkNames(t *testing.T) map[string]bool {
 
 func freePort(t *testing.T) int {
 	t.Helper()
-	address, err := freeAddress()
-	if err != nil {
-		t.Fatal(err)
-	}
+	address := freeAddress(t)
 	_, port, _ := net.SplitHostPort(address)
 	n, err := strconv.Atoi(port)
 	if err != nil {

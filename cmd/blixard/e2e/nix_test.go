@@ -74,9 +74,9 @@ func nixStores(t *testing.T) (*nixHosts, func(*options)) {
 				t.Fatal(err)
 			}
 			h.nodes[n.Name] = own
-			n.wrapper = []string{"unshare", "-m", "--propagation", "private", "--", "sh", "-c",
+			n.Wrapper = []string{"unshare", "-m", "--propagation", "private", "--", "sh", "-c",
 				`mount --bind "$1" "$2" && shift 2 && exec "$@"`, "sh", own, at}
-			n.env = []string{"BLIXARD_NIX=" + bin + "/nix", allowWrappedNix(filepath.Dir(nix)), "HOME=" + at, "NIX_CONF_DIR=" + at + "/conf", "NIX_USER_CONF_FILES=",
+			n.Env = []string{"BLIXARD_ALLOW=process,nix", "BLIXARD_NIX=" + bin + "/nix", allowWrappedNix(filepath.Dir(nix)), "HOME=" + at, "NIX_CONF_DIR=" + at + "/conf", "NIX_USER_CONF_FILES=",
 				"NIX_STORE_DIR=" + at + "/store", "NIX_STATE_DIR=" + at + "/state", "NIX_LOG_DIR=" + at + "/log",
 				"NIX_CONFIG=build-hook =\nsandbox = false\nexperimental-features = nix-command flakes\nsubstituters =\nflake-registry =\nbuild-users-group =\n"}
 		}

@@ -1,17 +1,137 @@
 package e2e
 
 import (
-	"strings"
+	"context"
+	"fmt"
+	"net/http"
+	"syscall"
 	"testing"
+	"time"
 
-	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/local"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
 
-func TestServeFlagDisablesKVM(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, func(o *options) { o.flags = func(int) []string { return []string{"--kvm", "no"} } })
-	if out := c.Must("node", "get", "n1"); !strings.Contains(out, "KVM is not usable: turned off by --kvm no") {
-		t.Error(out)
+// Node is a node of a test cluster. Its methods fail the test where those of local.Node return an error.
+type Node struct {
+	local.Node
+	t       testing.TB
+	cluster *Cluster
+}
+
+// Start starts the daemon, for the first time or again.
+func (n *Node) Start() *Node {
+	n.t.Helper()
+	n.must(n.Node.Start())
+	return n
+}
+
+// must fails the test after an error, with the end of the daemon's log.
+func (n *Node) must(err error) {
+	n.t.Helper()
+	if err != nil {
+		n.t.Fatalf("%v\n%s", err, n.LogTail(3000))
 	}
-	c.Fails(failure.ExitUsage, []string{"want auto, yes or no"}, "serve", "--name", "n9", "--data-dir", t.TempDir(), "--kvm", "perhaps")
+}
+
+// Await waits until the daemon responds.
+func (n *Node) Await() *Node {
+	n.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	_, err := n.Node.Await(ctx)
+	n.must(err)
+	return n
+}
+
+// Join adds the node to the cluster of another node.
+func (n *Node) Join(other *Node) {
+	n.t.Helper()
+	n.Await()
+	n.must(n.Node.Join(testContext(n.t), other.Client(), blixardv1.NodeRole_NODE_ROLE_SERVER))
+}
+
+// Status returns the node's own view of the cluster.
+func (n *Node) Status() (*blixardv1.Cluster, error) { return n.Node.Status(context.Background()) }
+
+// Stop sends SIGTERM to the daemon, and waits for a clean exit. The shims and VMs keep running.
+func (n *Node) Stop() {
+	n.t.Helper()
+	if !n.Alive() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	n.must(n.Node.Stop(ctx))
+	if state := n.ExitState(); !state.Success() {
+		n.must(fmt.Errorf("%s has stopped with %s", n.Name, state))
+	}
+}
+
+// Signal sends a signal to the daemon alone.
+func (n *Node) Signal(s syscall.Signal) {
+	if n.Alive() {
+		syscall.Kill(n.PID, s)
+	}
+}
+
+// Lose kills the whole node as a loss of power would: daemon, shims and VMs.
+func (n *Node) Lose() {
+	n.Kill()
+	if err := n.KillVMs(); err != nil {
+		n.t.Errorf("kill the VMs of %s: %v", n.Name, err)
+	}
+}
+
+func (n *Node) server() string {
+	if n.cluster.tls == nil {
+		return n.Socket()
+	}
+	return n.Address
+}
+
+// Local returns a client of the node's Unix socket.
+func (n *Node) Local() *client.Client {
+	c := n.Dial()
+	n.t.Cleanup(c.Close)
+	return c
+}
+
+// HTTP returns a client that sends requests for https://blixard/ to this node, as an admin.
+func (n *Node) HTTP() *http.Client { return &http.Client{Transport: n.Client()} }
+
+// Client returns a client for this node only.
+func (n *Node) Client() *client.Client {
+	c := client.Dial([]string{n.server()}, n.cluster.tls)
+	n.t.Cleanup(c.Close)
+	return c
+}
+
+// Identity returns the string from which a host derives the names of its cgroups and links.
+func (n *Node) Identity() string {
+	n.t.Helper()
+	s, err := n.Status()
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	for _, m := range s.GetStatus().GetNodes() {
+		if m.GetName() == n.Name {
+			return s.GetId() + " " + m.GetUid()
+		}
+	}
+	n.t.Fatalf("%s is not a member: %v", n.Name, s)
+	return ""
+}
+
+// PIDOf returns the process id of a VM that runs on this node.
+func (n *Node) PIDOf(vm *logv1.VM) int {
+	n.t.Helper()
+	s, ok := n.RunningVMs()[vm.GetUid()]
+	if !ok {
+		n.t.Fatalf("VM %s does not run on %s", vm.GetName(), n.Name)
+	}
+	return s.VM.PID
 }

@@ -74,7 +74,7 @@ func TestCutOffHostLosesItsVM(t *testing.T) {
 				t.Errorf("its epoch was %d and is %d", epoch, now)
 			}
 			c.Eventually(20*time.Second, "the host that came back has cleaned up", func() error {
-				if r := host.Running(); r[vm.GetUid()].VM.PID != 0 {
+				if r := host.RunningVMs(); r[vm.GetUid()].VM.PID != 0 {
 					return errors.New("it runs the VM")
 				}
 				return nil
@@ -160,7 +160,7 @@ func TestLongLeaseSurvivesQuorumLoss(t *testing.T) {
 	host := c.Node(c.otherIndex(c.Leader()))
 	waits := c.createOnNode(c.indexOf(host), "waits", "--on-host-loss", "wait")
 	moves := c.createOnNode(c.indexOf(host), "moves")
-	pid := host.PID(waits)
+	pid := host.PIDOf(waits)
 	rest := c.withoutNode(host)
 	for _, n := range rest.nodes {
 		n.Kill()

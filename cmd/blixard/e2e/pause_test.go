@@ -17,7 +17,7 @@ func TestPauseSurvivesDaemonCrash(t *testing.T) {
 	n := c.Node(1)
 	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
-	pid := n.PID(vm)
+	pid := n.PIDOf(vm)
 	length := func() int { return len(c.Must("vm", "logs", "web")) }
 
 	if out := c.Must("vm", "pause", "web"); !strings.Contains(out, "Paused by its user (blixard vm resume web)") {
@@ -41,7 +41,7 @@ func TestPauseSurvivesDaemonCrash(t *testing.T) {
 	if out := c.Must("vm", "resume", "web"); !strings.Contains(out, "Running") {
 		t.Errorf("resume says:\n%s", out)
 	}
-	if vm, _ := c.VM("web"); n.PID(vm) != pid || vm.GetStatus().GetAttempt() != 1 {
+	if vm, _ := c.VM("web"); n.PIDOf(vm) != pid || vm.GetStatus().GetAttempt() != 1 {
 		t.Errorf("another one goes on: %v", vm)
 	}
 	for end := time.Now().Add(20 * time.Second); length() == said; time.Sleep(50 * time.Millisecond) {
@@ -55,7 +55,7 @@ func TestPauseSurvivesDaemonCrash(t *testing.T) {
 	c.Must("vm", "restart", "web")
 	c.Must("vm", "pause", "web")
 	c.Must("vm", "stop", "web")
-	if _, ok := n.Running()[vm.GetUid()]; ok {
+	if _, ok := n.RunningVMs()[vm.GetUid()]; ok {
 		t.Error("stop returned while the VM runs")
 	}
 	c.Fails(failure.ExitConflict, []string{"web", "is stopped", "vm start web"}, "vm", "pause", "web")

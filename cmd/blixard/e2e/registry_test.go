@@ -127,10 +127,3 @@ func (i testImage) buildImage(t testing.TB) v1.Image {
 	image := orPanic(mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", Config: i.config, RootFS: v1.RootFS{Type: "layers"}}))
 	return orPanic(mutate.AppendLayers(image, layers...))
 }
-
-func orPanic[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}

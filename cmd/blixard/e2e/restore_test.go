@@ -70,7 +70,7 @@ func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 	}
 
 	n1.Start().Await()
-	r := runAndCapture(t, c.commandAt(n1, "cluster", "rejoin", n3.Addr), "")
+	r := runAndCapture(t, c.commandAt(n1, "cluster", "rejoin", n3.Address), "")
 	if r.code != 0 || !strings.Contains(r.out, ", as n1") {
 		t.Errorf("rejoin: %v", r)
 	}
@@ -129,7 +129,7 @@ func TestConfirmOffEndsRestoreWait(t *testing.T) {
 		}
 		return errors.New(r.String())
 	})
-	if r := runAndCapture(t, c.commandAt(n1, "cluster", "rejoin", n3.Addr), ""); r.code != 0 {
+	if r := runAndCapture(t, c.commandAt(n1, "cluster", "rejoin", n3.Address), ""); r.code != 0 {
 		t.Fatal(r)
 	}
 	c.Fails(failure.ExitUsage, []string{"n2", "must be off", "confirmation"}, "cluster", "confirm-off")
@@ -148,7 +148,7 @@ func TestConfirmOffEndsRestoreWait(t *testing.T) {
 
 // commandAt returns a command that contacts only one node.
 func (c *Cluster) commandAt(n *Node, args ...string) *exec.Cmd {
-	return c.Command(testContext(c.t), append([]string{"--server", n.Addr}, args...)...)
+	return c.Command(testContext(c.t), append([]string{"--server", n.Address}, args...)...)
 }
 
 // After a restore, a host in the backup rejoins. A newer host joins as a new node, and the disks of
@@ -178,7 +178,7 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 	late.Kill()
 	c.Must("cluster", "restore", "-y", file)
 	late.Start().Await()
-	rejoin := &blixardv1.RejoinClusterRequest{Server: c.Node(1).Addr}
+	rejoin := &blixardv1.RejoinClusterRequest{Server: c.Node(1).Address}
 	if r, err := c.Node(2).Local().API.Cluster.RejoinCluster(testContext(t), rejoin); err != nil || r.GetStatus().GetNode() != "n2" {
 		t.Errorf("a host that the backup knows: %v, %v", r, err)
 	}
@@ -187,7 +187,7 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 		t.Errorf("rejoin: %v, %v", err, detail)
 	}
 	late.Kill()
-	if err := os.Remove(filepath.Join(late.Data, "blixard.db")); err != nil {
+	if err := os.Remove(filepath.Join(late.DataDir, "blixard.db")); err != nil {
 		t.Fatal(err)
 	}
 	late.Start().Join(c.Node(1))

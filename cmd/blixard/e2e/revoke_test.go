@@ -79,6 +79,7 @@ func TestOpenStreamsEndWithTheReason(t *testing.T) {
 
 func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	guestFiles(t)
 	c := startCluster(t, 3, oneServer, longLease)
 	pushGuest(c)
@@ -112,7 +113,7 @@ func TestEvictionRevokesARespondingHost(t *testing.T) {
 	c.Await("web", time.Minute, "runs on the other host", func(v *logv1.VM, node string) bool {
 		return !strings.HasPrefix(node, host.Name) && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 	})
-	if len(host.Running()) > 0 {
+	if len(host.RunningVMs()) > 0 {
 		t.Error("the VM runs twice")
 	}
 	c.Fails(failure.ExitDenied, []string{"this node was removed"}, "--server", host.Socket(), "vm", "list")
@@ -129,13 +130,13 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 	c := startCluster(t, 2, longLease)
 	n := c.Node(2)
 	c.Must("cluster", "remove", "-y", n.Name)
-	c.Says("was removed", "--server", n.Socket(), "cluster", "status")
+	c.AwaitOutput("was removed", "--server", n.Socket(), "cluster", "status")
 	advice := []string{"this node was removed", "delete blixard.db"}
 	c.Fails(failure.ExitNoQuorum, advice, "--server", n.Socket(), "--timeout", "3s", "vm", "list")
 	c.Fails(failure.ExitConflict, advice, "--server", n.Socket(), "cluster", "join", c.invite())
-	c.Must("--server", n.Addr+","+c.Node(1).Addr, "vm", "list")
+	c.Must("--server", n.Address+","+c.Node(1).Address, "vm", "list")
 	n.Stop()
-	if err := os.Remove(filepath.Join(n.Data, "blixard.db")); err != nil {
+	if err := os.Remove(filepath.Join(n.DataDir, "blixard.db")); err != nil {
 		t.Fatal(err)
 	}
 	n.Start().Join(c.Node(1))
@@ -146,6 +147,7 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 // One host gets the packed flake from the server. The other one copies the directory with a ticket.
 func TestFlakeOnStatelessHostsIsDeployedAndMoved(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	c := startNixCluster(t, 3, longLease, oneServer)
 	c.Must("deploy", c.fleetFlake(`nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 32; } ]; };`, "boots=no", "marks=yes"))
 	before, _ := c.VM("db")

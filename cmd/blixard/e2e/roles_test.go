@@ -1,15 +1,11 @@
 package e2e
 
 import (
-	"encoding/json"
 	"errors"
 	"net"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -20,19 +16,18 @@ import (
 // A host-only node joins a server-only node, runs VMs and accepts requests.
 func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.tearDown)
+	c := newCluster(t)
 	c.Add("--role", "server").Start().Await()
 	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
 	c.Authorize()
 	c.Add("--role", "host", "--label", "zone=b").Start().Join(c.Node(1))
 	c.AwaitReady()
-	c.Must("--server", c.Node(2).Addr, "vm", "list")
+	c.Must("--server", c.Node(2).Address, "vm", "list")
 	// The host forwards requests for the settings to a server.
-	if one, other := c.Must("cluster", "settings"), c.Must("--server", c.Node(2).Addr, "cluster", "settings"); one != other || !strings.Contains(one, "lease") {
+	if one, other := c.Must("cluster", "settings"), c.Must("--server", c.Node(2).Address, "cluster", "settings"); one != other || !strings.Contains(one, "lease") {
 		t.Errorf("a server says\n%s, and a host\n%s", one, other)
 	}
-	c.Must("--server", c.Node(2).Addr, "cluster", "settings", "set", "--lease", "4s")
+	c.Must("--server", c.Node(2).Address, "cluster", "settings", "set", "--lease", "4s")
 	c.Must("cluster", "settings", "set", "--lease", "3s")
 	if out := c.Must("--server", c.Node(2).Socket(), "cluster", "status"); !strings.Contains(out, "SERVER   ADDRESS") || strings.Contains(out, "VCPUS") || strings.Contains(out, "Applied") {
 		t.Errorf("a host says:\n%s", out)
@@ -41,14 +36,14 @@ func TestHostOnlyNodeRunsVMs(t *testing.T) {
 	if h := c.HostOf("web"); h.Name != "n2" {
 		t.Errorf("it is on %s", h.Name)
 	}
-	c.Must("--server", c.Node(2).Addr, "vm", "logs", "web")
+	c.Must("--server", c.Node(2).Address, "vm", "logs", "web")
 	vm, _ := c.VM("web")
-	pid := c.Node(2).PID(vm)
+	pid := c.Node(2).PIDOf(vm)
 	c.Node(2).Kill()
 	c.Node(2).Start().Await()
 	c.AwaitReady()
 	c.Await("web", 20*time.Second, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
-	if now := c.Node(2).PID(vm); now != pid {
+	if now := c.Node(2).PIDOf(vm); now != pid {
 		t.Errorf("it was process %d and is %d", pid, now)
 	}
 }
@@ -73,8 +68,7 @@ func TestRemoveNodeRequiresNoVMs(t *testing.T) {
 // name, and the daemon ends the VM when it returns.
 func TestRemovedHostEndsItsVMsOnReturn(t *testing.T) {
 	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.tearDown)
+	c := newCluster(t)
 	c.Add("--role", "server").Start().Await()
 	c.Must("cluster", "init", "--lease", "3s", "--renew", "600ms")
 	host := c.Add("--role", "host").Start()
@@ -105,7 +99,7 @@ func TestRemovedHostEndsItsVMsOnReturn(t *testing.T) {
 		}
 		return nil
 	})
-	runs := func() bool { return host.Running()[vm.GetUid()].VM.PID != 0 }
+	runs := func() bool { return host.RunningVMs()[vm.GetUid()].VM.PID != 0 }
 	if !runs() {
 		t.Fatal("this test shows nothing: the VM is dead already")
 	}
@@ -123,16 +117,15 @@ func TestRemovedHostEndsItsVMsOnReturn(t *testing.T) {
 
 func TestDaemonNotifiesSystemd(t *testing.T) {
 	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.tearDown)
+	c := newCluster(t)
 	n := c.Add()
-	path := filepath.Join(n.RunAt, "notify")
+	path := filepath.Join(n.RunDir, "notify")
 	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	n.env = []string{"NOTIFY_SOCKET=" + path}
+	n.Env = append(n.Env, "NOTIFY_SOCKET="+path)
 	n.Start().Await()
 	heard := func() string {
 		b := make([]byte, 100)
@@ -152,140 +145,10 @@ func TestDaemonNotifiesSystemd(t *testing.T) {
 	}
 }
 
-// startUp starts 'blixard up', and waits for its welcome text.
-func startUp(c *Cluster, env string, args ...string) (cmd *exec.Cmd, out string, said *strings.Builder) {
-	c.t.Helper()
-	cmd = c.Command(testContext(c.t), append([]string{"up"}, args...)...)
-	said = &strings.Builder{}
-	cmd.Env, cmd.Stderr = append(cmd.Env, env), said
-	pipe, err := cmd.StdoutPipe()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		c.t.Fatal(err)
-	}
-	for b := make([]byte, 1000); !strings.Contains(out, "Ctrl-C"); {
-		n, err := pipe.Read(b)
-		out += string(b[:n])
-		if err != nil {
-			cmd.Wait()
-			c.t.Fatalf("up ended: %s%s", out, said)
-		}
-	}
-	return cmd, out, said
-}
-
-func TestUpRestartsKeptCluster(t *testing.T) {
-	t.Parallel()
-	c := &Cluster{t: t}
-	dir := filepath.Join(t.TempDir(), "kept")
-	for i := range 2 { // the second run reuses the kept cluster
-		cmd, text, _ := startUp(c, "", "--nodes", "2", "--dir", dir, "--keep", "--lease", "3s")
-		_, server, _ := strings.Cut(text, "BLIXARD_SERVER=")
-		server, _, _ = strings.Cut(server, "\n")
-		if i == 0 {
-			c.Must("--server", server, "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
-		} else if out := c.Must("--server", server, "vm", "list", "-o", "name"); out != "web\n" {
-			t.Errorf("it has kept %q", out)
-		}
-		if r := c.Run("up", "--nodes", "2", "--dir", dir); r.code == 0 || !strings.Contains(r.err, "another 'blixard up'") {
-			t.Errorf("a second one on the same folder: %v", r)
-		}
-		if strings.Count(text, "127.0.0.1:") < 2 || strings.Count(text, "unix://") < 2 {
-			t.Errorf("up says %s", text)
-		}
-		cmd.Process.Signal(os.Interrupt)
-		if err := cmd.Wait(); err != nil {
-			t.Errorf("up ended with %v", err)
-		}
-	}
-}
-
-func TestUpKeepsForeignFiles(t *testing.T) {
-	t.Parallel()
-	c := &Cluster{t: t}
-	dir := t.TempDir()
-	mine := filepath.Join(dir, "mine")
-	if err := os.WriteFile(mine, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.Fails(failure.ExitUsage, []string{"contains other files, such as mine"}, "up", "--nodes", "1", "--dir", dir)
-	c.Fails(failure.ExitUsage, []string{"not a directory"}, "up", "--nodes", "1", "--dir", mine)
-	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 || entries[0].Name() != "mine" {
-		t.Fatalf("what is left: %v, %v", entries, err)
-	}
-	if err := os.Remove(mine); err != nil {
-		t.Fatal(err)
-	}
-	cmd, text, _ := startUp(c, "", "--nodes", "1", "--dir", dir)
-	if !strings.Contains(text, "removed at the end") {
-		t.Errorf("up says %s", text)
-	}
-	if err := os.WriteFile(mine, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	cmd.Process.Signal(os.Interrupt)
-	if err := cmd.Wait(); err != nil {
-		t.Errorf("up ended with %v", err)
-	}
-	if entries, err := os.ReadDir(dir); err != nil || len(entries) != 1 || entries[0].Name() != "mine" {
-		t.Errorf("what is left: %v, %v", entries, err)
-	}
-}
-
-// The next 'blixard up' cleans up after a killed one. In a cluster of one host, nothing else would
-// end the VMs.
-func TestUpCleansUpAfterKill(t *testing.T) {
-	t.Parallel()
-	c := &Cluster{t: t}
-	tmp := "TMPDIR=" + t.TempDir()
-	cmd, _, _ := startUp(c, tmp, "--nodes", "1")
-	files, _ := filepath.Glob(filepath.Join(strings.TrimPrefix(tmp, "TMPDIR="), "blixard-up-*", "up.json"))
-	if len(files) != 1 {
-		t.Fatalf("%q", files)
-	}
-	var state upState
-	b, err := os.ReadFile(files[0])
-	if err != nil || json.Unmarshal(b, &state) != nil {
-		t.Fatalf("%s, %v", b, err)
-	}
-	n := state.Nodes[0]
-	t.Cleanup(func() {
-		(&Node{t: t, RunAt: n.Run}).Lose()
-		os.RemoveAll(n.Run)
-	})
-	c.Must("--server", (&Node{RunAt: n.Run}).Socket(), "vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
-	host := &Node{t: t, RunAt: n.Run}
-	cmd.Process.Kill()
-	cmd.Wait()
-	c.Eventually(20*time.Second, "the node ends", func() error {
-		if syscall.Kill(n.PID, 0) == nil {
-			return errors.New("it lives")
-		}
-		return nil
-	})
-	if len(host.Running()) != 1 {
-		t.Fatal("this test shows nothing: the VM is dead already")
-	}
-	cmd, _, said := startUp(c, tmp, "--nodes", "1")
-	if !strings.Contains(said.String(), "was killed") || !strings.Contains(said.String(), "were ended") {
-		t.Errorf("said %q", said)
-	}
-	if fileExists(files[0]) || len(host.Running()) != 0 {
-		t.Error("something is left")
-	}
-	cmd.Process.Signal(os.Interrupt)
-	if err := cmd.Wait(); err != nil {
-		t.Errorf("up ended with %v", err)
-	}
-}
-
 // A refused join leaves no state, so the node can join with another name and a new request.
 func TestJoinAfterRefusedName(t *testing.T) {
 	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.tearDown)
+	c := newCluster(t)
 	c.Add().Start().Await()
 	c.Must("cluster", "init")
 	n := c.Add()
@@ -303,8 +166,7 @@ func TestJoinAfterRefusedName(t *testing.T) {
 // and keep it.
 func TestEqualHostNamesGetSuffixes(t *testing.T) {
 	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.tearDown)
+	c := newCluster(t)
 	var names []string
 	for range 3 {
 		n := c.Add()

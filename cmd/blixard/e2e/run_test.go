@@ -122,7 +122,7 @@ func checkShell(c *Cluster, image string) {
 	s.expect(`printf '\e]52;c;AA==\a\e[31mred\e]2;title\a\e[m\n'`+"\r", `\r\x1b\[31mred\x1b\[m`)
 	s.expect("sh -c 'echo $((6*7)); exec sleep 1000'\r", `42\r`)
 	s.expect("\x03", `/# `)
-	s.expectExit(detachKeys, 0)
+	s.expectExit("\x10\x11", 0) // Ctrl-P Ctrl-Q detaches
 	s = c.openScreen("attach", name)
 	s.expect("echo code $?\r", `code 130`)
 	s.expectExit("exit 4\r", 4)
@@ -191,20 +191,14 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 	} {
 		l.Fails(failure.ExitNotRun, []string{want}, strings.Fields("run "+args)...)
 	}
-	if fileExists(l.data) {
+	if fileExists(l.node.DataDir) {
 		t.Error("a cluster was created")
 	}
 }
 
-func skipUnlessSlow(t *testing.T) {
-	if os.Getenv("BLIXARD_SLOW") == "" {
-		t.Skip("boots many guests: scripts/test-slow runs it")
-	}
-	t.Parallel()
-}
-
 func TestRunReportsEndOfProgram(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	c, registry := newMachine(t)
 	image := registry.Image("debian:12")
 	c.Fails(127, []string{"none: executable file not found"}, "run", "--rm", image, "none")
@@ -223,6 +217,7 @@ func TestRunReportsEndOfProgram(t *testing.T) {
 
 func TestRunKeepsFilesOfKilledProgram(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	c, registry := newMachine(t)
 	image := registry.Image("debian:12")
 	c.Must("run", "-d", "--name", "a", "-v", "data:/etc/skel", "-v", "mail:/var/spool/mail", image, "sleep", "1000")
@@ -236,6 +231,7 @@ func TestRunKeepsFilesOfKilledProgram(t *testing.T) {
 
 func TestRunSystemd(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	c, registry := newMachine(t)
 	c.Must("run", "-d", "--name", "a", "--stop-grace", "2m", registry.Image("systemd"))
 	c.Eventually(bootTimeout, "systemd has started all units", func() error {

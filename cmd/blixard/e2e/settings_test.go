@@ -16,7 +16,7 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 60_000, RenewMs: 600} })
 	host := c.Node(c.otherIndex(c.Node(1)))
 	vm := c.createOnNode(c.indexOf(host), "keep")
-	pid := host.PID(vm)
+	pid := host.PIDOf(vm)
 
 	if out := c.Must("cluster", "settings", "show"); !strings.Contains(out, "1m0s") || !strings.Contains(out, "1m18.8s") {
 		t.Errorf("show says:\n%s", out)
@@ -44,7 +44,7 @@ func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
 	if out := c.Must("events"); !strings.Contains(out, "lease 3s, was 1m") {
 		t.Errorf("the events do not say it:\n%s", out)
 	}
-	if now := host.PID(vm); now != pid {
+	if now := host.PIDOf(vm); now != pid {
 		t.Fatalf("its pid was %d and is %d", pid, now)
 	}
 	loseHost(t, c, host, 3*time.Second, 9200*time.Millisecond)

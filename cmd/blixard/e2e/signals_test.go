@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"syscall"
 	"testing"
@@ -12,7 +13,7 @@ func TestDaemonSurvivesHangupAndBrokenPipe(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, longLease)
 	n := c.nodes[0]
-	pid := n.cmd.Process.Pid
+	pid := n.PID
 	for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGPIPE, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM} {
 		n.Signal(s)
 		time.Sleep(50 * time.Millisecond)
@@ -24,22 +25,17 @@ func TestDaemonSurvivesHangupAndBrokenPipe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.cmd = n.serveCommand("--log-level", "debug")
-	n.cmd.Stdout, n.cmd.Stderr = writer, writer
-	if err := n.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	logFile := n.LogFile
+	n.LogFile, n.Flags = fmt.Sprint("/proc/self/fd/", writer.Fd()), append(n.Flags, "--log-level", "debug")
+	n.Start().LogFile = logFile
 	writer.Close()
-	cmd, ended := n.cmd, make(chan struct{})
-	n.ended = ended
-	go func() { cmd.Wait(); close(ended) }()
 	reader.Close()
 	n.Await()
 	c.AwaitReady()
 	for range 3 { // each is logged
 		c.Must("cluster", "status")
 	}
-	if !n.Alive() || n.cmd.Process.Pid == pid {
+	if !n.Alive() || n.PID == pid {
 		t.Error("the daemon has ended")
 	}
 }

@@ -108,7 +108,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	c.Fails(failure.ExitConflict, []string{"still has snapshots", "blixard snapshot delete"}, "--yes", "cluster", "remove", host.Name)
 	c.Must("-y", "snapshot", "delete", "first")
 	c.Fails(failure.ExitNotFound, []string{"first"}, "snapshot", "get", "first")
-	if left, err := os.ReadDir(filepath.Join(host.Data, "host", "snapshots")); err != nil || len(left) != 0 {
+	if left, err := os.ReadDir(filepath.Join(host.DataDir, "host", "snapshots")); err != nil || len(left) != 0 {
 		t.Errorf("left %v %v", left, err)
 	}
 	c.Eventually(20*time.Second, "nothing is accounted", func() error {

@@ -86,7 +86,7 @@ func TestVMBackupWithMemoryResumes(t *testing.T) {
 	unsaved := func(c *Cluster) {
 		t.Helper()
 		c.Eventually(30*time.Second, "nothing of a snapshot is left", func() error {
-			left, _ := filepath.Glob(filepath.Join(c.nodes[0].Data, "host", "snapshots", "*"))
+			left, _ := filepath.Glob(filepath.Join(c.nodes[0].DataDir, "host", "snapshots", "*"))
 			if out := c.Must("snapshot", "list", "-o", "name"); strings.TrimSpace(out) != "" || len(left) > 0 {
 				return fmt.Errorf("%s %v", c.Must("snapshot", "list"), left)
 			}

@@ -83,7 +83,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	}
 
 	// An unknown volume is kept and listed.
-	stray := filepath.Join(host.Data, "host", "volumes", "9-9")
+	stray := filepath.Join(host.DataDir, "host", "volumes", "9-9")
 	if err := os.MkdirAll(stray, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	})
 	c.Must("volume", "delete", "-y", "data")
 	c.Eventually(30*time.Second, "both volumes are gone", func() error {
-		left, _ := filepath.Glob(filepath.Join(host.Data, "host", "volumes", "*"))
+		left, _ := filepath.Glob(filepath.Join(host.DataDir, "host", "volumes", "*"))
 		if r := c.Must("volume", "list", "-o", "name"); strings.TrimSpace(r) != "" || len(left) != 1 {
 			return fmt.Errorf("%s, %q", r, left)
 		}

@@ -26,7 +26,7 @@ func TestWarmVMRestartsFromSavedBoot(t *testing.T) {
 		t.Errorf("get says:\n%s", out)
 	}
 	saved := func() []string {
-		all, _ := filepath.Glob(filepath.Join(c.HostOf("web").Data, "host", "boots", "*", "*", "manifest.json"))
+		all, _ := filepath.Glob(filepath.Join(c.HostOf("web").DataDir, "host", "boots", "*", "*", "manifest.json"))
 		return all
 	}
 	c.Eventually(90*time.Second, "its boot is saved", func() error {
@@ -48,7 +48,7 @@ func TestWarmVMRestartsFromSavedBoot(t *testing.T) {
 	if n := strings.Count(c.Must("vm", "logs", "web"), "up name="); n != 1 {
 		t.Errorf("it booted %d times", n)
 	}
-	host := c.HostOf("web").Data
+	host := c.HostOf("web").DataDir
 	c.Must("vm", "delete", "-y", "web")
 	if left, _ := filepath.Glob(filepath.Join(host, "host", "boots", "*", "*")); len(left) != 0 {
 		t.Errorf("left %v", left)

@@ -130,7 +130,7 @@ func sinceBoot() time.Duration { return time.Duration(lease.Now()) }
 func (c *Cluster) clusterProcesses() (all []string) {
 	words := []string{c.dir + "/"}
 	for _, n := range c.nodes {
-		words = append(words, n.RunAt)
+		words = append(words, n.RunDir)
 	}
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, d := range dirs {

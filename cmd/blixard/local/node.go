@@ -69,7 +69,7 @@ func NewNode(dir, name string) (*Node, error) {
 		return nil, err
 	}
 	dir = filepath.Join(dir, name)
-	return &Node{Name: name, Address: address, DataDir: filepath.Join(dir, "data"), RunDir: run, LogFile: filepath.Join(dir, "log")}, os.MkdirAll(dir, 0o700)
+	return &Node{Name: name, Address: address, DataDir: filepath.Join(dir, "data"), RunDir: run, LogFile: filepath.Join(dir, "log")}, os.MkdirAll(dir, 0o755)
 }
 
 // Command returns the command that runs the daemon. Its flags override those of the node.

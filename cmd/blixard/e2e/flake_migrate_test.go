@@ -42,7 +42,7 @@ func TestFlakeVMMovesLive(t *testing.T) {
 		t.Errorf("the target has run %q", calls)
 	}
 	roots := func(n *Node) []os.DirEntry {
-		left, _ := os.ReadDir(filepath.Join(n.Data, "nix", "runners"))
+		left, _ := os.ReadDir(filepath.Join(n.DataDir, "nix", "runners"))
 		return left
 	}
 	if left := roots(from); len(left) != 0 || len(roots(to)) != 1 {

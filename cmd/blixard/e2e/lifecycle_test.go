@@ -5,11 +5,11 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -44,7 +44,7 @@ func TestVMLifecycleCommandsWork(t *testing.T) {
 	if node != "n1" || vm.GetStatus().GetAttempt() != 1 {
 		t.Errorf("it is on %q: %v", node, vm)
 	}
-	first := n.PID(vm)
+	first := n.PIDOf(vm)
 
 	if out := c.Must("vm", "get", "web", "-o", "json"); !strings.Contains(out, `"name": "web"`) {
 		t.Errorf("get -o json: %s", out)
@@ -66,7 +66,7 @@ func TestVMLifecycleCommandsWork(t *testing.T) {
 	}
 
 	c.Must("vm", "stop", "web")
-	if _, ok := n.Running()[vm.GetUid()]; ok {
+	if _, ok := n.RunningVMs()[vm.GetUid()]; ok {
 		t.Error("stop returned while the VM runs")
 	}
 	time.Sleep(time.Second)
@@ -74,13 +74,13 @@ func TestVMLifecycleCommandsWork(t *testing.T) {
 
 	c.Must("vm", "start", "web")
 	vm, _ = c.VM("web")
-	second := n.PID(vm)
+	second := n.PIDOf(vm)
 	if second == first {
 		t.Error("the process of the second attempt is the first's")
 	}
 	c.Must("vm", "restart", "web")
 	vm, _ = c.VM("web")
-	if third := n.PID(vm); third == second {
+	if third := n.PIDOf(vm); third == second {
 		t.Error("restart returned before the VM was another process")
 	}
 
@@ -88,7 +88,7 @@ func TestVMLifecycleCommandsWork(t *testing.T) {
 	if vm, _ := c.VM("web"); vm != nil {
 		t.Errorf("delete returned while the VM is there: %v", vm)
 	}
-	if left := n.Running(); len(left) != 0 {
+	if left := n.RunningVMs(); len(left) != 0 {
 		t.Errorf("something runs on: %v", left)
 	}
 	c.Fails(failure.ExitNotFound, []string{"web"}, "vm", "get", "web")
@@ -157,7 +157,7 @@ func TestLogsFollowWorksThroughAnyNode(t *testing.T) {
 	// Follow the log through every node, not only the VM's host.
 	for i := 1; i <= 3; i++ {
 		cancelled, cancel := context.WithCancel(testContext(t))
-		cmd := c.Command(cancelled, "--server", c.Node(i).Addr, "vm", "logs", "-f", "web")
+		cmd := c.Command(cancelled, "--server", c.Node(i).Address, "vm", "logs", "-f", "web")
 		pipe, err := cmd.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
@@ -202,7 +202,7 @@ func TestRequestIDMakesRetryIdempotent(t *testing.T) {
 	}
 	c.Fails(failure.ExitConflict, []string{"web", "next:", "request:"}, createTicker("web")...)
 	c.Eventually(10*time.Second, "its node's log tells of all three by that id", func() error {
-		log, err := os.ReadFile(c.Node(1).log)
+		log, err := os.ReadFile(c.Node(1).LogFile)
 		var codes []string
 		for line := range strings.Lines(string(log)) {
 			if _, rest, ok := strings.Cut(line, "INFO msg=request procedure=CreateVM principal=token/test code="); ok && strings.Contains(line, "request_id="+id) {
@@ -255,7 +255,7 @@ func TestThreeNodesShareVMsAndRequests(t *testing.T) {
 	}
 	// Every server accepts changes.
 	for i := 1; i <= 3; i++ {
-		c.Must("--server", c.Node(i).Addr, "vm", "restart", fmt.Sprintf("vm%d", i-1))
+		c.Must("--server", c.Node(i).Address, "vm", "restart", fmt.Sprintf("vm%d", i-1))
 	}
 	c.Must("node", "cordon", "n2")
 	if out := c.Must("node", "get", "n2"); !strings.Contains(out, "Cordoned") {
@@ -277,7 +277,7 @@ func TestKilledLeaderDisturbsNoVM(t *testing.T) {
 	c := startCluster(t, 3, longLease)
 	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
-	pid := c.HostOf("web").PID(vm)
+	pid := c.HostOf("web").PIDOf(vm)
 	host := c.HostOf("web")
 
 	leader := c.Leader()
@@ -287,7 +287,7 @@ func TestKilledLeaderDisturbsNoVM(t *testing.T) {
 	t.Logf("first write %s after the kill of the leader", time.Since(begin))
 	leader.Start().Await()
 	c.AwaitReady()
-	if now := host.PID(vm); now != pid {
+	if now := host.PIDOf(vm); now != pid {
 		t.Errorf("web was process %d and is %d", pid, now)
 	}
 	c.Await("second", 30*time.Second, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
@@ -300,20 +300,20 @@ func TestVMSurvivesDaemonRestart(t *testing.T) {
 	c.Must(createTicker("web")...)
 	vm, _ := c.VM("web")
 	n := c.Node(1)
-	pid := n.PID(vm)
+	pid := n.PIDOf(vm)
 	for i := range 3 {
 		if i%2 == 0 {
 			n.Stop()
 		} else {
 			n.Kill()
 		}
-		if now := n.PID(vm); now != pid {
+		if now := n.PIDOf(vm); now != pid {
 			t.Fatalf("round %d: the VM died with its daemon", i)
 		}
 		n.Start().Await()
 		c.AwaitReady()
 		c.Await("web", 20*time.Second, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
-		if now := n.PID(vm); now != pid {
+		if now := n.PIDOf(vm); now != pid {
 			t.Fatalf("round %d: the VM was process %d and is %d", i, pid, now)
 		}
 	}
@@ -348,30 +348,8 @@ func TestLoseHostMovesVM(t *testing.T) {
 	}
 	lost.Start().Await()
 	c.AwaitReady()
-	if _, ok := lost.Running()[vm.GetUid()]; ok {
+	if _, ok := lost.RunningVMs()[vm.GetUid()]; ok {
 		t.Error("the host that came back runs it again")
-	}
-}
-
-// A minority serves stale reads and the status, and fails changes.
-func TestNoQuorumAllowsOnlyStaleReads(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	c.Must(createTicker("web")...)
-	c.Node(2).Signal(syscall.SIGSTOP)
-	c.Node(3).Signal(syscall.SIGSTOP)
-	defer c.Node(2).Signal(syscall.SIGCONT)
-	defer c.Node(3).Signal(syscall.SIGCONT)
-	one := []string{"--server", c.Node(1).Addr, "--timeout", "6s"}
-	r := c.Run(append(one, createTicker("late")...)...)
-	if r.code != failure.ExitNoQuorum && r.code != failure.ExitTimeout {
-		t.Errorf("create without a quorum: %v", r)
-	}
-	if r := c.Run(append(one, "cluster", "status")...); r.code != 0 {
-		t.Errorf("status without a quorum: %v", r)
-	}
-	if r := c.Run(append(one, "vm", "get", "web", "--stale")...); r.code != 0 {
-		t.Errorf("stale get without a quorum: %v", r)
 	}
 }
 
@@ -435,4 +413,18 @@ func TestAPIAcceptsPlainJSON(t *testing.T) {
 	if !strings.Contains(body, "revision") {
 		t.Errorf("curl sees %s", body)
 	}
+}
+
+func postJSON(t *testing.T, n *Node, url, body string) string {
+	t.Helper()
+	r, err := n.HTTP().Post("https://blixard"+url, "application/json", strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+	b, err := io.ReadAll(r.Body)
+	if err != nil || r.StatusCode != 200 {
+		t.Fatalf("%s: %d %v %s", url, r.StatusCode, err, b)
+	}
+	return string(b)
 }

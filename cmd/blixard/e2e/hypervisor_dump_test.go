@@ -17,7 +17,7 @@ import (
 // second, and the guest's registers and interrupts. The dump shows whether a hung guest loops or
 // waits for an interrupt. The daemon must have exited, because QEMU's socket serves only one client.
 func (n *Node) dumpHypervisors() (text string) {
-	for _, dir := range n.vmDirs() {
+	for _, dir := range n.VMDirs() {
 		s, state, err := shims.Adopt(dir)
 		if err != nil || state.Shim == nil {
 			continue
@@ -80,7 +80,7 @@ func TestDumpHypervisorsShowsGuestState(t *testing.T) {
 	text := n.dumpHypervisors()
 	for _, want := range []string{"VM status: running", "CPU#0", "RIP=", "user "} {
 		if !strings.Contains(text, want) {
-			t.Errorf("an autopsy that does not say %q:\n%s", want, text)
+			t.Errorf("the dump lacks %q:\n%s", want, text)
 		}
 	}
 }

@@ -50,7 +50,7 @@ func startNixCluster(t *testing.T, n int, change ...func(*options)) *nixCluster 
 	})
 	nixOptions := func(o *options) {
 		o.flags = func(i int) []string { return []string{"--nix", c.wrapNix(t, i)} }
-		o.change = func(_ int, n *Node) { n.env = append(n.env, c.nixEnv()...) }
+		o.change = func(_ int, n *Node) { n.Env = append(n.Env, c.nixEnv()...) }
 	}
 	c.Cluster = startCluster(t, n, append([]func(*options){nixOptions}, change...)...)
 	return c
@@ -219,7 +219,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 		t.Errorf("it was not asked to power off\n%s", console)
 	}
 	vm, _ := c.VM("web")
-	if down, _ := os.ReadFile(filepath.Join(n.Data, "host", "vms", vm.Uid, "down")); string(down) != "of version one\n" {
+	if down, _ := os.ReadFile(filepath.Join(n.DataDir, "host", "vms", vm.Uid, "down")); string(down) != "of version one\n" {
 		t.Errorf("taken down: %q", down)
 	}
 	c.collectGarbage()
@@ -227,10 +227,10 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	c.awaitBoots("web", "web-one", 2)
 
 	// An update is built while the VM runs, and takes effect at the next start.
-	before := n.PID(vm)
+	before := n.PIDOf(vm)
 	c.Must("--timeout", "180s", "vm", "update", "web", "--flake", c.writeFlake("two", boot...))
 	c.Await("web", 10*time.Second, "still runs the first", runsGeneration(1))
-	if n.PID(vm) != before {
+	if n.PIDOf(vm) != before {
 		t.Error("the update disturbed what runs")
 	}
 	c.collectGarbage()
@@ -254,11 +254,11 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 
 	// A restarted daemon adopts the VM and its builds, so a restart of the VM needs no Nix.
 	vm, _ = c.VM("web")
-	before = n.PID(vm)
+	before = n.PIDOf(vm)
 	n.Kill()
 	n.Start().Await()
 	c.Await("web", 60*time.Second, "runs", runsGeneration(3))
-	if n.PID(vm) != before {
+	if n.PIDOf(vm) != before {
 		t.Error("the VM was disturbed")
 	}
 	c.collectGarbage()
@@ -270,7 +270,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 	// Deleting the VM releases its GC roots.
 	c.Must("--timeout", "120s", "vm", "delete", "-y", "web")
 	c.collectGarbage()
-	if left, _ := os.ReadDir(filepath.Join(n.Data, "nix", "runners")); fileExists(one) || fileExists(two) || len(left) != 0 {
+	if left, _ := os.ReadDir(filepath.Join(n.DataDir, "nix", "runners")); fileExists(one) || fileExists(two) || len(left) != 0 {
 		t.Errorf("left: %v, %v, %v", fileExists(one), fileExists(two), left)
 	}
 }
@@ -333,7 +333,7 @@ func TestKilledBuildLeavesNoProcess(t *testing.T) {
 	if left := c.builderProcesses(); len(left) > 0 {
 		t.Errorf("left: %q", left)
 	}
-	if left, _ := os.ReadDir(filepath.Join(n.Data, "nix", "runners")); len(left) != 0 {
+	if left, _ := os.ReadDir(filepath.Join(n.DataDir, "nix", "runners")); len(left) != 0 {
 		t.Errorf("roots are left: %v", left)
 	}
 }
@@ -377,7 +377,7 @@ func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 	// The lost host releases its GC roots when it returns.
 	lost.Start().Await()
 	c.Eventually(90*time.Second, "the roots of the lost host are released", func() error {
-		if left, _ := os.ReadDir(filepath.Join(lost.Data, "nix", "runners")); len(left) > 0 {
+		if left, _ := os.ReadDir(filepath.Join(lost.DataDir, "nix", "runners")); len(left) > 0 {
 			return fmt.Errorf("%v", left)
 		}
 		return nil
@@ -452,7 +452,7 @@ func ownStores(t *testing.T) func(*options) {
 		change := o.change
 		o.change = func(i int, n *Node) {
 			change(i, n)
-			world := n.env[slices.IndexFunc(n.env, func(s string) bool { return strings.HasPrefix(s, "TMPDIR=") })][len("TMPDIR="):]
+			world := n.Env[slices.IndexFunc(n.Env, func(s string) bool { return strings.HasPrefix(s, "TMPDIR=") })][len("TMPDIR="):]
 			script := ""
 			for _, name := range []string{"store", "state", "log"} {
 				at := filepath.Join(world, name)
@@ -461,7 +461,7 @@ func ownStores(t *testing.T) func(*options) {
 				}
 				script += fmt.Sprintf("mount --bind '%s%d' '%s' && ", at, i, at)
 			}
-			n.wrapper = []string{"unshare", "--mount", "/bin/sh", "-c", script + `exec "$@"`, "sh"}
+			n.Wrapper = []string{"unshare", "--mount", "/bin/sh", "-c", script + `exec "$@"`, "sh"}
 		}
 	}
 }
@@ -500,7 +500,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 	if fileExists(c.pathOnHost(third, one)) {
 		t.Fatal("the third has it too")
 	}
-	if said := c.Must("--server", third.Addr, "vm", "logs", "--build", "web"); !strings.Contains(said, "building version one") {
+	if said := c.Must("--server", third.Address, "vm", "logs", "--build", "web"); !strings.Contains(said, "building version one") {
 		t.Errorf("the build's log, asked of another node: %s", said)
 	}
 	// The VM's host is lost and the prebuild host is cordoned, so the third host copies the build from
@@ -519,7 +519,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 	c.Must("--timeout", "60s", "vm", "delete", "-y", "web")
 	c.Eventually(60*time.Second, "nothing is held", func() error {
 		for _, n := range []*Node{holder, third} {
-			if left, _ := os.ReadDir(filepath.Join(n.Data, "nix", "runners")); len(left) > 0 {
+			if left, _ := os.ReadDir(filepath.Join(n.DataDir, "nix", "runners")); len(left) > 0 {
 				return fmt.Errorf("%s holds %v", n.Name, left)
 			}
 		}
@@ -568,7 +568,7 @@ func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
 	if len(serving()) == 0 {
 		t.Error("nobody serves the share")
 	}
-	if vm, _ := c.VM("web"); !fileExists(filepath.Join(n.Data, "host", "vms", vm.Uid, "vm", "share.sock")) {
+	if vm, _ := c.VM("web"); !fileExists(filepath.Join(n.DataDir, "host", "vms", vm.Uid, "vm", "share.sock")) {
 		t.Error("its socket is not in the VM's folder")
 	}
 	c.Must("vm", "stop", "web")

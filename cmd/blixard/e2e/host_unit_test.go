@@ -14,8 +14,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 )
 
 // runMatrixNix runs the Nix of scripts/nix-matrix.
@@ -29,13 +27,6 @@ func runMatrixNix(t *testing.T, args ...string) []byte {
 		t.Fatalf("nix %v: %v\n%s", args, err, &stderr)
 	}
 	return out
-}
-
-func putFile(t *testing.T, path, content string) {
-	t.Helper()
-	if err := daemon.WriteFile(path, []byte(content), 0o755); err != nil {
-		t.Fatal(err)
-	}
 }
 
 // writeFleetFlake returns a directory with testdata/fleet-flake and the real inputs.
@@ -117,12 +108,12 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 		o.change = func(i int, n *Node) {
 			change(i, n)
 			script := fmt.Sprintf("set -e; umask 027; mount --bind %[1]s/passwd /etc/passwd; mount --bind %[1]s/group /etc/group; mount --bind %[1]s/srv /srv; ", dir)
-			for _, path := range append(unit.ReadWritePaths, "/tmp", filepath.Dir(dir), n.RunAt) {
+			for _, path := range append(unit.ReadWritePaths, "/tmp", filepath.Dir(dir), n.RunDir) {
 				script += fmt.Sprintf("mount --bind %[1]s %[1]s; ", strings.TrimPrefix(path, "-"))
 			}
 			script += `mount -t tmpfs none /run; ` // QEMU's virtiofsd has its PID file there
 			script += `mount -o remount,bind,ro /srv; mount -o remount,bind,ro /; exec "$@"`
-			n.wrapper = []string{"unshare", "--mount", "--propagation", "private", "/bin/sh", "-c", script, "sh"}
+			n.Wrapper = []string{"unshare", "--mount", "--propagation", "private", "/bin/sh", "-c", script, "sh"}
 		}
 	})
 	lines := append(bootingLines(t), `append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd-run", "disk=16", "hostkey=yes")
@@ -132,7 +123,7 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 		t.Errorf("the guest has not written to its share, or has no key:\n%s", console)
 	}
 	vm, _ := c.VM("mail")
-	if st, err := os.Stat(filepath.Join(c.Node(1).Data, "host", "vms", vm.Uid, "vm", "data.img")); err != nil || st.Sys().(*syscall.Stat_t).Uid != microvm {
+	if st, err := os.Stat(filepath.Join(c.Node(1).DataDir, "host", "vms", vm.Uid, "vm", "data.img")); err != nil || st.Sys().(*syscall.Stat_t).Uid != microvm {
 		t.Errorf("the runner has not created its disk as the user microvm (%v)", err)
 	}
 }

@@ -55,8 +55,8 @@ func (n *network) runIP(args string) {
 func (n *network) namespaceOf(i int) string { return fmt.Sprintf("%s-%d", n.name, i) }
 func (n *network) addressOf(i int) string   { return fmt.Sprintf("%s.%d", n.subnet, i) }
 
-// addNode creates the namespace of the i-th node.
-func (n *network) addNode(i int, node *Node) {
+// addNamespace creates the namespace of the i-th node, and returns a command that execs a program in it.
+func (n *network) addNamespace(i int) (wrapper []string) {
 	n.t.Helper()
 	ns, port := n.namespaceOf(i), fmt.Sprintf("%sp%d", n.name, i)
 	n.runIP("netns add " + ns)
@@ -66,7 +66,7 @@ func (n *network) addNode(i int, node *Node) {
 	n.runIP("-n " + ns + " addr add " + n.addressOf(i) + "/24 dev eth0")
 	n.runIP("-n " + ns + " link set eth0 up")
 	n.runIP("-n " + ns + " link set lo up")
-	node.Addr, node.ns = n.addressOf(i)+":7946", ns
+	return []string{"nsenter", "--net=/var/run/netns/" + ns, "--"}
 }
 
 // Cut drops all packets from one node to another.

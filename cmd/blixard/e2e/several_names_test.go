@@ -1,46 +1,11 @@
 package e2e
 
 import (
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/alecthomas/kong"
-
-	"github.com/blixard/blixard/cmd/blixard/failure"
 )
-
-// A VM that can't start does not block the others in its file.
-func TestVMsOfAFileAreCreatedTogether(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 2)
-	c.Fill()
-	file := filepath.Join(t.TempDir(), "vms.yaml")
-	if err := os.WriteFile(file, []byte(`
-name: far
-memory_mib: 3000
-process: {argv: [/bin/sleep, '1000']}
----
-name: one
-process: {argv: [/bin/sleep, '1000']}
----
-name: two
-process: {argv: [/bin/sleep, '1000']}
-`), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	r := c.Fails(failure.ExitPartial, []string{"create far: not done within", "1 of 3 failed"}, "--timeout", "20s", "vm", "create", "-f", file)
-	if lines := strings.Split(strings.TrimSpace(r.out), "\n"); len(lines) != 3 || !strings.HasPrefix(lines[0], "NAME") ||
-		!strings.HasPrefix(lines[1], "one ") || !strings.HasPrefix(lines[2], "two ") {
-		t.Errorf("this isn't one table of one and two:\n%s", r.out)
-	}
-	for _, name := range []string{"one", "two"} {
-		if out := c.Must("vm", "get", name); !strings.Contains(out, "Running") {
-			t.Error(out)
-		}
-	}
-}
 
 // Each command that takes several names prints one table, or a line for each name.
 func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
@@ -49,7 +14,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		c.Must("vm", "create", name, "--on-host-loss", "replace", "--process", "--", "/bin/sleep", "1000")
 		c.Must("volume", "create", name, "--size", "1")
-		c.Must("image", "push", map[string]string{"a": "main.go", "b": "grammar.go"}[name], name)
+		c.Must("image", "push", map[string]string{"a": "doc.go", "b": "main_test.go"}[name], name)
 		c.Must("network", "create", name, map[string]string{"a": "10.1.0.0/24", "b": "10.2.0.0/24"}[name])
 	}
 	tested := map[string]bool{

@@ -18,6 +18,7 @@ func TestFlakeVMHasAgentPortsAndConsole(t *testing.T) {
 
 func TestRunFlakeVMWithOwnUserNetwork(t *testing.T) {
 	skipUnlessSlow(t)
+	t.Parallel()
 	checkFlakeGuest(t, `net="-netdev user,id=own -device virtio-net-device,netdev=own"`)
 }
 

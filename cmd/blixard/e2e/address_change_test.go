@@ -18,11 +18,8 @@ func TestServersMoveAndCopyIsRefused(t *testing.T) {
 	servers := c.nodes[:3]
 	readdress := func(n *Node, ip string) {
 		n.Kill()
-		address, err := freeAddress()
-		if err != nil {
-			t.Fatal(err)
-		}
-		n.Addr = strings.Replace(address, "127.0.0.1", ip, 1)
+		address := freeAddress(t)
+		n.Address = strings.Replace(address, "127.0.0.1", ip, 1)
 	}
 	awaitStatus := func(n *Node, words ...string) {
 		t.Helper()
@@ -39,17 +36,17 @@ func TestServersMoveAndCopyIsRefused(t *testing.T) {
 
 	n3 := c.Node(3)
 	old := *n3
-	old.Data, old.log = n3.Data+"-copy", n3.log+"-copy"
+	old.DataDir, old.LogFile = n3.DataDir+"-copy", n3.LogFile+"-copy"
 	readdress(n3, "127.0.0.2")
-	if out, err := exec.Command("cp", "-a", "--sparse=always", n3.Data, old.Data).CombinedOutput(); err != nil {
+	if out, err := exec.Command("cp", "-a", "--sparse=always", n3.DataDir, old.DataDir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	awaitStatus(n3.Start(), n3.Addr, "There is a quorum")
+	awaitStatus(n3.Start(), n3.Address, "There is a quorum")
 
 	n3.Kill()
 	defer old.Start().Kill()
 	c.Eventually(time.Minute, "the copy is refused", func() error {
-		if log := readTail(old.log, 2000); old.Alive() || !strings.Contains(log, "outdated copy of the server n3") || !strings.Contains(log, "remove --lost n3") {
+		if log := old.LogTail(2000); old.Alive() || !strings.Contains(log, "outdated copy of the server n3") || !strings.Contains(log, "remove --lost n3") {
 			return errors.New(log)
 		}
 		return nil
@@ -58,12 +55,12 @@ func TestServersMoveAndCopyIsRefused(t *testing.T) {
 	readdress(servers[0], "127.0.0.1")
 	readdress(servers[1], "127.0.0.3")
 	readdress(servers[2], "127.0.0.4")
-	addresses := []string{strings.Replace(servers[0].Addr, "127.0.0.1", "localhost", 1), servers[1].Addr, servers[2].Addr}
-	servers[0].flags = append(servers[0].flags, "--advertise", addresses[0])
+	addresses := []string{strings.Replace(servers[0].Address, "127.0.0.1", "localhost", 1), servers[1].Address, servers[2].Address}
+	servers[0].Flags = append(servers[0].Flags, "--advertise", addresses[0])
 	awaitStatus(n3.Start(), "does not vote", "--moved")
 	n3.Kill()
 	for _, n := range servers {
-		n.flags = append(n.flags, "--moved", "--servers", strings.Join(addresses, ","))
+		n.Flags = append(n.Flags, "--moved", "--servers", strings.Join(addresses, ","))
 		n.Start()
 	}
 	awaitStatus(host, addresses...)

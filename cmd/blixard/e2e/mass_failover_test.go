@@ -77,7 +77,7 @@ func TestTenVMs(t *testing.T) {
 	running := map[string]string{}
 	for _, n := range c.nodes {
 		// any order: each is looked up
-		for uid := range n.Running() {
+		for uid := range n.RunningVMs() {
 			if was := running[uid]; was != "" {
 				t.Errorf("TWO COPIES: VM %s runs on %s and on %s", uid, was, n.Name)
 			}

@@ -41,7 +41,7 @@ func TestCreateExplainsWhyVMDoesNotStart(t *testing.T) {
 	if r := c.Run("--no-wait", "vm", "create", "bare", "--kernel", "junk"); r.code == 0 {
 		// Every server reports that a VM which never started has no console.
 		for _, n := range c.nodes {
-			r := c.Run("--server", n.Addr, "vm", "logs", "bare")
+			r := c.Run("--server", n.Address, "vm", "logs", "bare")
 			if r.code != failure.ExitConflict || strings.Contains(r.err, "does not respond") {
 				t.Errorf("asked %s: %v", n.Name, r)
 			}
@@ -74,66 +74,11 @@ func TestInterruptedWaitGivesAdvice(t *testing.T) {
 	}
 }
 
-func TestCommandsAcceptSeveralFilesAndNodes(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 2)
-	dir := t.TempDir()
-	args := []string{"vm", "create"}
-	for _, name := range []string{"one", "two"} {
-		file := filepath.Join(dir, name+".yaml")
-		if err := os.WriteFile(file, []byte("name: "+name+"\nprocess: {argv: [/bin/sleep, '1000']}\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		args = append(args, "-f", file)
-	}
-	c.Must(args...)
-	if out := c.Must("vm", "list", "-o", "name"); out != "one\ntwo\n" {
-		t.Errorf("of two files came %q", out)
-	}
-	if out := c.Must("node", "cordon", "n1", "n2"); strings.Count(out, "Cordoned") != 2 {
-		t.Errorf("cordon of two: %s", out)
-	}
-	c.Fails(failure.ExitPartial, []string{"n9"}, "node", "uncordon", "n1", "n9")
-}
-
-// An image has one name, and names are unique. A push reports the image or name that it displaces.
-func TestImagePushReportsRenames(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	dir := t.TempDir()
-	file := func(name, content string) string {
-		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return path
-	}
-	a, b := file("bz+Image", "a"), file("b", "b")
-	c.Fails(failure.ExitUsage, []string{"bz+Image is not a valid image name", "image push " + a + " NAME"}, "image", "push", a)
-	for _, push := range []struct {
-		file, name, note string
-	}{
-		{a, "old", ""},
-		{a, "old", ""},
-		{a, "new", "the name old is free now"},
-		{b, "new", "new was sha256:"},
-	} {
-		r := c.Run("image", "push", push.file, push.name)
-		if r.code != 0 || (push.note == "") != (r.err == "") || !strings.Contains(r.err, push.note) {
-			t.Errorf("%s as %s: %v", push.file, push.name, r)
-		}
-	}
-}
-
 func TestJoinFailsFastWithoutServer(t *testing.T) {
 	t.Parallel()
-	c := &Cluster{t: t, dir: t.TempDir()}
-	t.Cleanup(c.tearDown)
+	c := newCluster(t)
 	c.Add().Start().Await()
-	nobody, err := freeAddress()
-	if err != nil {
-		t.Fatal(err)
-	}
+	nobody := freeAddress(t)
 	began := time.Now()
 	c.Fails(failure.ExitConflict, []string{"cannot ask " + nobody, "refused"}, "cluster", "join", mtls.NewToken(mtls.Authority{}, []string{nobody}).String())
 	if d := time.Since(began); d > 20*time.Second {
@@ -179,21 +124,4 @@ func TestUnavailableResourcesAreExplained(t *testing.T) {
 			strings.Contains(f.GetMessage(), fmt.Sprintf("(pid %d)", os.Getpid())) && strings.Contains(f.GetMessage(), "vm update --port")
 	})
 	c.Fails(failure.ExitUsage, []string{"port 80 of the host at 127.0.0.1 is not the VM's", "use the VM's own address"}, image("three", "--health", "tcp://127.0.0.1:80")...)
-}
-
-// The waits run in parallel, so each name gets the whole time limit.
-func TestEachNameGetsWholeTimeout(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	c.Fill()
-	stuck := func(name string) {
-		c.Must("--no-wait", "vm", "create", name, "--memory", "3000", "--process", "--", "/bin/true")
-	}
-	stuck("a")
-	stuck("b")
-	c.Must("--no-wait", "vm", "stop", "a", "b")
-	r := c.Fails(failure.ExitTimeout, []string{"start a: not done within 2s", "start b: not done within 2s", "2 of 2 failed"}, "--timeout", "2s", "vm", "start", "a", "b")
-	if strings.Contains(r.err, "no answer") {
-		t.Errorf("it answers:\n%s", r.err)
-	}
 }

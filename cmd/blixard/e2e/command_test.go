@@ -1,0 +1,95 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// result is the exit code and the output of a command.
+type result struct {
+	code     int
+	out, err string
+}
+
+func (r result) String() string { return fmt.Sprintf("exit %d\n%s%s", r.code, r.out, r.err) }
+
+// Command returns a blixard command for the cluster, without starting it.
+func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
+	args = slices.Concat(c.wrapper, []string{filepath.Join(bin, "blixard")}, args)
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TIMEOUT=60s", "BLIXARD_TOKEN="+c.tls.Bearer())
+	cmd.Env = append(cmd.Env, c.env...)
+	return cmd
+}
+
+// Run runs a command line against the cluster.
+func (c *Cluster) Run(args ...string) result { return c.RunInput("", args...) }
+
+// RunInput is like Run, with a standard input.
+func (c *Cluster) RunInput(input string, args ...string) result {
+	c.t.Helper()
+	limited, cancel := context.WithTimeout(context.Background(), bootTimeout) // a command has its own --timeout
+	defer cancel()
+	return runAndCapture(c.t, c.Command(limited, args...), input)
+}
+
+func runAndCapture(t testing.TB, cmd *exec.Cmd, input string) result {
+	t.Helper()
+	var out, errs bytes.Buffer
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(input), &out, &errs
+	err := cmd.Run()
+	var exit *exec.ExitError
+	if err != nil && !errors.As(err, &exit) {
+		t.Fatalf("%v: %v", cmd.Args, err)
+	}
+	checkAdvice(t, cmd.Args[1:], errs.String())
+	if i := slices.Index(cmd.Args, "-o"); i > 0 && cmd.Args[i+1] == "json" && out.Len() > 0 {
+		checkOutput(t, cmd.Args[1:], out.String())
+	}
+	return result{cmd.ProcessState.ExitCode(), out.String(), errs.String()}
+}
+
+// Must runs a command line that has to succeed, and returns what it printed.
+func (c *Cluster) Must(args ...string) string {
+	c.t.Helper()
+	r := c.Run(args...)
+	if r.code != 0 {
+		c.t.Fatalf("blixard %s: %v", strings.Join(args, " "), r)
+	}
+	return r.out
+}
+
+// Fails runs a command line that must exit with code, and print all of words to standard error.
+func (c *Cluster) Fails(code int, words []string, args ...string) result {
+	c.t.Helper()
+	r := c.Run(args...)
+	if r.code != code {
+		c.t.Errorf("blixard %s: want exit %d, got %v", strings.Join(args, " "), code, r)
+	}
+	for _, w := range words {
+		if !strings.Contains(r.err, w) {
+			c.t.Errorf("blixard %s: %q is not in the error:\n%s", strings.Join(args, " "), w, r.err)
+		}
+	}
+	return r
+}
+
+// AwaitOutput waits until a command succeeds and prints a text.
+func (c *Cluster) AwaitOutput(want string, args ...string) {
+	c.t.Helper()
+	c.Eventually(time.Minute, fmt.Sprintf("%v prints %q", args, want), func() error {
+		if r := c.Run(args...); r.code != 0 || !strings.Contains(r.out, want) {
+			return errors.New(r.String())
+		}
+		return nil
+	})
+}

@@ -1,0 +1,122 @@
+package e2e
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/vmm/driver/fakevmm"
+)
+
+// bin is the directory of the programs that TestMain builds.
+var bin string
+
+func TestMain(m *testing.M) {
+	if file := os.Getenv(witnessEnv); file != "" {
+		runWitness(file)
+	}
+	if fakevmm.Called() {
+		fakevmm.Main()
+	}
+	if socket := os.Getenv(socatEnv); socket != "" {
+		runSocat(socket)
+	}
+	flag.Parse()
+	if testing.Short() {
+		return // every test runs the programs
+	}
+	// These tests mostly wait for leases and boots, so they need more parallelism than a small machine
+	// has cores.
+	if f := flag.Lookup("test.parallel"); f.Value.String() == f.DefValue {
+		f.Value.Set("5")
+	}
+	if os.Getenv("BLIXARD_KVM") == "" { // probing KVM would take seconds per daemon
+		os.Setenv("BLIXARD_KVM", "no")
+	}
+	os.Exit(func() int {
+		dir, err := os.MkdirTemp("", "blixard-e2e-")
+		if err != nil {
+			panic(err)
+		}
+		defer os.RemoveAll(dir)
+		build := exec.Command("go", "build", "-o", dir+"/",
+			"github.com/blixard/blixard/cmd/blixard", "github.com/blixard/blixard/cmd/blixard-shim")
+		agent := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w -buildid=", "-o", dir+"/", "github.com/blixard/blixard/cmd/blixard-guest")
+		agent.Env = append(os.Environ(), "CGO_ENABLED=0") // an initrd has no C library
+		for _, build := range []*exec.Cmd{build, agent} {
+			if out, err := build.CombinedOutput(); err != nil {
+				fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
+				return 1
+			}
+		}
+		bin = dir
+		os.Setenv("BLIXARD_CONTEXT_DIR", filepath.Join(dir, "contexts"))
+		os.Unsetenv("BLIXARD_CONTEXT")
+		os.Unsetenv("BLIXARD_TOKEN")
+		return m.Run()
+	}())
+}
+
+// skipUnlessSlow leaves a test to scripts/test-slow.
+func skipUnlessSlow(t *testing.T) {
+	t.Helper()
+	if !slow {
+		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
+	}
+}
+
+// slow selects the tests and cases that take too long for scripts/test.
+var slow = os.Getenv("BLIXARD_SLOW") != ""
+
+// guestFiles returns the kernel and the test guest that scripts/setup has prepared. The test is
+// skipped if they or QEMU are missing.
+func guestFiles(t testing.TB) (kernel, initrd string) {
+	t.Helper()
+	if runtime.GOARCH != "amd64" {
+		t.Skip("our guest is for amd64")
+	}
+	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
+		t.Skip("there is no qemu-system-x86_64: scripts/setup installs it")
+	}
+	cache := os.Getenv("BLIXARD_CACHE")
+	if cache == "" {
+		user, err := os.UserCacheDir()
+		if err != nil {
+			t.Skip(err)
+		}
+		cache = filepath.Join(user, "blixard")
+	}
+	kernel, initrd = filepath.Join(cache, "vmlinuz"), filepath.Join(cache, "initrd")
+	for _, f := range []string{kernel, initrd} {
+		if !fileExists(f) {
+			t.Skipf("there is no %s: scripts/setup makes it", f)
+		}
+	}
+	return kernel, initrd
+}
+
+// realNix returns BLIXARD_NIX, the Nix that scripts/nix has unpacked, or "" for the one in PATH.
+// Without any, it skips the test.
+func realNix(t testing.TB) string {
+	t.Helper()
+	cache := os.Getenv("BLIXARD_CACHE")
+	if cache == "" {
+		if dir, err := os.UserCacheDir(); err == nil {
+			cache = filepath.Join(dir, "blixard")
+		}
+	}
+	for _, nix := range []string{os.Getenv("BLIXARD_NIX"), filepath.Join(cache, "nix", "bin", "nix")} {
+		if nix != "" && daemon.FindParser(nix, nil) != nil {
+			return nix
+		}
+	}
+	if daemon.FindParser("", nil) == nil {
+		t.Skip("there is no Nix: scripts/nix --setup brings one, where it can")
+	}
+	return ""
+}

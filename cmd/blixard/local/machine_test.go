@@ -1,0 +1,36 @@
+package local
+
+import (
+	"io"
+	"strings"
+	"testing"
+)
+
+func TestStartPolicies(t *testing.T) {
+	t.Parallel()
+	if exists(systemSocket) || usesSystemd() {
+		t.Skip("the test would use the daemon or the services of this machine")
+	}
+	const missing, stopped, started = "there is no cluster", "is stopped", "the daemon has ended"
+	for _, test := range []struct {
+		state *machineState
+		want  [3]string // by policy
+	}{
+		{nil, [3]string{missing, missing, started}},
+		{&machineState{Down: true}, [3]string{stopped, started, started}},
+		{&machineState{}, [3]string{started, started, started}},
+	} {
+		for policy, want := range test.want {
+			m := NewMachine(t.TempDir(), t.TempDir(), Output{Messages: io.Discard, Progress: func(string) {}})
+			m.Node.Program = "false"
+			if test.state != nil {
+				if err := writeJSON(m.stateFile(), test.state); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if _, err := m.FindOrStart(t.Context(), Demand{Policy: StartPolicy(policy)}); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("state %+v, policy %d: %v, want %q", test.state, policy, err, want)
+			}
+		}
+	}
+}

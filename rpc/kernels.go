@@ -57,7 +57,7 @@ func (s imageService) ensureKernel(ctx context.Context, report func(step string)
 	if k != nil {
 		err = s.storeKernel(ctx, k)
 	}
-	var missing *hostkernel.NotFound
+	var missing *hostkernel.NotFoundError
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)

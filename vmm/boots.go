@@ -12,14 +12,14 @@ type Boot struct {
 
 // BootToEvict returns the uid of the least recently used boot other than saved, if there are more
 // than most boots. Otherwise it returns "".
-func BootToEvict(boots []Boot, saved string, most int) string {
+func BootToEvict(boots []Boot, saved string, limit int) string {
 	var oldest Boot
 	for _, b := range boots {
 		if b.UID != saved && (oldest.UID == "" || b.Used < oldest.Used) {
 			oldest = b
 		}
 	}
-	if len(boots) <= most {
+	if len(boots) <= limit {
 		return ""
 	}
 	return oldest.UID

@@ -60,10 +60,10 @@ func (k *dialogueState) runCommand(t *testing.T, d *datadriven.TestData) string 
 		// Second by second, as ticks come; only the last orders are shown.
 		var out string
 		for range seconds {
-			early, said := k.now+second < k.unit.Due(), k.formatStatus()
+			early, output := k.now+second < k.unit.Due(), k.formatStatus()
 			k.now += second
 			s := k.planActions()
-			if early && (s != "" || k.formatStatus() != said) {
+			if early && (s != "" || k.formatStatus() != output) {
 				t.Fatalf("%s: before it was due: %s%s", d.Pos, s, k.formatStatus())
 			}
 			if s != "" {

@@ -71,10 +71,10 @@ func TestPlanBeforeDueChangesNothing(t *testing.T) {
 			if until <= now {
 				t.Fatalf("it is due %d ns ago", now-u.Due())
 			}
-			said := u.Observation()
+			output := u.Observation()
 			now = rapid.Int64Range(now, until-1).Draw(t, "then")
-			if a := u.Plan(now, context); a != nil || !proto.Equal(u.Observation(), said) {
-				t.Fatalf("%d ns before it was due: %v, says %v, said %v", until-now, a, u.Observation(), said)
+			if a := u.Plan(now, context); a != nil || !proto.Equal(u.Observation(), output) {
+				t.Fatalf("%d ns before it was due: %v, says %v, said %v", until-now, a, u.Observation(), output)
 			}
 		}
 	})

@@ -1,6 +1,8 @@
 package vmm
 
 import (
+	"errors"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -27,3 +29,6 @@ type Observed struct {
 	// Volumes, when set, lists all volumes on this host. The node assigns the sequence number.
 	Volumes *logv1.VolumeInventory
 }
+
+// ErrSuperseded is the result of an action that a later action has made pointless.
+var ErrSuperseded = errors.New("the operation was superseded by a later one")

@@ -57,7 +57,7 @@ func leaveNote(out *console, serial string, p boot.Params) error {
 	if readOnly {
 		mark = ""
 	}
-	all, err := marks.Append(f, marks.Place, mark)
+	all, err := marks.Append(f, marks.Offset, mark)
 	if err != nil {
 		return err
 	}

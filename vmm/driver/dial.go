@@ -2,7 +2,6 @@ package driver
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,7 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
@@ -23,49 +21,49 @@ var ErrWrongPeer = errors.New("the socket does not belong to the VM's hypervisor
 // DialHypervisor connects to a socket in a VM's run directory.
 //
 // A hypervisor with its own user controls the directory with its sockets. A symlink there could make
-// the daemon, as root, send this VM's commands to another VM or to itself. So dialHypervisor follows
+// the daemon, as root, send this VM's commands to another VM or to itself. So DialHypervisor follows
 // no such symlink, and connects through the descriptor that it has checked. The peer must be a
 // process of this VM, with the VM's user.
-func DialHypervisor(ctx context.Context, at string) (*net.UnixConn, error) {
-	run, name := filepath.Split(at)
-	folder, err := openSockets(run)
+func DialHypervisor(ctx context.Context, path string) (*net.UnixConn, error) {
+	run, name := filepath.Split(path)
+	dirFD, err := openSockets(run)
 	if errors.Is(err, fs.ErrNotExist) {
-		return dialUnix(ctx, at, at)
+		return dialUnix(ctx, path, path)
 	}
 	if err != nil {
 		return nil, err
 	}
-	defer unix.Close(folder)
+	defer unix.Close(dirFD)
 	var owner, st unix.Stat_t
-	if err := unix.Fstat(folder, &owner); err != nil {
+	if err := unix.Fstat(dirFD, &owner); err != nil {
 		return nil, err
 	}
 	if int(owner.Uid) == os.Geteuid() {
-		return dialUnix(ctx, at, at)
+		return dialUnix(ctx, path, path)
 	}
-	socket, err := unix.Openat(folder, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	socket, err := unix.Openat(dirFD, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, &fs.PathError{Op: "open", Path: at, Err: err}
+		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 	}
 	defer unix.Close(socket)
 	if err := unix.Fstat(socket, &st); err != nil {
 		return nil, err
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFSOCK {
-		return nil, fmt.Errorf("%s: %w: it is not a socket", at, ErrWrongPeer)
+		return nil, fmt.Errorf("%s: %w: it is not a socket", path, ErrWrongPeer)
 	}
-	c, err := dialUnix(ctx, "/proc/self/fd/"+strconv.Itoa(socket), at)
+	c, err := dialUnix(ctx, "/proc/self/fd/"+strconv.Itoa(socket), path)
 	if err != nil {
 		return nil, err
 	}
 	if err := verifyPeer(c, filepath.Clean(run), owner.Uid); err != nil {
 		c.Close()
-		return nil, fmt.Errorf("%s: %w", at, err)
+		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return c, nil
 }
 
-// openSockets opens the hypervisor's socket directory: hypervisorDir, or the target of workLink for
+// openSockets opens the hypervisor's socket directory: HypervisorDir, or the target of WorkLink for
 // a Nix VM. The error is fs.ErrNotExist if the sockets are directly in the run directory.
 func openSockets(run string) (int, error) {
 	dir := filepath.Join(run, HypervisorDir)
@@ -109,12 +107,8 @@ func verifyPeer(c *net.UnixConn, run string, user uint32) error {
 	if peer.Uid != user {
 		return fmt.Errorf("%w: process %d of user %d listens there, and the VM has user %d", ErrWrongPeer, peer.Pid, peer.Uid, user)
 	}
-	b, err := vmdir.ReadFile(filepath.Join(run, vmdir.StateFile), shim.MaxLine)
+	st, err := vmdir.ReadState(run)
 	if err != nil {
-		return err
-	}
-	var st shim.State
-	if err := json.Unmarshal(b, &st); err != nil {
 		return err
 	}
 	pid := int(peer.Pid)

@@ -10,28 +10,28 @@ import (
 
 // The values of vmm.Exit.Reason.
 const (
-	Exited      = "Exited"      // the guest or program exited
-	Rebooted    = vmm.Rebooted  // the guest requested a reboot
-	Crashed     = "Crashed"     // the hypervisor failed, or got an unexpected signal
-	Panicked    = "Panicked"    // the guest's kernel panicked
-	Killed      = "Killed"      // the runner killed the instance
-	Lapsed      = "Lapsed"      // the host's lease expired
-	BootFailed  = "BootFailed"  // the hypervisor could not start the guest
-	StartFailed = "StartFailed" // the runner could not start the hypervisor
-	PortTaken   = "PortTaken"   // another program uses a forwarded host port
-	Starved     = "Starved"     // the instance exceeded its memory limit
-	NotArrived  = "NotArrived"  // an incoming migration failed
-	ShareLost   = "ShareLost"   // virtiofsd exited
-	Interrupted = "Interrupted" // the daemon exited while loading the saved boot
+	Exited          = "Exited"      // the guest or program exited
+	Rebooted        = vmm.Rebooted  // the guest requested a reboot
+	Crashed         = "Crashed"     // the hypervisor failed, or got an unexpected signal
+	Panicked        = "Panicked"    // the guest's kernel panicked
+	Killed          = "Killed"      // the runner killed the instance
+	Lapsed          = "Lapsed"      // the host's lease expired
+	BootFailed      = "BootFailed"  // the hypervisor could not start the guest
+	StartFailed     = "StartFailed" // the runner could not start the hypervisor
+	PortTaken       = "PortTaken"   // another program uses a forwarded host port
+	OOMKilled       = "Starved"     // the instance exceeded its memory limit
+	MigrationFailed = "NotArrived"  // an incoming migration failed
+	ShareLost       = "ShareLost"   // virtiofsd exited
+	Interrupted     = "Interrupted" // the daemon exited while loading the saved boot
 
 	HostRestarted = "HostRestarted" // the host lost power, or was restarted
 )
 
 // StepFailure returns the exit of an instance whose helper step failed, based on the shim's output.
 // The result is nil for any other exit.
-func StepFailure(e shim.Exit, said string) *vmm.Exit {
+func StepFailure(e shim.Exit, output string) *vmm.Exit {
 	line := ""
-	for l := range strings.Lines(said) {
+	for l := range strings.Lines(output) {
 		if strings.HasPrefix(l, shim.StepSays) {
 			line = strings.TrimSpace(l)
 		}
@@ -43,23 +43,24 @@ func StepFailure(e shim.Exit, said string) *vmm.Exit {
 		return &vmm.Exit{Code: shim.StepFailed, Reason: ShareLost, Message: "virtiofsd, which serves its shared directories, has ended: " +
 			LastLines(strings.TrimPrefix(line, shim.StepSays), 1, 300)}
 	}
-	return &vmm.Exit{Code: shim.StepFailed, Reason: BootFailed, Message: LastLines(said, 3, 600)}
+	return &vmm.Exit{Code: shim.StepFailed, Reason: BootFailed, Message: LastLines(output, 3, 600)}
 }
 
 // ShowsReboot reports whether a Linux guest printed that it reboots. The kernel prints this
 // whatever its log level, and not after a panic.
 func ShowsReboot(console string) bool { return strings.Contains(console, "reboot: Restarting system") }
 
-// TailFile returns the last lines of a small file, joined and truncated to most bytes.
-func TailFile(path string, lines, most int) string {
+// TailFile returns the last lines of a small file, joined and truncated to limit bytes.
+func TailFile(path string, lines, limit int) string {
 	b, err := vmdir.ReadFile(path, 8<<20)
 	if err != nil {
 		return ""
 	}
-	return LastLines(string(b), lines, most)
+	return LastLines(string(b), lines, limit)
 }
 
-func LastLines(text string, lines, most int) string {
+// LastLines returns the last lines of text as one printable line, truncated to limit bytes.
+func LastLines(text string, lines, limit int) string {
 	text = strings.TrimSpace(strings.Map(func(r rune) rune {
 		if r < ' ' && r != '\n' || r == 0x7f {
 			return -1
@@ -68,17 +69,23 @@ func LastLines(text string, lines, most int) string {
 	}, text))
 	all := strings.Split(text, "\n")
 	text = strings.Join(all[max(0, len(all)-lines):], " / ")
-	if len(text) > most {
-		text = "..." + strings.ToValidUTF8(text[len(text)-most:], "")
+	if len(text) > limit {
+		text = "..." + strings.ToValidUTF8(text[len(text)-limit:], "")
 	}
 	return text
 }
 
-func LineWith(text, word string) string {
-	for _, line := range strings.Split(text, "\n") {
-		if strings.Contains(line, word) {
-			return line
+// PanicExit returns the exit of a guest whose kernel has panicked, with the cause from its console.
+func PanicExit(console string) *vmm.Exit {
+	cause := ""
+	for line := range strings.Lines(console) {
+		if ShowsPanic(line) {
+			cause = line
+			break
 		}
 	}
-	return ""
+	return &vmm.Exit{Code: 1, Reason: Panicked, Message: "the guest's kernel panicked: " + LastLines(cause, 1, 300)}
 }
+
+// ShowsPanic reports whether a Linux guest printed that its kernel has panicked.
+func ShowsPanic(console string) bool { return strings.Contains(console, "Kernel panic") }

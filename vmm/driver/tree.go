@@ -2,7 +2,6 @@ package driver
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -15,25 +14,19 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// A plain program is paused by sending SIGSTOP to it and its descendants. SIGKILL, and therefore
-// lease expiry, also works on stopped processes.
-
 // ProcessTree is the process tree that a shim has started, without the shim's own init process.
 type ProcessTree struct {
 	root       shim.Process
 	rootIsInit bool
 }
 
+// ReadProcessTree returns the processes of the instance in a run directory, or an error if it has ended.
 func ReadProcessTree(run string) (ProcessTree, error) {
-	b, err := vmdir.ReadFile(filepath.Join(run, vmdir.StateFile), shim.MaxLine)
+	st, err := vmdir.ReadState(run)
 	if err != nil {
 		return ProcessTree{}, err
 	}
-	var st shim.State
-	if err := json.Unmarshal(b, &st); err != nil {
-		return ProcessTree{}, err
-	}
-	start, err := ReadStartFile(run)
+	start, err := vmdir.ReadStart(run)
 	if err != nil {
 		return ProcessTree{}, err
 	}
@@ -43,19 +36,19 @@ func ReadProcessTree(run string) (ProcessTree, error) {
 	return ProcessTree{st.VM, start.PIDNamespace || start.Steps != nil}, nil
 }
 
-// ListPIDs returns the pids, parents first.
-func (f ProcessTree) ListPIDs() []int {
+// PIDs returns the pids, parents first.
+func (t ProcessTree) PIDs() []int {
 	var list []int
-	if !f.rootIsInit {
-		list = append(list, f.root.PID)
+	if !t.rootIsInit {
+		list = append(list, t.root.PID)
 	}
-	queue := []int{f.root.PID}
+	queue := []int{t.root.PID}
 	for len(queue) > 0 && len(list) < 1<<16 {
 		pid := queue[0]
 		queue = queue[1:]
 		threads, _ := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/children")
-		for _, t := range threads {
-			b, _ := os.ReadFile(t)
+		for _, file := range threads {
+			b, _ := os.ReadFile(file)
 			for _, word := range bytes.Fields(b) {
 				if child, err := strconv.Atoi(string(word)); err == nil {
 					list, queue = append(list, child), append(queue, child)
@@ -66,21 +59,21 @@ func (f ProcessTree) ListPIDs() []int {
 	return list
 }
 
-// SignalAll signals every process, and repeats until it finds no new processes.
-func (f ProcessTree) SignalAll(s unix.Signal) error {
-	told := map[int]bool{}
+// Signal signals every process, and repeats until it finds no new processes.
+func (t ProcessTree) Signal(s unix.Signal) error {
+	signalled := map[int]bool{}
 	for range 20 {
-		fresh := false
-		for _, pid := range f.ListPIDs() {
-			if told[pid] {
+		foundNew := false
+		for _, pid := range t.PIDs() {
+			if signalled[pid] {
 				continue
 			}
-			told[pid], fresh = true, true
+			signalled[pid], foundNew = true, true
 			if err := unix.Kill(pid, s); err != nil && !errors.Is(err, unix.ESRCH) {
 				return fmt.Errorf("signal %d to process %d: %w", s, pid, err)
 			}
 		}
-		if !fresh {
+		if !foundNew {
 			return nil
 		}
 	}
@@ -88,25 +81,17 @@ func (f ProcessTree) SignalAll(s unix.Signal) error {
 }
 
 // IsStopped reports whether the tree has processes, and all are stopped or zombies.
-func (f ProcessTree) IsStopped() bool {
-	all := f.ListPIDs()
+func (t ProcessTree) IsStopped() bool {
+	all := t.PIDs()
 	for _, pid := range all {
 		b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 		if err != nil {
 			continue
 		}
-		words := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-		if len(words) == 0 || words[0][0] != 'T' && words[0][0] != 'Z' {
+		fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
+		if len(fields) == 0 || fields[0][0] != 'T' && fields[0][0] != 'Z' {
 			return false
 		}
 	}
 	return len(all) > 0
-}
-
-func ReadStartFile(dir string) (shim.Start, error) {
-	b, err := vmdir.ReadFile(filepath.Join(dir, vmdir.StartFile), shim.MaxStart)
-	if err != nil {
-		return shim.Start{}, err
-	}
-	return shim.DecodeStart(b)
 }

@@ -150,13 +150,13 @@ func readModule(dir fs.FS, p string) ([]byte, error) {
 func decompressWith(program string, data []byte) ([]byte, error) {
 	cmd := exec.Command(program, "-d", "-c")
 	cmd.Stdin = bytes.NewReader(data)
-	var out, complaint bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &complaint
+	var out, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &stderr
 	if err := cmd.Run(); err != nil {
 		if errors.Is(err, exec.ErrNotFound) {
 			return nil, fmt.Errorf("unpack it: the program %s is needed: install it, or use a kernel with plain .ko modules", program)
 		}
-		return nil, fmt.Errorf("unpack it with %s: %w: %s", program, err, bytes.TrimSpace(complaint.Bytes()))
+		return nil, fmt.Errorf("unpack it with %s: %w: %s", program, err, bytes.TrimSpace(stderr.Bytes()))
 	}
 	return out.Bytes(), nil
 }

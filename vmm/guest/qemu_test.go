@@ -196,8 +196,8 @@ func (v *vm) awaitLine(want string) {
 	v.t.Helper()
 	v.waitFor(fmt.Sprintf("the line %q", want), func() bool {
 		for line := range strings.Lines(v.readConsole()) {
-			if _, said, ok := strings.Cut(line, "] "); ok && strings.HasPrefix(line, "[") {
-				line = said
+			if _, output, ok := strings.Cut(line, "] "); ok && strings.HasPrefix(line, "[") {
+				line = output
 			}
 			if strings.HasPrefix(line, want) && strings.HasSuffix(line, "\n") {
 				return true

@@ -18,8 +18,13 @@ type Agents struct {
 	conns  map[string]*agentConn // by socket
 }
 
-// agentIdle is how long an unused connection is kept.
-const agentIdle = 15 * time.Second
+const (
+	agentIdle  = 15 * time.Second       // how long an unused connection is kept
+	agentRetry = 200 * time.Millisecond // delay before a request is repeated
+)
+
+// agentCallTimeout limits one request to the agent.
+var agentCallTimeout = 5 * time.Second
 
 type agentConn struct {
 	*agent.Client
@@ -88,6 +93,7 @@ func (a *Agents) Ping(ctx context.Context, socket string) error {
 	return err
 }
 
+// Close ends all connections.
 func (a *Agents) Close() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -95,5 +101,22 @@ func (a *Agents) Close() {
 	for _, c := range a.conns {
 		c.idle.Stop()
 		c.Close()
+	}
+}
+
+// WaitUntilUp returns nil when the agent of a booting guest responds. The wait ends with the last error
+// when ctx ends, or alive returns false.
+func (a *Agents) WaitUntilUp(ctx context.Context, socket string, alive func() bool) error {
+	for {
+		callCtx, cancel := context.WithTimeout(ctx, agentCallTimeout)
+		err := a.Ping(callCtx, socket)
+		cancel()
+		if err == nil || ctx.Err() != nil || !alive() {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(agentRetry):
+		}
 	}
 }

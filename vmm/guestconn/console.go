@@ -19,21 +19,21 @@ import (
 type Consoles struct {
 	mu     sync.Mutex
 	closed bool
-	conns  map[string]*consoleLine // by socket
+	conns  map[string]*consoleConn // by socket
 }
 
-type consoleLine struct {
+type consoleConn struct {
 	conn    net.Conn
 	idle    *time.Timer
 	writeMu sync.Mutex // serializes writes
 }
 
-const typingIdle = 30 * time.Second
+const consoleIdle = 30 * time.Second
 
-// WriteInput sends data to the console at a socket, and reconnects once if nothing was written.
-func (t *Consoles) WriteInput(ctx context.Context, at string, data []byte) error {
-	for again := false; ; again = true {
-		l, err := t.getConn(ctx, at)
+// Write sends data to the console at a socket, and reconnects once if nothing was written.
+func (cs *Consoles) Write(ctx context.Context, socket string, data []byte) error {
+	for retried := false; ; retried = true {
+		l, err := cs.getConn(ctx, socket)
 		if err != nil {
 			return err
 		}
@@ -46,58 +46,59 @@ func (t *Consoles) WriteInput(ctx context.Context, at string, data []byte) error
 		n, err := l.conn.Write(data)
 		l.writeMu.Unlock()
 		if err == nil {
-			l.idle.Reset(typingIdle)
+			l.idle.Reset(consoleIdle)
 			return nil
 		}
-		t.closeConn(at, l)
-		if n > 0 || again {
+		cs.closeConn(socket, l)
+		if n > 0 || retried {
 			return fmt.Errorf("the console does not accept input: %w", err)
 		}
 	}
 }
 
-func (t *Consoles) getConn(ctx context.Context, at string) (*consoleLine, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if l := t.conns[at]; l != nil {
+func (cs *Consoles) getConn(ctx context.Context, socket string) (*consoleConn, error) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if l := cs.conns[socket]; l != nil {
 		return l, nil
 	}
-	if t.closed {
+	if cs.closed {
 		return nil, net.ErrClosed
 	}
-	c, err := driver.DialHypervisor(ctx, at)
+	c, err := driver.DialHypervisor(ctx, socket)
 	if err != nil {
 		return nil, err
 	}
-	l := &consoleLine{conn: c}
-	l.idle = time.AfterFunc(typingIdle, func() { t.closeConn(at, l) })
-	if t.conns == nil {
-		t.conns = map[string]*consoleLine{}
+	l := &consoleConn{conn: c}
+	l.idle = time.AfterFunc(consoleIdle, func() { cs.closeConn(socket, l) })
+	if cs.conns == nil {
+		cs.conns = map[string]*consoleConn{}
 	}
-	t.conns[at] = l
+	cs.conns[socket] = l
 	go func() { // the output is also in the log, but would block the guest if not read
 		_, _ = io.Copy(io.Discard, c)
-		t.closeConn(at, l)
+		cs.closeConn(socket, l)
 	}()
 	return l, nil
 }
 
-func (t *Consoles) closeConn(at string, l *consoleLine) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (cs *Consoles) closeConn(socket string, l *consoleConn) {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
 	l.idle.Stop()
 	l.conn.Close()
-	if t.conns[at] == l {
-		delete(t.conns, at)
+	if cs.conns[socket] == l {
+		delete(cs.conns, socket)
 	}
 }
 
-func (t *Consoles) Close() {
-	t.mu.Lock()
-	t.closed = true
-	lines := t.conns
-	t.conns = nil
-	t.mu.Unlock()
+// Close ends all connections.
+func (cs *Consoles) Close() {
+	cs.mu.Lock()
+	cs.closed = true
+	lines := cs.conns
+	cs.conns = nil
+	cs.mu.Unlock()
 	for _, l := range lines {
 		l.idle.Stop()
 		l.conn.Close()

@@ -258,7 +258,7 @@ func compareInstances(a, b shim.Instance) int {
 
 func (c *Contract) checkReport(r vmm.Report) {
 	h := c.historyOf(r.Instance.UID)
-	was, told := h.last, h.reportedInRun
+	was, sent := h.last, h.reportedInRun
 	h.last, h.reportedInRun, h.files = r, c.daemonRun, r.Instance
 	same := was.Instance == r.Instance && was.Liveness != vmm.Absent
 	moving := r.Incoming != 0 || r.Outgoing != vmm.Outgoing{}
@@ -273,12 +273,12 @@ func (c *Contract) checkReport(r vmm.Report) {
 		if r.Ready || r.Paused || moving {
 			c.addViolation("%s is down, and yet %+v", r.Instance, r)
 		}
-		if same && was.Liveness == vmm.Down && was.Exit != nil && (told == c.daemonRun || r.Exit != nil) && !sameExit(was.Exit, r.Exit) {
+		if same && was.Liveness == vmm.Down && was.Exit != nil && (sent == c.daemonRun || r.Exit != nil) && !sameExit(was.Exit, r.Exit) {
 			c.addViolation("%s had ended by %+v, and now by %+v", r.Instance, was.Exit, r.Exit)
 		}
 		h.markEnded(r.Instance)
 	case vmm.Alive:
-		c.checkAlive(h, was, r, told == c.daemonRun)
+		c.checkAlive(h, was, r, sent == c.daemonRun)
 	}
 	if r.Ready {
 		h.lastReady = r.Instance

@@ -80,10 +80,10 @@ func TestContractReportsEachViolation(t *testing.T) {
 	} {
 		var c Contract
 		c.Begins()
-		var told []string
+		var sent []string
 		for i, step := range story {
-			if len(told) > 0 {
-				t.Errorf("%q: told before its last step: %v", want, told)
+			if len(sent) > 0 {
+				t.Errorf("%q: told before its last step: %v", want, sent)
 			}
 			switch s := step.(type) {
 			case life:
@@ -91,10 +91,10 @@ func TestContractReportsEachViolation(t *testing.T) {
 			case vmm.Action:
 				c.Ordered(s)
 			case vmm.Observed:
-				told = c.Observed(s)
+				sent = c.Observed(s)
 			}
-			if i == len(story)-1 && (want == "" && len(told) > 0 || want != "" && (len(told) == 0 || !strings.Contains(told[0], want))) {
-				t.Errorf("want %q, told %q", want, told)
+			if i == len(story)-1 && (want == "" && len(sent) > 0 || want != "" && (len(sent) == 0 || !strings.Contains(sent[0], want))) {
+				t.Errorf("want %q, told %q", want, sent)
 			}
 		}
 	}

@@ -9,8 +9,8 @@ import (
 // a faulty or compromised hypervisor, and should never slow a busy guest. So they are generous, and
 // placement ignores them.
 const (
-	overheadMib  = 256  // for the hypervisor and its helpers
-	emulatedMib  = 1024 // for QEMU's translation cache, without KVM
+	overheadMiB  = 256  // for the hypervisor and its helpers
+	emulatedMiB  = 1024 // for QEMU's translation cache, without KVM
 	overheadCPU  = 50   // hundredths of a CPU, for threads other than vCPUs
 	vmTasks      = 1024 // threads and processes, besides the vcpus
 	programTasks = 4096 // threads and processes of a plain program
@@ -22,9 +22,9 @@ func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 	if memory == 0 {
 		memory = 512
 	}
-	memory += overheadMib
+	memory += overheadMiB
 	if emulates {
-		memory += emulatedMib
+		memory += emulatedMiB
 	}
 	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: cpus * 100, Processes: cpus + vmTasks}
 	if a.GetSpec().GetProcess() != nil {

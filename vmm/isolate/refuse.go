@@ -16,38 +16,38 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
-// ErrOfVM reports that a process belongs to a VM.
-var ErrOfVM = errors.New("the process belongs to a VM")
+// ErrVMProcess reports that a process belongs to a VM.
+var ErrVMProcess = errors.New("the process belongs to a VM")
 
 // RefuseVMs returns a function that fails for processes of VMs: hypervisors, and whatever they or
 // their guests have started. Such a process must not control the cluster, not even as root. users
-// is Config.Users.
+// is as for NewUsers, or NoUsers.
 func RefuseVMs(users string) (func(pid int, uid uint32) error, error) {
 	first, last := uint32(1), uint32(0)
 	if users != "" && users != NoUsers {
-		u, err := ParseUsers(users)
+		u, err := parseUsers(users)
 		if err != nil {
 			return nil, err
 		}
-		first, last = u.first, u.Last
+		first, last = u.first, u.last
 	}
 	return func(pid int, uid uint32) error {
 		if first <= uid && uid <= last {
-			return fmt.Errorf("%w: user %d", ErrOfVM, uid)
+			return fmt.Errorf("%w: user %d", ErrVMProcess, uid)
 		}
 		cgroups, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup")
 		if err != nil {
 			return err
 		}
-		if VMCgroup.Match(cgroups) {
-			return fmt.Errorf("%w: cgroup %s", ErrOfVM, bytes.TrimSpace(cgroups))
+		if vmCgroup.Match(cgroups) {
+			return fmt.Errorf("%w: cgroup %s", ErrVMProcess, bytes.TrimSpace(cgroups))
 		}
 		return refuseBelowShim(pid)
 	}, nil
 }
 
-// VMCgroup matches the cgroups that package cgroup creates for VMs and their shims.
-var VMCgroup = regexp.MustCompile(`(?m)^0::/(.*/)?blixard\.[0-9a-f]{12}/`)
+// vmCgroup matches the cgroups that package cgroup creates for VMs and their shims.
+var vmCgroup = regexp.MustCompile(`(?m)^0::/(.*/)?blixard\.[0-9a-f]{12}/`)
 
 // refuseBelowShim fails if a shim is among the ancestors of a process. Orphans of a VM can't leave
 // it: the shim's init adopts them.
@@ -69,7 +69,7 @@ func checkAncestors(pid int) error {
 		}
 		name, _, _ := strings.Cut(string(line), "\x00")
 		if filepath.Base(name) == shimproc.Name {
-			return fmt.Errorf("%w: its shim is process %d", ErrOfVM, pid)
+			return fmt.Errorf("%w: its shim is process %d", ErrVMProcess, pid)
 		}
 		if pid, err = vmdir.Parent(pid); err != nil {
 			return err

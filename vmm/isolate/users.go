@@ -4,19 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"os/user"
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
 
 // A root daemon runs the hypervisor of each image VM as a dedicated user. Access is
@@ -28,55 +24,74 @@ import (
 //	  qmp con agent -> h/...   its disks and logs              read-only volumes
 //
 // The hypervisor gets a separate directory, because write access to the run directory would let it
-// replace the shim's files. Symlinks keep the sockets at their usual paths, also for older daemons.
-// The daemon does not trust those sockets: see meet.go.
+// replace the shim's files. Symlinks keep the sockets at their usual paths.
+// The daemon does not trust those sockets: see driver.DialHypervisor.
 //
 // An instance's user is in its record. Root can adopt and stop instances both with and without a
 // user.
 
 // Users allocates user ids for hypervisors. If nil, hypervisors run as the daemon's user.
 type Users struct {
-	first, Last uint32
-	GID         uint32
-	KVM         []uint32 // the group that may open /dev/kvm
-	Text        string
+	first, last uint32
+	gid         uint32
+	kvmGroup    []uint32 // the group that may open /dev/kvm
+	text        string
 
 	mu       sync.Mutex
 	assigned map[string]uint32 // by the VM's uid
 	// mayOwnFiles holds the ids that owned files at the last scan, or were allocated since.
 	mayOwnFiles map[uint32]bool
-	// ScanOwners returns the users that own anything in the data directory.
-	ScanOwners func() (map[uint32]bool, error)
+	// scanOwners returns the users that own anything in the data directory.
+	scanOwners func() (map[uint32]bool, error)
 }
 
 const (
-	// AutoUsers is the value of Config.Users that selects defaultUsers where they work.
+	// AutoUsers selects a default range of users, where the host can use them.
 	AutoUsers = "auto"
 	// defaultUsers are above the subordinate ids of users and the ids of systemd's containers.
 	defaultUsers = "1900000000-1900009999"
-	NoUsers      = "none"
+	// NoUsers makes hypervisors run as the daemon's user.
+	NoUsers = "none"
 
-	KVMDevice = "/dev/kvm"
-	TunDevice = "/dev/net/tun"
+	kvmDevice = "/dev/kvm"
+	tunDevice = "/dev/net/tun"
 )
 
-var rangeOfUsers = regexp.MustCompile(`^([0-9]+)-([0-9]+)$`)
+var userRange = regexp.MustCompile(`^([0-9]+)-([0-9]+)$`)
 
-// ParseUsers reads FIRST-LAST, or the name of one user. The group is FIRST, or the
+// NewUsers returns the users for text, which is FIRST-LAST, AutoUsers or the name of one user. A new VM
+// gets a user that owns nothing below dataDir.
+func NewUsers(text, dataDir string) (*Users, error) {
+	u, err := parseUsers(text)
+	if err != nil {
+		return nil, err
+	}
+	u.scanOwners = func() (map[uint32]bool, error) { return ownersIn(dataDir) }
+	var st unix.Stat_t
+	if err := unix.Stat(kvmDevice, &st); err == nil && st.Mode&0o060 == 0o060 && st.Gid != 0 {
+		u.kvmGroup = []uint32{st.Gid}
+	}
+	return u, nil
+}
+
+// String returns the range or the name of the users.
+func (u *Users) String() string { return u.text }
+
+// parseUsers reads FIRST-LAST, or the name of one user. The group is FIRST, or the
 // user's own.
-func ParseUsers(text string) (*Users, error) {
+func parseUsers(text string) (*Users, error) {
 	if text == AutoUsers {
 		text = defaultUsers
 	}
-	u := &Users{Text: text, assigned: map[string]uint32{}, ScanOwners: func() (map[uint32]bool, error) { return nil, nil }}
-	if m := rangeOfUsers.FindStringSubmatch(text); m != nil {
+	u := &Users{text: text, assigned: map[string]uint32{}}
+	if m := userRange.FindStringSubmatch(text); m != nil {
 		first, err1 := strconv.ParseUint(m[1], 10, 32)
 		last, err2 := strconv.ParseUint(m[2], 10, 32)
 		// The two highest ids are reserved.
 		if errors.Join(err1, err2) != nil || first == 0 || last < first || last > 1<<32-3 {
 			return nil, fmt.Errorf("%q is not a range of user ids: write FIRST-LAST, such as 200000-200999, with ids that no user has", text)
 		}
-		u.first, u.Last, u.GID = uint32(first), uint32(last), uint32(first)
+		u.first, u.last, u.gid = uint32(first), uint32(last), uint32(first)
 		return u, nil
 	}
 	found, err := user.Lookup(text)
@@ -88,25 +103,20 @@ func ParseUsers(text string) (*Users, error) {
 	if err := errors.Join(err1, err2); err != nil || uid == 0 {
 		return nil, fmt.Errorf("users of VMs: %s can't be used, because it is root", text)
 	}
-	u.first, u.Last, u.GID = uint32(uid), uint32(uid), uint32(gid)
+	u.first, u.last, u.gid = uint32(uid), uint32(uid), uint32(gid)
 	return u, nil
 }
 
-// LastUser returns the user that VMs get last.
-func (u *Users) LastUser() shim.User { return shim.User{UID: u.Last, GID: u.GID, Groups: u.KVM} }
+// Last returns the user that VMs get last.
+func (u *Users) Last() shim.User { return shim.User{UID: u.last, GID: u.gid, Groups: u.kvmGroup} }
 
-func HasClosedParent(path string, u *shim.User) bool {
-	dir := filepath.Dir(path)
-	return dir != path && (shimproc.Denies(dir, u, unix.X_OK) || HasClosedParent(dir, u))
-}
-
-// AssignUser returns a VM's user. The VM keeps its previous user if that is in the range, and
+// Assign returns a VM's user. The VM keeps its previous user if that is in the range, and
 // otherwise gets one from pickID.
-func (u *Users) AssignUser(uid string, had *shim.User) (*shim.User, error) {
+func (u *Users) Assign(uid string, previous *shim.User) (*shim.User, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if had != nil && had.UID >= u.first && had.UID <= u.Last {
-		u.assigned[uid] = had.UID
+	if previous != nil && previous.UID >= u.first && previous.UID <= u.last {
+		u.assigned[uid] = previous.UID
 	}
 	if _, ok := u.assigned[uid]; !ok {
 		id, err := u.pickID()
@@ -115,7 +125,7 @@ func (u *Users) AssignUser(uid string, had *shim.User) (*shim.User, error) {
 		}
 		u.assigned[uid] = id
 	}
-	return &shim.User{UID: u.assigned[uid], GID: u.GID, Groups: u.KVM}, nil
+	return &shim.User{UID: u.assigned[uid], GID: u.gid, Groups: u.kvmGroup}, nil
 }
 
 // pickID returns an id that no VM uses and that owns no files, so the new VM cannot read old data.
@@ -125,40 +135,40 @@ func (u *Users) pickID() (uint32, error) {
 	for _, id := range u.assigned {
 		used[id]++
 	}
-	for looked := false; ; looked = true {
+	for scanned := false; ; scanned = true {
 		if u.mayOwnFiles != nil {
-			for id := u.first; id <= u.Last; id++ {
+			for id := u.first; id <= u.last; id++ {
 				if used[id] == 0 && !u.mayOwnFiles[id] {
 					u.mayOwnFiles[id] = true
 					return id, nil
 				}
 			}
 		}
-		if looked {
+		if scanned {
 			break
 		}
-		spent, err := u.ScanOwners()
+		owners, err := u.scanOwners()
 		if err != nil {
 			return 0, fmt.Errorf("find a user id that owns no files: %w", err)
 		}
-		if u.mayOwnFiles = spent; spent == nil {
+		if u.mayOwnFiles = owners; owners == nil {
 			u.mayOwnFiles = map[uint32]bool{}
 		}
 	}
 	best, found := uint32(0), false
-	for id := u.first; id <= u.Last; id++ {
+	for id := u.first; id <= u.last; id++ {
 		if used[id] > 0 && (!found || used[id] < used[best]) {
 			best, found = id, true
 		}
 	}
 	if !found {
-		return 0, fmt.Errorf("each user id of --vm-users %s owns files in the data directory: use a larger range", u.Text)
+		return 0, fmt.Errorf("each user id of --vm-users %s owns files in the data directory: use a larger range", u.text)
 	}
 	return best, nil
 }
 
-// OwnersIn returns the users that own anything below dir.
-func OwnersIn(dir string) (map[uint32]bool, error) {
+// ownersIn returns the users that own anything below dir.
+func ownersIn(dir string) (map[uint32]bool, error) {
 	owners := map[uint32]bool{}
 	return owners, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		var st unix.Stat_t
@@ -173,29 +183,12 @@ func OwnersIn(dir string) (map[uint32]bool, error) {
 	})
 }
 
-func (u *Users) ReleaseUser(uid string) {
+// Release frees a removed VM's user. The receiver may be nil.
+func (u *Users) Release(uid string) {
 	if u == nil {
 		return
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	delete(u.assigned, uid)
-}
-
-// HasLowPorts reports whether a VM publishes a port that only root can open.
-func HasLowPorts(spec *logv1.VMSpec) bool {
-	first := uint64(1024)
-	if b, err := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start"); err == nil {
-		if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 16); err == nil {
-			first = n
-		}
-	}
-	for _, n := range spec.GetNetworks() {
-		for _, p := range n.GetPorts() {
-			if uint64(p.HostPort) < first && n.GetUser() != nil {
-				return true
-			}
-		}
-	}
-	return false
 }

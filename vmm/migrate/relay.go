@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -24,10 +25,10 @@ var relayWriteTimeout = 15 * time.Second
 
 const relayBufferSize = 256 << 10
 
-// RelayStreams copies between two streams in both directions, and then closes both. Copying stops
+// Relay copies between two streams in both directions, and then closes both. Copying stops
 // when both directions end, one fails, or ctx ends. Each direction has one buffer, so a slow
 // receiver slows the sender.
-func RelayStreams(ctx context.Context, a, b Stream) error {
+func Relay(ctx context.Context, a, b Stream) error {
 	var once sync.Once
 	var failed error
 	fail := func(err error) {
@@ -40,15 +41,15 @@ func RelayStreams(ctx context.Context, a, b Stream) error {
 	stop := context.AfterFunc(ctx, func() { fail(context.Cause(ctx)) })
 	defer stop()
 	var both sync.WaitGroup
-	way := func(to, from Stream) func() {
+	direction := func(to, from Stream) func() {
 		return func() {
 			if err := copyStream(to, from); err != nil {
 				fail(err)
 			}
 		}
 	}
-	both.Go(way(a, b))
-	both.Go(way(b, a))
+	both.Go(direction(a, b))
+	both.Go(direction(b, a))
 	both.Wait()
 	fail(nil)
 	return failed
@@ -76,4 +77,8 @@ func copyStream(to, from Stream) error {
 			return fmt.Errorf("read the data of a guest: %w", err)
 		}
 	}
+}
+
+func isNotConnected(err error) bool {
+	return errors.Is(err, syscall.ENOTCONN) || errors.Is(err, syscall.EPIPE)
 }

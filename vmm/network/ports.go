@@ -79,15 +79,15 @@ func portOwner(p *logv1.PortForward) string {
 	}
 	const listens = 0x0a
 	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
-		for _, look := range []func() (procfs.NetUDP, error){fs.NetUDP, fs.NetUDP6} {
-			lines, _ := look()
+		for _, list := range []func() (procfs.NetUDP, error){fs.NetUDP, fs.NetUDP6} {
+			lines, _ := list()
 			for _, l := range lines {
 				add(l.LocalPort, l.Inode)
 			}
 		}
 	} else {
-		for _, look := range []func() (procfs.NetTCP, error){fs.NetTCP, fs.NetTCP6} {
-			lines, _ := look()
+		for _, list := range []func() (procfs.NetTCP, error){fs.NetTCP, fs.NetTCP6} {
+			lines, _ := list()
 			for _, l := range lines {
 				if l.St == listens {
 					add(l.LocalPort, l.Inode)

@@ -68,7 +68,7 @@ in { web = vm 512; "7" = vm 256; }; }; }`
 			t.Errorf("%s: %q", name, calls)
 		}
 	}
-	if got := b.Holding(); len(got["1-7"]) != 3 || len(got["1-8"]) != 1 {
+	if got := b.Roots(); len(got["1-7"]) != 3 || len(got["1-8"]) != 1 {
 		t.Error(got)
 	}
 }
@@ -231,7 +231,7 @@ func TestDamagedCacheEntryIsRepaired(t *testing.T) {
 			if calls := h.takeCalls(); len(calls) != 0 {
 				t.Errorf("%s: afterwards: %q", name, calls)
 			}
-			if got := b.Holding(); len(got) != 1 || !slices.Equal(got["1-7"], []string{r.StorePath}) {
+			if got := b.Roots(); len(got) != 1 || !slices.Equal(got["1-7"], []string{r.StorePath}) {
 				t.Errorf("%s: %v", name, got)
 			}
 			dir = b.runners[r.StorePath].dir
@@ -265,7 +265,7 @@ func TestHoldProtectsPathsFromGC(t *testing.T) {
 	holding := func(want map[string][]string) {
 		t.Helper()
 		for range 2 {
-			if got, w := fmt.Sprint(b.Holding()), fmt.Sprint(want); got != w {
+			if got, w := fmt.Sprint(b.Roots()), fmt.Sprint(want); got != w {
 				t.Errorf("%s, not %s", got, w)
 			}
 			b.Close()
@@ -275,20 +275,20 @@ func TestHoldProtectsPathsFromGC(t *testing.T) {
 	sorted := func(p ...string) []string { slices.Sort(p); return p }
 	gc(p...)
 	// The newest build is kept, although no Hold has named it yet.
-	if err := b.Hold("1-7", p[1]); err != nil {
+	if err := b.SetRoots("1-7", p[1]); err != nil {
 		t.Fatal(err)
 	}
 	gc(p...)
 	holding(map[string][]string{"1-7": sorted(p[1], p[2]), "1-8": {p[0]}})
 	// Once named, the newest build can be released.
-	if err := errors.Join(b.Hold("1-7", p[1], p[2]), b.Hold("1-7", p[1])); err != nil {
+	if err := errors.Join(b.SetRoots("1-7", p[1], p[2]), b.SetRoots("1-7", p[1])); err != nil {
 		t.Fatal(err)
 	}
 	gc(p[0], p[1])
 	holding(map[string][]string{"1-7": {p[1]}, "1-8": {p[0]}})
 	// A uid can hold another uid's path, or an unheld path that is still in the store.
 	h.takeCalls()
-	if err := b.Hold("1-7", p[0]); err != nil {
+	if err := b.SetRoots("1-7", p[0]); err != nil {
 		t.Fatal(err)
 	}
 	if calls := h.takeCalls(); len(calls) > 0 {
@@ -297,22 +297,22 @@ func TestHoldProtectsPathsFromGC(t *testing.T) {
 	if !fileExists(p[1]) {
 		t.Fatal("collected by itself")
 	}
-	if err := b.Hold("1-7", p[1], p[0]); err != nil {
+	if err := b.SetRoots("1-7", p[1], p[0]); err != nil {
 		t.Fatal(err)
 	}
 	gc(p[0], p[1])
 	// A missing path is an error, but the other paths are held.
-	err := b.Hold("1-7", p[2], p[1])
+	err := b.SetRoots("1-7", p[2], p[1])
 	if !errors.Is(err, ErrNotHeld) || !strings.Contains(err.Error(), p[2]) {
 		t.Error(err)
 	}
-	if err := b.Hold("1-7", "/etc/passwd", p[1]); !errors.Is(err, ErrNotHeld) {
+	if err := b.SetRoots("1-7", "/etc/passwd", p[1]); !errors.Is(err, ErrNotHeld) {
 		t.Error(err)
 	}
 	holding(map[string][]string{"1-7": {p[1]}, "1-8": {p[0]}})
 	gc(p[0], p[1])
 	// Release everything.
-	if err := errors.Join(b.Hold("1-7"), b.Hold("1-8"), b.Hold("1-9"), b.Hold("1-7")); err != nil {
+	if err := errors.Join(b.SetRoots("1-7"), b.SetRoots("1-8"), b.SetRoots("1-9"), b.SetRoots("1-7")); err != nil {
 		t.Fatal(err)
 	}
 	holding(map[string][]string{})
@@ -374,7 +374,7 @@ func TestEqualOrdersShareBuild(t *testing.T) {
 	if n, _ := os.ReadFile(count); string(n) != "once\n" {
 		t.Errorf("built: %q", n)
 	}
-	if got := b.Holding(); len(got) != 2 || len(got["1-1"]) != 1 || len(got["1-2"]) != 1 {
+	if got := b.Roots(); len(got) != 2 || len(got["1-1"]) != 1 || len(got["1-2"]) != 1 {
 		t.Error(got)
 	}
 	if !strings.Contains(logs[2].String(), "blixard: built ") || strings.Contains(logs[0].String(), "blixard: built ") {
@@ -459,13 +459,13 @@ func TestQueueIsFair(t *testing.T) {
 	var mu sync.Mutex
 	impatient, cancel := context.WithCancel(ctx)
 	for i := range 5 {
-		said := make(chan int)
+		output := make(chan int)
 		c := ctx
 		if i == 2 {
 			c = impatient
 		}
 		wg.Go(func() {
-			if err := q.acquireSlot(c, func(n int) { said <- n }); err != nil {
+			if err := q.acquireSlot(c, func(n int) { output <- n }); err != nil {
 				if i != 2 || !errors.Is(err, context.Canceled) {
 					t.Error(i, err)
 				}
@@ -476,7 +476,7 @@ func TestQueueIsFair(t *testing.T) {
 			mu.Unlock()
 			q.releaseSlot()
 		})
-		if n := <-said; n != i {
+		if n := <-output; n != i {
 			t.Errorf("%d has %d ahead", i, n)
 		}
 	}

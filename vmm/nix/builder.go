@@ -88,7 +88,7 @@ type Order struct {
 type Builder struct {
 	cfg         Config
 	system      string
-	tools       tools
+	tools       programs
 	version     string
 	guard       *os.File // the lock of the directory
 	idleTimeout time.Duration

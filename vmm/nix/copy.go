@@ -88,21 +88,21 @@ func (b *Builder) importClosure(ctx context.Context, address, path string, l *lo
 
 func lastLine(s string) string { return s[strings.LastIndexByte(s, '\n')+1:] }
 
-// watched is a stream that calls a function when a Read blocks for too long. Time between reads does
+// idleReader is a stream that calls a function when a Read blocks for too long. Time between reads does
 // not count.
-type watched struct {
+type idleReader struct {
 	io.ReadCloser
 	timeout time.Duration
 	timer   *time.Timer
 }
 
-func withIdleTimeout(r io.ReadCloser, silence time.Duration, still func()) *watched {
-	w := &watched{r, silence, time.AfterFunc(silence, still)}
+func withIdleTimeout(r io.ReadCloser, idle time.Duration, remaining func()) *idleReader {
+	w := &idleReader{r, idle, time.AfterFunc(idle, remaining)}
 	w.timer.Stop()
 	return w
 }
 
-func (w *watched) Read(p []byte) (int, error) {
+func (w *idleReader) Read(p []byte) (int, error) {
 	w.timer.Reset(w.timeout)
 	defer w.timer.Stop()
 	return w.ReadCloser.Read(p)

@@ -118,7 +118,7 @@ func init() {
 		if res.Runner, err = b.Build(context.Background(), order); err != nil {
 			res.Err = err.Error()
 		}
-		res.Log, res.Calls, res.Holding = log.String(), h.takeCalls(), b.Holding()
+		res.Log, res.Calls, res.Holding = log.String(), h.takeCalls(), b.Roots()
 		if err == nil {
 			order.Want = res.Runner
 			for range 2 {
@@ -329,7 +329,7 @@ func TestExportRequiresHeldRunner(t *testing.T) {
 	if _, err := pr.Read(one); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.Hold("1-7"); err != nil {
+	if err := b.SetRoots("1-7"); err != nil {
 		t.Fatal(err)
 	}
 	h.runNix("nix-store", "--gc")

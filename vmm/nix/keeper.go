@@ -76,11 +76,11 @@ func runKeeper(memory string, argv []string) int {
 	if err != nil {
 		return failExec(err)
 	}
-	over := make(chan os.Signal, 2)
-	signal.Notify(over, unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
+	done := make(chan os.Signal, 2)
+	signal.Notify(done, unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
 	go func() {
 		os.NewFile(cancelFD, "leash").Read(make([]byte, 1))
-		over <- unix.SIGTERM
+		done <- unix.SIGTERM
 	}()
 	const score = "/proc/self/oom_score_adj" // best effort
 	own, _ := os.ReadFile(score)
@@ -102,7 +102,7 @@ func runKeeper(memory string, argv []string) int {
 	}
 	var ended atomic.Bool
 	go func() {
-		<-over
+		<-done
 		for _, sig := range []unix.Signal{unix.SIGTERM, unix.SIGKILL} {
 			if !ended.Load() { // the pid cannot be reused until nix is reaped
 				unix.Kill(pid, sig)

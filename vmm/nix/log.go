@@ -104,8 +104,8 @@ func (v *stderrTail) Write(p []byte) (int, error) {
 }
 
 func (v *stderrTail) appendToLine(p []byte) {
-	if room := maxLine - len(v.part); len(p) > room {
-		p, v.dropped = p[:max(room, 0)], true
+	if remaining := maxLine - len(v.part); len(p) > remaining {
+		p, v.dropped = p[:max(remaining, 0)], true
 	}
 	v.part = append(v.part, p...)
 }

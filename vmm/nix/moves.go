@@ -21,10 +21,10 @@ func TakesArgs(runner string) bool {
 	return err == nil && name == "qemu" && scriptContains(runner, ArgsEnv)
 }
 
-// WhyNotMovable returns why a runner's guest cannot be live migrated, as a clause about the VM. The
+// WhyNotMigratable returns why a runner's guest cannot be live migrated, as a clause about the VM. The
 // result is "" if the runner shows no obstacle.
-func WhyNotMovable(runner string) string {
-	there := func(name string) bool {
+func WhyNotMigratable(runner string) string {
+	exists := func(name string) bool {
 		_, err := os.Stat(filepath.Join(runner, "share", "microvm", name))
 		return err == nil
 	}
@@ -37,7 +37,7 @@ func WhyNotMovable(runner string) string {
 		return "its build does not support moves while it runs"
 	case len(shares) > 0, scriptContains(runner, "virtio-9p-"):
 		return "it shares directories of its host"
-	case there("pci-devices"), there("usb-devices"):
+	case exists("pci-devices"), exists("usb-devices"):
 		return "it uses devices of its host"
 	}
 	return ""

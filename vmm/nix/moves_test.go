@@ -39,7 +39,7 @@ func TestWhyNotMovable(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got := WhyNotMovable(runner); (got == "") != (c.want == "") || !strings.Contains(got, c.want) || TakesArgs(runner) != c.takes {
+		if got := WhyNotMigratable(runner); (got == "") != (c.want == "") || !strings.Contains(got, c.want) || TakesArgs(runner) != c.takes {
 			t.Errorf("%s: %q, %t; want %q, %t", name, got, TakesArgs(runner), c.want, c.takes)
 		}
 	}

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// tools holds the paths of nix and nix-store.
-type tools struct{ nix, store string }
+// programs holds the paths of nix and nix-store.
+type programs struct{ nix, store string }
 
 // command is one run of Nix.
 type command struct {
@@ -34,20 +34,20 @@ type command struct {
 // commandOutput runs a command and returns its trimmed stdout.
 func (b *Builder) commandOutput(ctx context.Context, c command) (string, error) {
 	var out bytes.Buffer
-	c.stdout = &limited{&out, 16 << 20}
+	c.stdout = &limitedWriter{&out, 16 << 20}
 	if err := b.runCommand(ctx, c); err != nil {
 		return "", err
 	}
 	return strings.TrimSpace(out.String()), nil
 }
 
-// limited is a writer that fails after a number of bytes.
-type limited struct {
+// limitedWriter is a writer that fails after a number of bytes.
+type limitedWriter struct {
 	w    io.Writer
 	left int
 }
 
-func (l *limited) Write(p []byte) (int, error) {
+func (l *limitedWriter) Write(p []byte) (int, error) {
 	if l.left -= len(p); l.left < 0 {
 		return 0, errors.New("too much output")
 	}
@@ -56,12 +56,12 @@ func (l *limited) Write(p []byte) (int, error) {
 
 // runCommand runs Nix under a keeper, and returns when all its processes have ended.
 func (b *Builder) runCommand(ctx context.Context, c command) error {
-	leash, ours, err := os.Pipe()
+	cancelPipe, owned, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.what, err)
 	}
-	defer leash.Close()
-	defer ours.Close()
+	defer cancelPipe.Close()
+	defer owned.Close()
 	v := &stderrTail{log: c.log}
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = append([]string{keeperName, strconv.FormatUint(c.memoryMiB, 10), c.program}, c.args...)
@@ -70,9 +70,9 @@ func (b *Builder) runCommand(ctx context.Context, c command) error {
 		cmd.Dir = b.cfg.Dir
 	}
 	cmd.Stdout, cmd.Stderr = c.stdout, v
-	cmd.ExtraFiles = []*os.File{leash, b.guard}
+	cmd.ExtraFiles = []*os.File{cancelPipe, b.guard}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = ours.Close
+	cmd.Cancel = owned.Close
 	// Longer than the keeper's own timeouts. After this delay the keeper is killed, and nix with it.
 	cmd.WaitDelay = stopGrace + killTimeout + 10*time.Second
 	input, err := c.newInput(cmd)
@@ -96,7 +96,7 @@ func (b *Builder) runCommand(ctx context.Context, c command) error {
 type input struct {
 	from   io.ReadCloser
 	to     io.WriteCloser
-	over   atomic.Bool // the process has ended
+	done   atomic.Bool // the process has ended
 	result chan error
 }
 
@@ -115,7 +115,7 @@ func (in *input) startCopy() {
 	go func() {
 		_, err := io.Copy(in.to, reader{in})
 		var own *sourceError
-		if !errors.As(err, &own) || in.over.Load() {
+		if !errors.As(err, &own) || in.done.Load() {
 			err = nil // the process's own error explains a broken pipe
 		}
 		in.to.Close()
@@ -143,7 +143,7 @@ func (in *input) finishCopy() error {
 	if in == nil {
 		return nil
 	}
-	in.over.Store(true)
+	in.done.Store(true)
 	in.from.Close()
 	select {
 	case err := <-in.result:

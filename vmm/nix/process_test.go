@@ -194,10 +194,10 @@ func init() {
 			o.Fresh = n%2 == 0
 			r, err := b.Build(context.Background(), o)
 			if err == nil {
-				err = b.Hold(o.UID, r.StorePath)
+				err = b.SetRoots(o.UID, r.StorePath)
 			}
 			if err == nil && n%5 == 4 {
-				err = b.Hold(o.UID)
+				err = b.SetRoots(o.UID)
 			}
 			if err != nil {
 				return err
@@ -241,7 +241,7 @@ func TestRootsStayConsistentAfterCrash(t *testing.T) {
 		b := h.openBuilder()
 		h.runNix("nix-store", "--gc")
 		names, _ := os.ReadDir(b.runnersRoot())
-		holding := b.Holding()["1-7"]
+		holding := b.Roots()["1-7"]
 		if len(names) != len(holding) {
 			t.Errorf("round %d: %v for %v", n, names, holding)
 		}
@@ -252,11 +252,11 @@ func TestRootsStayConsistentAfterCrash(t *testing.T) {
 			}
 		}
 		r := mustBuild(t, b, variantOrder(n%3))
-		if err := b.Hold("1-7", r.StorePath); err != nil {
+		if err := b.SetRoots("1-7", r.StorePath); err != nil {
 			t.Error(err)
 		}
 		if n%2 == 0 {
-			if err := b.Hold("1-7"); err != nil {
+			if err := b.SetRoots("1-7"); err != nil {
 				t.Error(err)
 			}
 			h.runNix("nix-store", "--gc")

@@ -13,7 +13,7 @@ type queue struct {
 	waiting list.List // of chan struct{}
 }
 
-func newQueue(places int) *queue { return &queue{free: places} }
+func newQueue(locations int) *queue { return &queue{free: locations} }
 
 // acquireSlot waits for a free slot. If it must wait, it calls ahead once with the number of earlier
 // waiters.
@@ -25,7 +25,7 @@ func (q *queue) acquireSlot(ctx context.Context, ahead func(n int)) error {
 		return nil
 	}
 	turn := make(chan struct{})
-	place := q.waiting.PushBack(turn)
+	location := q.waiting.PushBack(turn)
 	n := q.waiting.Len() - 1
 	q.mu.Unlock()
 	if ahead != nil {
@@ -43,7 +43,7 @@ func (q *queue) acquireSlot(ctx context.Context, ahead func(n int)) error {
 		q.free++
 		q.wakeWaiters()
 	default:
-		q.waiting.Remove(place)
+		q.waiting.Remove(location)
 	}
 	return context.Cause(ctx)
 }

@@ -47,8 +47,8 @@ func (b *Builder) homeDir() string     { return filepath.Join(b.cfg.Dir, "home")
 
 func (r *runner) toProto(locked string) *logv1.Runner {
 	h, _ := hypervisorNamed(r.Hypervisor)
-	stays := WhyNotMovable(r.Path)
-	return &logv1.Runner{StorePath: r.Path, ClosureBytes: r.ClosureBytes, Hypervisor: h, Locked: locked, Movable: stays == "", Stays: stays, Packages: r.Packages, SharesHost: sharesHost(r.Path)}
+	keep := WhyNotMigratable(r.Path)
+	return &logv1.Runner{StorePath: r.Path, ClosureBytes: r.ClosureBytes, Hypervisor: h, Locked: locked, Movable: keep == "", Stays: keep, Packages: r.Packages, SharesHost: sharesHost(r.Path)}
 }
 
 // ifValid returns r if its root, registration and store path still exist, and otherwise nil.
@@ -345,7 +345,7 @@ func (b *Builder) releaseIfUnused(r *runner) error {
 	return nil
 }
 
-// Hold sets the paths that a uid holds, and releases its others. Nix may collect a path without
+// SetRoots sets the paths that a uid holds, and releases its others. Nix may collect a path without
 // holders. A call without paths releases everything.
 //
 // Otherwise the uid's newest Build result is also kept, until a Hold names it. So a build that
@@ -353,13 +353,13 @@ func (b *Builder) releaseIfUnused(r *runner) error {
 //
 // A path without a root gets one if it is in the store. A missing path gives ErrNotHeld, and the
 // other changes still apply.
-func (b *Builder) Hold(uid string, paths ...string) error {
+func (b *Builder) SetRoots(uid string, paths ...string) error {
 	if !isSafeName(uid) {
 		return fmt.Errorf("nix: %.80q is not a valid uid", uid)
 	}
 	var problems []error
 	for _, p := range paths {
-		problems = append(problems, b.holdOne(uid, p))
+		problems = append(problems, b.addRoot(uid, p))
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -381,8 +381,8 @@ func (b *Builder) Hold(uid string, paths ...string) error {
 	return errors.Join(problems...)
 }
 
-// holdOne adds uid to the holders of a path, and roots the path if necessary.
-func (b *Builder) holdOne(uid, path string) error {
+// addRoot adds uid to the holders of a path, and roots the path if necessary.
+func (b *Builder) addRoot(uid, path string) error {
 	if !isStorePath(path) {
 		return fmt.Errorf("%w: %.120q is not a store path", ErrNotHeld, path)
 	}
@@ -409,8 +409,8 @@ func (b *Builder) holdOne(uid, path string) error {
 	return nil
 }
 
-// Holding returns the sorted paths that each uid holds.
-func (b *Builder) Holding() map[string][]string {
+// Roots returns the sorted paths that each uid holds.
+func (b *Builder) Roots() map[string][]string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	all := map[string][]string{}

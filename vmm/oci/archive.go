@@ -18,7 +18,7 @@ import (
 // Open reads an archive of 'docker save', or one with an OCI image layout. The archive must stay
 // open while the image is used.
 func Open(f io.ReadSeeker, at io.ReaderAt, architecture string) (*Image, error) {
-	a := archive{at: at, files: map[string]piece{}}
+	a := archive{at: at, files: map[string]section{}}
 	if err := a.indexFiles(f); err != nil {
 		return nil, err
 	}
@@ -34,10 +34,10 @@ func Open(f io.ReadSeeker, at io.ReaderAt, architecture string) (*Image, error) 
 // archive is a tar archive whose files can be read in any order.
 type archive struct {
 	at    io.ReaderAt
-	files map[string]piece
+	files map[string]section
 }
 
-type piece struct{ offset, size int64 }
+type section struct{ offset, size int64 }
 
 const maxArchiveFiles = 10_000
 
@@ -65,7 +65,7 @@ func (a archive) indexFiles(f io.ReadSeeker) error {
 			if err != nil {
 				return err
 			}
-			a.files[name] = piece{offset, h.Size}
+			a.files[name] = section{offset, h.Size}
 		case tar.TypeSymlink: // older versions of Docker link equal layers
 			links[name] = path.Join("/", path.Dir(name), h.Linkname)[1:]
 		}

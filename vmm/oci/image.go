@@ -130,7 +130,7 @@ func (t *tree) addLayer(ctx context.Context, l layer) error {
 		return err
 	}
 	defer plain.Close()
-	in := &measured{ctx: ctx, r: plain, sum: sha256.New(), bytesLeft: &t.layerBytesLeft}
+	in := &digestReader{ctx: ctx, r: plain, sum: sha256.New(), bytesLeft: &t.layerBytesLeft}
 	if err := t.applyLayer(in); err != nil {
 		return err
 	}
@@ -163,15 +163,15 @@ func decompressLayer(r io.Reader) (io.ReadCloser, error) {
 	return io.NopCloser(b), nil
 }
 
-// measured is a reader that hashes its data, and fails after a limit.
-type measured struct {
+// digestReader is a reader that hashes its data, and fails after a limit.
+type digestReader struct {
 	ctx       context.Context
 	r         io.Reader
 	sum       hash.Hash
 	bytesLeft *int64
 }
 
-func (m *measured) Read(p []byte) (int, error) {
+func (m *digestReader) Read(p []byte) (int, error) {
 	if err := m.ctx.Err(); err != nil {
 		return 0, context.Cause(m.ctx)
 	}

@@ -22,7 +22,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/erofs/go-erofs"
 	"github.com/google/go-containerregistry/pkg/name"
 	"github.com/google/go-containerregistry/pkg/registry"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -31,6 +30,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"github.com/erofs/go-erofs"
 )
 
 // file is an entry of a layer. A name that ends in "/" is a directory, and link is the target of a

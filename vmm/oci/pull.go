@@ -59,7 +59,7 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 	if token != "" {
 		auth = authn.FromConfig(authn.AuthConfig{RegistryToken: token})
 	}
-	idle := &idle{limit: p.Idle}
+	idle := &idleTimer{limit: p.Idle}
 	if idle.limit == 0 {
 		idle.limit = time.Minute
 	}
@@ -93,7 +93,7 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 			if err != nil {
 				return nil, idle.explainError(err)
 			}
-			return &watched{ReadCloser: r, idle: idle, onRead: func(n int) {
+			return &idleReader{ReadCloser: r, idle: idle, onRead: func(n int) {
 				done += int64(n)
 				progress(done)
 			}}, nil
@@ -123,8 +123,8 @@ func (p *Puller) readImage(img v1.Image) (*Image, error) {
 	return i, err
 }
 
-// idle cancels a pull when the registry sends no data for too long.
-type idle struct {
+// idleTimer cancels a pull when the registry sends no data for too long.
+type idleTimer struct {
 	limit  time.Duration
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -132,7 +132,7 @@ type idle struct {
 }
 
 // explainError converts an error of the registry client to one for users.
-func (i *idle) explainError(err error) error {
+func (i *idleTimer) explainError(err error) error {
 	var refused *transport.Error
 	switch {
 	case errors.Is(err, ErrAddress):
@@ -145,14 +145,14 @@ func (i *idle) explainError(err error) error {
 	return err
 }
 
-// watched reads a layer, resets the idle timer, and reports the progress.
-type watched struct {
+// idleReader reads a layer, resets the idle timer, and reports the progress.
+type idleReader struct {
 	io.ReadCloser
-	idle   *idle
+	idle   *idleTimer
 	onRead func(n int)
 }
 
-func (w *watched) Read(p []byte) (int, error) {
+func (w *idleReader) Read(p []byte) (int, error) {
 	w.idle.timer.Reset(w.idle.limit)
 	n, err := w.ReadCloser.Read(p)
 	w.onRead(n)
@@ -162,7 +162,7 @@ func (w *watched) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (w *watched) Close() error {
+func (w *idleReader) Close() error {
 	w.idle.timer.Stop()
 	return w.ReadCloser.Close()
 }
@@ -179,16 +179,16 @@ func (p *Puller) initTransport() {
 			p.proxy = u.Host
 		}
 	}
-	p.http = checked{p, t}
+	p.http = checkedTransport{p, t}
 }
 
-// checked rejects URLs with non-public IP addresses. With a proxy, dialChecked would not see them.
-type checked struct {
+// checkedTransport rejects URLs with non-public IP addresses. With a proxy, dialChecked would not see them.
+type checkedTransport struct {
 	p *Puller
 	http.RoundTripper
 }
 
-func (c checked) RoundTrip(r *http.Request) (*http.Response, error) {
+func (c checkedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if a, err := netip.ParseAddr(r.URL.Hostname()); err == nil && !egress.IsPublic(a) && !c.p.Registries.Contains(r.URL.Host) {
 		return nil, ErrAddress
 	}

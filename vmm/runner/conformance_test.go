@@ -52,14 +52,14 @@ type rig struct {
 	button string
 }
 
-// story is a scenario that every driver must pass.
-type story struct {
+// scenario is a scenario that every driver must pass.
+type scenario struct {
 	name     string
 	requires []logv1.Capability
 	run      func(*testing.T, rig)
 }
 
-var conformance = []story{
+var conformance = []scenario{
 	{"boot and console", nil, testBoot},
 	{"power button", []logv1.Capability{logv1.Capability_CAPABILITY_POWER_BUTTON}, testPowerButton},
 	{"deaf guest and kill", nil, testDeafGuest},
@@ -221,7 +221,7 @@ func kvmRig(t *testing.T, h logv1.Hypervisor, fake func(*testing.T, logv1.Hyperv
 }
 
 func usableKVM(t *testing.T) bool {
-	a, err := kvm.Decide(kvm.Use(os.Getenv("BLIXARD_KVM")), t.TempDir(), "")
+	a, err := kvm.Probe(kvm.Use(os.Getenv("BLIXARD_KVM")), t.TempDir(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -765,7 +765,7 @@ func uniqueNetwork() (n int, bridge string) {
 // Two VMs on a bridge reach each other, and the host reaches both. Taps and the bridge are removed
 // after any exit, even one that no daemon saw.
 func testNetwork(t *testing.T, r rig) {
-	if err := r.h.links.Able(); err != nil {
+	if err := r.h.links.Check(); err != nil {
 		t.Skipf("this host can't attach VMs to networks: %v", err)
 	}
 	n, bridge := uniqueNetwork()
@@ -868,7 +868,7 @@ func (r rig) hypervisorPID(i shim.Instance) int {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	all := f.ListPIDs()
+	all := f.PIDs()
 	if len(all) == 0 {
 		r.t.Fatal("no process of it is there")
 	}

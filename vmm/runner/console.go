@@ -25,5 +25,5 @@ func (h *Host) WriteConsole(ctx context.Context, uid string, data []byte) error 
 	if why := h.whyUnsupported(uid, logv1.Capability_CAPABILITY_CONSOLE); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoConsole, why)
 	}
-	return h.typing.WriteInput(ctx, filepath.Join(h.paths.runOf(uid), driver.ConsoleSocket), data)
+	return h.consoles.Write(ctx, filepath.Join(h.paths.runOf(uid), driver.ConsoleSocket), data)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A VM's own disks are files in its directory. Each has a uid, which the replicated state
@@ -37,8 +38,8 @@ type ownDisk struct {
 	UID string `json:"uid"`
 	// Path is relative to the VM's directory, or absolute.
 	Path string `json:"path"`
-	// Made is set once a start has seen the file.
-	Made bool `json:"made,omitempty"`
+	// Created is set once a start has seen the file.
+	Created bool `json:"made,omitempty"`
 }
 
 func (d ownDisk) absPath(state string) string {
@@ -50,14 +51,14 @@ func (d ownDisk) absPath(state string) string {
 
 // pathOfDisk returns the ownDisk.Path of a VM's disk.
 func pathOfDisk(spec *logv1.VMSpec, name string) (string, error) {
-	path := filepath.Join(driver.MachineFolder, name)
+	path := filepath.Join(driver.WorkDirName, name)
 	switch {
 	case spec.GetImage() != nil:
-		return filepath.Join(storage.DisksFolder, name+".raw"), storage.CheckDisk(&logv1.Disk{Name: name, SizeMib: 1})
+		return filepath.Join(storage.DisksDir, name+".raw"), storage.CheckDisk(&logv1.Disk{Name: name, SizeMib: 1})
 	case filepath.IsAbs(name):
 		return name, nil
 	case name == directoryDisk && spec.GetNixos() == nil:
-		return driver.MachineFolder, nil
+		return driver.WorkDirName, nil
 	case !filepath.IsLocal(name):
 		return "", fmt.Errorf("the disk %.80q is outside of its VM's directory", name)
 	}
@@ -86,14 +87,14 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 		}
 		own, had := r.Own[d.Name], false
 		file := ownDisk{UID: d.Uid, Path: path}.absPath(v.paths.State)
-		if storage.Exists(file) {
+		if hostfs.Exists(file) {
 			had = own.UID == d.Uid || filepath.IsAbs(path)
 			if !had && v.rec != nil && v.rec.Copies[d.Name] != "" { // a read-only copy holds no user data
 				if err := os.Remove(file); err != nil {
 					return err
 				}
 			} else if !had {
-				if err := v.leaveDisk(file, d.Name, own.UID, "another disk of the VM has this name now"); err != nil {
+				if err := v.moveToLeftovers(file, d.Name, own.UID, "another disk of the VM has this name now"); err != nil {
 					return err
 				}
 			}
@@ -102,14 +103,14 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 			return fmt.Errorf("%s was not taken over yet", d.TakeOver)
 		}
 		restored := a.Restore != nil && a.Assignment.Spec.GetImage() != nil // the snapshot provides the disk
-		if !had && !restored && (d.Made || own.UID == d.Uid && own.Made) {
+		if !had && !restored && (d.Made || own.UID == d.Uid && own.Created) {
 			missing.uids, missing.paths = append(missing.uids, d.Uid), append(missing.paths, file)
 			if err := v.expectDisk(d, path); err != nil {
 				return err
 			}
 			continue
 		}
-		r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Made: had}
+		r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Created: had}
 	}
 	if len(missing.uids) > 0 {
 		return missing
@@ -124,7 +125,7 @@ func (v *vm) expectDisk(d *logv1.DiskOrder, path string) error {
 	}
 	r := *v.rec
 	r.Own = maps.Clone(r.Own)
-	r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Made: true}
+	r.Own[d.Name] = ownDisk{UID: d.Uid, Path: path, Created: true}
 	return v.replaceRecord(r)
 }
 
@@ -143,11 +144,11 @@ func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 		r.Copies[d.Name] = digest
 		var err error
 		switch {
-		case !storage.Exists(file) || had == digest:
+		case !hostfs.Exists(file) || had == digest:
 		case had != "":
 			err = os.Remove(file)
 		default:
-			err = v.leaveDisk(file, d.Name, r.Own[d.Name].UID, "a read-only disk of the VM has this name now")
+			err = v.moveToLeftovers(file, d.Name, r.Own[d.Name].UID, "a read-only disk of the VM has this name now")
 			delete(r.Own, d.Name)
 		}
 		if err != nil {
@@ -157,23 +158,23 @@ func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 	return nil
 }
 
-// markMadeDisks sets Made for each disk whose file exists.
-func (r *record) markMadeDisks(state string) {
+// markCreatedDisks sets Made for each disk whose file exists.
+func (r *record) markCreatedDisks(state string) {
 	for name, d := range r.Own {
-		if !d.Made && storage.Exists(d.absPath(state)) {
-			d.Made = true
+		if !d.Created && hostfs.Exists(d.absPath(state)) {
+			d.Created = true
 			r.Own[name] = d
 		}
 	}
 }
 
-// disksHere returns the uids of the VM's disks that are complete and exist.
-func (v *vm) disksHere() (uids []string) {
+// presentDisks returns the uids of the VM's disks that are complete and exist.
+func (v *vm) presentDisks() (uids []string) {
 	if v.rec.Incoming && v.incoming != vmm.Loaded {
 		return nil
 	}
 	for _, d := range v.rec.Own {
-		if storage.Exists(d.absPath(v.paths.State)) {
+		if hostfs.Exists(d.absPath(v.paths.State)) {
 			uids = append(uids, d.UID)
 		}
 	}
@@ -191,7 +192,7 @@ func (h *Host) rescanDisks() {
 	defer h.mu.Unlock()
 	for _, v := range h.vms {
 		v.q.push(func() {
-			if v.rec != nil && !v.alive && !slices.Equal(v.disksHere(), v.reportedDisks) {
+			if v.rec != nil && !v.alive && !slices.Equal(v.presentDisks(), v.reportedDisks) {
 				v.sendReport()
 			}
 		})
@@ -200,8 +201,8 @@ func (h *Host) rescanDisks() {
 
 // preserveData moves the data of a VM that is being removed to the left-behind files, except the
 // disks that may be deleted.
-func (v *vm) preserveData(may *logv1.Disposal) error {
-	if may.GetAll() || !storage.Exists(v.paths.State) {
+func (v *vm) preserveData(disposal *logv1.Disposal) error {
+	if disposal.GetAll() || !hostfs.Exists(v.paths.State) {
 		return nil
 	}
 	const why = "the VM was removed from this host"
@@ -213,13 +214,13 @@ func (v *vm) preserveData(may *logv1.Disposal) error {
 	for _, name := range slices.Sorted(maps.Keys(r.Own)) {
 		d := r.Own[name]
 		file := d.absPath(v.paths.State)
-		if known[file] = true; slices.Contains(may.GetDisks(), d.UID) || filepath.IsAbs(d.Path) {
+		if known[file] = true; slices.Contains(disposal.GetDisks(), d.UID) || filepath.IsAbs(d.Path) {
 			if err := removeOwn(v.paths.State, file); err != nil {
 				return err
 			}
 			continue
 		}
-		if err := v.leaveDisk(file, name, d.UID, why); err != nil {
+		if err := v.moveToLeftovers(file, name, d.UID, why); err != nil {
 			return err
 		}
 	}
@@ -233,46 +234,46 @@ func (v *vm) preserveData(may *logv1.Disposal) error {
 		if known[file] || r.Copies[name] != "" {
 			continue
 		}
-		if err := v.leaveDisk(file, name, "", why); err != nil {
+		if err := v.moveToLeftovers(file, name, "", why); err != nil {
 			return err
 		}
 	}
-	return v.leaveDisk(driver.MachineDir(v.paths), directoryDisk, "", why)
+	return v.moveToLeftovers(v.paths.WorkDir(), directoryDisk, "", why)
 }
 
 // removeOwn deletes a disk inside a VM's directory. Files elsewhere belong to the user, and are
 // kept.
 func removeOwn(state, file string) error {
-	if !storage.IsWithin(file, state) {
+	if !hostfs.IsWithin(file, state) {
 		return nil
 	}
 	return os.RemoveAll(file)
 }
 
-// leaveDisk moves a disk of the VM to the left-behind files, if it holds anything.
-func (v *vm) leaveDisk(file, name, uid, why string) error {
-	d := storage.LeftRecord{VMUID: v.uid, Disk: name, UID: uid, Reason: why}
+// moveToLeftovers moves a disk of the VM to the left-behind files, if it holds anything.
+func (v *vm) moveToLeftovers(file, name, uid, why string) error {
+	d := storage.Leftover{VMUID: v.uid, Disk: name, UID: uid, Reason: why}
 	if v.rec != nil {
 		d.VM = v.rec.Name
 	}
 	if !holdsData(file) {
 		return os.RemoveAll(file)
 	}
-	return v.h.left.LeaveBehind(file, d)
+	return v.h.leftovers.Add(file, d)
 }
 
 // holdsData reports whether a file, or any file in a directory, has content.
 func holdsData(path string) bool {
-	some := errors.New("some")
+	errFound := errors.New("some")
 	return filepath.WalkDir(path, func(p string, e fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
 		if err != nil {
-			return some // an unreadable file may hold data
+			return errFound // an unreadable file may hold data
 		}
-		if e.Type().IsRegular() && storage.Usage(p) > 0 {
-			return some
+		if e.Type().IsRegular() && hostfs.Usage(p) > 0 {
+			return errFound
 		}
 		return nil
 	}) != nil

@@ -9,26 +9,11 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 )
-
-func TestParseVersion(t *testing.T) {
-	for out, want := range map[string]string{
-		"QEMU emulator version 7.2.22 (Debian 1:7.2+dfsg-7)\nCopyright (c)": "7.2.22 (Debian 1:7.2+dfsg-7)",
-		"cloud-hypervisor v53.0\n":                   "53.0",
-		"Firecracker v1.16.1\n\nSupported snapshots": "1.16.1",
-		"nothing of the kind":                        "",
-		"":                                           "",
-	} {
-		if got := driver.ParseVersion(out); got != want {
-			t.Errorf("%q: %q, want %q", out, got, want)
-		}
-	}
-}
 
 // A hypervisor that fails to start, hangs or is not allowed is left out of the facts.
 func TestFactsListOnlyUsableHypervisors(t *testing.T) {
-	defer func(d time.Duration) { driver.VersionTimeout = d }(driver.VersionTimeout)
+	defer func(d time.Duration) { versionTimeout = d }(versionTimeout)
 	dir := t.TempDir()
 	program := func(name, script string) string {
 		path := filepath.Join(dir, name)
@@ -50,9 +35,9 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		{"forbidden", map[logv1.Hypervisor]string{ch: good, fc: good, q: good}, []logv1.Hypervisor{ch}, []logv1.Hypervisor{ch}},
 	} {
 		if c.name == "broken" { // these programs fail with any timeout
-			driver.VersionTimeout = time.Second
+			versionTimeout = time.Second
 		} else {
-			driver.VersionTimeout = waitTimeout
+			versionTimeout = waitTimeout
 		}
 		b := newBench(t, func(cfg *Config) { cfg.Programs, cfg.Hypervisors = c.programs, c.allowed })
 		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Facts != nil }).Facts
@@ -73,7 +58,7 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 }
 
 func TestHostKeepsSixteenthOfItsMemory(t *testing.T) {
-	total, err := memoryMib()
+	total, err := memoryMiB()
 	if err != nil {
 		t.Fatal(err)
 	}

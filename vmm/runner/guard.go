@@ -14,27 +14,27 @@ import (
 // ErrTaken means that another daemon is running with this host's identity.
 var ErrTaken = errors.New("another daemon on this machine runs as this host")
 
-// guard allows only one daemon per host identity, regardless of data directories. The lock file is
+// hostLock allows only one daemon per host identity, regardless of data directories. The lock file is
 // in the run directory, whose name depends only on the identity. The abstract socket covers daemons
 // with different run roots. The kernel releases both when the process exits.
-type guard struct {
+type hostLock struct {
 	lock   *os.File
 	socket net.Listener
 }
 
-// guardTimeout is how long to wait for the guard of a daemon that has just exited. A child of that
+// hostLockTimeout is how long to wait for the guard of a daemon that has just exited. A child of that
 // daemon holds the lock and socket until its exec.
-const guardTimeout = time.Second
+const hostLockTimeout = time.Second
 
-func (l layout) acquireGuard(clusterID, hostID string) (g *guard, err error) {
-	for end := time.Now().Add(guardTimeout); ; time.Sleep(20 * time.Millisecond) {
-		if g, err = l.tryGuard(clusterID, hostID); !errors.Is(err, ErrTaken) || time.Now().After(end) {
+func (l layout) lockHost(clusterID, hostID string) (g *hostLock, err error) {
+	for end := time.Now().Add(hostLockTimeout); ; time.Sleep(20 * time.Millisecond) {
+		if g, err = l.tryLockHost(clusterID, hostID); !errors.Is(err, ErrTaken) || time.Now().After(end) {
 			return g, err
 		}
 	}
 }
 
-func (l layout) tryGuard(clusterID, hostID string) (*guard, error) {
+func (l layout) tryLockHost(clusterID, hostID string) (*hostLock, error) {
 	if err := os.MkdirAll(l.run, 0o700); err != nil {
 		return nil, fmt.Errorf("run directory: %w", err)
 	}
@@ -64,10 +64,10 @@ func (l layout) tryGuard(clusterID, hostID string) (*guard, error) {
 		}
 		return nil, fmt.Errorf("lock of the host: %w", err)
 	}
-	return &guard{f, s}, nil
+	return &hostLock{f, s}, nil
 }
 
-func (g *guard) release() {
+func (g *hostLock) release() {
 	g.socket.Close()
 	g.lock.Close()
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/hosttest"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
@@ -558,11 +559,11 @@ func TestGuardRejectsSecondDaemon(t *testing.T) {
 	}
 	h.Close()
 	// A forked child holds copies of the daemon's descriptors until its exec.
-	copied, err := b.h.guard.socket.(*net.UnixListener).File()
+	copied, err := b.h.lock.socket.(*net.UnixListener).File()
 	if err != nil {
 		t.Fatal(err)
 	}
-	time.AfterFunc(guardTimeout/3, func() { copied.Close() })
+	time.AfterFunc(hostLockTimeout/3, func() { copied.Close() })
 	b.reopenHost()
 }
 
@@ -607,7 +608,7 @@ func TestHostRejectsInvalidActions(t *testing.T) {
 
 func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, func(c *Config) { c.Fetcher = hangs{} })
+	b := newBench(t, func(c *Config) { c.Fetcher = hangingFetcher{} })
 	slow := scriptVM("1-1", "")
 	slow.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
 	gone := &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
@@ -627,10 +628,26 @@ func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	})
 }
 
-// hangs is a Fetcher that never responds.
-type hangs struct{}
+// hangingFetcher is a Fetcher that never responds.
+type hangingFetcher struct{}
 
-func (hangs) Fetch(ctx context.Context, _ *logv1.ArtifactSource) (io.ReadCloser, error) {
+func (hangingFetcher) Fetch(ctx context.Context, _ *logv1.ArtifactSource) (io.ReadCloser, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
+}
+
+// runInGuest returns the output of a program that succeeds.
+func runInGuest(ctx context.Context, h *Host, uid string, argv ...string) (string, error) {
+	var out strings.Builder
+	err := h.WithAgent(ctx, uid, func(c *agent.Client) error {
+		s, err := c.Exec(ctx, agent.Command{Argv: argv})
+		if err != nil {
+			return err
+		}
+		if exit, err := s.Wait(agent.Output{Stdout: &out}); err != nil || exit.Code != 0 {
+			return fmt.Errorf("%+v, %v", exit, err)
+		}
+		return nil
+	})
+	return out.String(), err
 }

@@ -9,6 +9,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/driver/process"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/migrate"
@@ -19,13 +20,18 @@ import (
 
 // This file spawns an instance, monitors it and records its exit.
 
+const (
+	spawnTimeout = 30 * time.Second // for a shim to start
+	exitTimeout  = 5 * time.Second  // for the kernel to tear down a killed VM
+)
+
 // spawnShim starts the shim and monitors the instance. After an error, the instance counts as alive
 // unless it certainly cannot run.
 func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) error {
 	if err := console.Mark(v.paths.Console, a.Instance.Attempt); err != nil {
 		return v.failStart(driver.StartFailed, err)
 	}
-	if err := v.grantFileAccess(a, c.Jailed); err != nil {
+	if err := v.grantFileAccess(a, c); err != nil {
 		v.releaseResources()
 		return v.failStart(driver.StartFailed, err)
 	}
@@ -33,7 +39,7 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 		c.User = v.h.withAccess(*v.rec.User, c.Argv[0], v.rec.Plugs > 0)
 		c.User.LowPorts = isolate.HasLowPorts(a.Assignment.GetSpec())
 	}
-	if err := v.placeWithUser().MakePipes(c.Logs); err != nil {
+	if err := v.dirWithUser().CreatePipes(c.Logs); err != nil {
 		v.releaseResources()
 		return v.failStart(driver.StartFailed, err)
 	}
@@ -42,10 +48,10 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 		v.releaseResources()
 		return v.failStart(driver.StartFailed, err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, driver.SpawnTimeout)
+	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()
 	s, err := v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, shim.Start{
-		Instance: a.Instance, Host: a.Host, Page: v.rec.Bound.Page,
+		Instance: a.Instance, Host: a.Host, Page: v.rec.Lease.Page,
 		Argv: c.Argv, Env: c.Env, Dir: c.Dir, Console: c.Output, Logs: c.Logs, PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps,
 		Cgroup: cgroup,
 	})
@@ -113,12 +119,10 @@ func (v *vm) watchInstance() {
 			}
 		})
 	})
-	if m, ok := v.session.(migrate.Mover); ok && (v.recordLost || v.rec.Offered != 0 || v.rec.HandedOver != 0) {
+	if m, ok := v.session.(migrate.Migrator); ok && (v.recordLost || v.rec.Offered != 0 || v.rec.HandedOver != 0) {
 		m.ForbidResume()
 	}
-	if s, ok := v.session.(interface {
-		DiskCounters(context.Context) (uint64, uint64, error)
-	}); ok {
+	if s, ok := v.session.(driver.DiskCounter); ok {
 		v.setDiskStats(s.DiskCounters)
 	}
 	ctx, cancel := context.WithCancel(v.h.ctx)
@@ -160,9 +164,9 @@ func (v *vm) onGuestState(s driver.State) {
 	case v.rec.HandedOver != 0:
 	case s == driver.MigratedOut && v.rec.Offered != 0:
 		v.recordHandover(v.rec.Offered)
-	case v.rec.Offered != 0 && v.leaving == nil: // an earlier daemon began a switchover that did not complete
+	case v.rec.Offered != 0 && v.sending == nil: // an earlier daemon began a switchover that did not complete
 		v.clearOffer()
-		if m, ok := v.session.(migrate.Mover); ok {
+		if m, ok := v.session.(migrate.Migrator); ok {
 			m.EndSend(true)
 		}
 		v.onGuestState(s)
@@ -202,7 +206,7 @@ func (v *vm) checkExit() {
 	if !v.alive || !shims.Dead(v.paths.Run) {
 		return
 	}
-	v.rec.Exit, v.rec.Untried = v.readExit(), v.rec.Untried && !v.ready
+	v.rec.Exit, v.rec.NeverRan = v.readExit(), v.rec.NeverRan && !v.ready
 	v.rec.Next, v.rec.Offered, v.rec.Boot = nil, 0, ""
 	v.stopWatching()
 	v.alive, v.ready, v.paused = false, false, false
@@ -244,10 +248,10 @@ func (v *vm) readExit() *vmm.Exit {
 		}
 		e := translateExit(*st.Exit, s, v.ready || st.Shim != nil && v.session == nil)
 		if e.Reason == driver.Crashed && v.wasOOMKilled() {
-			e.Reason, e.Message = driver.Starved, oomMessage
+			e.Reason, e.Message = driver.OOMKilled, oomMessage
 		}
 		if v.rec.Incoming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
-			e = &vmm.Exit{Code: 1, Reason: driver.NotArrived, Message: "its guest has not arrived: " + e.Message}
+			e = &vmm.Exit{Code: 1, Reason: driver.MigrationFailed, Message: "its guest has not arrived: " + e.Message}
 		}
 		if v.rec.Warming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
 			e = interruptedExit
@@ -263,10 +267,11 @@ func (v *vm) readExit() *vmm.Exit {
 
 // exitSession returns a session for an instance that has exited, only to call classifyExit.
 func (v *vm) exitSession() driver.Session {
-	if d, err := v.h.driverOf(v.rec); err == nil {
-		return d.OpenSession(v.paths, func(driver.State) {})
+	d, err := v.h.driverOf(v.rec)
+	if err != nil {
+		d = process.Driver{}
 	}
-	return process.Session{}
+	return d.OpenSession(v.paths, func(driver.State) {})
 }
 
 // withShim calls f with a connection to the shim, and reconnects once if the connection is broken.
@@ -291,4 +296,29 @@ func (v *vm) withShim(ctx context.Context, f func(context.Context, *shims.Shim) 
 		v.shim.Close()
 		v.shim = nil
 	}
+}
+
+// releaseResources releases the volumes, disk ownership and taps of an instance that has no process.
+// For a Nix VM, it also runs the booted runner's teardown scripts, which are idempotent.
+func (v *vm) releaseResources() {
+	if v.h.volumes.Release(v.uid) {
+		v.h.volumeQueue.push(v.h.volumes.RetryOrders)
+	}
+	v.reclaimDisks()
+	if v.rec != nil && v.rec.Plugs > 0 {
+		if err := v.h.links.Unplug(v.uid); err != nil {
+			v.h.cfg.Log.Warn("failed to detach a VM from its networks; trying again when it is started or removed", "vm", v.rec.Instance, "err", err)
+		}
+	}
+	if v.rec == nil || v.rec.Nix == nil || !v.rec.Nix.Up {
+		return
+	}
+	microvm.Teardown(v.h.ctx, v.h.cfg.Log.With("vm", v.rec.Instance), v.paths, v.rec.Nix.Booted)
+	if v.h.ctx.Err() != nil {
+		return // interrupted: the next daemon repeats the teardown
+	}
+	n := *v.rec.Nix
+	n.Up = false
+	v.rec.Nix = &n
+	v.saveRecord()
 }

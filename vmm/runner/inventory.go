@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -23,11 +24,11 @@ func (h *Host) adoptVMs() ([]*vm, error) {
 	}
 	found := make([]*vm, len(uids))
 	var wait sync.WaitGroup
-	some := make(chan struct{}, 32)
+	slots := make(chan struct{}, 32)
 	for i, uid := range uids {
 		wait.Go(func() {
-			some <- struct{}{}
-			defer func() { <-some }()
+			slots <- struct{}{}
+			defer func() { <-slots }()
 			found[i] = h.newVM(uid)
 			found[i].adoptInstance()
 		})
@@ -54,7 +55,7 @@ func (h *Host) listUIDs() ([]string, error) {
 	}
 	for _, e := range runs {
 		dir := filepath.Join(h.paths.runsDir(), e.Name())
-		s, err := driver.ReadStartFile(dir)
+		s, err := vmdir.ReadStart(dir)
 		if err != nil {
 			// Without a start file, the VM is unknown. An unused directory is removed, and a running VM ends
 			// when its lease expires.
@@ -83,24 +84,24 @@ func (v *vm) adoptInstance() {
 	if err != nil {
 		v.h.cfg.Log.Warn("failed to read the record of a VM; using its run directory instead", "uid", v.uid, "err", err)
 	}
-	order, orderErr := driver.ReadStartFile(v.paths.Run)
+	start, startErr := vmdir.ReadStart(v.paths.Run)
 	if v.recordLost = rec == nil; v.recordLost {
 		// Without a record, the guest's right to run is unknown. So a QEMU with -incoming counts as a
 		// migration target, and a stopped guest is not resumed.
-		rec = &record{Instance: shim.Instance{UID: v.uid}, Incoming: orderErr == nil && slices.Contains(order.Argv, "-incoming")}
+		rec = &record{Instance: shim.Instance{UID: v.uid}, Incoming: startErr == nil && slices.Contains(start.Argv, "-incoming")}
 	}
 	// The record is written before the start file. If they differ, the recorded attempt never started,
 	// and the run directory belongs to the previous attempt.
-	ran := orderErr == nil && (order.Instance == rec.Instance || rec.Instance.Attempt == 0)
+	ran := startErr == nil && (start.Instance == rec.Instance || rec.Instance.Attempt == 0)
 	if ran {
-		rec.Instance = order.Instance
+		rec.Instance = start.Instance
 	}
 	if rec.Exit == nil { // the guest may have run under the earlier daemon, or without one
-		rec.Untried = false
+		rec.NeverRan = false
 	}
 	v.rec = rec
 	if rec.User != nil && v.h.users != nil {
-		_, err := v.h.users.AssignUser(v.uid, rec.User)
+		_, err := v.h.users.Assign(v.uid, rec.User)
 		v.h.warnIfError("failed to find the user of a VM", err)
 	}
 	s, st, err := shims.Adopt(v.paths.Run)
@@ -122,13 +123,13 @@ func (v *vm) adoptInstance() {
 	case rec.Exit == nil && rec.HandedOver == 0 && rec.Boot != "" && rec.Boot != v.h.bootID:
 		rec.Exit = &vmm.Exit{Code: 137, Reason: driver.HostRestarted, Message: "its host was restarted, or lost power, while it ran"}
 	}
-	if !v.alive && orderErr == nil {
+	if !v.alive && startErr == nil {
 		v.saveRecord() // save the exit before the start file is removed
 		v.cancelStart()
 	}
 	if v.alive {
-		v.h.volumes.AdoptVolumes(v.uid, rec.Volumes)
-		rec.Exit, rec.Untried = nil, false
+		v.h.volumes.Adopt(v.uid, rec.Volumes)
+		rec.Exit, rec.NeverRan = nil, false
 	} else {
 		v.releaseResources()
 	}

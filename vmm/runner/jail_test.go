@@ -19,7 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
-	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // staticFake builds package fakevmm as a static program, once. TestMain removes its directory.
@@ -49,7 +49,7 @@ func fakeJail(t *testing.T) (firecracker, jailer string) {
 	}
 	dir := t.TempDir()
 	firecracker, jailer = filepath.Join(dir, fakevmm.Firecracker), filepath.Join(dir, fakevmm.Jailer)
-	if err := errors.Join(storage.CopyFile(t.Context(), program, firecracker), os.Link(firecracker, jailer), os.Chmod(firecracker, 0o755)); err != nil {
+	if err := errors.Join(hostfs.CopyFile(t.Context(), program, firecracker), os.Link(firecracker, jailer), os.Chmod(firecracker, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	return firecracker, jailer
@@ -84,10 +84,10 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	b.awaitReady(i)
 	run, state := b.h.paths.runOf("1-5"), b.h.paths.stateOf("1-5")
 	all, err := driver.ReadProcessTree(run)
-	if err != nil || len(all.ListPIDs()) != 1 {
-		t.Fatalf("its processes: %v %v", all.ListPIDs(), err)
+	if err != nil || len(all.PIDs()) != 1 {
+		t.Fatalf("its processes: %v %v", all.PIDs(), err)
 	}
-	proc := fmt.Sprintf("/proc/%d/", all.ListPIDs()[0])
+	proc := fmt.Sprintf("/proc/%d/", all.PIDs()[0])
 	var saw []string
 	err = filepath.WalkDir(proc+"root/", func(path string, e fs.DirEntry, err error) error {
 		if err == nil && !e.IsDir() {
@@ -120,7 +120,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	if err := os.WriteFile(config, []byte("{}"), 0o600); !errors.Is(err, unix.EROFS) {
 		t.Errorf("its configuration is written: %v", err)
 	}
-	if inside, err := os.ReadDir(filepath.Join(run, driver.JailFolder)); err != nil || len(inside) != 0 {
+	if inside, err := os.ReadDir(filepath.Join(run, driver.JailDir)); err != nil || len(inside) != 0 {
 		t.Errorf("on the host its jail has %v (%v)", inside, err)
 	}
 	if now := b.ownMounts(); now != mounts {
@@ -142,14 +142,14 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 		}
 	}
 	pids, _ := driver.ReadProcessTree(run)
-	pid := pids.ListPIDs()[0]
+	pid := pids.PIDs()[0]
 	killProcess(t, b.queryShim(i).Shim.PID)
 	b.awaitDown(i)
 	if _, err := os.Stat(fmt.Sprintf("/proc/%d", pid)); err == nil {
 		t.Error("it outlives its shim")
 	}
 	b.must(vmm.Remove, i, nil)
-	if storage.Exists(run) || storage.Exists(state) {
+	if hostfs.Exists(run) || hostfs.Exists(state) {
 		t.Error("something of it is left")
 	}
 	if now := b.ownMounts(); now != mounts {
@@ -300,7 +300,7 @@ func TestSnapshotRestoresWithAndWithoutJail(t *testing.T) {
 		if _, err := b.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: c.uid + "0"}); err != nil {
 			t.Fatal(err)
 		}
-		if left, err := filepath.Glob(filepath.Join(b.h.paths.stateOf(c.uid), driver.SavedFolder, "*")); err != nil || len(left) != 0 {
+		if left, err := filepath.Glob(filepath.Join(b.h.paths.stateOf(c.uid), driver.SavedDir, "*")); err != nil || len(left) != 0 {
 			t.Errorf("%v is left where it was written (%v)", left, err)
 		}
 		b.must(vmm.Kill, i, a)
@@ -313,8 +313,8 @@ func TestSnapshotRestoresWithAndWithoutJail(t *testing.T) {
 			t.Fatal(err)
 		}
 		b.awaitConsoleFrom(c.uid, mark, "tick ")
-		if said := b.readConsole(c.uid)[mark:]; strings.Contains(said, "up name=") {
-			t.Errorf("it was started anew: %s", said)
+		if output := b.readConsole(c.uid)[mark:]; strings.Contains(output, "up name=") {
+			t.Errorf("it was started anew: %s", output)
 		}
 		b.must(vmm.Kill, i, nil)
 		b.must(vmm.Remove, i, nil)

@@ -7,26 +7,23 @@ import (
 	"path/filepath"
 
 	"github.com/blixard/blixard/vmm/shim/vmdir"
-	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // layout computes the paths that the package doc describes.
 type layout struct{ run, state string }
 
 func newLayout(c *Config) layout {
-	return layout{filepath.Join(c.RunRoot, storage.ShortHash(12, c.ClusterID, c.HostID)), c.StateDir}
+	return layout{filepath.Join(c.RunRoot, hostfs.ShortHash(12, c.ClusterID, c.HostID)), c.StateDir}
 }
 
 func (l layout) runsDir() string { return filepath.Join(l.run, "v") }
 func (l layout) runOf(uid string) string {
-	return filepath.Join(l.runsDir(), storage.ShortHash(16, uid))
+	return filepath.Join(l.runsDir(), hostfs.ShortHash(16, uid))
 }
 func (l layout) leasesDir() string { return filepath.Join(l.run, "leases") }
 func (l layout) statesDir() string { return filepath.Join(l.state, "vms") }
 func (l layout) trashDir() string  { return filepath.Join(l.state, "trash") }
-
-// leftDir returns the directory of left-behind disks: see left.go.
-func (l layout) leftDir() string { return filepath.Join(l.state, "left") }
 
 func (l layout) stateOf(uid string) string      { return filepath.Join(l.statesDir(), uid) }
 func (l layout) consolePath(uid string) string  { return filepath.Join(l.stateOf(uid), "console.log") }
@@ -52,7 +49,7 @@ func (l layout) createDirs(boot string) error {
 	if err := os.RemoveAll(l.trashDir()); err != nil {
 		return fmt.Errorf("empty the trash: %w", err)
 	}
-	for _, d := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.trashDir(), l.leftDir(), l.snapshotsDir()} {
+	for _, d := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.trashDir()} {
 		if err := os.MkdirAll(d, 0o700); err != nil {
 			return err
 		}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A returning host proves by its hardware that it is the same machine as before. So an identity must
@@ -41,7 +41,7 @@ func machineIDs(root string) []string {
 }
 
 func hashIdentity(kind, value string) string {
-	return kind + ":" + storage.ShortHash(32, "blixard machine", kind, value)
+	return kind + ":" + hostfs.ShortHash(32, "blixard machine", kind, value)
 }
 
 // readSerial returns the identity in a file, or nil if the file is unreadable or has a placeholder.

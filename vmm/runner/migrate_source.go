@@ -8,15 +8,13 @@ import (
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage"
 )
 
-// Passage identifies one stream of a live migration: the guest's memory, or one disk.
-type Passage struct {
+// MigrationStream identifies one stream of a live migration: the guest's memory, or one disk.
+type MigrationStream struct {
 	// Node and Address identify the peer: the target for Config.Passage, the source for Admit.
 	Node    uint64
 	Address string
@@ -30,14 +28,14 @@ type Passage struct {
 }
 
 var (
-	// errElsewhere rejects an action on a guest that is migrating, or was handed over.
-	errElsewhere = errors.New("this host may not run its guest, which belongs to another host")
-	errNoPassage = errors.New("this host can't send guests to other hosts")
+	// errNotOwner rejects an action on a guest that is migrating, or was handed over.
+	errNotOwner    = errors.New("this host may not run its guest, which belongs to another host")
+	errNoMigration = errors.New("this host can't send guests to other hosts")
 )
 
-// leaving is an outgoing migration. The transfer runs in its own goroutine, and finishSend handles
+// outgoingMigration is an outgoing migration. The transfer runs in its own goroutine, and finishSend handles
 // the result in the VM's queue.
-type leaving struct {
+type outgoingMigration struct {
 	migration uint64
 	instance  shim.Instance
 	ctx       context.Context
@@ -48,9 +46,9 @@ type leaving struct {
 
 const progressInterval = 2 * time.Second
 
-// moveStepHook is called with the VM's run directory at each step of a migration. Tests use it to
+// migrationStepHook is called with the VM's run directory at each step of a migration. Tests use it to
 // inject faults.
-var moveStepHook = func(run, name string) {}
+var migrationStepHook = func(run, name string) {}
 
 // startSend starts an outgoing migration in the background.
 func (v *vm) startSend(a vmm.Action) error {
@@ -65,29 +63,29 @@ func (v *vm) startSend(a vmm.Action) error {
 		return err
 	}
 	order := a.Assignment.GetMigration()
-	if v.rec.HandedOver != 0 || v.leaving != nil && v.leaving.migration == order.GetId() {
+	if v.rec.HandedOver != 0 || v.sending != nil && v.sending.migration == order.GetId() {
 		return nil
 	}
-	m, ok := v.session.(migrate.Mover)
+	m, ok := v.session.(migrate.Migrator)
 	switch {
 	case order.GetId() == 0 || order.GetPeerAddress() == "":
 		return errors.New("it can't be sent, because its new host is not known")
-	case v.leaving != nil:
-		return fmt.Errorf("it is already being sent by another migration (%d)", v.leaving.migration)
+	case v.sending != nil:
+		return fmt.Errorf("it is already being sent by another migration (%d)", v.sending.migration)
 	case v.rec.Incoming:
-		return errElsewhere
+		return errNotOwner
 	case !ok || v.rec.Shape == "":
 		return errors.New("it can't be sent: its hypervisor can't move running guests, or an older version of Blixard has started it; stop and start it first")
-	case v.h.cfg.Passage == nil:
-		return errNoPassage
+	case v.h.cfg.OpenMigration == nil:
+		return errNoMigration
 	}
-	l := &leaving{migration: order.Id, instance: a.Instance, done: make(chan struct{})}
+	l := &outgoingMigration{migration: order.Id, instance: a.Instance, done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(v.h.ctx)
-	v.leaving, v.outgoing = l, vmm.Outgoing{Migration: order.Id}
+	v.sending, v.outgoing = l, vmm.Outgoing{Migration: order.Id}
 	shape := v.rec.Shape
-	p := Passage{Node: order.PeerNodeId, Address: order.PeerAddress, UID: v.uid, Migration: order.Id}
-	d := migrate.Source{
-		Mover: m, Socket: v.paths.OutgoingPath(), Drives: v.rec.Written,
+	p := MigrationStream{Node: order.PeerNodeId, Address: order.PeerAddress, UID: v.uid, Migration: order.Id}
+	source := migrate.NewSource(m, migrate.Config{
+		Alive: v.mayBeAlive, Socket: v.paths.OutgoingPath(), Drives: v.rec.WritableDrives,
 		OpenStream: func(ctx context.Context, drive string) (migrate.Stream, error) {
 			version, err := m.QueryVersion(ctx)
 			if err != nil {
@@ -95,15 +93,15 @@ func (v *vm) startSend(a vmm.Action) error {
 			}
 			p := p
 			p.Shape, p.Disk = migrate.ShapeWith(version, shape), drive
-			return v.h.cfg.Passage(ctx, p)
+			return v.h.cfg.OpenMigration(ctx, p)
 		},
 		RecordOffer: func(ctx context.Context) error { return v.recordOffer(ctx, l) },
 		OnProgress:  v.progressReporter(l),
-		OnStep:      func(name string) { moveStepHook(v.paths.Run, name) },
-	}
+		OnStep:      func(name string) { migrationStepHook(v.paths.Run, name) },
+	})
 	v.h.workers.Go(func() {
 		defer l.cancel()
-		l.err = d.MigrateGuest(l.ctx, v.mayBeAlive)
+		l.err = source.Run(l.ctx)
 		close(l.done)
 		v.q.push(func() { v.finishSend(l) })
 	})
@@ -116,19 +114,19 @@ func (v *vm) mayBeAlive() bool { return v.h.ctx.Err() == nil && !shims.Dead(v.pa
 
 // progressReporter returns a function that reports a migration's progress, at most once per
 // progressInterval.
-func (v *vm) progressReporter(l *leaving) func(qmp.Migration) {
+func (v *vm) progressReporter(l *outgoingMigration) func(migrate.Progress) {
 	var last time.Time
-	return func(m qmp.Migration) {
+	return func(m migrate.Progress) {
 		if time.Since(last) < progressInterval {
 			return
 		}
 		last = time.Now()
 		v.q.push(func() {
-			if v.leaving != l {
+			if v.sending != l {
 				return
 			}
-			v.outgoing.SentBytes, v.outgoing.LeftBytes = m.RAM.Transferred, m.RAM.Remaining
-			v.outgoing.ExpectedDowntimeMs = uint32(min(max(m.ExpectedDowntime, 0), 1<<31))
+			v.outgoing.SentBytes, v.outgoing.LeftBytes = m.SentBytes, m.RemainingBytes
+			v.outgoing.ExpectedDowntimeMs = uint32(min(max(m.ExpectedDowntimeMs, 0), 1<<31))
 			v.sendReport()
 		})
 	}
@@ -136,11 +134,11 @@ func (v *vm) progressReporter(l *leaving) func(qmp.Migration) {
 
 // recordOffer durably records that the guest may leave, before the switchover. The call comes from
 // outside the VM's queue, and waits for it.
-func (v *vm) recordOffer(ctx context.Context, l *leaving) error {
-	noted := make(chan error, 1)
+func (v *vm) recordOffer(ctx context.Context, l *outgoingMigration) error {
+	recorded := make(chan error, 1)
 	if !v.q.push(func() {
-		if v.leaving != l || l.ctx.Err() != nil {
-			noted <- storage.ErrSuperseded
+		if v.sending != l || l.ctx.Err() != nil {
+			recorded <- vmm.ErrSuperseded
 			return
 		}
 		v.rec.Offered = l.migration
@@ -148,12 +146,12 @@ func (v *vm) recordOffer(ctx context.Context, l *leaving) error {
 		if err != nil {
 			v.rec.Offered = 0
 		}
-		noted <- err
+		recorded <- err
 	}) {
-		return storage.ErrSuperseded
+		return vmm.ErrSuperseded
 	}
 	select {
-	case err := <-noted:
+	case err := <-recorded:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
@@ -161,11 +159,11 @@ func (v *vm) recordOffer(ctx context.Context, l *leaving) error {
 }
 
 // finishSend records and reports the result of an outgoing migration.
-func (v *vm) finishSend(l *leaving) {
-	if v.leaving != l || v.h.ctx.Err() != nil {
+func (v *vm) finishSend(l *outgoingMigration) {
+	if v.sending != l || v.h.ctx.Err() != nil {
 		return
 	}
-	v.leaving = nil
+	v.sending = nil
 	if v.rec == nil || v.rec.Instance != l.instance {
 		return
 	}
@@ -220,7 +218,7 @@ func (v *vm) clearOffer() {
 // If the hypervisor does not respond within requestTimeout, the outcome is unknown and the result is
 // an error.
 func (v *vm) cancelSend(i shim.Instance) error {
-	l := v.leaving
+	l := v.sending
 	if l != nil {
 		if err := v.checkInstance(i); err != nil {
 			return err

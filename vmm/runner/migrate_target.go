@@ -13,7 +13,13 @@ import (
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
+
+// This file is the target side of a live migration. The hypervisor starts as usual, under this
+// host's lease, but waits for the guest (-S, -incoming). The record's Incoming flag forbids the
+// guest to run. The flag is written before the hypervisor starts, and cleared before the guest
+// resumes.
 
 // startCommand prepares a Start or Receive, saves the machine's properties in the record, and
 // returns the command for the shim.
@@ -22,10 +28,10 @@ func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (d
 	if err != nil {
 		return c, err
 	}
-	v.rec.markMadeDisks(v.paths.State)
-	v.rec.Shape, v.rec.Written, v.rec.BootMiB = c.Shape, c.WritableDrives, c.Balloon
+	v.rec.markCreatedDisks(v.paths.State)
+	v.rec.Shape, v.rec.WritableDrives, v.rec.BootMiB = c.Shape, c.WritableDrives, c.BalloonMiB
 	if a.Verb != vmm.Receive && !a.Restore.GetMemory() && !v.rec.Warming {
-		v.rec.MemoryMiB = c.Balloon
+		v.rec.MemoryMiB = c.BalloonMiB
 	}
 	if err := v.rec.writeFile(v.paths.State); err != nil {
 		return c, err
@@ -37,7 +43,7 @@ func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (d
 	if !ok || c.Shape == "" {
 		return c, errors.New("this hypervisor can't take over a running guest")
 	}
-	return r.PrepareIncoming(ctx, v.placeWithUser(), a.Instance, c)
+	return r.PrepareIncoming(v.dirWithUser(), c)
 }
 
 // onIncomingState handles a state change of a guest that may not run here yet. The disks are synced
@@ -61,7 +67,7 @@ func (v *vm) onIncomingState(s driver.State) {
 				v.sendReport()
 				return
 			}
-			moveStepHook(v.paths.Run, "synced")
+			migrationStepHook(v.paths.Run, "synced")
 		}
 		v.incoming = now
 		v.sendReport()
@@ -86,21 +92,21 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
 	if !v.rec.Incoming {
 		return nil
 	}
-	m, ok := v.session.(migrate.Mover)
+	m, ok := v.session.(migrate.Target)
 	if !ok || v.incoming != vmm.Loaded {
 		return fmt.Errorf("it can't be taken over, because its guest has not arrived yet (%v)", v.incoming)
 	}
-	if err := v.h.volumes.MarkAllArrived(v.rec.Volumes, v.rec.Instance.Index); err != nil {
+	if err := v.h.volumes.MarkArrived(v.rec.Volumes, v.rec.Instance.Index); err != nil {
 		return err
 	}
-	moveStepHook(v.paths.Run, "unmarked")
+	migrationStepHook(v.paths.Run, "unmarked")
 	v.rec.Incoming = false
 	if err := v.rec.writeFile(v.paths.State); err != nil {
 		v.rec.Incoming = true
 		return err
 	}
 	v.incoming, v.ready, v.paused, v.startedAt = 0, true, true, time.Time{} // don't measure a boot time for a migrated guest
-	moveStepHook(v.paths.Run, "landing")
+	migrationStepHook(v.paths.Run, "resuming")
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
 	if err := m.ResumeIncoming(ctx); err != nil {
@@ -111,13 +117,13 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
 	return nil
 }
 
-// arriveTimeout limits connecting an incoming stream to the hypervisor.
-const arriveTimeout = 10 * time.Second
+// incomingTimeout limits connecting an incoming stream to the hypervisor.
+const incomingTimeout = 10 * time.Second
 
 // Admit checks whether this host expects a migration stream with a guest's memory or disk. The
 // stream must come from the recorded source host, and the machines must be compatible. The returned
 // function relays the stream to QEMU until it ends. QEMU loads the guest, but does not run it.
-func (h *Host) Admit(ctx context.Context, p Passage) (func(context.Context, migrate.Stream) error, error) {
+func (h *Host) Admit(ctx context.Context, p MigrationStream) (func(context.Context, migrate.Stream) error, error) {
 	if err := storage.CheckUID(p.UID); err != nil {
 		return nil, err
 	}
@@ -128,32 +134,32 @@ func (h *Host) Admit(ctx context.Context, p Passage) (func(context.Context, migr
 		return nil, fmt.Errorf("this host does not expect a guest of the VM %s", p.UID)
 	}
 	type answer struct {
-		m   migrate.Mover
+		m   migrate.Target
 		err error
 	}
-	looked := make(chan answer, 1)
+	admitted := make(chan answer, 1)
 	if !v.q.push(func() {
 		m, err := v.admitStream(p)
-		looked <- answer{m, err}
+		admitted <- answer{m, err}
 	}) {
-		return nil, storage.ErrSuperseded
+		return nil, vmm.ErrSuperseded
 	}
-	var m migrate.Mover
+	var m migrate.Target
 	select {
-	case a := <-looked:
+	case a := <-admitted:
 		if a.err != nil {
 			return nil, a.err
 		}
 		m = a.m
 	case <-ctx.Done():
 		v.q.push(func() {
-			if a := <-looked; a.err == nil && p.Disk == "" { // undo the admission: the caller is gone
-				v.arriving = false
+			if a := <-admitted; a.err == nil && p.Disk == "" { // undo the admission: the caller is gone
+				v.receiving = false
 			}
 		})
 		return nil, ctx.Err()
 	}
-	gone, socket := func() { v.q.push(func() { v.arriving = false }) }, driver.IncomingSocket
+	gone, socket := func() { v.q.push(func() { v.receiving = false }) }, driver.IncomingSocket
 	if p.Disk != "" {
 		gone, socket = func() {}, driver.DiskSocket
 	}
@@ -173,34 +179,34 @@ func (h *Host) Admit(ctx context.Context, p Passage) (func(context.Context, migr
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer context.AfterFunc(h.ctx, cancel)()
-		meeting, met := context.WithTimeout(ctx, arriveTimeout)
-		to, err := driver.DialHypervisor(meeting, filepath.Join(v.paths.Run, socket))
-		met()
+		dialCtx, cancelDial := context.WithTimeout(ctx, incomingTimeout)
+		to, err := driver.DialHypervisor(dialCtx, filepath.Join(v.paths.Run, socket))
+		cancelDial()
 		if err != nil {
 			from.Close()
 			return fmt.Errorf("its hypervisor does not accept the guest or its disks: %w", err)
 		}
 		defer m.RefreshState()
-		return migrate.RelayStreams(ctx, to, from)
+		return migrate.Relay(ctx, to, from)
 	}, nil
 }
 
 // admitStream checks that the instance is waiting for this stream. Only one memory stream is
 // admitted at a time.
-func (v *vm) admitStream(p Passage) (migrate.Mover, error) {
+func (v *vm) admitStream(p MigrationStream) (migrate.Target, error) {
 	v.checkExit()
-	m, ok := v.session.(migrate.Mover)
+	m, ok := v.session.(migrate.Target)
 	switch {
 	case v.rec == nil || !v.alive || !ok || !v.rec.Incoming || v.rec.Instance.Index != p.Migration:
 		return nil, fmt.Errorf("this host does not expect a guest of the VM %s by migration %d", p.UID, p.Migration)
-	case p.Node != v.rec.From:
-		return nil, fmt.Errorf("this host expects the guest of the VM %s from node %d, not from node %d", p.UID, v.rec.From, p.Node)
-	case v.incoming == vmm.Loaded || v.arriving:
+	case p.Node != v.rec.SourceNode:
+		return nil, fmt.Errorf("this host expects the guest of the VM %s from node %d, not from node %d", p.UID, v.rec.SourceNode, p.Node)
+	case v.incoming == vmm.Loaded || v.receiving:
 		return nil, fmt.Errorf("the guest of the VM %s has arrived already, or is on its way", p.UID)
-	case p.Disk != "" && v.rec.Nix == nil && !slices.Contains(v.rec.Written, p.Disk): // nixLive.exportDisk checks the drives of a Nix VM
+	case p.Disk != "" && v.rec.Nix == nil && !slices.Contains(v.rec.WritableDrives, p.Disk): // the session of a Nix VM checks its drives
 		return nil, fmt.Errorf("the VM %s has no writable disk %.20q on this host", p.UID, p.Disk)
 	}
-	v.arriving = p.Disk == ""
+	v.receiving = p.Disk == ""
 	return m, nil
 }
 
@@ -212,4 +218,19 @@ func (v *vm) readShape() string {
 		return ""
 	}
 	return r.Shape
+}
+
+// syncDisks makes an incoming guest's disks durable, before the guest is reported as Loaded.
+func (v *vm) syncDisks() error {
+	var all []error
+	for _, o := range v.rec.Volumes {
+		if o.Writes {
+			all = append(all, hostfs.SyncFile(v.h.volumes.DiskPath(o.Volume)))
+		}
+	}
+	own, err := filepath.Glob(filepath.Join(v.paths.State, "disks", "*.raw"))
+	for _, path := range own {
+		all = append(all, hostfs.SyncFile(path))
+	}
+	return errors.Join(append(all, err)...)
 }

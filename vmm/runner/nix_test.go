@@ -22,16 +22,14 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage"
 )
 
-// store is a fake Builder whose runners are shell scripts. A path that no VM holds is deleted at
+// fakeNix is a fake Builder whose runners are shell scripts. A path that no VM holds is deleted at
 // once.
-type store struct {
+type fakeNix struct {
 	t   *testing.T
 	dir string
 
@@ -42,11 +40,11 @@ type store struct {
 	script map[string]string                            // files of the next runner, by name in bin; "share/..." for facts
 }
 
-func newStore(t *testing.T) *store {
-	return &store{t: t, dir: t.TempDir(), held: map[string]map[string]bool{}, script: map[string]string{}}
+func newFakeNix(t *testing.T) *fakeNix {
+	return &fakeNix{t: t, dir: t.TempDir(), held: map[string]map[string]bool{}, script: map[string]string{}}
 }
 
-func (s *store) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
+func (s *fakeNix) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
 	s.mu.Lock()
 	s.orders = append(s.orders, o)
 	before := s.before
@@ -73,7 +71,7 @@ func (s *store) Build(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
 	return &logv1.Runner{StorePath: path, ClosureBytes: 1000, Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER}, nil
 }
 
-func (s *store) writeRunner(path string) {
+func (s *fakeNix) writeRunner(path string) {
 	for name, text := range s.script {
 		file, mode := filepath.Join(path, "bin", name), os.FileMode(0o755)
 		if strings.HasPrefix(name, "share/") {
@@ -90,7 +88,7 @@ func (s *store) writeRunner(path string) {
 	}
 }
 
-func (s *store) Hold(uid string, paths ...string) error {
+func (s *fakeNix) SetRoots(uid string, paths ...string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range paths {
@@ -112,7 +110,7 @@ func (s *store) Hold(uid string, paths ...string) error {
 	return nil
 }
 
-func (s *store) isHeld(path string) bool {
+func (s *fakeNix) isHeld(path string) bool {
 	for _, paths := range s.held {
 		if paths[path] {
 			return true
@@ -121,7 +119,7 @@ func (s *store) isHeld(path string) bool {
 	return false
 }
 
-func (s *store) Holding() map[string][]string {
+func (s *fakeNix) Roots() map[string][]string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := map[string][]string{}
@@ -131,7 +129,7 @@ func (s *store) Holding() map[string][]string {
 	return all
 }
 
-func (s *store) buildCount() int {
+func (s *fakeNix) buildCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.orders)
@@ -165,7 +163,7 @@ func serveAPI(socket string) {
 }
 
 // useDefaultScripts gives the next runner a tap, an API socket and a shutdown script.
-func (s *store) useDefaultScripts(mark string) {
+func (s *fakeNix) useDefaultScripts(mark string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.script = map[string]string{
@@ -177,8 +175,8 @@ func (s *store) useDefaultScripts(mark string) {
 	}
 }
 
-func nixBench(t *testing.T) (*bench, *store) {
-	s := newStore(t)
+func nixBench(t *testing.T) (*bench, *fakeNix) {
+	s := newFakeNix(t)
 	return newBench(t, func(c *Config) { c.Nix = s }), s
 }
 
@@ -235,7 +233,7 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	}
 	// An update is built while the VM runs. The booted runner keeps its root.
 	v2 := b.buildRunner(one, flakeVM("1-7", 2))
-	if got := s.Holding()["1-7"]; v1 == v2 || !slices.Equal(got, []string{v1, v2}) {
+	if got := s.Roots()["1-7"]; v1 == v2 || !slices.Equal(got, []string{v1, v2}) {
 		t.Errorf("held %v", got)
 	}
 	state := b.h.paths.stateOf("1-7")
@@ -267,13 +265,13 @@ func TestNixVMUpdatesRollsBackAndReleasesRoots(t *testing.T) {
 	}
 	// After another build, the booted and previous runners are still held.
 	v3 := b.buildRunner(two, flakeVM("1-7", 4))
-	if got := s.Holding()["1-7"]; !slices.Equal(got, []string{v1, v2, v3}) {
+	if got := s.Roots()["1-7"]; !slices.Equal(got, []string{v1, v2, v3}) {
 		t.Errorf("held %v", got)
 	}
 	b.must(vmm.Kill, two, nil)
 	b.awaitExit(two, driver.Killed)
 	b.must(vmm.Remove, two, nil)
-	if got := s.Holding(); len(got) != 0 {
+	if got := s.Roots(); len(got) != 0 {
 		t.Errorf("held after the end: %v", got)
 	}
 	if downs, _ := os.ReadFile(tap + ".downs"); string(downs) != "down\ndown\n" {
@@ -299,7 +297,7 @@ func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 	}
 	never := newInstance("1-3", 1)
 	b.buildRunner(never, flakeVM("1-3", 1))
-	held, before := s.Holding(), b.queryShim(i)
+	held, before := s.Roots(), b.queryShim(i)
 	s.held["gone"] = map[string]bool{"x": true} // as if left by an interrupted build
 	b.h.Close()
 	_ = shims.Sweep(b.h.paths.runOf("1-2"))
@@ -309,7 +307,7 @@ func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 		t.Errorf("disturbed: %+v", r)
 	}
 	b.awaitDown(lost)
-	if got := s.Holding(); !maps.EqualFunc(got, held, slices.Equal) {
+	if got := s.Roots(); !maps.EqualFunc(got, held, slices.Equal) {
 		t.Errorf("held %v, and before %v", got, held)
 	}
 	if downs, _ := os.ReadFile(tap + ".downs"); string(downs) != "down\n" {
@@ -328,7 +326,7 @@ func TestNixVMSurvivesDaemonRestart(t *testing.T) {
 	b.awaitExit(i, driver.Exited)
 	b.reopenHost()
 	b.must(vmm.Remove, i, nil)
-	if got := s.Holding()["1-1"]; got != nil {
+	if got := s.Roots()["1-1"]; got != nil {
 		t.Errorf("held %v", got)
 	}
 }
@@ -403,7 +401,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 	if text := <-read; text != "--- generation 3 ---\nhard at work\nfailed: context canceled\n" {
 		t.Errorf("the log of the newest build: %q", text)
 	}
-	if d := answer(third); !strings.Contains(d.Err, storage.ErrSuperseded.Error()) {
+	if d := answer(third); !strings.Contains(d.Err, vmm.ErrSuperseded.Error()) {
 		t.Errorf("%+v", d)
 	}
 	b.awaitExit(i, driver.Killed)
@@ -419,7 +417,7 @@ func TestSlowBuildBlocksNoAction(t *testing.T) {
 	if d := answer(fourth); d.Err == "" {
 		t.Errorf("%+v", d)
 	}
-	if got := s.Holding(); len(got) != 0 {
+	if got := s.Roots(); len(got) != 0 {
 		t.Errorf("held %v", got)
 	}
 	if _, err := b.h.BuildLogs(context.Background(), "1-1", false, 0); !errors.Is(err, ErrNoLog) {
@@ -539,56 +537,6 @@ func TestNixBootFailureIsExplained(t *testing.T) {
 	}
 }
 
-func TestQueryStateUsesEachHypervisorsAPI(t *testing.T) {
-	dir := t.TempDir()
-	answers := map[string]string{}
-	l, err := net.Listen("unix", filepath.Join(dir, "a.sock"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodGet || answers[r.URL.Path] == "" {
-			http.Error(w, "[]", http.StatusInternalServerError) // like cloud-hypervisor before it has created its VM
-			return
-		}
-		fmt.Fprint(w, answers[r.URL.Path])
-	}))
-	const cloud, firecracker = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, logv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	state := func(h logv1.Hypervisor, socket string) (state driver.State) {
-		_ = microvm.CallControl(t.Context(), h, filepath.Join(dir, socket), func(ctx context.Context, c driver.Control) (err error) {
-			state, err = c.QueryState(ctx)
-			return err
-		})
-		return state
-	}
-	for _, c := range []struct {
-		hypervisor   logv1.Hypervisor
-		path, answer string
-		want         driver.State
-	}{
-		{firecracker, "/", `{"id":"a","state":"Running","vmm_version":"1"}`, driver.Running},
-		{firecracker, "/", `{"id":"a","state":"Paused"}`, driver.Paused},
-		{firecracker, "/", `{"id":"a","state":"Not started"}`, driver.NotYet},
-		{firecracker, "/api/v1/vm.info", `{"state":"Running"}`, driver.NotYet},
-		{cloud, "/api/v1/vm.info", `{"config":{"cpus":{}},"state":"Running","memory_actual_size":1}`, driver.Running},
-		{cloud, "/api/v1/vm.info", `{"state":"Paused"}`, driver.Paused},
-		{cloud, "/api/v1/vm.info", `{"state":"Created"}`, driver.NotYet},
-		{cloud, "/", `{"state":"Running"}`, driver.NotYet},
-		{cloud, "/api/v1/vm.info", `"state"`, driver.NotYet},
-		{logv1.Hypervisor_HYPERVISOR_QEMU, "/", `{"state":"Running"}`, driver.NotYet},
-	} {
-		clear(answers)
-		answers[c.path] = c.answer
-		if got := state(c.hypervisor, "a.sock"); got != c.want {
-			t.Errorf("%+v: %v", c, got)
-		}
-	}
-	if state(firecracker, "none.sock") != driver.NotYet {
-		t.Error("nobody runs")
-	}
-}
-
 func TestRunnerWithoutSocketBecomesReady(t *testing.T) {
 	t.Parallel()
 	b, s := nixBench(t)
@@ -626,14 +574,14 @@ func TestNixHypervisorRunsAsMicrovmUser(t *testing.T) {
 	b.must(vmm.Stop, i, nil)
 	b.awaitDown(i)
 	b.awaitConsole("1-1", "stop 65534\n")
-	if dir := driver.MachineDir(b.h.newVM("1-1").paths); !fileExists(filepath.Join(dir, "mine")) || fileExists(filepath.Join(dir, "..", "theirs")) {
+	if dir := b.h.newVM("1-1").paths.WorkDir(); !fileExists(filepath.Join(dir, "mine")) || fileExists(filepath.Join(dir, "..", "theirs")) {
 		t.Error("it may write where it should not, or not where it should")
 	}
 }
 
 func TestNixBuildEnforcesAllowPaths(t *testing.T) {
 	t.Parallel()
-	s := newStore(t)
+	s := newFakeNix(t)
 	b := newBench(t, func(c *Config) { c.Nix, c.AllowPaths = s, []string{"/srv/vms", "/data/"} })
 	s.useDefaultScripts("/nowhere/tap")
 	nixos := func(path, source string) *logv1.Assignment {
@@ -663,7 +611,7 @@ func TestNixBuildEnforcesAllowPaths(t *testing.T) {
 	if err := b.doVerb(vmm.Build, i, flakeVM("1-1", 2)); err == nil || !strings.Contains(err.Error(), "/root") {
 		t.Error(err)
 	}
-	if got := s.Holding(); len(got["1-1"]) > 2 {
+	if got := s.Roots(); len(got["1-1"]) > 2 {
 		t.Errorf("what is refused is held: %v", got)
 	}
 	s.script["share/microvm/virtiofs/root/source"] = s.dir // the store
@@ -705,18 +653,18 @@ func TestPrepareHoldsListedRunners(t *testing.T) {
 	a.Runner = preparation("1-1", "r1").Runner
 	b.buildRunner(newInstance("1-1", 1), a)
 	b.reopenHost()
-	if got := s.Holding(); len(got) != 3 {
+	if got := s.Roots(); len(got) != 3 {
 		t.Errorf("held %v", got)
 	}
 	prepare(preparation("1-2", "r2"))
 	says("1-2 r2")
-	if got := s.Holding(); len(got) != 2 || !fileExists(filepath.Join(s.dir, "r1")) {
+	if got := s.Roots(); len(got) != 2 || !fileExists(filepath.Join(s.dir, "r1")) {
 		t.Errorf("held %v", got)
 	}
 	prepare()
 	says()
 	b.must(vmm.Remove, newInstance("1-1", 1), nil)
-	if got := s.Holding(); len(got) != 0 || fileExists(filepath.Join(s.dir, "r1")) || fileExists(filepath.Join(s.dir, "r2")) {
+	if got := s.Roots(); len(got) != 0 || fileExists(filepath.Join(s.dir, "r1")) || fileExists(filepath.Join(s.dir, "r2")) {
 		t.Errorf("held %v", got)
 	}
 }

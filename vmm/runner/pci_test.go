@@ -8,9 +8,6 @@ import (
 	"testing"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/driver/cloudhv"
-	"github.com/blixard/blixard/vmm/driver/qemu"
 )
 
 // Passthrough requires vfio-pci and a separate IOMMU group. Each rejected device has a reason.
@@ -49,12 +46,12 @@ func TestUsableDevicesRequireVFIO(t *testing.T) {
 		list = append(list, &logv1.Device{Kind: "gpu", Address: a})
 	}
 	why := map[string]string{}
-	var able []string
+	var usable []string
 	for _, d := range b.usableDevices(list, func(d *logv1.Device, err error) { why[d.Address] = err.Error() }) {
-		able = append(able, d.Address)
+		usable = append(usable, d.Address)
 	}
-	if want := []string{"0000:01:00.0", "0000:07:00.0"}; !slices.Equal(able, want) {
-		t.Errorf("able: %v, want %v", able, want)
+	if want := []string{"0000:01:00.0", "0000:07:00.0"}; !slices.Equal(usable, want) {
+		t.Errorf("able: %v, want %v", usable, want)
 	}
 	for address, want := range map[string]string{
 		"0000:01:00.1": "in the same IOMMU group (7) as 0000:01:00.0", "0000:02:00.0": "it uses nvidia instead", "0000:03:00.0": "it uses no driver instead",
@@ -66,47 +63,18 @@ func TestUsableDevicesRequireVFIO(t *testing.T) {
 	}
 }
 
-func TestCommandLinePassesDevicesThrough(t *testing.T) {
-	ours := []*logv1.Device{{Kind: "gpu", Address: "0000:01:00.0"}, {Kind: "nic", Address: "0000:02:00.0"}}
-	a := &logv1.Assignment{Devices: ours}
-	list, err := deviceAddresses(ours, a)
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := driver.Dir{Run: t.TempDir(), State: t.TempDir()}
-	b := driver.Boot{Name: "a", VCPUs: 1, MemoryMiB: 64, Kernel: "/k", Dir: p, Devices: list}
-	argv, err := qemu.Machine{Program: "qemu"}.BuildArgv(b)
-	if err != nil {
-		t.Fatal(err)
-	}
-	line := strings.Join(argv, " ")
-	if !strings.Contains(line, "-M "+qemu.MachineType+",pcie=on ") || !strings.Contains(line, "-device vfio-pci,host=0000:01:00.0 -device vfio-pci,host=0000:02:00.0") {
-		t.Error(line)
-	}
-	if argv, err = (&cloudhv.Driver{Program: "ch"}).BuildArgv(b); err != nil {
-		t.Fatal(err)
-	}
-	if line = strings.Join(argv, " "); !strings.Contains(line, "--device path=/sys/bus/pci/devices/0000:01:00.0 path=/sys/bus/pci/devices/0000:02:00.0") {
-		t.Error(line)
-	}
-	b.Devices = nil
-	argv, _ = qemu.Machine{Program: "qemu"}.BuildArgv(b)
-	if line = strings.Join(argv, " "); strings.Contains(line, "pcie") {
-		t.Error("a VM without devices has a bus: ", line)
-	}
-	for want, spec := range map[bool]*logv1.VMSpec{
-		true:  {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}},
-		false: {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}, Machine: logv1.Machine_MACHINE_MICROVM},
-	} {
-		if driver.UsesQ35(spec) != want {
-			t.Errorf("%v is on a PC: %t", spec, !want)
-		}
+func TestOnlyConfiguredDevicesArePassedThrough(t *testing.T) {
+	owned := []*logv1.Device{{Kind: "gpu", Address: "0000:01:00.0"}, {Kind: "nic", Address: "0000:02:00.0"}}
+	a := &logv1.Assignment{Devices: owned}
+	list, err := deviceAddresses(owned, a)
+	if err != nil || !slices.Equal(list, []string{"0000:01:00.0", "0000:02:00.0"}) {
+		t.Fatal(list, err)
 	}
 	// A host passes through only configured devices, regardless of the assignment.
-	if _, err := deviceAddresses(ours[:1], a); err == nil || !strings.Contains(err.Error(), "does not pass the device") {
+	if _, err := deviceAddresses(owned[:1], a); err == nil || !strings.Contains(err.Error(), "does not pass the device") {
 		t.Error(err)
 	}
-	if _, err := deviceAddresses(ours, &logv1.Assignment{Devices: []*logv1.Device{{Address: "0000:01:00.0,x"}}}); err == nil {
+	if _, err := deviceAddresses(owned, &logv1.Assignment{Devices: []*logv1.Device{{Address: "0000:01:00.0,x"}}}); err == nil {
 		t.Error("a strange address was taken")
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/blixard/blixard/vmm/storage"
 )
 
-// preparing tracks the Nix runners that this host keeps ready for VMs on other hosts. Each Prepare
+// preparations tracks the Nix runners that this host keeps ready for VMs on other hosts. Each Prepare
 // has the full list, and replaces the previous one.
-type preparing struct {
+type preparations struct {
 	stop  context.CancelFunc
 	done  chan struct{}
 	ready map[string]string // store path by uid, as last reported
@@ -33,16 +33,16 @@ func (h *Host) startPrepare(list []*logv1.Preparation) {
 	if h.cfg.Nix == nil {
 		return
 	}
-	p := &h.preparing
+	p := &h.preparations
 	before := p.done
 	if p.stop != nil {
 		p.stop()
 	}
 	ctx, cancel := context.WithCancel(h.ctx)
 	p.stop, p.done = cancel, make(chan struct{})
-	over := p.done
+	done := p.done
 	h.workers.Go(func() {
-		defer close(over)
+		defer close(done)
 		if before != nil {
 			<-before
 		}
@@ -58,9 +58,9 @@ func (h *Host) prepareRunners(ctx context.Context, list []*logv1.Preparation) {
 		}
 	}
 	have := map[string]string{}
-	for name, paths := range h.cfg.Nix.Holding() {
-		uid, ours := strings.CutPrefix(name, preparedPrefix)
-		if !ours {
+	for name, paths := range h.cfg.Nix.Roots() {
+		uid, owned := strings.CutPrefix(name, preparedPrefix)
+		if !owned {
 			continue
 		}
 		path := wanted[uid].GetRunner().GetStorePath()
@@ -70,7 +70,7 @@ func (h *Host) prepareRunners(ctx context.Context, list []*logv1.Preparation) {
 		} else {
 			paths = nil
 		}
-		h.warnIfError("failed to release a prepared build", h.cfg.Nix.Hold(name, paths...))
+		h.warnIfError("failed to release a prepared build", h.cfg.Nix.SetRoots(name, paths...))
 	}
 	for {
 		h.reportPrepared(have)
@@ -84,7 +84,7 @@ func (h *Host) prepareRunners(ctx context.Context, list []*logv1.Preparation) {
 				return
 			}
 			if err == nil {
-				err = h.cfg.Nix.Hold(preparedPrefix+uid, r.StorePath)
+				err = h.cfg.Nix.SetRoots(preparedPrefix+uid, r.StorePath)
 			}
 			if err != nil {
 				h.warnIfError("failed to prepare a build", err)
@@ -107,19 +107,19 @@ func (h *Host) prepareRunners(ctx context.Context, list []*logv1.Preparation) {
 
 // reportPrepared reports the prepared runners, if they have changed.
 func (h *Host) reportPrepared(have map[string]string) {
-	p := &h.preparing
+	p := &h.preparations
 	same := p.ready != nil && len(p.ready) == len(have)
 	all := []*logv1.Prepared{}
-	said := map[string]string{}
+	ready := map[string]string{}
 	for uid, path := range have {
-		said[uid] = path
+		ready[uid] = path
 		same = same && p.ready[uid] == path
 		all = append(all, &logv1.Prepared{Uid: uid, StorePath: path})
 	}
 	if same {
 		return
 	}
-	p.ready = said
+	p.ready = ready
 	slices.SortFunc(all, func(a, b *logv1.Prepared) int { return strings.Compare(a.Uid, b.Uid) })
 	h.sendObservation(vmm.Observed{Prepared: all})
 }

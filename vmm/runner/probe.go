@@ -25,9 +25,9 @@ func (h *Host) runProbe(a vmm.Action) {
 	timeout := time.Duration(a.Health.GetTimeoutMs()) * time.Millisecond
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
-	pulse, begun := newPulse(), time.Now()
+	meter, start := newStallMeter(), time.Now()
 	err := h.agents.CheckHealth(ctx, a.Health, filepath.Join(h.paths.runOf(a.Instance.UID), driver.AgentSocket))
-	stood := pulse.stopAndMeasure()
+	stall := meter.stopAndMeasure()
 	if h.ctx.Err() != nil {
 		return // the host is closing
 	}
@@ -36,7 +36,7 @@ func (h *Host) runProbe(a vmm.Action) {
 		if d.Err = err.Error(); errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
 			d.Err = fmt.Sprintf("no answer within %s", timeout)
 		}
-		d.Unknown = guestconn.CausedByHost(err) || stood > timeout/4 || h.wasPausedSince(a.Instance.UID, begun)
+		d.Unknown = guestconn.CausedByHost(err) || stall > timeout/4 || h.wasPausedSince(a.Instance.UID, start)
 	}
 	h.sendObservation(vmm.Observed{Done: []vmm.Done{d}})
 }
@@ -69,21 +69,21 @@ func (s *pauseTracker) pausedSince(t time.Time) bool {
 	return s.active || s.changedAt.After(t)
 }
 
-// pulse measures how long the daemon stalls, because it is stopped, gets no CPU or the machine
+// stallMeter measures how long the daemon stalls, because it is stopped, gets no CPU or the machine
 // sleeps.
-type pulse struct {
+type stallMeter struct {
 	done         chan struct{}
 	longestStall chan time.Duration
 }
 
-const pulseInterval = 20 * time.Millisecond
+const stallSampleInterval = 20 * time.Millisecond
 
-func newPulse() *pulse {
-	p := &pulse{make(chan struct{}), make(chan time.Duration, 1)}
+func newStallMeter() *stallMeter {
+	p := &stallMeter{make(chan struct{}), make(chan time.Duration, 1)}
 	go func() {
-		t := time.NewTicker(pulseInterval)
+		t := time.NewTicker(stallSampleInterval)
 		defer t.Stop()
-		most, last := time.Duration(0), time.Now()
+		limit, last := time.Duration(0), time.Now()
 		for {
 			ended := false
 			select {
@@ -92,9 +92,9 @@ func newPulse() *pulse {
 				ended = true
 			}
 			now := time.Now()
-			most, last = max(most, now.Sub(last)-pulseInterval), now
+			limit, last = max(limit, now.Sub(last)-stallSampleInterval), now
 			if ended {
-				p.longestStall <- most
+				p.longestStall <- limit
 				return
 			}
 		}
@@ -103,7 +103,7 @@ func newPulse() *pulse {
 }
 
 // stopAndMeasure ends the measurement, and returns the longest stall.
-func (p *pulse) stopAndMeasure() time.Duration {
+func (p *stallMeter) stopAndMeasure() time.Duration {
 	close(p.done)
 	return <-p.longestStall
 }

@@ -17,17 +17,17 @@ import (
 func TestGuestWithoutTimerIsReset(t *testing.T) {
 	t.Parallel()
 	b := newGuestBench(t)
-	if b.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver).Machine.KVM {
+	if b.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver).Machine().KVM {
 		t.Skip("with KVM Linux needs to measure nothing")
 	}
 	for try := uint64(1); try <= 3; try++ {
 		i := newInstance(fmt.Sprint("starved-", try), 1)
 		b.must(vmm.Start, i, b.imageVM(i.UID, "loglevel=7 blixard.tick=50ms"))
 		f, err := driver.ReadProcessTree(b.h.paths.runOf(i.UID))
-		if err != nil || len(f.ListPIDs()) == 0 {
+		if err != nil || len(f.PIDs()) == 0 {
 			t.Fatal(f, err)
 		}
-		qemu := f.ListPIDs()[0]
+		qemu := f.PIDs()[0]
 		b.awaitConsole(i.UID, "APIC: Switch to symmetric I/O mode")
 		for begin := time.Now(); !strings.Contains(b.readConsole(i.UID), "smpboot: Max logical") && time.Since(begin) < 30*time.Second; {
 			syscall.Kill(qemu, syscall.SIGSTOP)

@@ -26,10 +26,10 @@ type record struct {
 	RunGeneration uint32           `json:"runGeneration"`
 	Hypervisor    logv1.Hypervisor `json:"hypervisor"`
 	// SpecGeneration identifies the spec that the instance was started with.
-	SpecGeneration uint32 `json:"specGeneration,omitempty"`
-	Bound          bound  `json:"bound"`
+	SpecGeneration uint32       `json:"specGeneration,omitempty"`
+	Lease          leaseBinding `json:"bound"`
 	// Nix holds the runners of a Nix VM. A VM that was built but never started has attempt 0.
-	Nix *built `json:"nix,omitempty"`
+	Nix *nixRunners `json:"nix,omitempty"`
 	// Plugs is the number of taps that may exist: see package links.
 	Plugs int `json:"plugs,omitempty"`
 	// Volumes lists the volumes that the instance may have open.
@@ -38,7 +38,7 @@ type record struct {
 	User *shim.User `json:"user,omitempty"`
 	// Next is the target of an unconfirmed Rebind. The instance has either Bound or Next, and only its
 	// shim can tell which.
-	Next *bound `json:"next,omitempty"`
+	Next *leaseBinding `json:"next,omitempty"`
 	// PendingMs is the longest lease of all unconfirmed Rebinds.
 	PendingMs uint32 `json:"pendingMs,omitempty"`
 	// Incoming marks a migration target, whose guest must not run here yet.
@@ -59,10 +59,10 @@ type record struct {
 	Copies map[string]string `json:"copies,omitempty"`
 	// Name is the VM's name.
 	Name string `json:"name,omitempty"`
-	// Written lists the drives that a live migration copies.
-	Written []string `json:"written,omitempty"`
-	// From is the source node of an Incoming instance.
-	From uint64 `json:"from,omitempty"`
+	// WritableDrives lists the drives that a live migration copies.
+	WritableDrives []string `json:"written,omitempty"`
+	// SourceNode is the source node of an Incoming instance.
+	SourceNode uint64 `json:"from,omitempty"`
 	// Machine is the reviver's machineName, if the driver supports snapshots.
 	Machine string `json:"machine,omitempty"`
 	// BootMiB is the boot memory of a guest with a balloon. MemoryMiB is the guest's size at the last
@@ -74,8 +74,8 @@ type record struct {
 	Restoring uint64 `json:"restoring,omitempty"`
 	// Restored is the index of the newest restore whose guest may have run.
 	Restored uint64 `json:"restored,omitempty"`
-	// Untold is the VM's name while the guest needs a resync, and otherwise empty: see inform.go.
-	Untold string `json:"untold,omitempty"`
+	// ResyncName is the VM's name while the guest needs a resync, and otherwise empty: see inform.go.
+	ResyncName string `json:"untold,omitempty"`
 	// Warm is set if the guest starts from its saved boot. Warming is set until that boot is loaded.
 	Warm    bool `json:"warm,omitempty"`
 	Warming bool `json:"warming,omitempty"`
@@ -83,18 +83,18 @@ type record struct {
 	Exit *vmm.Exit `json:"exit,omitempty"`
 	// Boot is the host's boot id at the start, and is cleared when the exit is recorded.
 	Boot string `json:"boot,omitempty"`
-	// Untried is set if no earlier attempt has run on this host. Once Exit is set, Untried covers this
+	// NeverRan is set if no earlier attempt has run on this host. Once Exit is set, Untried covers this
 	// attempt too: both are written together, by a daemon that has watched the whole attempt.
-	Untried bool `json:"untried,omitempty"`
+	NeverRan bool `json:"untried,omitempty"`
 }
 
 // neverRun reports whether a VM that is not alive has never run on this host.
 func (r *record) neverRun() bool {
-	return r.Instance.Attempt == 0 || r.Untried && r.Exit != nil && slices.Contains([]string{driver.StartFailed, driver.PortTaken, driver.BootFailed}, r.Exit.Reason)
+	return r.Instance.Attempt == 0 || r.NeverRan && r.Exit != nil && slices.Contains([]string{driver.StartFailed, driver.PortTaken, driver.BootFailed}, r.Exit.Reason)
 }
 
-// bound is the lease that limits how long an instance may run.
-type bound struct {
+// leaseBinding is the lease that limits how long an instance may run.
+type leaseBinding struct {
 	Lease logv1.LeaseClass `json:"lease"`
 	Ms    uint32           `json:"ms,omitempty"`
 	// Epoch of the page, and its path.
@@ -135,15 +135,15 @@ func readRecord(dir string) (*record, error) {
 // because a Rebind from this or an earlier daemon may still arrive.
 func (r *record) reconcileLease(state shim.State) {
 	if r.Next != nil && r.Next.Page == state.Page {
-		r.Bound, r.Next = *r.Next, nil
+		r.Lease, r.Next = *r.Next, nil
 	}
-	if r.Bound.Page == state.Page {
+	if r.Lease.Page == state.Page {
 		return
 	}
 	// The page is not in the record. Assuming the loosest lease is safe.
-	r.Bound = bound{Lease: logv1.LeaseClass_LEASE_CLASS_NONE}
+	r.Lease = leaseBinding{Lease: logv1.LeaseClass_LEASE_CLASS_NONE}
 	if state.Page != "" {
-		r.Bound = bound{logv1.LeaseClass_LEASE_CLASS_LONG, pageMs(state.Page), state.Host.Epoch, state.Page}
+		r.Lease = leaseBinding{logv1.LeaseClass_LEASE_CLASS_LONG, pageMs(state.Page), state.Host.Epoch, state.Page}
 	}
 }
 
@@ -155,4 +155,12 @@ func pageMs(path string) uint32 {
 		return 0
 	}
 	return uint32(ns / 1e6)
+}
+
+// String returns the record's instance. The receiver may be nil.
+func (r *record) String() string {
+	if r == nil {
+		return "nothing"
+	}
+	return r.Instance.String()
 }

@@ -76,7 +76,7 @@ func TestGuestThatRanIsNotReportedAsNeverRun(t *testing.T) {
 			r.must(vmm.Start, i, r.vm(i.UID, "exit=1"))
 			r.awaitReady(i)
 			run := r.h.paths.runOf(i.UID)
-			if err := os.WriteFile(filepath.Join(run, driver.QemuLog), []byte("qemu: warning\n"), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(run, "qemu.log"), []byte("qemu: warning\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			if watched && r.awaitDown(i).NeverRun {

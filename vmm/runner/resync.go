@@ -3,16 +3,25 @@ package runner
 import (
 	"context"
 	"path/filepath"
+	"time"
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
-	"github.com/blixard/blixard/vmm/guestconn"
 )
+
+// A guest cannot detect that it was restored from saved memory. The clock is behind, and all guests
+// from one snapshot generate the same random numbers. So the host sends the agent the time, a random
+// seed and the VM's identity as soon as the guest runs. This resync runs outside the VM's queue, may
+// be repeated, and is skipped without an agent. A guest is also resynced after a pause, to correct
+// its clock.
+
+// resyncTimeout is how long a resync waits for the agent.
+const resyncTimeout = 30 * time.Second
 
 // resyncAfterPause schedules a resync, because the guest's clock stopped during the pause.
 func (v *vm) resyncAfterPause() {
-	if v.rec.Untold == "" && v.rec.Name != "" {
-		v.rec.Untold = v.rec.Name
+	if v.rec.ResyncName == "" && v.rec.Name != "" {
+		v.rec.ResyncName = v.rec.Name
 		v.saveRecord()
 	}
 	v.resyncGuest()
@@ -20,22 +29,22 @@ func (v *vm) resyncAfterPause() {
 
 // resyncGuest starts a pending resync in the background, if the guest is running.
 func (v *vm) resyncGuest() {
-	if v.rec.Untold == "" || v.resyncing || !v.ready || v.paused {
+	if v.rec.ResyncName == "" || v.resyncing || !v.ready || v.paused {
 		return
 	}
 	v.resyncing = true
-	told, i := v.rec.Untold, v.rec.Instance
+	name, i := v.rec.ResyncName, v.rec.Instance
 	v.h.workers.Go(func() {
-		ctx, cancel := context.WithTimeout(v.h.ctx, guestconn.ResyncTimeout)
+		ctx, cancel := context.WithTimeout(v.h.ctx, resyncTimeout)
 		defer cancel()
-		step, err := v.h.agents.NotifyRestored(ctx, filepath.Join(v.paths.Run, driver.AgentSocket), agent.Restored{Name: told, UID: i.UID, Attempt: uint64(i.Attempt)})
+		step, err := v.h.agents.NotifyRestored(ctx, filepath.Join(v.paths.Run, driver.AgentSocket), agent.Restored{Name: name, UID: i.UID, Attempt: uint64(i.Attempt)})
 		if v.h.ctx.Err() != nil {
 			return // the next daemon repeats the resync
 		}
 		v.q.push(func() {
 			v.resyncing = false
 			switch {
-			case v.rec == nil || v.rec.Untold == "":
+			case v.rec == nil || v.rec.ResyncName == "":
 				return
 			case v.rec.Instance != i:
 				v.resyncGuest() // a newer instance needs its own resync
@@ -48,7 +57,7 @@ func (v *vm) resyncGuest() {
 			default:
 				v.h.cfg.Log.Info("set the clock of a paused or restored guest", "vm", i, "step", step)
 			}
-			v.rec.Untold = ""
+			v.rec.ResyncName = ""
 			v.saveRecord()
 		})
 	})

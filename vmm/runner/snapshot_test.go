@@ -2,8 +2,10 @@ package runner
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,11 +16,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/driver/cloudhv"
-	"github.com/blixard/blixard/vmm/driver/firecracker"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
-	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -71,7 +71,7 @@ func testSnapshot(t *testing.T, r rig) {
 	if r.agent {
 		chance = append(chance, r.awaitResync(i, "vm-c-snap"))
 	}
-	if _, err := os.Stat(filepath.Join(r.h.paths.stateOf(i.UID), storage.DisksBefore)); err == nil {
+	if _, err := os.Stat(filepath.Join(r.h.paths.stateOf(i.UID), disksBefore)); err == nil {
 		t.Error("the disks from before are still there")
 	}
 
@@ -137,12 +137,12 @@ func testSnapshot(t *testing.T, r rig) {
 
 	r.sendAction(vmm.Action{ID: 999, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 49, UIDs: []string{"1-50"}}})
 	r.awaitObserved("a list from before it", func(o vmm.Observed) bool { return o.Kept == 49 && o.Missing == nil })
-	if _, _, err := storage.ReadManifest(r.h.paths.snapshotOf("1-50")); err != nil {
+	if _, _, err := storage.ReadManifest(r.h.snapshots.Dir("1-50")); err != nil {
 		t.Error("a list from before it was taken has removed it:", err)
 	}
 	r.sendAction(vmm.Action{ID: 1000, Verb: vmm.KeepSnapshots, Host: r.hostEpoch(), Keep: &vmm.KeepList{Generation: 1, Revision: 70, UIDs: []string{"1-60"}}})
 	r.awaitObserved("its end, and what is missing", func(o vmm.Observed) bool { return o.Kept == 70 && slices.Equal(o.Missing, []string{"1-60"}) })
-	if left, _ := os.ReadDir(r.h.paths.snapshotsDir()); len(left) != 0 {
+	if left, _ := os.ReadDir(r.h.snapshots.Dir("")); len(left) != 0 {
 		t.Errorf("left %v", left)
 	}
 	i.Attempt++
@@ -181,7 +181,7 @@ func (r rig) awaitResync(i shim.Instance, name string) string {
 	}
 	for end := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) { // the record must show the resync as done
 		rec, err := readRecord(r.h.paths.stateOf(i.UID))
-		if err == nil && rec.Untold == "" {
+		if err == nil && rec.ResyncName == "" {
 			break
 		}
 		if time.Now().After(end) {
@@ -232,8 +232,8 @@ var savers = []struct {
 	memory string // path of the memory file in a snapshot
 }{
 	{"qemu", qemuRig, storage.MemoryFile},
-	{"cloud-hypervisor", cloudRig, storage.VMFolder + "/memory-ranges"},
-	{"firecracker", firecrackerRig, storage.VMFolder + "/" + firecracker.FirecrackerMemory},
+	{"cloud-hypervisor", cloudRig, storage.VMDir + "/memory-ranges"},
+	{"firecracker", firecrackerRig, storage.VMDir + "/" + "memory"},
 }
 
 // The snapshot fails, and the guest continues.
@@ -273,7 +273,7 @@ func (b *bench) takeSnapshot(i shim.Instance, a *logv1.Assignment) error {
 // assertNoSnapshot checks that the snapshot directory is empty.
 func (b *bench) assertNoSnapshot() {
 	b.t.Helper()
-	if left, _ := os.ReadDir(b.h.paths.snapshotsDir()); len(left) != 0 {
+	if left, _ := os.ReadDir(b.h.snapshots.Dir("")); len(left) != 0 {
 		b.t.Errorf("left %v", left)
 	}
 }
@@ -310,7 +310,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 			r.writeDiskWord(i.UID, "own")
 			r.must(vmm.Kill, i, nil)
 			r.awaitExit(i, driver.Killed)
-			dir := r.h.paths.snapshotOf("1-50")
+			dir := r.h.snapshots.Dir("1-50")
 			m, _, err := storage.ReadManifest(dir)
 			if err != nil {
 				t.Fatal(err)
@@ -319,7 +319,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 				t.Helper()
 				other := *m
 				change(&other)
-				if err := storage.WriteManifest(dir, &other); err != nil {
+				if err := vmdir.WriteJSON(dir, storage.ManifestName, &other); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -351,7 +351,7 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 			flip()
 			r.assertRestoreFails(&i, a, "is damaged")
 			flip()
-			if err := storage.VerifyChecksums(t.Context(), dir, m); err != nil {
+			if err := m.Verify(t.Context(), dir); err != nil {
 				t.Fatal(err)
 			}
 			// The checksums match, but the hypervisor cannot load the memory.
@@ -418,7 +418,7 @@ func TestHypervisorFailureLeavesNoSnapshot(t *testing.T) {
 			r.awaitExit(i, driver.Killed)
 			r.assertRestoreFails(&i, a, "can't load its guest")
 			// The state file has another version, which the manifest does not show.
-			state := filepath.Join(r.h.paths.snapshotOf("1-50"), storage.VMFolder, map[string]string{"firecracker": firecracker.FirecrackerState}[s.name])
+			state := filepath.Join(r.h.snapshots.Dir("1-50"), storage.VMDir, map[string]string{"firecracker": "state"}[s.name])
 			if s.name == "cloud-hypervisor" {
 				state = filepath.Join(state, "state.json")
 			}
@@ -464,13 +464,13 @@ func TestSnapshotHasDisksOfRunningSpec(t *testing.T) {
 	if err := r.takeSnapshot(i, b); err != nil {
 		t.Fatal(err)
 	}
-	m, _, err := storage.ReadManifest(r.h.paths.snapshotOf("1-50"))
+	m, _, err := storage.ReadManifest(r.h.snapshots.Dir("1-50"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var names []string
 	for _, f := range m.Files {
-		if name, ok := inFolder(f.Name, storage.DisksFolder); ok {
+		if name, ok := strings.CutPrefix(f.Name, storage.DisksDir+"/"); ok {
 			names = append(names, name)
 		}
 	}
@@ -509,22 +509,20 @@ func TestFakesRejectInvalidSnapshotRequests(t *testing.T) {
 				t.Fatal(err)
 			}
 			at := httpvm.Client{Socket: filepath.Join(r.h.paths.runOf(i.UID), driver.APISocket)}
-			save, load := cloudhv.Control{Client: at}.SaveSnapshot, cloudhv.Control{Client: at}.LoadSnapshot
-			if s.name == "firecracker" {
-				save = firecracker.Control{Client: at}.SaveSnapshot
-				load = func(ctx context.Context, dir string) error {
-					file := filepath.Join(t.TempDir(), "order")
-					order := fmt.Sprintf(`{"snapshot_path":"%[1]s/state","mem_backend":{"backend_type":"File","backend_path":"%[1]s/memory"}}`, dir)
-					if err := os.WriteFile(file, []byte(order), 0o600); err != nil {
-						return err
-					}
-					return firecracker.Control{Client: at}.LoadMemory(ctx, file)
+			put := func(path, body string) func(context.Context, string) error {
+				return func(ctx context.Context, dir string) error {
+					return at.Call(ctx, http.MethodPut, path, json.RawMessage(strings.ReplaceAll(body, "DIR", dir)), nil)
 				}
+			}
+			save, load := put("/api/v1/vm.snapshot", `{"destination_url":"file://DIR"}`), put("/api/v1/vm.restore", `{"source_url":"file://DIR"}`)
+			if s.name == "firecracker" {
+				save = put("/snapshot/create", `{"snapshot_type":"Full","snapshot_path":"DIR/state","mem_file_path":"DIR/memory"}`)
+				load = put("/snapshot/load", `{"snapshot_path":"DIR/state","mem_backend":{"backend_type":"File","backend_path":"DIR/memory"}}`)
 			}
 			refused := func(err error, word string) {
 				t.Helper()
-				var why *httpvm.Refusal
-				if !errors.As(err, &why) || !strings.Contains(why.Text, word) {
+				var why *httpvm.Error
+				if !errors.As(err, &why) || !strings.Contains(why.Message, word) {
 					t.Errorf("%v, want %q", err, word)
 				}
 			}
@@ -542,46 +540,18 @@ func TestFakesRejectInvalidSnapshotRequests(t *testing.T) {
 	}
 }
 
-// Disks are matched by serial, and taps by order. Unknown fields are preserved, and a mismatch is an
-// error.
-func TestRewriteConfigReplacesPaths(t *testing.T) {
-	b := driver.Boot{Kernel: "/k2", Initrd: "/i2", Disks: []storage.Disk{{Name: "b", Path: "/2/b"}, {Name: "a", Path: "/2/a"}}, NICs: []network.NIC{{Tap: "t2"}}}
-	got, err := cloudhv.RewriteConfig(b, []byte(`{"payload":{"kernel":"/k1","initramfs":"/i1","cmdline":"c","more":1},"cpus":{"boot_vcpus":1},
-		"memory":{"size":12345678901234567},"disks":[{"path":"/1/a","serial":"a","id":"_disk0"},{"path":"/1/b","serial":"b"}],"net":[{"tap":"t1","mac":"m"}],"vsock":null}`))
-	const want = `{"cpus":{"boot_vcpus":1},"disks":[{"id":"_disk0","path":"/2/a","serial":"a"},{"path":"/2/b","serial":"b"}],` +
-		`"memory":{"size":12345678901234567},"net":[{"mac":"m","tap":"t2"}],"payload":{"cmdline":"c","initramfs":"/i2","kernel":"/k2","more":1},"vsock":null}`
-	if err != nil || string(got) != want {
-		t.Errorf("%s, %v", got, err)
-	}
-	for text, word := range map[string]string{
-		`{"payload":{},"net":[{"tap":"t"}]}`:                                                    "0 entries in disks",
-		`{"payload":{},"disks":[{"serial":"a"},{"serial":"x"}],"net":[{"tap":"t"}]}`:            `the disk "x"`,
-		`{"payload":{},"disks":[{"serial":"a"},{}],"net":[{"tap":"t"}]}`:                        "serial",
-		`{"payload":{},"disks":[{"serial":"a"},{"serial":"b"}],"net":null}`:                     "0 entries in net",
-		`{"disks":[{"serial":"a"},{"serial":"b"}],"net":[{"tap":"t"}]}`:                         "payload",
-		`{"payload":{},"disks":[{"serial":"a"},{"serial":"b"},{"serial":"b"}],"net":[{"t":1}]}`: "3 entries in disks",
-	} {
-		if got, err := cloudhv.RewriteConfig(b, []byte(text)); err == nil || !strings.Contains(err.Error(), word) {
-			t.Errorf("%s: %s, %v", text, got, err)
-		}
-	}
-}
-
 // updateChecksums rewrites a snapshot's manifest to match its current files.
 func (b *bench) updateChecksums(t *testing.T, uid string) {
 	t.Helper()
-	dir := b.h.paths.snapshotOf(uid)
+	dir := b.h.snapshots.Dir(uid)
 	m, _, err := storage.ReadManifest(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(filepath.Join(dir, storage.ManifestFile)); err != nil {
+	if err := os.Remove(filepath.Join(dir, storage.ManifestName)); err != nil {
 		t.Fatal(err)
 	}
-	if m.Files, err = storage.ChecksumFiles(t.Context(), dir); err != nil {
-		t.Fatal(err)
-	}
-	if err := storage.WriteManifest(dir, m); err != nil {
+	if err := m.Seal(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -610,7 +580,7 @@ func TestStopLeavesNoPartialSnapshot(t *testing.T) {
 	if e := r.awaitExit(i, driver.Exited); e.Code != 0 {
 		t.Error(e)
 	}
-	left, _ := os.ReadDir(r.h.paths.snapshotsDir())
+	left, _ := os.ReadDir(r.h.snapshots.Dir(""))
 	if err != "" && len(left) != 0 || err == "" && len(left) != 1 {
 		t.Errorf("%q, and there is %v", err, left)
 	}

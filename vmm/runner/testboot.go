@@ -2,7 +2,6 @@ package runner
 
 import (
 	"context"
-	"errors"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver/qemu"
@@ -14,25 +13,20 @@ import (
 // output of the console. The host is nil on a node that runs no VMs: the guest is then emulated.
 func BootKernel(ctx context.Context, h *Host, kernel, initrd []byte) (string, error) {
 	m := testMachine(h)
-	user := testUser(h, m.Program)
-	console, err := m.BootOnce(ctx, user, kernel, initrd)
-	if errors.Is(err, qemu.ErrBootHangs) && !m.KVM { // see bootWatch
-		return m.BootOnce(ctx, user, kernel, initrd)
-	}
-	return console, err
+	return m.TestBoot(ctx, testUser(h, m.Program), kernel, initrd)
 }
 
 func testUser(h *Host, program string) *shim.User {
 	if h == nil || h.users == nil {
 		return nil
 	}
-	return h.withAccess(h.users.LastUser(), program, false)
+	return h.withAccess(h.users.Last(), program, false)
 }
 
 func testMachine(h *Host) qemu.Machine {
 	if h != nil {
 		if q, ok := h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver); ok {
-			return q.Machine
+			return q.Machine()
 		}
 	}
 	khz, _ := tsc.KHz() // without it, the guest measures the frequency

@@ -81,7 +81,7 @@ func (h *Host) Usage() (all []Usage) {
 
 // addProcesses adds the usage of all processes of a VM to u.
 func (u *Usage) addProcesses(fs procfs.FS, f driver.ProcessTree) {
-	for _, pid := range f.ListPIDs() {
+	for _, pid := range f.PIDs() {
 		p, err := fs.Proc(pid)
 		if err != nil {
 			continue // it has just ended

@@ -14,12 +14,11 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/driver/cloudhv"
-	"github.com/blixard/blixard/vmm/driver/firecracker"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // hypervisorSockets are the sockets that hypervisors listen on.
@@ -36,13 +35,8 @@ func (h *Host) findUsers() (why string, err error) {
 	case os.Geteuid() != 0:
 		return "", errors.New("--vm-users: only root can run VMs as other users; remove it, or start the daemon as root")
 	}
-	if h.users, err = isolate.ParseUsers(h.cfg.Users); err != nil {
+	if h.users, err = isolate.NewUsers(h.cfg.Users, h.cfg.StateDir); err != nil {
 		return "", err
-	}
-	h.users.ScanOwners = func() (map[uint32]bool, error) { return isolate.OwnersIn(h.cfg.StateDir) }
-	var st unix.Stat_t
-	if err := unix.Stat(isolate.KVMDevice, &st); err == nil && st.Mode&0o060 == 0o060 && st.Gid != 0 {
-		h.users.KVM = []uint32{st.Gid}
 	}
 	if err = h.checkUsers(); err == nil {
 		return "", nil
@@ -57,52 +51,38 @@ func (h *Host) findUsers() (why string, err error) {
 
 // checkUsers returns why hypervisors can't run as h.users, as in some containers.
 func (h *Host) checkUsers() error {
+	last := h.users.Last()
 	f, err := os.CreateTemp(h.paths.trashDir(), "user")
 	if err == nil { // a full disk must not decide this
-		if err := errors.Join(os.Remove(f.Name()), f.Chown(int(h.users.Last), int(h.users.GID)), f.Close()); err != nil {
-			return fmt.Errorf("the users %s can't own files here: %w", h.users.Text, err)
+		if err := errors.Join(os.Remove(f.Name()), f.Chown(int(last.UID), int(last.GID)), f.Close()); err != nil {
+			return fmt.Errorf("the users %s can't own files here: %w", h.users, err)
 		}
 	}
 	if h.hasPIDNamespaces {
 		return nil
 	}
-	if u := h.withAccess(h.users.LastUser(), "", h.links.Able() == nil); shimproc.NeedsMounts(u) {
+	if u := h.withAccess(last, "", h.links.Check() == nil); shimproc.NeedsMounts(u) {
 		return fmt.Errorf("other users can't open %s, and the daemon can't create namespaces", strings.Join(append(u.Paths, u.Devices...), ", "))
 	}
 	return nil
 }
 
-// withAccess returns u with the paths and devices that its hypervisor needs, and can't open.
+// withAccess returns u with the paths and devices that its hypervisor needs on this host.
 func (h *Host) withAccess(u shim.User, program string, taps bool) *shim.User {
-	paths := []string{filepath.Dir(h.cfg.StateDir), h.cfg.RunRoot}
-	if real, err := filepath.EvalSymlinks(program); err == nil && program != "" {
-		paths = append(paths, program, filepath.Join(real, "../../share/qemu"), filepath.Join(real, "../../lib"))
-	}
-	for _, path := range paths {
-		if real, err := filepath.EvalSymlinks(path); err == nil && (isolate.HasClosedParent(path, &u) || isolate.HasClosedParent(real, &u)) {
-			u.Paths = append(u.Paths, path)
-		}
-	}
-	if h.hasKVM && shimproc.Denies(isolate.KVMDevice, &u, unix.R_OK|unix.W_OK) {
-		u.Devices = append(u.Devices, isolate.KVMDevice)
-	}
-	if taps && shimproc.Denies(isolate.TunDevice, &u, unix.R_OK|unix.W_OK) {
-		u.Devices = append(u.Devices, isolate.TunDevice)
-	}
-	return &u
+	return isolate.WithAccess(u, isolate.Needs{Dirs: []string{filepath.Dir(h.cfg.StateDir), h.cfg.RunRoot}, Program: program, KVM: h.hasKVM, Taps: taps})
 }
 
 // userFor returns the user for an assignment's hypervisor, or nil if it gets no dedicated user. Nix
 // VMs have the microvm user, plain programs run as the daemon, and PCI passthrough needs root.
-func (v *vm) userFor(a *logv1.Assignment, had *shim.User) (*shim.User, error) {
+func (v *vm) userFor(a *logv1.Assignment, previous *shim.User) (*shim.User, error) {
 	if v.h.users == nil || a.GetSpec().GetImage() == nil || len(a.GetSpec().GetDevices()) > 0 {
 		return nil, nil
 	}
-	return v.h.users.AssignUser(v.uid, had)
+	return v.h.users.Assign(v.uid, previous)
 }
 
-// placeWithUser returns the instance's paths, together with its user.
-func (v *vm) placeWithUser() driver.Dir {
+// dirWithUser returns the instance's paths, together with its user.
+func (v *vm) dirWithUser() driver.Dir {
 	p := v.paths
 	p.User = v.rec.User
 	return p
@@ -117,10 +97,10 @@ func (v *vm) placeWithUser() driver.Dir {
 //
 // For a VM without a dedicated user, the function only removes the socket directory and jail of the
 // previous attempt. reclaimDisks takes the disks back after the exit.
-func (v *vm) grantFileAccess(a vmm.Action, jailed bool) error {
-	p := v.placeWithUser()
+func (v *vm) grantFileAccess(a vmm.Action, c driver.Command) error {
+	p := v.dirWithUser()
 	own := filepath.Join(p.Run, driver.HypervisorDir)
-	if err := errors.Join(os.RemoveAll(own), p.ResetJail(jailed)); err != nil {
+	if err := errors.Join(os.RemoveAll(own), p.ResetJail(c.Jailed)); err != nil {
 		return err
 	}
 	if p.User == nil {
@@ -132,7 +112,7 @@ func (v *vm) grantFileAccess(a vmm.Action, jailed bool) error {
 	}
 	for _, name := range hypervisorSockets {
 		path := filepath.Join(p.Run, name)
-		if err := storage.RemoveStale(p.Run, name); err != nil {
+		if err := hostfs.RemoveStale(p.Run, name); err != nil {
 			return err
 		}
 		if err := os.Symlink(filepath.Join(driver.HypervisorDir, name), path); err != nil {
@@ -141,21 +121,22 @@ func (v *vm) grantFileAccess(a vmm.Action, jailed bool) error {
 	}
 	// Private files. The directories stay with root, so the hypervisor cannot replace a file with a
 	// symlink.
-	files, err := filepath.Glob(filepath.Join(p.State, "disks", "*.raw"))
+	files, err := filepath.Glob(storage.DiskPath(p.State, "*"))
 	if err != nil {
 		return err
 	}
-	for _, name := range []string{filepath.Join(p.Run, firecracker.ConfigFile), filepath.Join(p.Run, driver.QemuConfig), filepath.Join(p.State, driver.KernelFile), filepath.Join(p.State, driver.ProgramFile)} {
-		if storage.Exists(name) {
+	for _, name := range []string{filepath.Join(p.State, driver.KernelFile), filepath.Join(p.State, driver.ProgramFile)} {
+		if hostfs.Exists(name) {
 			files = append(files, name)
 		}
 	}
+	files = append(files, c.ConfigFiles...)
 	var shared []string
 	for _, o := range storage.VolumesOf(a.Assignment) {
 		if o.Writes {
-			files = append(files, v.h.volumes.DiskOf(o.Volume))
+			files = append(files, v.h.volumes.DiskPath(o.Volume))
 		} else {
-			shared = append(shared, v.h.volumes.DiskOf(o.Volume))
+			shared = append(shared, v.h.volumes.DiskPath(o.Volume))
 		}
 	}
 	// Read-only files, which other VMs may also use.
@@ -171,22 +152,19 @@ func (v *vm) grantFileAccess(a vmm.Action, jailed bool) error {
 		shared = append(shared, path)
 	}
 	if a.Restore.GetMemory() {
-		saved, err := filepath.Glob(filepath.Join(v.h.paths.snapshotOf(a.Restore.Uid), storage.VMFolder, "*"))
+		saved, err := filepath.Glob(filepath.Join(v.h.snapshots.Dir(a.Restore.Uid), storage.VMDir, "*"))
 		if err != nil {
 			return err
 		}
 		shared = append(shared, saved...)
-		if machine := filepath.Join(p.Run, cloudhv.RestoreDir, cloudhv.CloudConfig); storage.Exists(machine) {
-			files = append(files, machine)
-		}
 	}
 	for _, f := range files {
-		if err := errors.Join(storage.SetOwnerAndMode(f, p.User.UID, p.User.GID, 0o600), v.h.allowTraversal(p.User.GID, f)); err != nil {
+		if err := errors.Join(hostfs.SetOwnerAndMode(f, p.User.UID, p.User.GID, 0o600), v.h.allowTraversal(p.User.GID, f)); err != nil {
 			return err
 		}
 	}
 	for _, f := range shared {
-		if err := errors.Join(storage.SetOwnerAndMode(f, 0, p.User.GID, 0o440), v.h.allowTraversal(p.User.GID, f)); err != nil {
+		if err := errors.Join(hostfs.SetOwnerAndMode(f, 0, p.User.GID, 0o440), v.h.allowTraversal(p.User.GID, f)); err != nil {
 			return err
 		}
 	}
@@ -201,7 +179,7 @@ func (v *vm) reclaimDisks() {
 	}
 	disks, err := filepath.Glob(storage.DiskPath(v.paths.State, "*"))
 	for _, file := range disks {
-		err = errors.Join(err, storage.ReclaimFile(file))
+		err = errors.Join(err, hostfs.ReclaimFile(file))
 	}
 	v.h.warnIfError("failed to change the owner of the disks of a stopped VM", err)
 }
@@ -216,7 +194,7 @@ func (h *Host) allowTraversal(gid uint32, path string) error {
 		}
 		switch {
 		case st.Mode&0o001 != 0 || st.Gid == gid && st.Mode&0o010 != 0:
-		case storage.IsWithin(dir, filepath.Dir(h.cfg.StateDir)) || storage.IsWithin(dir, h.cfg.RunRoot):
+		case hostfs.IsWithin(dir, filepath.Dir(h.cfg.StateDir)) || hostfs.IsWithin(dir, h.cfg.RunRoot):
 			if err := errors.Join(os.Lchown(dir, int(st.Uid), int(gid)), os.Chmod(dir, fs.FileMode(st.Mode&0o700|0o010))); err != nil {
 				return err
 			}

@@ -15,45 +15,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/shim"
 )
-
-func TestEachVMGetsOwnUser(t *testing.T) {
-	for _, bad := range []string{"0-5", "9-3", "root", "no-such-user-here", "1-4294967295", "5-"} {
-		if u, err := isolate.ParseUsers(bad); err == nil {
-			t.Errorf("%s: %+v", bad, u)
-		}
-	}
-	u, err := isolate.ParseUsers("200-202")
-	if err != nil {
-		t.Fatal(err)
-	}
-	of := func(uid string, had *shim.User) *shim.User {
-		t.Helper()
-		user, err := u.AssignUser(uid, had)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return user
-	}
-	a, b, c := of("a", nil), of("b", nil), of("c", nil)
-	if a.UID == b.UID || b.UID == c.UID || a.UID == c.UID || a.GID != 200 || c.UID > 202 {
-		t.Errorf("%+v %+v %+v", a, b, c)
-	}
-	if again := of("b", b); again.UID != b.UID {
-		t.Errorf("another user at the next start: %+v", again)
-	}
-	if d := of("d", nil); d.UID < 200 || d.UID > 202 { // more VMs than users
-		t.Errorf("%+v", d)
-	}
-	u.ReleaseUser("d")
-	u.ReleaseUser("b")
-	if e := of("e", &shim.User{UID: 9}); e.UID != b.UID {
-		t.Errorf("the one that is free is %d, not %d", b.UID, e.UID)
-	}
-}
 
 func TestUserGetsOnlyItsPathsAndDevices(t *testing.T) {
 	t.Parallel()
@@ -62,7 +26,7 @@ func TestUserGetsOnlyItsPathsAndDevices(t *testing.T) {
 	}
 	dir := t.TempDir()
 	shell := func(u *shim.User, script string) (string, error) {
-		out, err := qemu.OutputAs(u, exec.Command("/bin/sh", "-ec", "cd "+dir+"; "+script))
+		out, err := isolate.OutputAs(u, exec.Command("/bin/sh", "-ec", "cd "+dir+"; "+script))
 		return string(out), err
 	}
 	if out, err := shell(nil, `umask 022; mkdir -p home/data disk/run; echo a >home/data/a; echo b >disk/run/b; echo c >home/secret
@@ -91,7 +55,7 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	if f := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }).Facts; f.Isolation.Users != testUsers {
 		t.Errorf("facts %v", f.Isolation)
 	}
-	b.cfg.Users = "" // like an older daemon
+	b.cfg.Users = ""
 	b.reopenHost()
 	a, i := b.imageVM("1-5", "blixard.tick=50ms"), newInstance("1-5", 1)
 	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 1}}
@@ -121,25 +85,25 @@ func TestHypervisorUserAccessesOnlyOwnFiles(t *testing.T) {
 	if u := hypervisorUser(t, b.h.paths.runOf("1-6")); u == uid || u == 0 {
 		t.Errorf("two VMs run as %d", u)
 	}
-	may := func(path string, want bool, mode uint32) {
+	disposal := func(path string, want bool, mode uint32) {
 		t.Helper()
-		if can := accessAs(uid, 262144, path, mode) == nil; can != want {
-			t.Errorf("user %d may %s: %v", uid, path, can)
+		if ok := accessAs(uid, 262144, path, mode) == nil; ok != want {
+			t.Errorf("user %d may %s: %v", uid, path, ok)
 		}
 	}
-	may(filepath.Join(state, "disks", "data.raw"), true, unix.R_OK|unix.W_OK)
-	may(filepath.Join(run, driver.HypervisorDir), true, unix.W_OK)
+	disposal(filepath.Join(state, "disks", "data.raw"), true, unix.R_OK|unix.W_OK)
+	disposal(filepath.Join(run, driver.HypervisorDir), true, unix.W_OK)
 	for _, path := range []string{
 		run, state, filepath.Join(run, "lock"), filepath.Join(run, "start.json"), filepath.Join(run, "shim.json"),
 		filepath.Join(run, "shim.sock"), filepath.Join(state, recordFile), b.h.paths.leasesDir(), b.cfg.StateDir,
 		filepath.Join(b.h.paths.runOf("1-6"), driver.HypervisorDir),
 	} {
-		may(path, false, unix.W_OK)
+		disposal(path, false, unix.W_OK)
 	}
 	for _, path := range []string{
 		filepath.Join(b.h.paths.stateOf("1-6"), "console.log"), filepath.Join(b.h.paths.runOf("1-6"), driver.QMPSocket), filepath.Join(state, recordFile),
 	} {
-		may(path, false, unix.R_OK)
+		disposal(path, false, unix.R_OK)
 	}
 	for _, dir := range []string{b.cfg.RunRoot, b.cfg.StateDir} {
 		if st, err := os.Stat(dir); err != nil || st.Mode()&0o007 != 0 && dir == b.cfg.RunRoot {

@@ -10,15 +10,11 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"sync"
 	"time"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/guestconn"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -28,110 +24,18 @@ import (
 //	next start: same key  ──► the saved boot is resumed and resynced
 //	            otherwise ──► cold start
 //
-//	STATE/boots/<boot of this host>/<uid>/manifest.json   with the key
-//	STATE/boots/<boot of this host>/<uid>/memory
-//
 // The key covers everything that the memory depends on: QEMU's arguments and version, the CPU, and
 // the digests of the kernel, initrd and disks. The arguments include the VM's name, uid and
-// addresses, so a saved boot belongs to one VM and is removed with it. Saved boots are an LRU cache.
-// A host reboot clears the cache, because the host's kernel may have changed.
+// addresses, so a saved boot belongs to one VM and is removed with it. See storage.Boots.
 //
 // For the cluster, a warm start is a normal start, with the same action, lease and shim.
 
 // warmAgentTimeout is how long to wait for the guest's agent before a boot is saved.
 var warmAgentTimeout = 2 * time.Minute
 
-// boots is the cache of saved boots.
-type boots struct {
-	dir string
-	mu  sync.Mutex // held while a boot is renamed or removed
-}
-
-func (l layout) bootsDir() string { return filepath.Join(l.state, "boots") }
-
-func (b *boots) dirOf(uid string) string { return filepath.Join(b.dir, uid) }
-
-// openCache removes saved boots that are incomplete, from an earlier host boot, or of VMs that are
-// not in uids.
-func (b *boots) openCache(all, boot string, uids []string) error {
-	b.dir = filepath.Join(all, boot)
-	if err := os.MkdirAll(b.dir, 0o700); err != nil {
-		return err
-	}
-	err := keepOnly(all, map[string]bool{boot: true})
-	here := map[string]bool{}
-	for _, uid := range uids {
-		_, lost := os.Lstat(filepath.Join(b.dirOf(uid), storage.ManifestFile))
-		here[uid] = lost == nil
-	}
-	return errors.Join(err, keepOnly(b.dir, here))
-}
-
-func keepOnly(dir string, keep map[string]bool) (err error) {
-	entries, err := os.ReadDir(dir)
-	for _, e := range entries {
-		if !keep[e.Name()] {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
-		}
-	}
-	return err
-}
-
-// commitBoot renames tmp to a VM's saved boot, and evicts the least recently used boot if the cache
-// is full.
-func (b *boots) commitBoot(tmp, uid string) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if err := errors.Join(os.RemoveAll(b.dirOf(uid)), os.Rename(tmp, b.dirOf(uid))); err != nil {
-		return err
-	}
-	entries, err := os.ReadDir(b.dir)
-	if err != nil {
-		return err
-	}
-	var list []vmm.Boot
-	for _, e := range entries {
-		st, err := os.Lstat(filepath.Join(b.dir, e.Name(), storage.ManifestFile))
-		if err == nil && filepath.Ext(e.Name()) != storage.NewSuffix {
-			list = append(list, vmm.Boot{UID: e.Name(), Used: st.ModTime().UnixNano()})
-		}
-	}
-	if oldest := vmm.BootToEvict(list, uid, vmm.MostBoots); oldest != "" {
-		return os.RemoveAll(b.dirOf(oldest))
-	}
-	return nil
-}
-
-// lookupBoot verifies a VM's saved boot, marks it as used and returns its directory. The result is
-// "" if no boot has this key.
-func (b *boots) lookupBoot(ctx context.Context, uid, key string) (string, error) {
-	dir := b.dirOf(uid)
-	m, _, err := storage.ReadManifest(dir)
-	if errors.Is(err, storage.ErrNoSnapshot) {
-		return "", nil
-	}
-	if err == nil && m.Key != key {
-		return "", nil
-	}
-	if err == nil {
-		err = storage.VerifyChecksums(ctx, dir, m)
-	}
-	if err != nil {
-		return "", err
-	}
-	now := time.Now()
-	return dir, os.Chtimes(filepath.Join(dir, storage.ManifestFile), now, now)
-}
-
-func (b *boots) removeBoot(uid string) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return os.RemoveAll(b.dirOf(uid))
-}
-
 // forgetBoot removes the VM's saved boot, if there is one.
 func (v *vm) forgetBoot() {
-	if err := v.h.boots.removeBoot(v.uid); err != nil {
+	if err := v.h.boots.Remove(v.uid); err != nil {
 		v.h.cfg.Log.Warn("failed to remove a saved boot", "vm", v.uid, "err", err)
 	}
 }
@@ -149,9 +53,9 @@ func canStartWarm(a vmm.Action) bool {
 // cold, and its boot is saved later.
 func (v *vm) prepareWarm(ctx context.Context, d driver.Driver, a vmm.Action, c driver.Command) (driver.Command, error) {
 	v.pendingBootKey = ""
-	r, can := d.(driver.Restorer)
-	rc, comes := d.(driver.Receiver)
-	if !canStartWarm(a) || !can || !comes || v.rec.Machine == "" {
+	r, ok := d.(driver.Restorer)
+	rc, canReceive := d.(driver.Receiver)
+	if !canStartWarm(a) || !ok || !canReceive || v.rec.Machine == "" {
 		if !a.Assignment.GetSpec().GetWarm() {
 			v.forgetBoot()
 		}
@@ -163,9 +67,9 @@ func (v *vm) prepareWarm(ctx context.Context, d driver.Driver, a vmm.Action, c d
 	}
 	ctx, cancel := v.withCancel(ctx, &v.stopStart)
 	defer cancel()
-	dir, err := v.h.boots.lookupBoot(ctx, v.uid, key)
+	dir, err := v.h.boots.Lookup(ctx, v.uid, key)
 	if ctx.Err() != nil {
-		return c, storage.ErrSuperseded
+		return c, vmm.ErrSuperseded
 	}
 	if err != nil {
 		v.h.cfg.Log.Warn("can't use a saved boot; starting the VM cold", "vm", a.Instance, "err", err)
@@ -175,8 +79,8 @@ func (v *vm) prepareWarm(ctx context.Context, d driver.Driver, a vmm.Action, c d
 		v.pendingBootKey = key
 		return c, nil
 	}
-	v.rec.Warm, v.rec.Warming, v.rec.Untold = true, true, a.Assignment.GetName()
-	return rc.PrepareIncoming(ctx, v.placeWithUser(), a.Instance, c)
+	v.rec.Warm, v.rec.Warming, v.rec.ResyncName = true, true, a.Assignment.GetName()
+	return rc.PrepareIncoming(v.dirWithUser(), c)
 }
 
 // variableArguments are arguments that differ between equal starts. Each daemon measures the
@@ -209,14 +113,14 @@ func (v *vm) resumeSavedBoot(ctx context.Context, a vmm.Action) error {
 	load, cancel := v.withCancel(ctx, &v.stopStart)
 	defer cancel()
 	err := errors.New("its hypervisor does not support saved boots")
-	if s, can := v.session.(driver.Saver); can {
-		err = s.LoadMemory(load, v.h.boots.dirOf(v.uid))
+	if s, ok := v.session.(driver.Saver); ok {
+		err = s.LoadMemory(load, v.h.boots.Dir(v.uid))
 	}
 	if v.h.ctx.Err() != nil {
 		return v.h.ctx.Err() // the host is closing: the next daemon checks the instance
 	}
 	if err == nil && load.Err() != nil {
-		err = storage.ErrSuperseded
+		err = vmm.ErrSuperseded
 	}
 	if err == nil { // from here on, a later daemon resumes the paused guest
 		r := *v.rec
@@ -227,11 +131,11 @@ func (v *vm) resumeSavedBoot(ctx context.Context, a vmm.Action) error {
 	}
 	if err != nil {
 		v.killed = true
-		if end := v.killInstance(context.WithoutCancel(ctx), a.Instance); end != nil {
-			return errors.Join(err, end)
+		if killErr := v.killInstance(context.WithoutCancel(ctx), a.Instance); killErr != nil {
+			return errors.Join(err, killErr)
 		}
 		if load.Err() != nil {
-			return v.failStart(driver.StartFailed, storage.ErrSuperseded)
+			return v.failStart(driver.StartFailed, vmm.ErrSuperseded)
 		}
 		v.h.cfg.Log.Warn("failed to resume a VM from its saved boot; starting it cold", "vm", a.Instance, "err", err)
 		v.forgetBoot()
@@ -272,21 +176,9 @@ func (v *vm) saveBootWhenUp() {
 	v.h.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, warmAgentTimeout)
 		defer cancel()
-		for {
-			ask, done := context.WithTimeout(ctx, guestconn.AgentCallTimeout)
-			err := v.h.agents.Ping(ask, filepath.Join(v.paths.Run, driver.AgentSocket))
-			done()
-			if err == nil {
-				break
-			}
-			if ctx.Err() != nil || shims.Dead(v.paths.Run) {
-				v.h.cfg.Log.Info("the boot of a VM is not saved, because no guest agent has responded", "vm", i, "err", err)
-				return
-			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(guestconn.AgentRetry):
-			}
+		if err := v.h.agents.WaitUntilUp(ctx, filepath.Join(v.paths.Run, driver.AgentSocket), v.mayBeAlive); err != nil {
+			v.h.cfg.Log.Info("the boot of a VM is not saved, because no guest agent has responded", "vm", i, "err", err)
+			return
 		}
 		v.q.push(func() {
 			if m, err := v.saveBoot(i, key); err != nil {
@@ -302,29 +194,17 @@ func (v *vm) saveBootWhenUp() {
 // paused or is migrating.
 func (v *vm) saveBoot(i shim.Instance, key string) (*storage.Manifest, error) {
 	v.checkExit()
-	s, can := v.session.(driver.Saver)
-	if !v.alive || v.rec.Instance != i || !can || !v.ready || v.paused || v.leaving != nil || v.rec.Incoming || v.rec.HandedOver != 0 {
+	s, ok := v.session.(driver.Saver)
+	if !v.alive || v.rec.Instance != i || !ok || !v.ready || v.paused || v.sending != nil || v.rec.Incoming || v.rec.HandedOver != 0 {
 		return nil, nil
 	}
 	ctx, cancel := v.withCancel(v.h.ctx, &v.stopSave)
 	defer cancel()
-	b := &v.h.boots
-	tmp := b.dirOf(v.uid) + storage.NewSuffix
-	defer os.RemoveAll(tmp)
-	// No space is reserved for saved boots, so use at most a quarter of the free space.
-	if err := storage.CheckFreeSpace(b.dir, 4*int64(max(v.rec.BootMiB, 1))<<20); err != nil {
-		return nil, err
-	}
 	m := &storage.Manifest{Instance: i, Hypervisor: v.rec.Hypervisor, Version: v.h.versions[v.rec.Hypervisor], Machine: v.rec.Machine, Key: key}
-	err := v.saveGuest(ctx, s, &logv1.VMSpec{}, tmp, m)
-	if err == nil {
-		m.Files, err = storage.ChecksumFiles(ctx, tmp)
-	}
-	if err == nil {
-		err = storage.WriteManifest(tmp, m)
-	}
-	if err == nil {
-		err = b.commitBoot(tmp, v.uid)
-	}
-	return m, err
+	return m, v.h.boots.Save(v.uid, v.rec.BootMiB, func(dir string) error {
+		if err := v.saveGuest(ctx, s, 0, dir, m); err != nil {
+			return err
+		}
+		return m.Seal(ctx, dir)
+	})
 }

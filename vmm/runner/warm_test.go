@@ -1,7 +1,9 @@
 package runner
 
 import (
+	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -23,7 +25,7 @@ import (
 func (b *bench) awaitSavedBoot(uid string) *storage.Manifest {
 	b.t.Helper()
 	for end := time.Now().Add(waitTimeout); ; time.Sleep(20 * time.Millisecond) {
-		if m, _, err := storage.ReadManifest(b.h.boots.dirOf(uid)); err == nil {
+		if m, _, err := storage.ReadManifest(b.h.boots.Dir(uid)); err == nil {
 			return m
 		}
 		if time.Now().After(end) {
@@ -66,14 +68,16 @@ func TestWarmStartResumesSavedBoot(t *testing.T) {
 	r.reopenHost()
 	r.awaitReport("warm still", i, func(v vmm.Report) bool { return v.Ready && v.Warm })
 	end()
-	r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver).Machine.TSCKHz += 10 // two measurements can differ
+	machine := r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver).Machine()
+	machine.TSCKHz += 10 // two measurements can differ
+	r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU] = qemu.New(machine, r.h.cfg.Log)
 	start(true)
 	if again := r.awaitResync(i, "vm-c-warm"); again == chance {
 		t.Error("two starts draw alike:", again)
 	}
 	end()
 
-	memory := filepath.Join(r.h.boots.dirOf(i.UID), storage.MemoryFile)
+	memory := filepath.Join(r.h.boots.Dir(i.UID), storage.MemoryFile)
 	b, err := os.ReadFile(memory)
 	if err != nil {
 		t.Fatal(err)
@@ -82,24 +86,14 @@ func TestWarmStartResumesSavedBoot(t *testing.T) {
 	if err := os.WriteFile(memory, b[:len(b)/2], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	broken := *m
-	broken.Files = nil
-	all, err := storage.ChecksumFiles(t.Context(), r.h.boots.dirOf(i.UID))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, f := range all {
-		if f.Name == storage.MemoryFile {
-			broken.Files = append(broken.Files, f)
-		}
-	}
-	if err := storage.WriteManifest(r.h.boots.dirOf(i.UID), &broken); err != nil {
+	broken, dir := *m, r.h.boots.Dir(i.UID)
+	if err := errors.Join(os.Remove(filepath.Join(dir, storage.ManifestName)), broken.Seal(t.Context(), dir)); err != nil {
 		t.Fatal(err)
 	}
 	start(false)
 	end()
 	r.must(vmm.Remove, i, nil)
-	if left, _ := os.ReadDir(r.h.boots.dir); len(left) != 0 {
+	if left, _ := os.ReadDir(r.h.boots.Dir("")); len(left) != 0 {
 		t.Errorf("left %v", left)
 	}
 }
@@ -116,7 +110,7 @@ func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 	r.must(vmm.Kill, i, nil)
 	r.awaitExit(i, driver.Killed)
 	kept := t.TempDir()
-	if err := os.CopyFS(kept, os.DirFS(r.h.boots.dirOf(i.UID))); err != nil {
+	if err := os.CopyFS(kept, os.DirFS(r.h.boots.Dir(i.UID))); err != nil {
 		t.Fatal(err)
 	}
 	at := r.h.paths.stateOf(i.UID)
@@ -155,8 +149,8 @@ func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 		}
 	}
 	i.Attempt++
-	_ = os.RemoveAll(r.h.boots.dirOf(i.UID)) // the second start above has removed the saved boot
-	if err := os.CopyFS(r.h.boots.dirOf(i.UID), os.DirFS(kept)); err != nil {
+	_ = os.RemoveAll(r.h.boots.Dir(i.UID)) // the second start above has removed the saved boot
+	if err := os.CopyFS(r.h.boots.Dir(i.UID), os.DirFS(kept)); err != nil {
 		t.Fatal(err)
 	}
 	r.must(vmm.Start, i, a)
@@ -174,20 +168,18 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 	if err := os.WriteFile(disk, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d := &qemu.Driver{Machine: qemu.Machine{Program: "qemu"}}
+	machine := qemu.Machine{Program: "qemu"}
 	image := &logv1.Image{Kernel: &logv1.Artifact{Digest: "k"}, Initrd: &logv1.Artifact{Digest: "i"}, Disks: []*logv1.Disk{{Name: "seed", ReadOnly: true, Source: &logv1.Artifact{Digest: "d"}}}}
 	b := driver.Boot{Name: "web", Instance: shim.Instance{UID: "1-9", Attempt: 1}, VCPUs: 1, MemoryMiB: 128, Kernel: "/k", Image: &logv1.Image{Cmdline: "a"}}
+	b.Dir.Run = t.TempDir()
 	key := func() string {
 		t.Helper()
-		argv, err := d.Machine.BuildArgv(b)
+		d := qemu.New(machine, slog.New(slog.DiscardHandler))
+		c, err := d.PrepareCommand(t.Context(), b)
 		if err != nil {
 			t.Fatal(err)
 		}
 		a := vmm.Action{Instance: b.Instance, Assignment: &logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: image}}}}
-		c := driver.Command{Argv: argv}
-		if err := qemu.MoveKernelArgs(&c, filepath.Join(v.paths.State, driver.QemuConfig)); err != nil {
-			t.Fatal(err)
-		}
 		k, err := v.bootKey(d, a, c)
 		if err != nil {
 			t.Fatal(err)
@@ -216,7 +208,7 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 		{"disk's file", func() { _ = os.Chtimes(disk, time.Time{}, time.Unix(1, 0)) }},
 		{"version", func() { h.versions[logv1.Hypervisor_HYPERVISOR_QEMU] = "9.0" }},
 		{"machine", func() { b.Q35 = true }},
-		{"accelerator", func() { d.Machine.KVM = true }},
+		{"accelerator", func() { machine.KVM = true }},
 	} {
 		c.change()
 		k := key()
@@ -224,88 +216,6 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 			t.Errorf("the key after another %s is that after another %s", c.what, same)
 		}
 		seen[k] = c.what
-	}
-}
-
-// The cache evicts the least recently used boot, and never returns one that is damaged or has
-// another key. Opening it removes stale and incomplete boots.
-func TestSavedBootsAreBounded(t *testing.T) {
-	all := t.TempDir()
-	b := &boots{}
-	if err := b.openCache(all, "today", nil); err != nil {
-		t.Fatal(err)
-	}
-	keep := func(uid string, age time.Duration) {
-		t.Helper()
-		tmp := b.dirOf(uid) + storage.NewSuffix
-		if err := os.Mkdir(tmp, 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := storage.WriteManifest(tmp, &storage.Manifest{Key: uid}); err != nil {
-			t.Fatal(err)
-		}
-		when := time.Now().Add(-age)
-		if err := os.Chtimes(filepath.Join(tmp, storage.ManifestFile), when, when); err != nil {
-			t.Fatal(err)
-		}
-		if err := b.commitBoot(tmp, uid); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for n := range vmm.MostBoots {
-		keep(fmt.Sprintf("1-%d", n), time.Hour-time.Duration(n)*time.Minute)
-	}
-	if dir, err := b.lookupBoot(t.Context(), "1-0", "1-0"); dir == "" || err != nil {
-		t.Fatal(dir, err)
-	}
-	if dir, err := b.lookupBoot(t.Context(), "1-1", "another"); dir != "" || err != nil {
-		t.Error("used with another key:", dir, err)
-	}
-	if err := os.WriteFile(filepath.Join(b.dirOf("1-4"), storage.MemoryFile), []byte("tick"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	all4, err := storage.ChecksumFiles(t.Context(), b.dirOf("1-4"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	whole := &storage.Manifest{Key: "1-4", Files: all4[len(all4)-1:]}
-	if whole.Files[0].Name != storage.MemoryFile {
-		t.Fatal(whole.Files)
-	}
-	if err := storage.WriteManifest(b.dirOf("1-4"), whole); err != nil {
-		t.Fatal(err)
-	}
-	if dir, err := b.lookupBoot(t.Context(), "1-4", "1-4"); dir == "" || err != nil {
-		t.Error(dir, err)
-	}
-	if err := os.WriteFile(filepath.Join(b.dirOf("1-4"), storage.MemoryFile), []byte("tock"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if dir, err := b.lookupBoot(t.Context(), "1-4", "1-4"); dir != "" || err == nil {
-		t.Error("a damaged one is used:", dir)
-	}
-	keep("1-99", 0)
-	for uid, want := range map[string]bool{"1-0": true, "1-1": false, "1-2": true, "1-99": true} {
-		if _, err := os.Stat(b.dirOf(uid)); (err == nil) != want {
-			t.Errorf("%s is kept: %t", uid, !want)
-		}
-	}
-	if err := os.Mkdir(b.dirOf("1-0")+storage.NewSuffix, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Remove(filepath.Join(b.dirOf("1-3"), storage.ManifestFile)); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.MkdirAll(filepath.Join(all, "yesterday", "1-0"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	b = &boots{}
-	if err := b.openCache(all, "today", []string{"1-0", "1-3"}); err != nil {
-		t.Fatal(err)
-	}
-	left, _ := filepath.Glob(filepath.Join(all, "*", "*"))
-	if len(left) != 1 || left[0] != b.dirOf("1-0") {
-		t.Errorf("left %v", left)
 	}
 }
 

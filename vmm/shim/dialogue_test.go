@@ -27,11 +27,11 @@ func TestDialogues(t *testing.T) {
 		var m Machine
 		var got strings.Builder
 		for _, line := range strings.Split(strings.TrimSuffix(string(want), "\n"), "\n") {
-			said, heard := strings.CutPrefix(line, "> ")
+			output, heard := strings.CutPrefix(line, "> ")
 			switch {
 			case heard:
 				fmt.Fprintln(&got, line)
-				now, in := parseInput(t, strings.Fields(said))
+				now, in := parseInput(t, strings.Fields(output))
 				for _, out := range m.Step(now, in) {
 					fmt.Fprintln(&got, "  "+formatOutput(out))
 				}

@@ -78,36 +78,12 @@ func (l Log) validate() error {
 // program can outlive a killed init.
 type Steps struct {
 	Before  [][]string `json:"before,omitempty"`
-	Beside  Programs   `json:"beside,omitempty"`
+	Beside  [][]string `json:"beside,omitempty"`
 	Sockets []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
 	Stop    []string   `json:"stop,omitempty"`
 	Seconds uint32     `json:"seconds,omitempty"` // default: 60
 	// Input is an existing FIFO that becomes the standard input of the program.
 	Input string `json:"input,omitempty"`
-}
-
-// Programs run at the same time. In JSON, a single program is a flat list of strings, as older
-// shims require.
-type Programs [][]string
-
-// MarshalJSON writes a single program in the flat form.
-func (p Programs) MarshalJSON() ([]byte, error) {
-	if len(p) == 1 {
-		return json.Marshal(p[0])
-	}
-	return json.Marshal([][]string(p))
-}
-
-// UnmarshalJSON reads both forms.
-func (p *Programs) UnmarshalJSON(b []byte) error {
-	var one []string
-	if err := json.Unmarshal(b, &one); err == nil {
-		if *p = nil; len(one) > 0 {
-			*p = Programs{one}
-		}
-		return nil
-	}
-	return json.Unmarshal(b, (*[][]string)(p))
 }
 
 // Self as the first word of a step, or of Argv where there are Steps, is the shim's own

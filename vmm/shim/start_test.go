@@ -1,10 +1,8 @@
 package shim
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -92,26 +90,5 @@ func TestStartRejectsInvalidFields(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-// A single program is encoded in the form that older shims read.
-func TestPrograms(t *testing.T) {
-	for text, p := range map[string]Programs{
-		`{"beside":["/a","b"]}`:          {{"/a", "b"}},
-		`{"beside":[["/a","b"],["/c"]]}`: {{"/a", "b"}, {"/c"}},
-		`{}`:                             nil,
-	} {
-		b, err := json.Marshal(Steps{Beside: p})
-		if err != nil || string(b) != text {
-			t.Errorf("%v is %s, not %s (%v)", p, b, text, err)
-		}
-		var s Steps
-		if err := json.Unmarshal([]byte(text), &s); err != nil || !reflect.DeepEqual(s.Beside, p) {
-			t.Errorf("%s is %v (%v)", text, s.Beside, err)
-		}
-	}
-	if err := json.Unmarshal([]byte(`{"beside":"/a"}`), new(Steps)); err == nil {
-		t.Error("a word alone is a list of programs")
 	}
 }

@@ -20,14 +20,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A directory is copied as a stream of VolumeData. Each entry is a header, and a file continues with
 // chunks and a checksum. An end with the number of entries follows the last one. Subdirectories
 // are shares of the guest, so owners, modes and extended attributes are kept.
 
-// WriteDirectory writes a directory to a stream. verify is called before the end is written.
-func WriteDirectory(ctx context.Context, dir string, w io.Writer, verify func() error) error {
+// SendDirectory writes a directory to a stream. verify is called before the end is written.
+func SendDirectory(ctx context.Context, dir string, w io.Writer, verify func() error) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
@@ -91,14 +92,14 @@ func sendEntry(ctx context.Context, root *os.Root, name string, send func(*logv1
 	if info.IsDir() {
 		return send(headerOnly)
 	}
-	sum, err := SendFile(ctx, f, header, send)
+	sum, err := sendFile(ctx, f, header, send)
 	if err != nil {
 		return err
 	}
 	if now, err := f.Stat(); err != nil || now.Size() != info.Size() || !now.ModTime().Equal(info.ModTime()) {
 		return errors.Join(errors.New("the file was written during the copy"), err)
 	}
-	return send(sum.EndMessage())
+	return send(sum.endMessage())
 }
 
 func readExtendedAttributes(f *os.File) (list []*logv1.ExtendedAttribute, err error) {
@@ -123,9 +124,9 @@ func readExtendedAttributes(f *os.File) (list []*logv1.ExtendedAttribute, err er
 	return list, nil
 }
 
-// ReadDirectory fills an empty directory from a stream of writeDirectory, and syncs it. The files at
+// ReceiveDirectory fills an empty directory from a stream of SendDirectory, and syncs it. The files at
 // the top are given to the user of the hypervisor, whose id differs between hosts.
-func ReadDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
+func ReceiveDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
@@ -151,7 +152,7 @@ func ReadDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 		}
 		h := part.GetHeader()
 		if h.GetAttributes() == nil {
-			return fmt.Errorf("%w: the header of entry %d is missing", ErrDisk, entries+1)
+			return fmt.Errorf("%w: the header of entry %d is missing", ErrTransfer, entries+1)
 		}
 		switch kind := h.Attributes.Mode & unix.S_IFMT; {
 		case kind == unix.S_IFDIR:
@@ -168,7 +169,7 @@ func ReadDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 			return fmt.Errorf("%.200s: %w", h.Name, err)
 		}
 	}
-	return SyncDir(dir)
+	return hostfs.SyncDir(dir)
 }
 
 func createEntry(root *os.Root, h *logv1.VolumeHeader, next func() (*logv1.VolumeData, error)) error {

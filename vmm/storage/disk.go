@@ -13,13 +13,26 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/storage/artifact"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
+// Disk is a disk image that a hypervisor attaches to its guest.
+type Disk struct {
+	Name, Path string
+	ReadOnly   bool
+	Format     string // raw or qcow2
+	Bytes      int64  // as the guest sees it
+	// Limits in bytes and operations per second; 0 is unlimited.
+	BytesPerSecond, OpsPerSecond uint64
+}
+
+// ErrDiskFull means that the host has no space for a disk or a volume.
 var ErrDiskFull = errors.New("not enough disk space for a disk of the VM: free space on the host")
 
 // DiskPath returns the path of a VM's own disk.
-func DiskPath(state, name string) string { return filepath.Join(state, "disks", name+".raw") }
+func DiskPath(state, name string) string { return filepath.Join(state, DisksDir, name+".raw") }
 
+// CheckDisk validates a disk's name and size.
 func CheckDisk(d *logv1.Disk) error {
 	ok := len(d.Name) >= 1 && len(d.Name) <= 20
 	for _, c := range []byte(d.Name) {
@@ -54,9 +67,9 @@ func CheckSpaceForImage(state string, image *logv1.Image) error {
 	return nil
 }
 
-// MakeDisk atomically creates a VM's own disk. An existing disk holds the VM's data, and is only
+// CreateDisk atomically creates a VM's own disk. An existing disk holds the VM's data, and is only
 // grown. With a nil store, the disk stays empty for a migration to fill.
-func MakeDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) (err error) {
+func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) (err error) {
 	path := DiskPath(state, d.Name)
 	defer func() {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
@@ -134,7 +147,7 @@ func copyArtifact(ctx context.Context, store *artifact.Store, to *os.File, diges
 		n, err := io.ReadFull(from, buf)
 		for i := 0; i < n; i += 64 << 10 {
 			piece := buf[i:min(n, i+64<<10)]
-			if isAllZero(piece) {
+			if hostfs.IsZero(piece) {
 				continue
 			}
 			if _, err := to.WriteAt(piece, at+int64(i)); err != nil {
@@ -149,13 +162,4 @@ func copyArtifact(ctx context.Context, store *artifact.Store, to *os.File, diges
 			return err
 		}
 	}
-}
-
-type Disk struct {
-	Name, Path string
-	ReadOnly   bool
-	Format     string // raw or qcow2
-	Bytes      int64  // as the guest sees it
-	// Limits in bytes and operations per second; 0 is unlimited.
-	BytesPerSecond, OpsPerSecond uint64
 }

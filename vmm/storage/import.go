@@ -12,6 +12,7 @@ import (
 	"github.com/lima-vm/go-qcow2reader/image/qcow2"
 
 	"github.com/blixard/blixard/vmm/storage/diskimage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // errBackingFile can't happen: Recognise has refused the image.
@@ -41,12 +42,12 @@ func unpackImage(ctx context.Context, from, to *os.File, size int64) (bool, erro
 	if err != nil && !errors.Is(err, io.EOF) {
 		return false, err
 	}
-	holds, err := diskimage.Recognise(head[:n])
-	if err != nil || holds == 0 {
+	virtualSize, err := diskimage.Recognise(head[:n])
+	if err != nil || virtualSize == 0 {
 		return false, err
 	}
-	if size < int64(holds) {
-		return true, fmt.Errorf("%w: the image holds a disk of %d MiB, and size_mib is %d", diskimage.ErrRefused, (holds+1<<20-1)>>20, size>>20)
+	if size < int64(virtualSize) {
+		return true, fmt.Errorf("%w: the image holds a disk of %d MiB, and size_mib is %d", diskimage.ErrRefused, (virtualSize+1<<20-1)>>20, size>>20)
 	}
 	st, err := from.Stat()
 	if err != nil {
@@ -61,7 +62,7 @@ func unpackImage(ctx context.Context, from, to *os.File, size int64) (bool, erro
 	if err != nil {
 		return true, fmt.Errorf("%w: read the qcow2 image: %w", diskimage.ErrRefused, err)
 	}
-	return true, copyImage(ctx, img, to, int64(holds))
+	return true, copyImage(ctx, img, to, int64(virtualSize))
 }
 
 // copyImage copies the non-zero extents of an image.
@@ -91,7 +92,7 @@ func copyImage(ctx context.Context, img image.Image, to *os.File, size int64) (e
 		if _, err := io.ReadFull(io.NewSectionReader(img, at, int64(len(piece))), piece); err != nil {
 			return fmt.Errorf("%w: read the qcow2 image at %d: %w", diskimage.ErrRefused, at, err)
 		}
-		if !isAllZero(piece) {
+		if !hostfs.IsZero(piece) {
 			if _, err := to.WriteAt(piece, at); err != nil {
 				return err
 			}

@@ -18,26 +18,26 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// Left-behind files are data that no VM uses on this host and that no user has deleted:
+const (
+	leftoverFile = "left.json"
+	leftoverData = "data"
+)
+
+// ErrLeftover reports that a left-behind disk cannot be used or deleted.
+var ErrLeftover = errors.New("the left-behind disk can't be used")
+
+// Leftovers are the left-behind files of this host: data that no VM uses here, and that no user has
+// deleted:
 //
 //	STATE/left/<id>/left.json   which disk of which VM it was, and why it is here
-//	STATE/left/<id>/data        the disk, or the folder
+//	STATE/left/<id>/data        the disk, or the directory
 //
 // Two more kinds stay where they are, and are listed with them: volumes that the cluster
 // does not know, and snapshots that were taken after the backup from which the cluster was
-// restored. Only DeleteLeft deletes any of them.
-
-const (
-	leftFile = "left.json"
-	leftData = "data"
-)
-
-// ErrLeft reports that a left-behind disk cannot be used or deleted.
-var ErrLeft = errors.New("the left-behind disk can't be used")
-
-// Leftovers manages the left-behind files of this host.
+// restored. Only Delete deletes any of them.
 type Leftovers struct {
 	root, trash string
 	log         *slog.Logger
@@ -46,12 +46,13 @@ type Leftovers struct {
 	mu          sync.Mutex // held while a disk is attached or deleted
 }
 
+// NewLeftovers returns the left-behind files below the directory state.
 func NewLeftovers(state, trash string, log *slog.Logger, v *Volumes, s *Snapshots) *Leftovers {
 	return &Leftovers{root: filepath.Join(state, "left"), trash: trash, log: log, volumes: v, snapshots: s}
 }
 
-// LeftRecord is left.json.
-type LeftRecord struct {
+// Leftover describes a left-behind disk, and is stored as left.json.
+type Leftover struct {
 	VM     string    `json:"vm"`
 	VMUID  string    `json:"vmUid"`
 	Disk   string    `json:"disk"`
@@ -61,38 +62,41 @@ type LeftRecord struct {
 	Time   time.Time `json:"time"`
 }
 
-// LeaveBehind moves a file or directory to the left-behind files.
-func (l *Leftovers) LeaveBehind(path string, r LeftRecord) error {
-	r.Time, r.Bytes = time.Now().UTC(), Usage(path)
-	id := ShortHash(10, r.VMUID, r.Disk, r.UID, r.Time.String())
+// Add moves a file or directory to the left-behind files.
+func (l *Leftovers) Add(path string, r Leftover) error {
+	r.Time, r.Bytes = time.Now().UTC(), hostfs.Usage(path)
+	id := hostfs.ShortHash(10, r.VMUID, r.Disk, r.UID, r.Time.String())
 	dir := filepath.Join(l.root, id)
-	tmp := dir + NewSuffix
+	tmp := dir + tempSuffix
 	if err := os.MkdirAll(tmp, 0o700); err != nil {
 		return err
 	}
-	if err := vmdir.WriteJSON(tmp, leftFile, r); err != nil {
+	if err := vmdir.WriteJSON(tmp, leftoverFile, r); err != nil {
 		return errors.Join(err, os.RemoveAll(tmp)) // the data is not in there yet
 	}
-	data := filepath.Join(tmp, leftData)
+	data := filepath.Join(tmp, leftoverData)
 	if err := os.Rename(path, data); err != nil {
-		return fmt.Errorf("keep the disk %s: %w", r.Disk, errors.Join(err, os.Remove(filepath.Join(tmp, leftFile)), os.Remove(tmp)))
+		return fmt.Errorf("keep the disk %s: %w", r.Disk, errors.Join(err, os.Remove(filepath.Join(tmp, leftoverFile)), os.Remove(tmp)))
 	}
-	if err := ReclaimFile(data); err != nil {
+	if err := hostfs.ReclaimFile(data); err != nil {
 		warnIfError(l.log, "failed to change the owner of a left-behind disk", err)
 	}
-	if err := errors.Join(os.Rename(tmp, dir), SyncDir(l.root)); err != nil {
+	if err := errors.Join(os.Rename(tmp, dir), hostfs.SyncDir(l.root)); err != nil {
 		return err
 	}
 	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --left' shows it", "id", id, "vm", r.VM, "uid", r.VMUID, "disk", r.Disk, "why", r.Reason)
 	return nil
 }
 
-// FinishLeaving completes or discards interrupted calls of leaveBehind.
-func (l *Leftovers) FinishLeaving() error {
-	half, err := filepath.Glob(filepath.Join(l.root, "*"+NewSuffix))
-	for _, tmp := range half {
-		if Exists(filepath.Join(tmp, leftData)) {
-			err = errors.Join(err, os.Rename(tmp, strings.TrimSuffix(tmp, NewSuffix)))
+// Recover creates the directory, and completes or discards interrupted calls of Add.
+func (l *Leftovers) Recover() error {
+	if err := os.MkdirAll(l.root, 0o700); err != nil {
+		return err
+	}
+	incomplete, err := filepath.Glob(filepath.Join(l.root, "*"+tempSuffix))
+	for _, tmp := range incomplete {
+		if hostfs.Exists(filepath.Join(tmp, leftoverData)) {
+			err = errors.Join(err, os.Rename(tmp, strings.TrimSuffix(tmp, tempSuffix)))
 		} else {
 			err = errors.Join(err, os.RemoveAll(tmp))
 		}
@@ -100,24 +104,24 @@ func (l *Leftovers) FinishLeaving() error {
 	return err
 }
 
-// ListLeft returns the left-behind disks of this host.
-func (l *Leftovers) ListLeft() (list []*logv1.LeftDisk, err error) {
+// List returns the left-behind disks of this host.
+func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
 	entries, err := os.ReadDir(l.root)
 	if err != nil {
 		return nil, err
 	}
 	for _, e := range entries {
 		dir := filepath.Join(l.root, e.Name())
-		if !e.IsDir() || filepath.Ext(dir) == NewSuffix {
+		if !e.IsDir() || filepath.Ext(dir) == tempSuffix {
 			continue
 		}
-		var r LeftRecord
-		if b, err := vmdir.ReadFile(filepath.Join(dir, leftFile), 64<<10); err != nil {
+		var r Leftover
+		if b, err := vmdir.ReadFile(filepath.Join(dir, leftoverFile), 64<<10); err != nil {
 			r.Reason = err.Error()
 		} else if err := json.Unmarshal(b, &r); err != nil {
 			r.Reason = err.Error()
 		}
-		data := filepath.Join(dir, leftData)
+		data := filepath.Join(dir, leftoverData)
 		d := &logv1.LeftDisk{Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, LeftTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes)}
 		st, err := os.Lstat(data)
 		if isHardLinked(st) {
@@ -129,43 +133,43 @@ func (l *Leftovers) ListLeft() (list []*logv1.LeftDisk, err error) {
 		list = append(list, d)
 	}
 	list = append(list, l.volumes.listUnknown()...)
-	return append(list, l.snapshots.unknownSnapshots()...), nil
+	return append(list, l.snapshots.listUnknown()...), nil
 }
 
 // listUnknown returns the volumes that no order names.
-func (s *Volumes) listUnknown() (list []*logv1.LeftDisk) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	if s.revision == 0 {
+func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.revision == 0 {
 		return nil // the cluster has not sent its list yet
 	}
-	inv, err := s.ListVolumes()
+	inv, err := v.list()
 	if err != nil {
-		s.warn("failed to list the volumes", err)
+		v.log.Warn("failed to list the volumes", "err", err)
 	}
 	for _, r := range inv.GetVolumes() {
-		if r.Absent || r.Arriving || slices.ContainsFunc(s.orders, func(o *logv1.VolumeOrder) bool { return o.Uid == r.Uid }) {
+		if r.Absent || r.Arriving || slices.ContainsFunc(v.orders, func(o *logv1.VolumeOrder) bool { return o.Uid == r.Uid }) {
 			continue
 		}
-		if st, _ := os.Lstat(s.DiskOf(r.Uid)); isHardLinked(st) {
+		if st, _ := os.Lstat(v.DiskPath(r.Uid)); isHardLinked(st) {
 			continue
 		}
 		list = append(list, &logv1.LeftDisk{
-			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: s.DiskOf(r.Uid), SizeBytes: uint64(Usage(s.DirOf(r.Uid))),
-			Format: max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: modTime(s.DiskOf(r.Uid)),
+			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: v.DiskPath(r.Uid), SizeBytes: uint64(hostfs.Usage(v.dirOf(r.Uid))),
+			Format: max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: modTime(v.DiskPath(r.Uid)),
 		})
 	}
 	return list
 }
 
-// isHardLinked reports whether a file has a second name, which means that AttachLeft has made it a
+// isHardLinked reports whether a file has a second name, which means that Attach has made it a
 // volume.
 func isHardLinked(st os.FileInfo) bool {
 	if st == nil || !st.Mode().IsRegular() {
 		return false
 	}
-	is, ok := st.Sys().(*syscall.Stat_t)
-	return ok && is.Nlink > 1
+	stat, ok := st.Sys().(*syscall.Stat_t)
+	return ok && stat.Nlink > 1
 }
 
 func modTime(path string) *timestamppb.Timestamp {
@@ -176,19 +180,19 @@ func modTime(path string) *timestamppb.Timestamp {
 	return timestamppb.New(st.ModTime())
 }
 
-// unknownSnapshots returns the snapshots that the cluster cannot use, because its backup is
+// listUnknown returns the snapshots that the cluster cannot use, because its backup is
 // older.
-func (s *Snapshots) unknownSnapshots() (list []*logv1.LeftDisk) {
+func (s *Snapshots) listUnknown() (list []*logv1.LeftDisk) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	entries, err := os.ReadDir(s.root)
 	warnIfError(s.log, "failed to list the snapshots", err)
 	for _, e := range entries {
-		if filepath.Ext(e.Name()) == NewSuffix || s.keep == nil || !s.keep.Unknown(e.Name()) {
+		if filepath.Ext(e.Name()) == tempSuffix || s.keep == nil || !s.keep.Unknown(e.Name()) {
 			continue
 		}
-		dir := s.dirOf(e.Name())
-		d := &logv1.LeftDisk{Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored", Path: dir, SizeBytes: uint64(Usage(dir)), LeftTime: modTime(dir)}
+		dir := s.Dir(e.Name())
+		d := &logv1.LeftDisk{Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored", Path: dir, SizeBytes: uint64(hostfs.Usage(dir)), LeftTime: modTime(dir)}
 		if m, _, err := ReadManifest(dir); err == nil {
 			d.VmUid = m.Instance.UID
 		}
@@ -197,9 +201,9 @@ func (s *Snapshots) unknownSnapshots() (list []*logv1.LeftDisk) {
 	return list
 }
 
-// findLeft returns a left-behind disk, and the directory to remove with it.
-func (l *Leftovers) findLeft(id string) (*logv1.LeftDisk, string, error) {
-	list, err := l.ListLeft()
+// find returns a left-behind disk, and the directory to remove with it.
+func (l *Leftovers) find(id string) (*logv1.LeftDisk, string, error) {
+	list, err := l.List()
 	if err != nil {
 		return nil, "", err
 	}
@@ -212,57 +216,57 @@ func (l *Leftovers) findLeft(id string) (*logv1.LeftDisk, string, error) {
 		}
 		return d, filepath.Dir(d.Path), nil
 	}
-	return nil, "", fmt.Errorf("%w: this host has no left-behind disk with the id %.80q", ErrLeft, id)
+	return nil, "", fmt.Errorf("%w: this host has no left-behind disk with the id %.80q", ErrLeftover, id)
 }
 
-// DeleteLeft deletes a left-behind disk.
-func (l *Leftovers) DeleteLeft(id string) error {
+// Delete deletes a left-behind disk.
+func (l *Leftovers) Delete(id string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_, dir, err := l.findLeft(id)
+	_, dir, err := l.find(id)
 	if err != nil {
 		return err
 	}
 	trash := filepath.Join(l.trash, fmt.Sprintf("left.%s.%d", id, time.Now().UnixNano()))
-	if err := errors.Join(os.Rename(dir, trash), SyncDir(filepath.Dir(dir))); err != nil {
+	if err := errors.Join(os.Rename(dir, trash), hostfs.SyncDir(filepath.Dir(dir))); err != nil {
 		return err
 	}
 	return os.RemoveAll(trash)
 }
 
-// AttachLeft turns a left-behind disk into a volume that the cluster has ordered, without copying
+// Attach turns a left-behind disk into a volume that the cluster has ordered, without copying
 // data.
-func (l *Leftovers) AttachLeft(ctx context.Context, id, volume string) error {
+func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	d, dir, err := l.findLeft(id)
+	d, dir, err := l.find(id)
 	if err != nil {
 		return err
 	}
 	if d.Format == 0 {
-		return fmt.Errorf("%w: %s is a directory, and a volume must be a file", ErrLeft, d.Path)
+		return fmt.Errorf("%w: %s is a directory, and a volume must be a file", ErrLeftover, d.Path)
 	}
-	o, done, err := l.volumes.reserveVolume(ctx, volume)
+	o, done, err := l.volumes.reserve(ctx, volume)
 	if err != nil {
 		return err
 	}
 	defer done()
 	if o.Format != d.Format || o.SizeMib != d.SizeMib {
-		return fmt.Errorf("%w: it is %v of %d MiB, and the volume should be %v of %d MiB", ErrLeft, d.Format, d.SizeMib, o.Format, o.SizeMib)
+		return fmt.Errorf("%w: it is %v of %d MiB, and the volume should be %v of %d MiB", ErrLeftover, d.Format, d.SizeMib, o.Format, o.SizeMib)
 	}
-	// With a hard link, a crash cannot lose the data. ListLeft skips a file with two names.
-	err = l.volumes.installVolume(o, func(path string) error {
+	// With a hard link, a crash cannot lose the data. List skips a file with two names.
+	err = l.volumes.install(o, func(path string) error {
 		if err := os.Link(d.Path, path); err != nil {
 			return err
 		}
 		if d.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-			return ReclaimFile(path)
+			return hostfs.ReclaimFile(path)
 		}
 		st, err := os.Lstat(path)
 		if err != nil {
 			return err
 		}
-		return errors.Join(ReclaimFile(path), growDisk(path, st, int64(d.SizeMib)<<20))
+		return errors.Join(hostfs.ReclaimFile(path), growDisk(path, st, int64(d.SizeMib)<<20))
 	})
 	if err != nil {
 		return err

@@ -11,25 +11,26 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-var ErrSuperseded = errors.New("it is not needed any more")
-
+// The entries of a snapshot's directory.
 const (
-	NewSuffix    = ".new"
-	ManifestFile = "manifest.json"
-	MemoryFile   = "memory"
-	VMFolder     = "vm"
-	DisksFolder  = "disks"
-	DisksNew     = "disks.new"
-	DisksBefore  = "disks.before"
+	ManifestName = "manifest.json"
+	MemoryFile   = "memory" // QEMU's migration stream
+	VMDir        = "vm"     // the files that other hypervisors write themselves
+	DisksDir     = "disks"  // also in a VM's directory
 )
+
+// tempSuffix marks a file or directory that is not complete yet.
+const tempSuffix = ".new"
 
 // Manifest is manifest.json.
 type Manifest struct {
@@ -38,11 +39,11 @@ type Manifest struct {
 	Version    string           `json:"version"`
 	Machine    string           `json:"machine"`
 	PausedMs   uint32           `json:"pausedMs"`
-	// Counter is the TSC frequency that the guest depends on, as a shape entry. The field is empty under
-	// KVM, and in older snapshots.
-	Counter string      `json:"counter,omitempty"`
-	Files   []SavedFile `json:"files"`
-	// Key of a saved boot: see warm.go.
+	// TSC is the TSC frequency that the guest depends on, as a shape entry. The field is empty under
+	// KVM.
+	TSC   string      `json:"tsc,omitempty"`
+	Files []SavedFile `json:"files"`
+	// Key identifies a saved boot: see Boots.
 	Key string `json:"key,omitempty"`
 }
 
@@ -54,30 +55,29 @@ type SavedFile struct {
 }
 
 var (
-	ErrNoSnapshot   = errors.New("the files of the snapshot are missing")
+	errNoSnapshot = errors.New("the files of the snapshot are missing")
+	// ErrSnapshotFull means that the host has no space for a snapshot.
 	ErrSnapshotFull = errors.New("not enough disk space: free space on the host")
 )
 
 // ReadManifest returns the manifest of the snapshot in dir, and its summary for the cluster.
 func ReadManifest(dir string) (*Manifest, *logv1.SnapshotImage, error) {
-	b, err := vmdir.ReadFile(filepath.Join(dir, ManifestFile), 1<<20)
+	b, err := vmdir.ReadFile(filepath.Join(dir, ManifestName), 1<<20)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil, ErrNoSnapshot
+		return nil, nil, errNoSnapshot
 	}
 	if err != nil {
 		return nil, nil, err
 	}
 	m := new(Manifest)
 	if err := json.Unmarshal(b, m); err != nil {
-		return nil, nil, fmt.Errorf("%s: %w", ManifestFile, err)
+		return nil, nil, fmt.Errorf("%s: %w", ManifestName, err)
 	}
 	sum := sha256.Sum256(b)
 	return m, &logv1.SnapshotImage{
-		SizeBytes: uint64(Usage(dir)), Sha256: hex.EncodeToString(sum[:]), Version: m.Version, Machine: m.Machine, PausedMs: m.PausedMs,
+		SizeBytes: uint64(hostfs.Usage(dir)), Sha256: hex.EncodeToString(sum[:]), Version: m.Version, Machine: m.Machine, PausedMs: m.PausedMs,
 	}, nil
 }
-
-func WriteManifest(dir string, m *Manifest) error { return vmdir.WriteJSON(dir, ManifestFile, m) }
 
 func checksumFile(ctx context.Context, path string) (SavedFile, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
@@ -90,7 +90,7 @@ func checksumFile(ctx context.Context, path string) (SavedFile, error) {
 		return SavedFile{}, err
 	}
 	h := sha256.New()
-	err = eachBlock(ctx, f, st.Size(), func(at int64, b []byte) error {
+	err = hostfs.EachBlock(ctx, f, st.Size(), func(at int64, b []byte) error {
 		h.Write(binary.BigEndian.AppendUint64(nil, uint64(at)))
 		h.Write(b)
 		return nil
@@ -98,8 +98,8 @@ func checksumFile(ctx context.Context, path string) (SavedFile, error) {
 	return SavedFile{Size: st.Size(), Sum: hex.EncodeToString(h.Sum(nil))}, err
 }
 
-// ChecksumFiles returns the size and checksum of each file below dir, sorted by name.
-func ChecksumFiles(ctx context.Context, dir string) (list []SavedFile, err error) {
+// checksumFiles returns the size and checksum of each file below dir, sorted by name.
+func checksumFiles(ctx context.Context, dir string) (list []SavedFile, err error) {
 	err = filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
@@ -111,21 +111,15 @@ func ChecksumFiles(ctx context.Context, dir string) (list []SavedFile, err error
 		}
 		return err
 	})
-	slices.SortFunc(list, func(a, b SavedFile) int { return compareNames(a.Name, b.Name) })
+	slices.SortFunc(list, func(a, b SavedFile) int { return strings.Compare(a.Name, b.Name) })
 	return list, err
 }
 
-func compareNames(a, b string) int {
-	if a < b {
-		return -1
-	}
-	return 1
-}
-
-func VerifyChecksums(ctx context.Context, dir string, m *Manifest) error {
+// Verify returns an error unless the files in dir match the manifest.
+func (m *Manifest) Verify(ctx context.Context, dir string) error {
 	for _, want := range m.Files {
 		if !filepath.IsLocal(want.Name) {
-			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", ManifestFile, want.Name)
+			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", ManifestName, want.Name)
 		}
 		got, err := checksumFile(ctx, filepath.Join(dir, want.Name))
 		if err != nil {
@@ -136,4 +130,12 @@ func VerifyChecksums(ctx context.Context, dir string, m *Manifest) error {
 		}
 	}
 	return nil
+}
+
+// Seal records the size and checksum of each file below dir, and writes the manifest there.
+func (m *Manifest) Seal(ctx context.Context, dir string) (err error) {
+	if m.Files, err = checksumFiles(ctx, dir); err != nil {
+		return err
+	}
+	return vmdir.WriteJSON(dir, ManifestName, m)
 }

@@ -10,7 +10,9 @@ import (
 	"sync"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // Snapshots tracks the snapshots of this host. Each is a directory:
@@ -23,44 +25,77 @@ import (
 //
 // A snapshot is written while the guest is paused, and renamed once it is durable. The daemon
 // removes .new directories when it starts.
-//
-// A restore replaces the VM's disks with copies from the snapshot, and keeps the old ones in
-// disks.before. A failed start puts them back. Just before the guest runs, the restore is committed,
-// and is never repeated.
 type Snapshots struct {
 	root, trash string
 	log         *slog.Logger
-	// onKept confirms a keep list, and gets those of its snapshots that are missing.
-	onKept func(revision uint64, missing []string)
+	onKept      func(revision uint64, missing []string)
 
 	mu          sync.Mutex
-	keep        *vmm.KeepList                 // nil until the first KeepSnapshots
+	keep        *vmm.KeepList                 // nil until the first Keep
 	inProgress  map[string]context.CancelFunc // by uid
 	unconfirmed uint64                        // revision of a list to confirm once the unwanted snapshots in progress have ended
 }
 
-func NewSnapshots(state, trash string, log *slog.Logger, onKept func(uint64, []string)) *Snapshots {
-	return &Snapshots{root: filepath.Join(state, "snapshots"), trash: trash, log: log, onKept: onKept}
+// NewSnapshots returns the snapshots below the directory state. onKept is called when a keep list has
+// been applied, with its revision and those of its snapshots that are missing.
+func NewSnapshots(state, trash string, log *slog.Logger, onKept func(revision uint64, missing []string)) *Snapshots {
+	return &Snapshots{root: filepath.Join(state, "snapshots"), trash: trash, log: log, onKept: onKept, inProgress: map[string]context.CancelFunc{}}
 }
 
-func (s *Snapshots) dirOf(uid string) string { return filepath.Join(s.root, uid) }
+// Recover creates the directory of snapshots, and removes the incomplete ones of an earlier daemon.
+func (s *Snapshots) Recover() error {
+	incomplete, err := filepath.Glob(filepath.Join(s.root, "*"+tempSuffix))
+	for _, dir := range incomplete {
+		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	warnIfError(s.log, "failed to remove incomplete snapshots", err)
+	return os.MkdirAll(s.root, 0o700)
+}
 
-// RegisterSnapshot records a snapshot in progress, unless the keep list has already dropped it.
-func (s *Snapshots) RegisterSnapshot(uid string, cancel context.CancelFunc) error {
+// Dir returns the directory of a snapshot.
+func (s *Snapshots) Dir(uid string) string { return filepath.Join(s.root, uid) }
+
+// Create creates a snapshot atomically. fill writes the files and the manifest into an empty
+// directory. The context of fill ends when a keep list drops the snapshot.
+func (s *Snapshots) Create(ctx context.Context, uid string, fill func(ctx context.Context, dir string) error) (*logv1.SnapshotImage, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if err := s.register(uid, cancel); err != nil {
+		return nil, err
+	}
+	defer s.unregister(uid)
+	dir, tmp := s.Dir(uid), s.Dir(uid)+tempSuffix
+	defer os.RemoveAll(tmp)
+	err := errors.Join(os.RemoveAll(tmp), os.MkdirAll(tmp, 0o700))
+	if err == nil {
+		err = fill(ctx, tmp)
+	}
+	if err == nil {
+		err = hostfs.SyncTree(tmp)
+	}
+	if err == nil {
+		err = s.commit(tmp, dir, uid)
+	}
+	if err != nil {
+		return nil, WrapDiskFull(err, ErrSnapshotFull)
+	}
+	_, image, err := ReadManifest(dir)
+	return image, err
+}
+
+// register records a snapshot in progress, unless the keep list has already dropped it.
+func (s *Snapshots) register(uid string, cancel context.CancelFunc) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.keep != nil && !s.keep.Wants(uid) {
-		return ErrSuperseded
-	}
-	if s.inProgress == nil {
-		s.inProgress = map[string]context.CancelFunc{}
+		return vmm.ErrSuperseded
 	}
 	s.inProgress[uid] = cancel
 	return nil
 }
 
-// EndSnapshot unregisters a snapshot, after its temporary directory was renamed or removed.
-func (s *Snapshots) EndSnapshot(uid string) {
+// unregister unregisters a snapshot, after its temporary directory was renamed or removed.
+func (s *Snapshots) unregister(uid string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.inProgress, uid)
@@ -77,37 +112,36 @@ func (s *Snapshots) reportKept() {
 		}
 	}
 	if s.unconfirmed != 0 {
-		s.onKept(s.unconfirmed, s.missingSnapshots(s.keep))
+		s.onKept(s.unconfirmed, s.missing(s.keep))
 		s.unconfirmed = 0
 	}
 }
 
-// missingSnapshots returns the snapshots in k that have no manifest on this host.
-func (s *Snapshots) missingSnapshots(k *vmm.KeepList) (uids []string) {
+// missing returns the snapshots in k that have no manifest on this host.
+func (s *Snapshots) missing(k *vmm.KeepList) (uids []string) {
 	for _, uid := range k.UIDs {
-		if _, err := os.Lstat(filepath.Join(s.dirOf(uid), ManifestFile)); errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Lstat(filepath.Join(s.Dir(uid), ManifestName)); errors.Is(err, os.ErrNotExist) {
 			uids = append(uids, uid)
 		}
 	}
 	return uids
 }
 
-// CommitSnapshot renames tmp to dir, unless the keep list has dropped the snapshot.
-func (s *Snapshots) CommitSnapshot(tmp, dir, uid string) error {
+// commit renames tmp to dir, unless the keep list has dropped the snapshot.
+func (s *Snapshots) commit(tmp, dir, uid string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.keep != nil && !s.keep.Wants(uid) {
-		return ErrSuperseded
+		return vmm.ErrSuperseded
 	}
 	if err := os.RemoveAll(dir); err != nil { // a leftover without a manifest
 		return err
 	}
-	return errors.Join(os.Rename(tmp, dir), SyncDir(filepath.Dir(dir)))
+	return errors.Join(os.Rename(tmp, dir), hostfs.SyncDir(filepath.Dir(dir)))
 }
 
-// KeepSnapshots removes the snapshots that k does not keep. The function runs in hostQueue, so it
-// finishes before later actions on VMs start.
-func (s *Snapshots) KeepSnapshots(k *vmm.KeepList) {
+// Keep removes the snapshots that k does not keep.
+func (s *Snapshots) Keep(k *vmm.KeepList) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.keep = k
@@ -118,11 +152,11 @@ func (s *Snapshots) KeepSnapshots(k *vmm.KeepList) {
 	}
 	for _, e := range entries {
 		uid := e.Name()
-		if filepath.Ext(uid) == NewSuffix || k.Wants(uid) {
+		if filepath.Ext(uid) == tempSuffix || k.Wants(uid) {
 			continue
 		}
 		trash := filepath.Join(s.trash, fmt.Sprintf("snapshot.%s.%d", uid, time.Now().UnixNano()))
-		err := os.Rename(s.dirOf(uid), trash)
+		err := os.Rename(s.Dir(uid), trash)
 		if err == nil {
 			err = os.RemoveAll(trash)
 		}
@@ -134,4 +168,10 @@ func (s *Snapshots) KeepSnapshots(k *vmm.KeepList) {
 	}
 	s.unconfirmed = k.Revision
 	s.reportKept()
+}
+
+func warnIfError(log *slog.Logger, what string, err error) {
+	if err != nil {
+		log.Warn(what, "err", err)
+	}
 }

@@ -11,27 +11,29 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// A snapshot is transferred file by file, in the format of volume_data.go. The manifest comes first,
+// A snapshot is transferred file by file, in the format of stream.go. The manifest comes first,
 // followed by its files in order. So the receiver can check compatibility and free space before the
 // data arrives.
 
 const maxManifestSize = 1 << 20
 
-// ReadSnapshot sends a snapshot of this host.
-func (s *Snapshots) ReadSnapshot(ctx context.Context, uid string, send func(*logv1.VolumeData) error) error {
+// Send sends a snapshot of this host.
+func (s *Snapshots) Send(ctx context.Context, uid string, send func(*logv1.VolumeData) error) error {
 	if err := CheckUID(uid); err != nil {
 		return err
 	}
-	dir := s.dirOf(uid)
+	dir := s.Dir(uid)
 	m, _, err := ReadManifest(dir)
 	if err != nil {
 		return err
 	}
-	for _, saved := range append([]SavedFile{{Name: ManifestFile}}, m.Files...) {
+	for _, saved := range append([]SavedFile{{Name: ManifestName}}, m.Files...) {
 		if !filepath.IsLocal(saved.Name) {
-			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", ManifestFile, saved.Name)
+			return fmt.Errorf("%s has a path outside of the snapshot: %.80q", ManifestName, saved.Name)
 		}
 		if err := sendNamed(ctx, dir, saved.Name, send); err != nil {
 			return err
@@ -43,71 +45,49 @@ func (s *Snapshots) ReadSnapshot(ctx context.Context, uid string, send func(*log
 func sendNamed(ctx context.Context, dir, name string, send func(*logv1.VolumeData) error) error {
 	f, err := os.OpenFile(filepath.Join(dir, name), os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrDisk, err)
+		return fmt.Errorf("%w: %w", ErrTransfer, err)
 	}
 	defer f.Close()
 	st, err := f.Stat()
 	if err != nil {
 		return err
 	}
-	sum, err := SendFile(ctx, f, &logv1.VolumeHeader{
+	sum, err := sendFile(ctx, f, &logv1.VolumeHeader{
 		Format: logv1.VolumeFormat_VOLUME_FORMAT_RAW, Name: name, Bytes: uint64(st.Size()), SizeMib: uint64(st.Size()+1<<20-1) >> 20,
 	}, send)
 	if err != nil {
 		return err
 	}
-	return send(sum.EndMessage())
+	return send(sum.endMessage())
 }
 
-// WriteSnapshot atomically creates a snapshot from the messages that next returns.
-func (s *Snapshots) WriteSnapshot(ctx context.Context, uid string, accept func(*Manifest) error, next func() (*logv1.VolumeData, error)) (*logv1.SnapshotImage, error) {
+// Receive atomically creates a snapshot from the messages that next returns. accept can reject the
+// snapshot by its manifest, before the data arrives.
+func (s *Snapshots) Receive(
+	ctx context.Context, uid string, accept func(*Manifest) error, next func() (*logv1.VolumeData, error),
+) (*logv1.SnapshotImage, error) {
 	if err := CheckUID(uid); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	dir, tmp := s.dirOf(uid), s.dirOf(uid)+NewSuffix
-	if err := s.registerUpload(uid, cancel); err != nil {
-		return nil, err
-	}
-	defer s.EndSnapshot(uid)
-	defer os.RemoveAll(tmp)
-	if err := errors.Join(os.RemoveAll(tmp), os.MkdirAll(tmp, 0o700)); err != nil {
-		return nil, err
-	}
-	err := receiveSnapshot(ctx, tmp, accept, func() (*logv1.VolumeData, error) {
-		if ctx.Err() != nil {
-			return nil, ErrSuperseded
-		}
-		return next()
-	})
-	if err == nil {
-		err = SyncTree(tmp)
-	}
-	if err == nil {
-		err = s.CommitSnapshot(tmp, dir, uid)
-	}
-	if err != nil {
-		return nil, WrapDiskFull(err, ErrSnapshotFull)
-	}
-	_, image, err := ReadManifest(dir)
-	return image, err
-}
-
-// registerUpload records an incoming snapshot, unless it exists or is already in progress.
-func (s *Snapshots) registerUpload(uid string, cancel context.CancelFunc) error {
 	s.mu.Lock()
-	_, comes := s.inProgress[uid]
+	_, inProgress := s.inProgress[uid]
 	s.mu.Unlock()
-	if _, err := os.Lstat(filepath.Join(s.dirOf(uid), ManifestFile)); comes || err == nil {
-		return fmt.Errorf("%w: the snapshot exists already, or is being uploaded", ErrDisk)
+	if inProgress || hostfs.Exists(filepath.Join(s.Dir(uid), ManifestName)) {
+		return nil, fmt.Errorf("%w: the snapshot exists already, or is being uploaded", ErrTransfer)
 	}
-	return s.RegisterSnapshot(uid, cancel)
+	return s.Create(ctx, uid, func(ctx context.Context, dir string) error {
+		return receiveSnapshot(ctx, dir, accept, func() (*logv1.VolumeData, error) {
+			if ctx.Err() != nil {
+				return nil, vmm.ErrSuperseded
+			}
+			return next()
+		})
+	})
 }
 
 // receiveSnapshot writes an incoming snapshot to dir, and verifies it.
 func receiveSnapshot(ctx context.Context, dir string, accept func(*Manifest) error, next func() (*logv1.VolumeData, error)) error {
-	if err := receiveFile(dir, ManifestFile, -1, next); err != nil {
+	if err := receiveFile(dir, ManifestName, -1, next); err != nil {
 		return err
 	}
 	m, _, err := ReadManifest(dir)
@@ -120,7 +100,7 @@ func receiveSnapshot(ctx context.Context, dir string, accept func(*Manifest) err
 	need := int64(0)
 	for _, f := range m.Files {
 		if f.Size < 0 || f.Size > 1<<47 || !filepath.IsLocal(f.Name) {
-			return fmt.Errorf("%w: %s has an invalid path or size: %.80q, %d bytes", ErrDisk, ManifestFile, f.Name, f.Size)
+			return fmt.Errorf("%w: %s has an invalid path or size: %.80q, %d bytes", ErrTransfer, ManifestName, f.Name, f.Size)
 		}
 		need += f.Size
 	}
@@ -133,9 +113,9 @@ func receiveSnapshot(ctx context.Context, dir string, accept func(*Manifest) err
 		}
 	}
 	if _, err := next(); !errors.Is(err, io.EOF) {
-		return fmt.Errorf("%w: the data have more files than the manifest (%v)", ErrDisk, err)
+		return fmt.Errorf("%w: the data have more files than the manifest (%v)", ErrTransfer, err)
 	}
-	return VerifyChecksums(ctx, dir, m)
+	return m.Verify(ctx, dir)
 }
 
 // receiveFile writes the next file of the stream, which must have the given name and size. Size -1
@@ -143,7 +123,7 @@ func receiveSnapshot(ctx context.Context, dir string, accept func(*Manifest) err
 func receiveFile(dir, name string, size int64, next func() (*logv1.VolumeData, error)) error {
 	first, err := next()
 	if errors.Is(err, io.EOF) {
-		err = fmt.Errorf("%w: the data end before %s", ErrDisk, name)
+		err = fmt.Errorf("%w: the data end before %s", ErrTransfer, name)
 	}
 	if err != nil {
 		return err
@@ -151,9 +131,9 @@ func receiveFile(dir, name string, size int64, next func() (*logv1.VolumeData, e
 	header := first.GetHeader()
 	switch {
 	case header == nil || header.Name != name:
-		return fmt.Errorf("%w: expected %s next", ErrDisk, name)
+		return fmt.Errorf("%w: expected %s next", ErrTransfer, name)
 	case size >= 0 && header.Bytes != uint64(size), size < 0 && header.Bytes > maxManifestSize:
-		return fmt.Errorf("%w: %s has an unexpected size of %d bytes", ErrDisk, name, header.Bytes)
+		return fmt.Errorf("%w: %s has an unexpected size of %d bytes", ErrTransfer, name, header.Bytes)
 	}
 	path := filepath.Join(dir, name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {

@@ -3,21 +3,19 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// WrapDiskFull wraps err in words if it is an out-of-space error.
-func WrapDiskFull(err, words error) error {
-	if errors.Is(err, words) {
+// WrapDiskFull wraps err in sentinel if it is an out-of-space error.
+func WrapDiskFull(err, sentinel error) error {
+	if errors.Is(err, sentinel) {
 		return err
 	}
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
-		return fmt.Errorf("%w: %w", words, err)
+		return fmt.Errorf("%w: %w", sentinel, err)
 	}
 	return err
 }
@@ -35,18 +33,6 @@ func CheckFreeSpace(dir string, need int64) error {
 	return nil
 }
 
-// Usage returns the bytes allocated to a file or directory tree.
-func Usage(path string) (bytes int64) {
-	_ = filepath.WalkDir(path, func(p string, _ os.DirEntry, err error) error {
-		var st unix.Stat_t
-		if err == nil && unix.Lstat(p, &st) == nil {
-			bytes += st.Blocks * 512
-		}
-		return nil
-	})
-	return bytes
-}
-
 // minFreeSpace is the free disk space below which a host takes no new VMs: a twentieth of the
 // disk, and at most 4 GiB.
 func minFreeSpace(size uint64) uint64 { return min(size/20, 4<<30) }
@@ -58,9 +44,9 @@ func MeasureShortage(dir string, before *logv1.DiskShortage) *logv1.DiskShortage
 	if unix.Statfs(dir, &st) != nil {
 		return before
 	}
-	free, least := st.Bavail*uint64(st.Bsize), minFreeSpace(st.Blocks*uint64(st.Bsize))
-	enough := least + least/2
-	if before == nil && free >= least || free >= enough {
+	free, threshold := st.Bavail*uint64(st.Bsize), minFreeSpace(st.Blocks*uint64(st.Bsize))
+	enough := threshold + threshold/2
+	if before == nil && free >= threshold || free >= enough {
 		return nil
 	}
 	if before != nil {

@@ -9,29 +9,29 @@ import (
 	"hash"
 	"io"
 	"os"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
 // A disk is transferred as a header, its non-zero chunks in ascending order, and an end message with
 // their checksum. A stream without the end message is incomplete.
 
-// MostChunk is the maximum size of a chunk, in bytes.
-const MostChunk = 256 << 10
+// maxChunkBytes is the maximum size of a chunk, in bytes.
+const maxChunkBytes = 256 << 10
 
-// dataSum is the running checksum of a disk's chunks.
-type dataSum struct {
+// chunkSum is the running checksum of a disk's chunks.
+type chunkSum struct {
 	hash.Hash
 	chunks uint64
 }
 
-func newDataSum() *dataSum { return &dataSum{Hash: sha256.New()} }
+func newDataSum() *chunkSum { return &chunkSum{Hash: sha256.New()} }
 
-func (s *dataSum) addChunk(c *logv1.VolumeChunk) {
+func (s *chunkSum) addChunk(c *logv1.VolumeChunk) {
 	var head [16]byte
 	binary.BigEndian.PutUint64(head[:], c.Offset)
 	binary.BigEndian.PutUint64(head[8:], uint64(len(c.Data)))
@@ -40,15 +40,19 @@ func (s *dataSum) addChunk(c *logv1.VolumeChunk) {
 	s.chunks++
 }
 
-func (s *dataSum) EndMessage() *logv1.VolumeData {
+func (s *chunkSum) endMessage() *logv1.VolumeData {
 	return &logv1.VolumeData{Part: &logv1.VolumeData_End{End: &logv1.VolumeEnd{Chunks: s.chunks, Sha256: s.Sum(nil)}}}
 }
 
-// ErrDisk means that a disk cannot be read or written now.
-var ErrDisk = errors.New("the disk can't be copied")
+var (
+	// ErrTransfer means that a disk cannot be sent or received now.
+	ErrTransfer = errors.New("the disk can't be copied")
+	// ErrWritten means that a disk has changed while it was sent.
+	ErrWritten = fmt.Errorf("%w: the disk was written during the copy; the VM may have been started or resumed", ErrTransfer)
+)
 
-// SendFile sends a file's header and chunks. The caller sends the end message.
-func SendFile(ctx context.Context, f *os.File, header *logv1.VolumeHeader, send func(*logv1.VolumeData) error) (*dataSum, error) {
+// sendFile sends a file's header and chunks. The caller sends the end message.
+func sendFile(ctx context.Context, f *os.File, header *logv1.VolumeHeader, send func(*logv1.VolumeData) error) (*chunkSum, error) {
 	if err := send(&logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}); err != nil {
 		return nil, err
 	}
@@ -60,8 +64,8 @@ func SendFile(ctx context.Context, f *os.File, header *logv1.VolumeHeader, send 
 }
 
 // eachChunk calls take with each non-zero chunk of a file. Holes are not read.
-func eachChunk(ctx context.Context, f *os.File, size int64, take func(*logv1.VolumeChunk) error) error {
-	buf := make([]byte, MostChunk)
+func eachChunk(ctx context.Context, f *os.File, size int64, yield func(*logv1.VolumeChunk) error) error {
+	buf := make([]byte, maxChunkBytes)
 	for at := int64(0); at < size; {
 		data, err := unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
@@ -73,15 +77,15 @@ func eachChunk(ctx context.Context, f *os.File, size int64, take func(*logv1.Vol
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n, err := f.ReadAt(buf[:min(MostChunk, size-at)], at)
+		n, err := f.ReadAt(buf[:min(maxChunkBytes, size-at)], at)
 		if err != nil && err != io.EOF {
 			return err
 		}
 		if n == 0 {
 			return io.ErrUnexpectedEOF
 		}
-		if !isAllZero(buf[:n]) {
-			if err := take(&logv1.VolumeChunk{Offset: uint64(at), Data: append([]byte(nil), buf[:n]...)}); err != nil {
+		if !hostfs.IsZero(buf[:n]) {
+			if err := yield(&logv1.VolumeChunk{Offset: uint64(at), Data: append([]byte(nil), buf[:n]...)}); err != nil {
 				return err
 			}
 		}
@@ -90,97 +94,9 @@ func eachChunk(ctx context.Context, f *os.File, size int64, take func(*logv1.Vol
 	return nil
 }
 
-// orderTimeout is how long an upload waits for the cluster's order for its volume.
-const orderTimeout = 10 * time.Second
-
-// uploadOrder returns the order for a volume whose content is to be uploaded, or nil.
-func (s *Volumes) uploadOrder(uid string) *logv1.VolumeOrder {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	for _, o := range s.orders {
-		if o.Uid == uid && o.Written && !o.Remove {
-			return o
-		}
-	}
-	return nil
-}
-
-// reserveVolume waits for the order for an uploaded volume. Until done is called, only the caller
-// can create or open the volume.
-func (s *Volumes) reserveVolume(ctx context.Context, uid string) (o *logv1.VolumeOrder, done func(), err error) {
-	if err := CheckUID(uid); err != nil {
-		return nil, nil, err
-	}
-	o = s.uploadOrder(uid)
-	for end := time.Now().Add(orderTimeout); o == nil && ctx.Err() == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		o = s.uploadOrder(uid)
-	}
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	switch {
-	case o == nil:
-		return nil, nil, fmt.Errorf("%w: this host does not expect it yet", ErrDisk)
-	case s.HasVolume(uid), s.Busy[uid] != "":
-		return nil, nil, fmt.Errorf("%w: it exists already, or is being written", ErrDisk)
-	}
-	s.Busy[uid] = "it is being written"
-	return o, func() {
-		s.Mu.Lock()
-		defer s.Mu.Unlock()
-		delete(s.Busy, uid)
-		s.reportInventory(true)
-	}, nil
-}
-
-// WriteVolume atomically creates a volume from the messages that next returns. The cluster's order
-// for the volume must arrive within orderTimeout.
-func (s *Volumes) WriteVolume(ctx context.Context, uid string, next func() (*logv1.VolumeData, error)) error {
-	o, done, err := s.reserveVolume(ctx, uid)
-	if err != nil {
-		return err
-	}
-	defer done()
-	first, err := next()
-	if err != nil {
-		return err
-	}
-	header := first.GetHeader()
-	format := max(header.GetFormat(), logv1.VolumeFormat_VOLUME_FORMAT_RAW)
-	switch {
-	case header == nil:
-		return fmt.Errorf("%w: the data have no header", ErrDisk)
-	case header.SizeMib != o.SizeMib || format != o.Format:
-		return fmt.Errorf("%w: the data are %v of %d MiB, and the volume should be %v of %d MiB", ErrDisk, format, header.SizeMib, o.Format, o.SizeMib)
-	case header.Bytes > 1<<47, format == logv1.VolumeFormat_VOLUME_FORMAT_RAW && header.Bytes > header.SizeMib<<20:
-		return fmt.Errorf("%w: %[3]d bytes are too many for a volume of %[2]d MiB", ErrDisk, header.SizeMib, header.Bytes)
-	}
-	if err := s.CheckSpace(int64(header.SizeMib) << 20); err != nil {
-		return fmt.Errorf("%w: volume %s: %w", ErrDiskFull, o.Name, err)
-	}
-	return s.createVolume(o, func(f *os.File) error { return receiveVolume(f, header, next) })
-}
-
-// receiveVolume writes the incoming chunks to f, and verifies their checksum and the size of a qcow2
-// image.
-func receiveVolume(f *os.File, header *logv1.VolumeHeader, next func() (*logv1.VolumeData, error)) error {
-	size := header.Bytes
-	if header.Format != logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		size = header.SizeMib << 20
-	}
-	if err := receiveChunks(f, size, header.Bytes, next); err != nil {
-		return err
-	}
-	if header.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		if n, err := qcow2.Qcow2Size(f); err != nil || uint64(n) != header.SizeMib<<20 {
-			return fmt.Errorf("%w: the data are not a qcow2 image of %d MiB: %v", ErrDisk, header.SizeMib, err)
-		}
-	}
-	return nil
-}
-
 // receiveChunks truncates f to size, writes the incoming chunks and verifies their checksum. No
 // chunk may extend beyond the offset most.
-func receiveChunks(f *os.File, size, most uint64, next func() (*logv1.VolumeData, error)) error {
+func receiveChunks(f *os.File, size, limit uint64, next func() (*logv1.VolumeData, error)) error {
 	if err := f.Truncate(int64(size)); err != nil {
 		return err
 	}
@@ -188,7 +104,7 @@ func receiveChunks(f *os.File, size, most uint64, next func() (*logv1.VolumeData
 	for {
 		part, err := next()
 		if errors.Is(err, io.EOF) {
-			err = fmt.Errorf("%w: the data end too early", ErrDisk)
+			err = fmt.Errorf("%w: the data end too early", ErrTransfer)
 		}
 		if err != nil {
 			return err
@@ -197,8 +113,8 @@ func receiveChunks(f *os.File, size, most uint64, next func() (*logv1.VolumeData
 		case *logv1.VolumeData_Chunk:
 			c := p.Chunk
 			n := uint64(len(c.Data))
-			if c.Offset < at || n == 0 || n > MostChunk || c.Offset > most || c.Offset+n > most {
-				return fmt.Errorf("%w: %d bytes at %d are out of range or out of order", ErrDisk, n, c.Offset)
+			if c.Offset < at || n == 0 || n > maxChunkBytes || c.Offset > limit || c.Offset+n > limit {
+				return fmt.Errorf("%w: %d bytes at %d are out of range or out of order", ErrTransfer, n, c.Offset)
 			}
 			sum.addChunk(c)
 			at = c.Offset + n
@@ -207,34 +123,42 @@ func receiveChunks(f *os.File, size, most uint64, next func() (*logv1.VolumeData
 			}
 		case *logv1.VolumeData_End:
 			if p.End.Chunks != sum.chunks || string(p.End.Sha256) != string(sum.Sum(nil)) {
-				return fmt.Errorf("%w: the checksum does not match the data", ErrDisk)
+				return fmt.Errorf("%w: the checksum does not match the data", ErrTransfer)
 			}
 			return nil
 		default:
-			return fmt.Errorf("%w: unknown kind of message", ErrDisk)
+			return fmt.Errorf("%w: unknown kind of message", ErrTransfer)
 		}
 	}
 }
 
-// CheckReadable returns the format of a complete volume, and the VMs that may write to it.
-func (s *Volumes) CheckReadable(uid string) (format logv1.VolumeFormat, writers []string, err error) {
-	if err := CheckUID(uid); err != nil {
-		return 0, nil, err
+// SendDisk sends the disk image at path. verify is called after the last chunk, and returns an error if
+// a VM may have written to the disk in the meantime. The stream then has no end message.
+func SendDisk(ctx context.Context, path string, format logv1.VolumeFormat, verify func() error, send func(*logv1.VolumeData) error) error {
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrTransfer, err)
 	}
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	is, err := s.inspectVolume(uid)
-	for by, writes := range s.open[uid] {
-		if writes {
-			writers = append(writers, by)
+	defer f.Close()
+	before, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	size := before.Size()
+	if format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+		if size, err = qcow2.Size(f); err != nil {
+			return fmt.Errorf("%w: %w", ErrTransfer, err)
 		}
 	}
-	why := s.Busy[uid]
-	if is.GetArriving() {
-		why = "it is being copied to this host"
+	sum, err := sendFile(ctx, f, &logv1.VolumeHeader{Format: format, Bytes: uint64(before.Size()), SizeMib: uint64(size+1<<20-1) >> 20}, send)
+	if err != nil {
+		return err
 	}
-	if err != nil || why != "" {
-		return 0, nil, fmt.Errorf("%w: %s: %w", ErrDisk, why, err)
+	if err := verify(); err != nil {
+		return err
 	}
-	return max(is.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), writers, nil
+	if after, err := os.Lstat(path); err != nil || after.Size() != before.Size() || !after.ModTime().Equal(before.ModTime()) {
+		return errors.Join(ErrWritten, err)
+	}
+	return send(sum.endMessage())
 }

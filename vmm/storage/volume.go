@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,6 +18,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
@@ -38,127 +40,122 @@ import (
 // exclusive access, regardless of orders. After the cluster is restored from a backup, an old VM may
 // still be stopping while a new one starts.
 type Volumes struct {
-	Root, Trash string
+	root, trash string
 	observe     func(*logv1.VolumeInventory)
-	warn        func(what string, err error)
+	log         *slog.Logger
 
-	Mu           sync.Mutex
+	mu           sync.Mutex
 	revision     uint64 // revision of orders
 	orders       []*logv1.VolumeOrder
 	open         map[string]map[string]bool // by volume and VM; true if the VM writes
-	made         map[string]bool            // volumes that have existed since the daemon started
-	Busy         map[string]string          // by volume: why it is reserved
+	existed      map[string]bool            // volumes that have existed since the daemon started
+	busy         map[string]string          // by volume: why it is reserved
 	failed       map[string]string          // by volume: the last error
 	lastReported *logv1.VolumeInventory
 }
 
-// OpenVolume is one volume of an instance, as its record keeps it.
-type OpenVolume struct {
-	Volume string `json:"volume"`
-	Writes bool   `json:"writes,omitempty"`
-}
-
 const (
-	volumeFile  = "volume.json"
-	volumeDisk  = "disk"
-	NewVolume   = ".new"
-	VolumeRetry = 30 * time.Second // interval at which failed orders are retried
+	volumeFile = "volume.json"
+	volumeDisk = "disk"
 )
+
+// RetryInterval is how often [Volumes.RetryOrders] should be called.
+const RetryInterval = 30 * time.Second
 
 // volumeRecord is volume.json, which describes a volume even without a cluster.
 type volumeRecord struct {
 	Version int                `json:"version"`
-	Uid     string             `json:"uid"`
+	UID     string             `json:"uid"`
 	Name    string             `json:"name"`
 	Format  logv1.VolumeFormat `json:"format"`
 	// Copy is the migration that brought the volume here. Arriving marks an unconfirmed copy: see
-	// volumes.
+	// Volumes.
 	Copy     uint64 `json:"copy,omitempty"`
 	Arriving bool   `json:"arriving,omitempty"`
 }
 
-func NewVolumes(state, trash string, observe func(*logv1.VolumeInventory), warn func(string, error)) *Volumes {
+// NewVolumes returns the volumes below the directory state. observe gets each new inventory.
+func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.VolumeInventory)) *Volumes {
 	return &Volumes{
-		Root: filepath.Join(state, "volumes"), Trash: trash, observe: observe, warn: warn,
-		open: map[string]map[string]bool{}, Busy: map[string]string{}, made: map[string]bool{}, failed: map[string]string{},
+		root: filepath.Join(state, "volumes"), trash: trash, observe: observe, log: log,
+		open: map[string]map[string]bool{}, busy: map[string]string{}, existed: map[string]bool{}, failed: map[string]string{},
 	}
 }
 
-// RecoverDir removes incomplete volumes, and returns the inventory.
-func (s *Volumes) RecoverDir() (*logv1.VolumeInventory, error) {
-	if err := os.MkdirAll(s.Root, 0o700); err != nil {
-		return nil, err
+// Recover creates the directory of volumes, and removes the incomplete ones of an earlier daemon.
+func (v *Volumes) Recover() error {
+	incomplete, err := filepath.Glob(filepath.Join(v.root, "*"+tempSuffix))
+	for _, dir := range incomplete {
+		err = errors.Join(err, os.RemoveAll(dir))
 	}
-	half, err := filepath.Glob(filepath.Join(s.Root, "*"+NewVolume))
-	if err != nil {
-		return nil, err
-	}
-	for _, dir := range half {
-		if err := os.RemoveAll(dir); err != nil {
-			return nil, fmt.Errorf("remove an incomplete volume: %w", err)
-		}
-	}
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	return s.ListVolumes()
+	return errors.Join(err, os.MkdirAll(v.root, 0o700))
 }
 
-func (s *Volumes) DirOf(uid string) string  { return filepath.Join(s.Root, uid) }
-func (s *Volumes) DiskOf(uid string) string { return filepath.Join(s.Root, uid, volumeDisk) }
+// Inventory returns all local volumes, and those that could not be created.
+func (v *Volumes) Inventory() (*logv1.VolumeInventory, error) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.list()
+}
+
+func (v *Volumes) dirOf(uid string) string { return filepath.Join(v.root, uid) }
+
+// DiskPath returns the path of a volume's disk image.
+func (v *Volumes) DiskPath(uid string) string { return filepath.Join(v.root, uid, volumeDisk) }
 
 // SetOrders applies a list of orders unless it is outdated, and reports the inventory.
-func (s *Volumes) SetOrders(orders []*logv1.VolumeOrder, revision uint64) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	if revision < s.revision {
+func (v *Volumes) SetOrders(orders []*logv1.VolumeOrder, revision uint64) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if revision < v.revision {
 		return
 	}
-	s.orders, s.revision = orders, revision
-	s.applyOrders()
-	s.reportInventory(true)
+	v.orders, v.revision = orders, revision
+	v.applyOrders()
+	v.reportInventory(true)
 }
 
 // RetryOrders applies the current orders again, and reports any change.
-func (s *Volumes) RetryOrders() {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	s.applyOrders()
-	s.reportInventory(false)
+func (v *Volumes) RetryOrders() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.applyOrders()
+	v.reportInventory(false)
 }
 
-func (s *Volumes) applyOrders() {
-	clear(s.failed)
-	for _, o := range s.orders {
+func (v *Volumes) applyOrders() {
+	clear(v.failed)
+	for _, o := range v.orders {
 		err := CheckUID(o.GetUid())
-		if err == nil && !o.Remove && !o.Arriving && s.HasVolume(o.Uid) {
-			err = s.MarkArrived(o.Uid, o.Copy)
+		if err == nil && !o.Remove && !o.Arriving && v.exists(o.Uid) {
+			err = v.markArrived(o.Uid, o.Copy)
 		}
 		switch {
 		case err != nil:
 		case o.Remove:
-			err = s.removeVolume(o)
+			err = v.remove(o)
 		case o.Arriving: // the VM's Receive creates the volume
-		case s.isOpen(o.Uid) || s.Busy[o.Uid] != "": // a volume in use grows later
-		case o.Written && !o.Made && !s.HasVolume(o.Uid): // an upload creates the volume
+		case v.isOpen(o.Uid) || v.busy[o.Uid] != "": // a volume in use grows later
+		case o.Written && !o.Made && !v.exists(o.Uid): // an upload creates the volume
 		default:
-			err = s.ensureVolume(o)
+			err = v.ensure(o)
 		}
 		if err != nil {
-			s.failed[o.Uid] = err.Error()
-			s.warn("a volume can't be used", err)
+			v.failed[o.Uid] = err.Error()
+			v.log.Warn("a volume can't be used", "err", err)
 		}
 	}
 }
 
-func (s *Volumes) isOpen(uid string) bool { return len(s.open[uid]) > 0 }
+func (v *Volumes) isOpen(uid string) bool { return len(v.open[uid]) > 0 }
 
-func (s *Volumes) HasVolume(uid string) bool {
-	_, err := os.Lstat(s.DirOf(uid))
+func (v *Volumes) exists(uid string) bool {
+	_, err := os.Lstat(v.dirOf(uid))
 	return err == nil
 }
 
-// ensureVolume creates or grows a volume. A volume that existed before and is missing is an error.
-func (s *Volumes) ensureVolume(o *logv1.VolumeOrder) (err error) {
+// ensure creates or grows a volume. A volume that existed before and is missing is an error.
+func (v *Volumes) ensure(o *logv1.VolumeOrder) (err error) {
 	defer func() {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
 			err = fmt.Errorf("%w: volume %s: %w", ErrDiskFull, o.Name, err)
@@ -167,21 +164,21 @@ func (s *Volumes) ensureVolume(o *logv1.VolumeOrder) (err error) {
 		}
 	}()
 	switch {
-	case s.HasVolume(o.Uid):
-		if err := s.MarkArrived(o.Uid, o.Copy); err != nil {
+	case v.exists(o.Uid):
+		if err := v.markArrived(o.Uid, o.Copy); err != nil {
 			return err
 		}
-		return s.growVolume(o)
-	case o.Made || s.made[o.Uid]:
-		return fmt.Errorf("its directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss", s.DirOf(o.Uid))
+		return v.grow(o)
+	case o.Made || v.existed[o.Uid]:
+		return fmt.Errorf("its directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss", v.dirOf(o.Uid))
 	case o.Written:
 		return errors.New("its data have not arrived yet")
 	}
 	size := int64(o.SizeMib) << 20
-	if err := s.CheckSpace(size); err != nil {
+	if err := v.checkSpace(size); err != nil {
 		return err
 	}
-	return s.createVolume(o, blankWriter(o))
+	return v.create(o, blankWriter(o))
 }
 
 // blankWriter returns a function that initializes the file of an empty volume.
@@ -189,16 +186,16 @@ func blankWriter(o *logv1.VolumeOrder) func(*os.File) error {
 	size := int64(o.SizeMib) << 20
 	return func(f *os.File) error {
 		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-			return qcow2.MakeQcow2(f, size)
+			return qcow2.Create(f, size)
 		}
 		return f.Truncate(size)
 	}
 }
 
-// CheckSpace returns an error unless bytes are free. Files are sparse, so the space is not reserved.
-func (s *Volumes) CheckSpace(bytes int64) error {
+// checkSpace returns an error unless bytes are free. Files are sparse, so the space is not reserved.
+func (v *Volumes) checkSpace(bytes int64) error {
 	var st unix.Statfs_t
-	if err := unix.Statfs(s.Root, &st); err != nil {
+	if err := unix.Statfs(v.root, &st); err != nil {
 		return err
 	}
 	if free := int64(st.Bavail) * st.Bsize; bytes > free {
@@ -207,9 +204,9 @@ func (s *Volumes) CheckSpace(bytes int64) error {
 	return nil
 }
 
-// createVolume atomically creates a volume whose file is written by fill.
-func (s *Volumes) createVolume(o *logv1.VolumeOrder, fill func(*os.File) error) error {
-	return s.installVolume(o, func(path string) error {
+// create atomically creates a volume whose file is written by fill.
+func (v *Volumes) create(o *logv1.VolumeOrder, fill func(*os.File) error) error {
+	return v.install(o, func(path string) error {
 		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {
 			return err
@@ -221,9 +218,9 @@ func (s *Volumes) createVolume(o *logv1.VolumeOrder, fill func(*os.File) error) 
 	})
 }
 
-// installVolume atomically creates a volume from the file that make puts at a path.
-func (s *Volumes) installVolume(o *logv1.VolumeOrder, make func(path string) error) error {
-	tmp := s.DirOf(o.Uid) + NewVolume
+// install atomically creates a volume from the file that write puts at a path.
+func (v *Volumes) install(o *logv1.VolumeOrder, write func(path string) error) error {
+	tmp := v.dirOf(o.Uid) + tempSuffix
 	if err := os.RemoveAll(tmp); err != nil {
 		return err
 	}
@@ -231,35 +228,35 @@ func (s *Volumes) installVolume(o *logv1.VolumeOrder, make func(path string) err
 		return err
 	}
 	defer os.RemoveAll(tmp)
-	if err := make(filepath.Join(tmp, volumeDisk)); err != nil {
+	if err := write(filepath.Join(tmp, volumeDisk)); err != nil {
 		return err
 	}
 	if err := vmdir.WriteJSON(tmp, volumeFile, volumeRecord{1, o.Uid, o.Name, o.Format, o.Copy, o.Arriving}); err != nil {
 		return err
 	}
-	if err := os.Rename(tmp, s.DirOf(o.Uid)); err != nil {
+	if err := os.Rename(tmp, v.dirOf(o.Uid)); err != nil {
 		return err
 	}
-	return SyncDir(s.Root)
+	return hostfs.SyncDir(v.root)
 }
 
-// growVolume grows an unused volume to the ordered size.
-func (s *Volumes) growVolume(o *logv1.VolumeOrder) error {
-	is, err := s.inspectVolume(o.Uid)
+// grow grows an unused volume to the ordered size.
+func (v *Volumes) grow(o *logv1.VolumeOrder) error {
+	current, err := v.inspect(o.Uid)
 	if err != nil {
 		return err
 	}
-	if is.Format != max(o.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW) {
-		return fmt.Errorf("it should have the format %v, and %s has %v", o.Format, s.DirOf(o.Uid), is.Format)
+	if current.Format != max(o.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW) {
+		return fmt.Errorf("it should have the format %v, and %s has %v", o.Format, v.dirOf(o.Uid), current.Format)
 	}
-	if is.SizeMib >= o.SizeMib {
+	if current.SizeMib >= o.SizeMib {
 		return nil
 	}
 	size := int64(o.SizeMib) << 20
-	if err := s.CheckSpace(size - int64(is.SizeMib)<<20); err != nil {
+	if err := v.checkSpace(size - int64(current.SizeMib)<<20); err != nil {
 		return err
 	}
-	f, err := os.OpenFile(s.DiskOf(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0)
+	f, err := os.OpenFile(v.DiskPath(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
@@ -267,8 +264,8 @@ func (s *Volumes) growVolume(o *logv1.VolumeOrder) error {
 	if err := checkUnlocked(f); err != nil {
 		return err
 	}
-	if is.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		err = qcow2.GrowQcow2(f, size)
+	if current.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+		err = qcow2.Grow(f, size)
 	} else {
 		err = f.Truncate(size)
 	}
@@ -288,21 +285,21 @@ func checkUnlocked(f *os.File) error {
 	return nil
 }
 
-// removeVolume deletes a volume, unless it is in use.
-func (s *Volumes) removeVolume(o *logv1.VolumeOrder) error {
-	why := s.Busy[o.Uid]
-	if !s.HasVolume(o.Uid) && why == "" {
+// remove deletes a volume, unless it is in use.
+func (v *Volumes) remove(o *logv1.VolumeOrder) error {
+	why := v.busy[o.Uid]
+	if !v.exists(o.Uid) && why == "" {
 		return nil
 	}
 	// An order is stale if it names another copy, or an arriving copy that has since arrived. If the
 	// record is unreadable, the uid alone decides, except for an arriving copy.
-	if r, err := s.readRecord(o.Uid); err == nil && (r.Copy != o.Copy || o.Arriving && !r.Arriving) || err != nil && o.Arriving {
+	if r, err := v.readRecord(o.Uid); err == nil && (r.Copy != o.Copy || o.Arriving && !r.Arriving) || err != nil && o.Arriving {
 		return nil
 	}
-	for vm := range s.open[o.Uid] {
+	for vm := range v.open[o.Uid] {
 		why = "VM " + vm + " has it open"
 	}
-	if f, err := os.OpenFile(s.DiskOf(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0); err == nil {
+	if f, err := os.OpenFile(v.DiskPath(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0); err == nil {
 		if err := checkUnlocked(f); err != nil && why == "" {
 			why = err.Error()
 		}
@@ -311,37 +308,37 @@ func (s *Volumes) removeVolume(o *logv1.VolumeOrder) error {
 	if why != "" {
 		return fmt.Errorf("can't remove the volume %s: %s", o.Name, why)
 	}
-	delete(s.made, o.Uid)
-	trash := filepath.Join(s.Trash, fmt.Sprintf("volume.%s.%d", o.Uid, time.Now().UnixNano()))
-	if err := errors.Join(os.Rename(s.DirOf(o.Uid), trash), SyncDir(s.Root)); err != nil {
+	delete(v.existed, o.Uid)
+	trash := filepath.Join(v.trash, fmt.Sprintf("volume.%s.%d", o.Uid, time.Now().UnixNano()))
+	if err := errors.Join(os.Rename(v.dirOf(o.Uid), trash), hostfs.SyncDir(v.root)); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(trash); err != nil {
-		s.warn("failed to delete the file of a removed volume; trying again at the next start of the daemon", err)
+		v.log.Warn("failed to delete the file of a removed volume; trying again at the next start of the daemon", "err", err)
 	}
 	return nil
 }
 
 // readRecord reads volume.json.
-func (s *Volumes) readRecord(uid string) (r volumeRecord, err error) {
-	b, err := vmdir.ReadFile(filepath.Join(s.DirOf(uid), volumeFile), 64<<10)
+func (v *Volumes) readRecord(uid string) (r volumeRecord, err error) {
+	b, err := vmdir.ReadFile(filepath.Join(v.dirOf(uid), volumeFile), 64<<10)
 	if err != nil {
 		return r, err
 	}
-	if err := json.Unmarshal(b, &r); err != nil || r.Uid != uid {
-		return r, fmt.Errorf("%s in %s does not describe this volume: %w", volumeFile, s.DirOf(uid), cmp.Or(err, errors.New("it has another uid")))
+	if err := json.Unmarshal(b, &r); err != nil || r.UID != uid {
+		return r, fmt.Errorf("%s in %s does not describe this volume: %w", volumeFile, v.dirOf(uid), cmp.Or(err, errors.New("it has another uid")))
 	}
 	return r, nil
 }
 
-// inspectVolume returns the metadata and size of a local volume.
-func (s *Volumes) inspectVolume(uid string) (*logv1.VolumeReport, error) {
-	r, err := s.readRecord(uid)
+// inspect returns the metadata and size of a local volume.
+func (v *Volumes) inspect(uid string) (*logv1.VolumeReport, error) {
+	r, err := v.readRecord(uid)
 	if err != nil {
 		return nil, err
 	}
 	out := &logv1.VolumeReport{Uid: uid, Name: strings.ToValidUTF8(r.Name, "?"), Format: r.Format, Copy: r.Copy, Arriving: r.Arriving}
-	f, err := os.OpenFile(s.DiskOf(uid), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	f, err := os.OpenFile(v.DiskPath(uid), os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return out, err
 	}
@@ -351,11 +348,11 @@ func (s *Volumes) inspectVolume(uid string) (*logv1.VolumeReport, error) {
 		return out, err
 	}
 	if !st.Mode().IsRegular() {
-		return out, fmt.Errorf("%s is not a regular file", s.DiskOf(uid))
+		return out, fmt.Errorf("%s is not a regular file", v.DiskPath(uid))
 	}
 	size := st.Size()
 	if r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-		if size, err = qcow2.Qcow2Size(f); err != nil {
+		if size, err = qcow2.Size(f); err != nil {
 			return out, err
 		}
 	}
@@ -363,34 +360,34 @@ func (s *Volumes) inspectVolume(uid string) (*logv1.VolumeReport, error) {
 	return out, nil
 }
 
-// ListVolumes returns all local volumes, and those that could not be created. A volume that was
+// list returns all local volumes, and those that could not be created. A volume that was
 // listed once is never created again.
-func (s *Volumes) ListVolumes() (*logv1.VolumeInventory, error) {
-	entries, err := os.ReadDir(s.Root)
+func (v *Volumes) list() (*logv1.VolumeInventory, error) {
+	entries, err := os.ReadDir(v.root)
 	if err != nil {
 		return nil, err
 	}
-	inv := &logv1.VolumeInventory{Revision: s.revision}
-	here := map[string]bool{}
+	inv := &logv1.VolumeInventory{Revision: v.revision}
+	present := map[string]bool{}
 	for _, e := range entries {
 		uid := e.Name()
-		if !e.IsDir() || CheckUID(uid) != nil || strings.HasSuffix(uid, NewVolume) {
+		if !e.IsDir() || CheckUID(uid) != nil || strings.HasSuffix(uid, tempSuffix) {
 			continue
 		}
-		here[uid] = true
-		r, err := s.inspectVolume(uid)
+		present[uid] = true
+		r, err := v.inspect(uid)
 		if r == nil {
 			r = &logv1.VolumeReport{Uid: uid}
 		}
-		s.made[uid] = !r.Arriving
-		if r.Error = s.failed[uid]; r.Error == "" && err != nil {
+		v.existed[uid] = !r.Arriving
+		if r.Error = v.failed[uid]; r.Error == "" && err != nil {
 			r.Error = err.Error()
 		}
 		r.Error = strings.ToValidUTF8(r.Error, "?")
 		inv.Volumes = append(inv.Volumes, r)
 	}
-	for _, o := range s.orders {
-		if why := s.failed[o.Uid]; why != "" && !here[o.Uid] {
+	for _, o := range v.orders {
+		if why := v.failed[o.Uid]; why != "" && !present[o.Uid] {
 			inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, Absent: true, Error: strings.ToValidUTF8(why, "?")})
 		}
 	}
@@ -399,112 +396,17 @@ func (s *Volumes) ListVolumes() (*logv1.VolumeInventory, error) {
 }
 
 // reportInventory reports the inventory if it has changed, or if always is set.
-func (s *Volumes) reportInventory(always bool) {
-	inv, err := s.ListVolumes()
+func (v *Volumes) reportInventory(always bool) {
+	inv, err := v.list()
 	if err != nil {
-		s.warn("failed to list the volumes", err)
+		v.log.Warn("failed to list the volumes", "err", err)
 		return
 	}
-	if always || !proto.Equal(inv, s.lastReported) {
-		s.lastReported = inv
-		s.observe(inv)
+	if always || !proto.Equal(inv, v.lastReported) {
+		v.lastReported = inv
+		v.observe(inv)
 	}
 }
 
-// AcquireVolumes creates or grows the volumes of a starting VM, marks them as open, and returns
-// their disks in order. Two VMs can share a volume only if both open it read-only.
-func (s *Volumes) AcquireVolumes(vm string, mounts []*logv1.VolumeConfig) (list []Disk, err error) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	defer func() {
-		if err != nil {
-			s.releaseLocked(vm)
-		}
-		s.reportInventory(false)
-	}()
-	if err := s.checkIncomingSpace(mounts); err != nil {
-		return nil, err
-	}
-	for _, m := range mounts {
-		o := m.GetVolume()
-		if err := CheckUID(o.GetUid()); err != nil {
-			return nil, err
-		}
-		if err := CheckDisk(&logv1.Disk{Name: m.Disk, SizeMib: o.SizeMib}); err != nil {
-			return nil, err
-		}
-		if why := s.Busy[o.Uid]; why != "" {
-			return nil, fmt.Errorf("can't open the volume %s: %s", o.Name, why)
-		}
-		for other, writes := range s.open[o.Uid] {
-			if other != vm && (writes || !m.ReadOnly) {
-				return nil, fmt.Errorf("the VM %[2]s still uses the volume %[1]s", o.Name, other)
-			}
-		}
-		if o.Arriving {
-			if err := s.createIncoming(o); err != nil {
-				return nil, fmt.Errorf("volume %s: %w", o.Name, WrapDiskFull(err, ErrDiskFull))
-			}
-		} else if !s.isOpen(o.Uid) {
-			if err := s.ensureVolume(o); err != nil {
-				return nil, err
-			}
-		}
-		s.markOpen(vm, OpenVolume{o.Uid, !m.ReadOnly})
-		format := "raw"
-		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
-			format = "qcow2"
-		}
-		list = append(list, Disk{Name: m.Disk, Path: s.DiskOf(o.Uid), ReadOnly: m.ReadOnly, Format: format, BytesPerSecond: m.Limit.GetBytesPerSecond(), OpsPerSecond: m.Limit.GetOpsPerSecond()})
-	}
-	return list, nil
-}
-
-// markOpen records that a VM has a volume open.
-func (s *Volumes) markOpen(vm string, o OpenVolume) {
-	if s.open[o.Volume] == nil {
-		s.open[o.Volume] = map[string]bool{}
-	}
-	s.open[o.Volume][vm] = s.open[o.Volume][vm] || o.Writes
-}
-
-// AdoptVolumes records the open volumes of a VM that an earlier daemon started.
-func (s *Volumes) AdoptVolumes(vm string, list []OpenVolume) {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	for _, o := range list {
-		s.markOpen(vm, o)
-	}
-}
-
-// ReleaseVolumes releases the volumes of a VM that has exited, and reports whether it had any. Orders
-// may be waiting for them.
-func (s *Volumes) ReleaseVolumes(vm string) bool {
-	s.Mu.Lock()
-	defer s.Mu.Unlock()
-	return s.releaseLocked(vm)
-}
-
-func (s *Volumes) releaseLocked(vm string) (some bool) {
-	for uid, by := range s.open {
-		if _, has := by[vm]; !has {
-			continue
-		}
-		some = true
-		if delete(by, vm); len(by) == 0 {
-			delete(s.open, uid)
-			if err := ReclaimFile(s.DiskOf(uid)); err != nil {
-				s.warn("failed to change the owner of an unused volume", err)
-			}
-		}
-	}
-	return some
-}
-
-// VolumesOf returns the volumes that an assignment opens.
-func VolumesOf(a *logv1.Assignment) (list []OpenVolume) {
-	for _, m := range a.GetVolumes() {
-		list = append(list, OpenVolume{m.GetVolume().GetUid(), !m.ReadOnly})
-	}
-	return list
-}
+// Dir returns the directory with all volumes.
+func (v *Volumes) Dir() string { return v.root }

@@ -102,7 +102,7 @@ func (d *daemon) Admit(ctx context.Context, p peer.Passage) (func(context.Contex
 	if w == nil || w.host == nil {
 		return nil, errors.New("this node does not run VMs (started with --role server)")
 	}
-	take, err := w.host.Admit(ctx, runner.Passage(p))
+	take, err := w.host.Admit(ctx, runner.MigrationStream(p))
 	if err != nil {
 		return nil, err
 	}
@@ -148,7 +148,7 @@ func (d *daemon) ListLeft() ([]*logv1.LeftDisk, error) {
 	if w == nil || w.host == nil {
 		return nil, nil
 	}
-	return w.host.ListLeft()
+	return w.host.ListLeftovers()
 }
 
 func (d *daemon) AttachLeft(ctx context.Context, id, volume string) error {
@@ -156,7 +156,7 @@ func (d *daemon) AttachLeft(ctx context.Context, id, volume string) error {
 	if w == nil || w.host == nil {
 		return errors.New("this node does not run VMs")
 	}
-	return w.host.AttachLeft(ctx, id, volume)
+	return w.host.AttachLeftover(ctx, id, volume)
 }
 
 func (d *daemon) DeleteLeft(id string) error {
@@ -164,7 +164,7 @@ func (d *daemon) DeleteLeft(id string) error {
 	if w == nil || w.host == nil {
 		return errors.New("this node does not run VMs")
 	}
-	return w.host.DeleteLeft(id)
+	return w.host.DeleteLeftover(id)
 }
 
 // Export implements rpc.Closures.

@@ -82,7 +82,7 @@ func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent stri
 		}
 		return err
 	}, SetupCache())
-	if missing := new(hostkernel.NotFound); errors.Is(bootErr, exec.ErrNotFound) && errors.As(err, &missing) {
+	if missing := new(hostkernel.NotFoundError); errors.Is(bootErr, exec.ErrNotFound) && errors.As(err, &missing) {
 		missing.Package = "qemu-system-x86"
 	}
 	return tested, err

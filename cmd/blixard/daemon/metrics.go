@@ -213,7 +213,7 @@ func (m *metrics) collectHost(view *cluster.State, out chan<- prometheus.Metric)
 	if w == nil || w.host == nil {
 		return
 	}
-	if left, err := w.host.ListLeft(); err == nil {
+	if left, err := w.host.ListLeftovers(); err == nil {
 		bytes := uint64(0)
 		for _, d := range left {
 			bytes += d.SizeBytes

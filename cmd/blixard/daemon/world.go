@@ -173,7 +173,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		HostKey:       d.server.FetchHostKey,
 		DenyProcess:   !slices.Contains(d.cfg.Allow, "process"),
 		AllowPaths:    d.cfg.Nix.AllowPaths,
-		Passage: func(ctx context.Context, p runner.Passage) (migrate.Stream, error) {
+		OpenMigration: func(ctx context.Context, p runner.MigrationStream) (migrate.Stream, error) {
 			s, err := d.peers.Passage(ctx, peer.Passage(p), d.server.WithTicket)
 			if err != nil {
 				return nil, err // not a typed nil

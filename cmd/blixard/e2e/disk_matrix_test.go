@@ -253,7 +253,7 @@ func newMatrix(t *testing.T) *matrix {
 	seed := filepath.Join(programs, "seed")
 	f, err := os.Create(seed)
 	if err == nil {
-		_, err = marks.Append(f, marks.Place, "seed")
+		_, err = marks.Append(f, marks.Offset, "seed")
 		err = errors.Join(err, f.Truncate(8<<20), f.Close())
 	}
 	if err != nil {

@@ -1,34 +1,38 @@
 package cloudhv
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// Driver boots images with cloud-hypervisor. The whole VM is configured on the command line, so a
-// daemon crash cannot leave it half configured.
-//
-// cloud-hypervisor reboots a guest within the same process. Blixard ends the process instead, and
-// leaves the restart to the VM manager: see resets.
+// Driver boots images with cloud-hypervisor.
 type Driver struct {
-	Program string
-	warn    func(msg string, args ...any)
+	program string
+	log     *slog.Logger
+}
+
+var (
+	_ driver.Driver   = (*Driver)(nil)
+	_ driver.Restorer = (*Driver)(nil)
+)
+
+// eventsFile is the output of the event monitor, in a VM's run directory.
+const eventsFile = "events"
+
+// New returns the driver for an installed cloud-hypervisor.
+func New(program string, log *slog.Logger) *Driver { return &Driver{program, log} }
+
+// OpenSession implements driver.Driver.
+func (d *Driver) OpenSession(dir driver.Dir, onState func(driver.State)) driver.Session {
+	return httpvm.Open("cloud-hypervisor", dir, newAPI(dir, d.log), onState)
 }
 
 func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
@@ -36,7 +40,7 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 	if err != nil {
 		return driver.Command{}, err
 	}
-	argv, err := d.BuildArgv(b)
+	argv, err := d.buildArgv(b)
 	if err != nil {
 		return driver.Command{}, err
 	}
@@ -44,26 +48,29 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 }
 
 func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error) {
-	p := b.Dir
-	if err := storage.RemoveStale(p.Run, driver.APISocket, driver.EventsFile, driver.VmmLog); err != nil {
+	dir := b.Dir
+	if err := hostfs.RemoveStale(dir.Run, driver.APISocket, eventsFile, httpvm.LogFile); err != nil {
 		return driver.Command{}, err
 	}
-	return b.AddShareSteps(driver.Command{Argv: argv, Env: []string{"PATH=/usr/bin:/bin"}, Dir: p.Run, Output: p.ConsoleLog(), Logs: []shim.Log{p.WithPipe(p.HypervisorLog(driver.EventsFile)), p.WithPipe(p.HypervisorLog(driver.VmmLog))}, Balloon: b.BalloonMiB()}), nil
+	return b.AddShareSteps(driver.Command{
+		Argv: argv, Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.Run, BalloonMiB: b.BalloonMiB(),
+		Output: dir.ConsoleLog(), Logs: []shim.Log{dir.WithPipe(dir.HypervisorLog(eventsFile)), dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))},
+	}), nil
 }
 
 // baseArgv returns the command line of a cloud-hypervisor without a guest.
-func (d *Driver) baseArgv(p driver.Dir) []string {
+func (d *Driver) baseArgv(dir driver.Dir) []string {
 	return []string{
-		d.Program,
-		"--api-socket", "path=" + quoteOption(p.SocketPath(driver.APISocket)),
-		"--event-monitor", "path=" + quoteOption(p.WithPipe(p.HypervisorLog(driver.EventsFile)).Pipe),
-		"--log-file", p.WithPipe(p.HypervisorLog(driver.VmmLog)).Pipe,
+		d.program,
+		"--api-socket", "path=" + quoteOption(dir.SocketPath(driver.APISocket)),
+		"--event-monitor", "path=" + quoteOption(dir.WithPipe(dir.HypervisorLog(eventsFile)).Pipe),
+		"--log-file", dir.WithPipe(dir.HypervisorLog(httpvm.LogFile)).Pipe,
 		"--seccomp", "true",
 	}
 }
 
-// BuildArgv returns the command line that boots b.
-func (d *Driver) BuildArgv(b driver.Boot) ([]string, error) {
+// buildArgv returns the command line that boots b.
+func (d *Driver) buildArgv(b driver.Boot) ([]string, error) {
 	cmdline, err := b.CommandLine("console=ttyS0", "quiet", "panic=-1", "reboot=t")
 	if err != nil {
 		return nil, err
@@ -90,17 +97,17 @@ func (d *Driver) BuildArgv(b driver.Boot) ([]string, error) {
 	}
 	for _, disk := range b.Disks {
 		// The format is explicit, so that a guest can't change it by writing an image header.
-		word := fmt.Sprintf("path=%s,image_type=%s,serial=%s", quoteOption(disk.Path), disk.Format, disk.Name)
+		option := fmt.Sprintf("path=%s,image_type=%s,serial=%s", quoteOption(disk.Path), disk.Format, disk.Name)
 		if disk.ReadOnly {
-			word += ",readonly=on"
+			option += ",readonly=on"
 		}
 		if disk.BytesPerSecond > 0 {
-			word += fmt.Sprintf(",bw_size=%d,bw_refill_time=%d", disk.BytesPerSecond, httpvm.RefillMs)
+			option += fmt.Sprintf(",bw_size=%d,bw_refill_time=%d", disk.BytesPerSecond, httpvm.RefillMs)
 		}
 		if disk.OpsPerSecond > 0 {
-			word += fmt.Sprintf(",ops_size=%d,ops_refill_time=%d", disk.OpsPerSecond, httpvm.RefillMs)
+			option += fmt.Sprintf(",ops_size=%d,ops_refill_time=%d", disk.OpsPerSecond, httpvm.RefillMs)
 		}
-		argv = append(argv, word)
+		argv = append(argv, option)
 	}
 	if len(b.NICs) > 0 {
 		argv = append(argv, "--net")
@@ -118,7 +125,7 @@ func (d *Driver) BuildArgv(b driver.Boot) ([]string, error) {
 		argv = append(argv, "--device")
 	}
 	for _, address := range b.Devices {
-		argv = append(argv, "path="+filepath.Join(driver.PciDevices, address))
+		argv = append(argv, "path="+filepath.Join(driver.PCIDevices, address))
 	}
 	return argv, nil
 }
@@ -130,121 +137,3 @@ func quoteOption(s string) string {
 	}
 	return s
 }
-
-func (d *Driver) OpenSession(p driver.Dir, tell func(driver.State)) driver.Session {
-	c := Control{httpvm.Client{Socket: filepath.Join(p.Run, driver.APISocket)}}
-	r := &Resets{Path: filepath.Join(p.Run, driver.EventsFile), control: c, Warn: d.warn}
-	r.SkipOldEvents()
-	s := &httpvm.Session{
-		Place: p, Name: "cloud-hypervisor", Control: c, OnPoll: r.ShutDownIfReset, ReadCounters: c.DiskCounters,
-		SaveSnapshot: c.SaveSnapshot, LoadSnapshot: func(ctx context.Context) error { return c.LoadSnapshot(ctx, filepath.Join(p.Run, RestoreDir)) },
-		PressButton: func(ctx context.Context) error { return c.putAPI(ctx, "vm.power-button", nil) },
-		ExplainExit: func(e shim.Exit, ready bool, console string) *vmm.Exit { return r.ClassifyExit(e, ready, console, p) },
-	}
-	return s.StartPolling(tell)
-}
-
-// Resets reads the event monitor's log, and ends a VM whose guest has reset. A reset while no daemon
-// was running is ignored, because the guest has been running since.
-type Resets struct {
-	Path    string
-	control Control
-	Warn    func(msg string, args ...any)
-
-	mu       sync.Mutex
-	offset   int64 // read so far
-	Reset    bool
-	Panicked bool
-}
-
-const maxEventBytes = 1 << 20 // bytes that are read at a time
-
-// SkipOldEvents moves the read offset to the end of the log.
-func (r *Resets) SkipOldEvents() {
-	if st, err := os.Stat(r.Path); err == nil {
-		r.offset = st.Size()
-	}
-}
-
-func (r *Resets) ShutDownIfReset(ctx context.Context) {
-	r.mu.Lock()
-	before := r.Reset
-	r.readEvents()
-	reset := r.Reset
-	r.mu.Unlock()
-	if !reset || before && ctx.Err() != nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, httpvm.Timeout)
-	defer cancel()
-	// The process may be exiting already. Otherwise the next poll tries again.
-	if err := r.control.putAPI(ctx, "vmm.shutdown", nil); err != nil && !httpvm.IsNotListening(err) && !before {
-		r.Warn("failed to end a VM whose guest has reset itself; trying again", "events", r.Path, "err", err)
-	}
-}
-
-// readEvents processes new, complete events: JSON objects, each followed by an empty line. A
-// truncated event is skipped.
-func (r *Resets) readEvents() {
-	f, err := os.Open(r.Path)
-	if err != nil {
-		return
-	}
-	defer f.Close()
-	if st, err := f.Stat(); err != nil || st.Size() < r.offset {
-		r.offset = 0 // truncated, where the file system has no holes
-	}
-	if r.offset, err = f.Seek(r.offset, unix.SEEK_DATA); err != nil {
-		return // there is nothing new
-	}
-	b, err := io.ReadAll(io.LimitReader(f, maxEventBytes))
-	if err != nil {
-		return
-	}
-	for {
-		event, rest, whole := bytes.Cut(b, []byte("\n\n"))
-		if !whole {
-			return
-		}
-		r.offset, b = r.offset+int64(len(b)-len(rest)), rest
-		var e struct {
-			Source string `json:"source"`
-			Event  string `json:"event"`
-		}
-		if json.Unmarshal(event, &e) != nil {
-			continue
-		}
-		switch e.Source + " " + e.Event {
-		case "guest panic":
-			r.Panicked = true
-		case "vm rebooting":
-			r.Reset = true
-		}
-	}
-}
-
-func (r *Resets) ClassifyExit(e shim.Exit, ready bool, console string, p driver.Dir) *vmm.Exit {
-	r.mu.Lock()
-	r.readEvents()
-	reset, panicked := r.Reset, r.Panicked
-	r.mu.Unlock()
-	words := driver.LastLines(console, 3, 600)
-	if text := driver.TailFile(filepath.Join(p.Run, driver.VmmLog), 3, 600); e.Code != 0 && text != "" {
-		words = text + " / " + words
-	}
-	panicLine := driver.LineWith(console, "Kernel panic")
-	switch {
-	case panicked || reset && panicLine != "":
-		return &vmm.Exit{Code: 1, Reason: driver.Panicked, Message: "the guest's kernel panicked: " + driver.LastLines(panicLine, 1, 300)}
-	case reset:
-		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
-	case e.Code != 0 && !ready:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, words)}
-	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Crashed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, words)}
-	}
-	return &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"}
-}
-
-// New returns the driver for an installed cloud-hypervisor.
-func New(program string, log *slog.Logger) *Driver { return &Driver{program, log.Warn} }

@@ -22,18 +22,9 @@ import (
 // files. The hypervisor reads all files before it answers the restore request.
 
 const (
-	RestoreDir  = "revived"
-	CloudConfig = "config.json"
+	restoreDir = "restore"
+	configFile = "config.json"
 )
-
-func (c Control) SaveSnapshot(ctx context.Context, folder string) error {
-	return c.putAPI(ctx, "vm.snapshot", map[string]string{"destination_url": "file://" + folder})
-}
-
-// LoadSnapshot loads a snapshot, and leaves the guest paused.
-func (c Control) LoadSnapshot(ctx context.Context, folder string) error {
-	return c.putAPI(ctx, "vm.restore", map[string]string{"source_url": "file://" + folder})
-}
 
 // MachineName ignores the spec, because cloud-hypervisor has only one machine type.
 func (d *Driver) MachineName(*logv1.VMSpec) string { return driver.KVMMachineName("x86") }
@@ -43,10 +34,12 @@ func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (d
 	if err != nil {
 		return driver.Command{}, err
 	}
-	if err := writeRestoreDir(b, filepath.Join(dir, storage.VMFolder), filepath.Join(b.Dir.Run, RestoreDir)); err != nil {
+	if err := writeRestoreDir(b, filepath.Join(dir, storage.VMDir), filepath.Join(b.Dir.Run, restoreDir)); err != nil {
 		return driver.Command{}, fmt.Errorf("prepare the machine of the snapshot for this VM: %w", err)
 	}
-	return d.newCommand(b, d.baseArgv(b.Dir))
+	c, err := d.newCommand(b, d.baseArgv(b.Dir))
+	c.ConfigFiles = []string{filepath.Join(b.Dir.Run, restoreDir, configFile)}
+	return c, err
 }
 
 // writeRestoreDir creates the directory to, with the snapshot in from adapted to this VM's paths.
@@ -59,38 +52,38 @@ func writeRestoreDir(b driver.Boot, from, to string) error {
 		return err
 	}
 	for _, f := range files {
-		if f.Name() != CloudConfig {
+		if f.Name() != configFile {
 			if err := os.Symlink(filepath.Join(from, f.Name()), filepath.Join(to, f.Name())); err != nil {
 				return err
 			}
 		}
 	}
-	text, err := vmdir.ReadFile(filepath.Join(from, CloudConfig), 1<<20)
+	text, err := vmdir.ReadFile(filepath.Join(from, configFile), 1<<20)
 	if err != nil {
 		return err
 	}
-	machine, err := RewriteConfig(b, text)
+	machine, err := rewriteConfig(b, text)
 	if err != nil {
-		return fmt.Errorf("%s: %w", CloudConfig, err)
+		return fmt.Errorf("%s: %w", configFile, err)
 	}
-	return os.WriteFile(filepath.Join(to, CloudConfig), machine, 0o600)
+	return os.WriteFile(filepath.Join(to, configFile), machine, 0o600)
 }
 
-// RewriteConfig replaces the paths and tap names in a config.json with those of b. Unknown fields
+// rewriteConfig replaces the paths and tap names in a config.json with those of b. Unknown fields
 // are preserved.
-func RewriteConfig(b driver.Boot, text []byte) ([]byte, error) {
+func rewriteConfig(b driver.Boot, text []byte) ([]byte, error) {
 	type object = map[string]json.RawMessage
 	var m object
 	if err := json.Unmarshal(text, &m); err != nil {
 		return nil, err
 	}
 	set := func(o object, name, value string) { o[name], _ = json.Marshal(value) } // marshalling a string cannot fail
-	list := func(name string, most int) (all []object, err error) {
+	list := func(name string, want int) (all []object, err error) {
 		if text := m[name]; len(text) > 0 && !bytes.Equal(text, []byte("null")) {
 			err = json.Unmarshal(text, &all)
 		}
-		if err == nil && len(all) != most {
-			err = fmt.Errorf("the snapshot has %d entries in %s, and the VM has %d", len(all), name, most)
+		if err == nil && len(all) != want {
+			err = fmt.Errorf("the snapshot has %d entries in %s, and the VM has %d", len(all), name, want)
 		}
 		return all, err
 	}

@@ -58,7 +58,7 @@ func Main() {
 	} else {
 		f.setUpCloud(options)
 	}
-	if f.made {
+	if f.created {
 		f.started <- 0
 	}
 	l, err := net.Listen("unix", f.socket)
@@ -83,7 +83,7 @@ type fake struct {
 	events         *os.File
 
 	mu      sync.Mutex
-	made    bool // a machine was created
+	created bool // a machine was created
 	machine machine
 	started chan int // receives the tick to resume from, or 0 to boot
 	ticks   int      // the guest's last tick
@@ -96,7 +96,7 @@ type fake struct {
 // machine is the VM's configuration, which a snapshot includes.
 type machine struct {
 	Cmdline   string
-	MemoryMib int
+	MemoryMiB int
 	Files     []string // files that must exist
 	Drives    []drive
 	Taps      map[string]string // by id
@@ -104,7 +104,7 @@ type machine struct {
 	Initramfs string
 	// Whether the machine has a balloon and its statistics, and the balloon's size.
 	Balloon, Statistics bool
-	TakenMib            int
+	TakenMiB            int
 }
 
 type drive struct {
@@ -213,7 +213,7 @@ func (f *fake) setUpFirecracker(options map[string][]string) {
 	if c.Machine.Vcpus < 1 || c.Machine.Vcpus > 32 || c.Machine.Memory < 1 {
 		fail(fmt.Errorf("machine %+v", c.Machine))
 	}
-	m := machine{Cmdline: c.Boot.Args, MemoryMib: c.Machine.Memory, Taps: map[string]string{}, Balloon: c.Balloon != nil}
+	m := machine{Cmdline: c.Boot.Args, MemoryMiB: c.Machine.Memory, Taps: map[string]string{}, Balloon: c.Balloon != nil}
 	m.Statistics = m.Balloon && c.Balloon.Statistics > 0
 	for _, d := range c.Drives {
 		if regexp.MustCompile(`[^A-Za-z0-9_]`).MatchString(d.ID) {
@@ -266,7 +266,7 @@ func (f *fake) createMachine(m machine) error {
 			return err
 		}
 	}
-	f.machine, f.made = m, true
+	f.machine, f.created = m, true
 	return nil
 }
 
@@ -317,7 +317,7 @@ func (f *fake) setUpCloud(options map[string][]string) {
 	}
 	// The daemon erases the original of the kernel arguments.
 	m := machine{Cmdline: strings.Clone(f.singleValue(options, "cmdline")), Kernel: f.singleValue(options, "kernel"), Taps: map[string]string{}, Balloon: balloon}
-	fmt.Sscanf(f.singleValue(options, "memory"), "size=%dM", &m.MemoryMib)
+	fmt.Sscanf(f.singleValue(options, "memory"), "size=%dM", &m.MemoryMiB)
 	if i := options["initramfs"]; len(i) > 0 {
 		m.Initramfs = i[0]
 		m.Files = append(m.Files, i...)
@@ -489,7 +489,7 @@ func (f *fake) writeMarks(p boot.Params) {
 			fmt.Printf("blixard-guest: error: disk %s: not found\n", serial)
 			continue
 		}
-		mark, at := fmt.Sprintf("%d-%s", p.Attempt, rand.Text()[:6]), int64(marks.Place)
+		mark, at := fmt.Sprintf("%d-%s", p.Attempt, rand.Text()[:6]), int64(marks.Offset)
 		if f.machine.Drives[i].ReadOnly {
 			mark = ""
 		}
@@ -561,18 +561,18 @@ func (f *fake) handleRequest(w http.ResponseWriter, r *http.Request) {
 		json.NewEncoder(w).Encode(map[string]string{"app_name": "Firecracker", "id": "vm", "state": f.state, "vmm_version": "1.16.1"})
 		return
 	case "GET /api/v1/vm.info":
-		if !f.made {
+		if !f.created {
 			refused = "The VM is not created"
 			break
 		}
-		json.NewEncoder(w).Encode(map[string]any{"config": map[string]any{"payload": map[string]any{}}, "state": f.state, "memory_actual_size": (f.machine.MemoryMib - f.machine.TakenMib) << 20})
+		json.NewEncoder(w).Encode(map[string]any{"config": map[string]any{"payload": map[string]any{}}, "state": f.state, "memory_actual_size": (f.machine.MemoryMiB - f.machine.TakenMiB) << 20})
 		return
 	case "PATCH /balloon":
 		refused = f.resizeBalloon(body)
 	case "PUT /api/v1/vm.resize":
 		refused = f.resizeBalloon(body)
 	case "GET /balloon/statistics":
-		if taken := f.machine.TakenMib; f.machine.Statistics {
+		if taken := f.machine.TakenMiB; f.machine.Statistics {
 			json.NewEncoder(w).Encode(map[string]int{"target_pages": taken << 8, "actual_pages": taken << 8, "target_mib": taken, "actual_mib": taken})
 			return
 		}
@@ -637,10 +637,10 @@ func (f *fake) resizeBalloon(body []byte) string {
 	switch _, greedy := f.machine.faultParam("greedy"); {
 	case !f.machine.Balloon:
 		return "There is no balloon device"
-	case to.MiB >= f.machine.MemoryMib:
+	case to.MiB >= f.machine.MemoryMiB:
 		return "The balloon is larger than the guest"
 	case !greedy:
-		f.machine.TakenMib = to.MiB
+		f.machine.TakenMiB = to.MiB
 	}
 	return ""
 }

@@ -54,7 +54,7 @@ type balloon struct {
 
 // saveSnapshot writes a snapshot, and returns an error message or "". The caller holds the lock.
 func (f *fake) saveSnapshot(body []byte) string {
-	if !f.made {
+	if !f.created {
 		return "The VM is not created"
 	}
 	if f.state != "Paused" {
@@ -80,7 +80,7 @@ func (f *fake) saveMemory(path string) error {
 	if err := createJSON(path, savedMemory{f.ticks}); err != nil {
 		return err
 	}
-	size := int64(f.machine.MemoryMib) << 20
+	size := int64(f.machine.MemoryMiB) << 20
 	how, _ := f.machine.faultParam("save")
 	if how != 0 {
 		size /= 2
@@ -105,11 +105,11 @@ func (f *fake) saveMemory(path string) error {
 // loadSnapshot restores a machine and its guest, and returns an error message or "".
 func (f *fake) loadSnapshot(body []byte) string {
 	switch {
-	case f.made && f.vendor == Firecracker && f.state == "Not started":
+	case f.created && f.vendor == Firecracker && f.state == "Not started":
 		return "Loading a microVM snapshot not allowed after configuring boot-specific resources."
-	case f.made && f.vendor == Firecracker:
+	case f.created && f.vendor == Firecracker:
 		return "The requested operation is not supported after starting the microVM."
-	case f.made:
+	case f.created:
 		return "VM is already created"
 	}
 	statePath, memoryPath, configPath := f.snapshotPaths(body)
@@ -122,10 +122,10 @@ func (f *fake) loadSnapshot(body []byte) string {
 	}
 	if err == nil && configPath != "" {
 		m, err = readCloudConfig(configPath)
-		f.made = err == nil // even if the rest of the load fails
+		f.created = err == nil // even if the rest of the load fails
 	}
 	if err == nil {
-		err = readJSON(memoryPath, int64(m.MemoryMib)<<20, &memory)
+		err = readJSON(memoryPath, int64(m.MemoryMiB)<<20, &memory)
 	}
 	if err == nil {
 		err = f.overrideTaps(body, m.Taps)
@@ -190,13 +190,13 @@ func (f *fake) overrideTaps(body []byte, taps map[string]string) error {
 
 func (m machine) cloudConfig() vmConfig {
 	var c vmConfig
-	c.Payload.Kernel, c.Payload.Cmdline, c.Memory.Size = m.Kernel, m.Cmdline, int64(m.MemoryMib)<<20
+	c.Payload.Kernel, c.Payload.Cmdline, c.Memory.Size = m.Kernel, m.Cmdline, int64(m.MemoryMiB)<<20
 	if m.Initramfs != "" {
 		c.Payload.Initramfs = &m.Initramfs
 	}
 	c.Serial.Mode, c.Pvpanic, c.Disks = "Tty", true, m.Drives
 	if m.Balloon {
-		c.Balloon = &balloon{int64(m.TakenMib) << 20}
+		c.Balloon = &balloon{int64(m.TakenMiB) << 20}
 	}
 	for i := range len(m.Taps) {
 		id := fmt.Sprintf("_net%d", i)
@@ -217,13 +217,13 @@ func readCloudConfig(path string) (machine, error) {
 	if c.Serial.Mode != "Tty" || !c.Pvpanic || c.Memory.Size < 1<<20 || c.Payload.Firmware != nil {
 		return machine{}, fmt.Errorf("config.json is not what it was: %+v", c)
 	}
-	m := machine{Cmdline: c.Payload.Cmdline, Kernel: c.Payload.Kernel, MemoryMib: int(c.Memory.Size >> 20), Drives: c.Disks, Taps: map[string]string{}}
+	m := machine{Cmdline: c.Payload.Cmdline, Kernel: c.Payload.Kernel, MemoryMiB: int(c.Memory.Size >> 20), Drives: c.Disks, Taps: map[string]string{}}
 	m.Files = append(m.Files, m.Kernel)
 	for _, n := range c.Net {
 		m.Taps[n.ID] = n.Tap
 	}
 	if m.Balloon = c.Balloon != nil; m.Balloon {
-		m.TakenMib = int(c.Balloon.Size >> 20)
+		m.TakenMiB = int(c.Balloon.Size >> 20)
 	}
 	return m, nil
 }

@@ -2,15 +2,12 @@ package firecracker
 
 import (
 	"context"
-	"encoding/json"
-	"net/http"
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -22,41 +19,25 @@ import (
 // never modified. A deleted snapshot uses disk space until the last guest restored from it exits.
 
 const (
-	FirecrackerState  = "state"
-	FirecrackerMemory = "memory"
-	loadFile          = "load.json"
+	stateFile  = "state"
+	memoryFile = "memory"
+	loadFile   = "load.json"
 )
 
-func (f Control) SaveSnapshot(ctx context.Context, folder string) error {
-	return f.CallAPI(ctx, http.MethodPut, "/snapshot/create", map[string]string{
-		"snapshot_type": "Full",
-		"snapshot_path": filepath.Join(folder, FirecrackerState), "mem_file_path": filepath.Join(folder, FirecrackerMemory),
-	}, nil)
+// loadRequest is the body of a request to load a snapshot.
+type loadRequest struct {
+	State  string        `json:"snapshot_path"`
+	Memory memoryBackend `json:"mem_backend"`
+	Resume bool          `json:"resume_vm"`
+	NICs   []tapOverride `json:"network_overrides,omitempty"`
 }
 
-// LoadMemory sends the load request stored in file, and leaves the guest paused.
-func (f Control) LoadMemory(ctx context.Context, file string) error {
-	order, err := vmdir.ReadFile(file, 64<<10)
-	if err != nil {
-		return err
-	}
-	return f.CallAPI(ctx, http.MethodPut, "/snapshot/load", json.RawMessage(order), nil)
-}
-
-// firecrackerLoad is the body of a request to load a snapshot.
-type firecrackerLoad struct {
-	State  string                `json:"snapshot_path"`
-	Memory firecrackerBacking    `json:"mem_backend"`
-	Resume bool                  `json:"resume_vm"`
-	Nics   []firecrackerOtherTap `json:"network_overrides,omitempty"`
-}
-
-type firecrackerBacking struct {
+type memoryBackend struct {
 	Type string `json:"backend_type"`
 	Path string `json:"backend_path"`
 }
 
-type firecrackerOtherTap struct {
+type tapOverride struct {
 	ID  string `json:"iface_id"`
 	Tap string `json:"host_dev_name"`
 }
@@ -76,18 +57,18 @@ func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (d
 	}
 	j := d.newJail(b.Dir)
 	in := func(name string) string {
-		if path := filepath.Join(dir, storage.VMFolder, name); j == nil {
+		path := filepath.Join(dir, storage.VMDir, name)
+		if j == nil {
 			return path
-		} else {
-			return j.addMount(path, filepath.Join("snapshot", name), true)
 		}
+		return j.addMount(path, filepath.Join("snapshot", name), true)
 	}
 	if j != nil {
 		b = j.mountBootFiles(b)
 	}
-	order := firecrackerLoad{State: in(FirecrackerState), Memory: firecrackerBacking{"File", in(FirecrackerMemory)}}
+	request := loadRequest{State: in(stateFile), Memory: memoryBackend{"File", in(memoryFile)}}
 	for i, n := range b.NICs {
-		order.Nics = append(order.Nics, firecrackerOtherTap{nicID(i), n.Tap})
+		request.NICs = append(request.NICs, tapOverride{nicID(i), n.Tap})
 	}
-	return d.newCommand(b, j, loadFile, order)
+	return d.newCommand(b, j, loadFile, request)
 }

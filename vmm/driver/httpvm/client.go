@@ -19,18 +19,20 @@ import (
 // hypervisor is not trusted: each call ends with its context, and responses have a size limit.
 type Client struct{ Socket string }
 
-// Refusal is an error response of a hypervisor.
-type Refusal struct {
-	status int
-	Text   string
+// Error is an error response of a hypervisor.
+type Error struct {
+	Status  int
+	Message string
 }
 
-func (r *Refusal) Error() string { return fmt.Sprintf("it refused (%d): %s", r.status, r.Text) }
+func (e *Error) Error() string {
+	return fmt.Sprintf("the hypervisor refused the request (%d): %s", e.Status, e.Message)
+}
 
-const maxAnswer = 1 << 20
+const maxResponse = 1 << 20
 
-// CallAPI sends a JSON request, and decodes the response into result unless that is nil.
-func (r Client) CallAPI(ctx context.Context, method, path string, body, result any) error {
+// Call sends a JSON request, and decodes the response into result unless that is nil.
+func (r Client) Call(ctx context.Context, method, path string, body, result any) error {
 	what := method + " " + path
 	var in io.Reader
 	if body != nil {
@@ -61,35 +63,35 @@ func (r Client) CallAPI(ctx context.Context, method, path string, body, result a
 		return fmt.Errorf("%s: %w", what, err)
 	}
 	defer resp.Body.Close()
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	response, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	switch {
 	case resp.StatusCode < 200 || resp.StatusCode > 299:
-		return fmt.Errorf("%s: %w", what, &Refusal{resp.StatusCode, ParseErrorBody(answer)})
+		return fmt.Errorf("%s: %w", what, &Error{resp.StatusCode, parseErrorBody(response)})
 	case err != nil:
 		return fmt.Errorf("%s: %w", what, err)
 	case result == nil:
 		return nil
 	}
-	if err := json.Unmarshal(answer, result); err != nil {
+	if err := json.Unmarshal(response, result); err != nil {
 		return fmt.Errorf("%s: invalid response: %w", what, err)
 	}
 	return nil
 }
 
-// ParseErrorBody returns the message of an error response: Firecracker's fault_message, or
+// parseErrorBody returns the message of an error response: Firecracker's fault_message, or
 // cloud-hypervisor's list of causes, outermost first.
-func ParseErrorBody(answer []byte) string {
+func parseErrorBody(response []byte) string {
 	var fault struct {
 		Message string `json:"fault_message"`
 	}
 	var list []string
 	switch {
-	case json.Unmarshal(answer, &fault) == nil && fault.Message != "":
+	case json.Unmarshal(response, &fault) == nil && fault.Message != "":
 		return driver.LastLines(fault.Message, 3, 600)
-	case json.Unmarshal(answer, &list) == nil && len(list) > 0:
+	case json.Unmarshal(response, &list) == nil && len(list) > 0:
 		return driver.LastLines(strings.Join(list, ": "), 3, 600)
 	}
-	return driver.LastLines(string(answer), 3, 600)
+	return driver.LastLines(string(response), 3, 600)
 }
 
 // IsNotListening reports whether err means that the hypervisor has not opened its socket yet, or has

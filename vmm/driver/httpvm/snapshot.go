@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // cloud-hypervisor and Firecracker write and read snapshot files themselves. Each operation is one
@@ -18,36 +19,37 @@ import (
 // minLoadRate is the assumed minimum speed of loading a snapshot, in bytes per second.
 const minLoadRate = 16 << 20
 
+// ErrStalled means that a snapshot has not grown for driver.StallTimeout.
 var ErrStalled = errors.New("it has stopped writing")
 
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock() // the hypervisor answers no other request during a save
 	defer s.stateMu.Unlock()
-	folder := filepath.Join(dir, storage.VMFolder)
-	if err := os.Mkdir(folder, 0o700); err != nil {
+	files := filepath.Join(dir, storage.VMDir)
+	if err := os.Mkdir(files, 0o700); err != nil {
 		return err
 	}
-	into, called := s.Place.SnapshotTarget(folder)
-	if err := errors.Join(storage.EmptyDir(into), s.Place.GrantDir(into)); err != nil {
+	into, seenAs := s.dir.SnapshotTarget(files)
+	if err := errors.Join(hostfs.EmptyDir(into), s.dir.GrantDir(into)); err != nil {
 		return err
 	}
 	ctx, done := cancelOnStall(ctx, into)
 	defer done()
-	err := s.SaveSnapshot(ctx, called)
-	if into != folder {
+	err := s.api.SaveSnapshot(ctx, seenAs)
+	if into != files {
 		if err == nil {
-			err = storage.MoveAll(into, folder)
+			err = hostfs.MoveAll(into, files)
 		}
-		err = errors.Join(err, storage.EmptyDir(into))
+		err = errors.Join(err, hostfs.EmptyDir(into))
 	}
-	if taken := storage.ReclaimDir(folder); err == nil {
-		err = taken
+	if reclaimErr := hostfs.ReclaimDir(files); err == nil {
+		err = reclaimErr
 	}
 	if cause := context.Cause(ctx); errors.Is(cause, ErrStalled) {
 		err = cause
 	}
 	if err != nil {
-		return fmt.Errorf("%s can't save its guest: %w", s.Name, err)
+		return fmt.Errorf("%s can't save its guest: %w", s.name, err)
 	}
 	return nil
 }
@@ -56,15 +58,15 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 func cancelOnStall(ctx context.Context, dir string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
-		look := time.NewTicker(driver.StallTimeout / 10)
-		defer look.Stop()
+		poll := time.NewTicker(driver.StallTimeout / 10)
+		defer poll.Stop()
 		for size, since := int64(-1), time.Now(); ; {
 			select {
 			case <-ctx.Done():
 				return
-			case <-look.C:
+			case <-poll.C:
 			}
-			if now := storage.Usage(dir); now != size {
+			if now := hostfs.Usage(dir); now != size {
 				size, since = now, time.Now()
 			} else if time.Since(since) > driver.StallTimeout {
 				cancel(ErrStalled)
@@ -77,16 +79,16 @@ func cancelOnStall(ctx context.Context, dir string) (context.Context, func()) {
 func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
-	patience := driver.StallTimeout + time.Duration(storage.Usage(filepath.Join(dir, storage.VMFolder))/minLoadRate)*time.Second
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	timeout := driver.StallTimeout + time.Duration(hostfs.Usage(filepath.Join(dir, storage.VMDir))/minLoadRate)*time.Second
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
-		err := s.LoadSnapshot(ctx)
+		err := s.api.LoadSnapshot(ctx)
 		if err == nil {
 			return nil
 		}
-		if _, gone := driver.ReadProcessTree(s.Place.Run); gone != nil || !IsNotListening(err) {
-			return fmt.Errorf("%s can't load its guest: %w: %s", s.Name, err, driver.TailFile(filepath.Join(s.Place.Run, driver.VmmLog), 3, 600))
+		if _, treeErr := driver.ReadProcessTree(s.dir.Run); treeErr != nil || !IsNotListening(err) {
+			return fmt.Errorf("%s can't load its guest: %w: %s", s.name, err, driver.TailFile(filepath.Join(s.dir.Run, LogFile), 3, 600))
 		}
 		select { // the hypervisor is still starting
 		case <-ctx.Done():

@@ -148,9 +148,9 @@ func count() (time.Duration, error) {
 // enableCPUFeatures gives the vCPU all supported CPUID features. Linux 6.1.195 and newer reject long
 // mode unless the CPUID includes it.
 func enableCPUFeatures(kvm, vcpu int) error {
-	const most, entry = 256, 40
-	all := make([]byte, 8+most*entry) // struct kvm_cpuid2
-	binary.LittleEndian.PutUint32(all, most)
+	const limit, entry = 256, 40
+	all := make([]byte, 8+limit*entry) // struct kvm_cpuid2
+	binary.LittleEndian.PutUint32(all, limit)
 	if _, err := ioctl(kvm, getSupportedCPUID, unsafe.Pointer(&all[0]), 0); err != nil {
 		return fmt.Errorf("read the supported CPUID: %w", err)
 	}

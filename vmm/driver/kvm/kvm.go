@@ -69,8 +69,8 @@ const (
 // Uses lists every choice.
 func Uses() []Use { return []Use{Auto, Yes, No} }
 
-// Answer reports whether VMs use KVM.
-type Answer struct {
+// Result reports whether VMs use KVM.
+type Result struct {
 	Usable bool `json:"usable"`
 	// Why is the reason, or the speed, as text.
 	Why string `json:"why"`
@@ -80,25 +80,25 @@ type Answer struct {
 
 const cache = "kvm.json"
 
-// Decide returns whether VMs use KVM. An empty use means Auto. A probe takes at most 5 s, and its
+// Probe returns whether VMs use KVM. An empty use means Auto. A probe takes at most 5 s, and its
 // measurement is cached in dir until the next boot. An error means that KVM is required but
 // unavailable.
-func Decide(use Use, dir, boot string) (Answer, error) {
+func Probe(use Use, dir, boot string) (Result, error) {
 	if use == No {
-		return Answer{Why: "turned off by --kvm no"}, nil
+		return Result{Why: "turned off by --kvm no"}, nil
 	}
 	if err := unix.Faccessat(unix.AT_FDCWD, device, unix.R_OK|unix.W_OK, unix.AT_EACCESS); err != nil {
 		why := fmt.Sprintf("can't open %s: %v", device, err)
 		if use == Yes {
-			return Answer{}, fmt.Errorf("--kvm yes: %s", why)
+			return Result{}, fmt.Errorf("--kvm yes: %s", why)
 		}
-		return Answer{Why: why}, nil
+		return Result{Why: why}, nil
 	}
 	if use == Yes {
-		return Answer{Usable: true, Why: "not tested, because of --kvm yes"}, nil
+		return Result{Usable: true, Why: "not tested, because of --kvm yes"}, nil
 	}
 	if b, err := vmdir.ReadFile(filepath.Join(dir, cache), 4096); err == nil {
-		var a Answer
+		var a Result
 		if json.Unmarshal(b, &a) == nil && a.Boot == boot {
 			return a, nil
 		}
@@ -112,33 +112,33 @@ func Decide(use Use, dir, boot string) (Answer, error) {
 }
 
 // runProbe runs the counting guest. The result measured is false if the guest could not run at all.
-func runProbe() (a Answer, measured bool) {
+func runProbe() (a Result, measured bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
-	var out, complaint bytes.Buffer
+	var out, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = []string{name}
 	cmd.Env = []string{}
-	cmd.Stdout, cmd.Stderr = &out, &complaint
+	cmd.Stdout, cmd.Stderr = &out, &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	cmd.WaitDelay = probeTimeout
 	err := cmd.Run()
 	switch {
 	case ctx.Err() != nil:
-		return emulatedAnswer(fmt.Sprintf("did not end within %v", probeTimeout)), true
+		return emulatedResult(fmt.Sprintf("did not end within %v", probeTimeout)), true
 	case err != nil:
-		return Answer{Why: fmt.Sprintf("%s exists, but can't run a guest: %v: %s", device, err, complaint.Bytes())}, false
+		return Result{Why: fmt.Sprintf("%s exists, but can't run a guest: %v: %s", device, err, stderr.Bytes())}, false
 	}
 	var took time.Duration
 	if _, err := fmt.Sscan(out.String(), (*int64)(&took)); err != nil {
-		return Answer{Why: "the probe printed no result"}, false
+		return Result{Why: "the probe printed no result"}, false
 	}
 	if took > fast {
-		return emulatedAnswer(fmt.Sprintf("took %v", took.Round(time.Millisecond))), true
+		return emulatedResult(fmt.Sprintf("took %v", took.Round(time.Millisecond))), true
 	}
-	return Answer{Usable: true, Why: fmt.Sprintf("a loop of 100,000 iterations took %v", took)}, true
+	return Result{Usable: true, Why: fmt.Sprintf("a loop of 100,000 iterations took %v", took)}, true
 }
 
-func emulatedAnswer(how string) Answer {
-	return Answer{Why: fmt.Sprintf("%s exists, but is emulated, because a loop of 100,000 iterations %s ('serve --kvm yes' uses it anyway)", device, how)}
+func emulatedResult(how string) Result {
+	return Result{Why: fmt.Sprintf("%s exists, but is emulated, because a loop of 100,000 iterations %s ('serve --kvm yes' uses it anyway)", device, how)}
 }

@@ -16,9 +16,9 @@ func TestKernelStructSizes(t *testing.T) {
 
 func TestDecide(t *testing.T) {
 	dir := t.TempDir()
-	decide := func(use Use, boot string) Answer {
+	decide := func(use Use, boot string) Result {
 		t.Helper()
-		a, err := Decide(use, dir, boot)
+		a, err := Probe(use, dir, boot)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,7 +33,7 @@ func TestDecide(t *testing.T) {
 		t.Error("auto gives no reason")
 	}
 	if _, err := os.Stat(device); err != nil {
-		if a, err := Decide(Yes, dir, "1"); err == nil || !strings.Contains(err.Error(), device) {
+		if a, err := Probe(Yes, dir, "1"); err == nil || !strings.Contains(err.Error(), device) {
 			t.Errorf("yes without %s: %+v, %v", device, a, err)
 		}
 		return

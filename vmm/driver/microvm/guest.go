@@ -18,7 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/nix"
-	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // The agent and forwarded ports are added when a runner starts, so changing them needs no build.
@@ -29,11 +29,11 @@ const inputPipe = "input"
 
 // attachAgent copies the agent into a VM's directory, and returns the arguments for QEMU. There are
 // no arguments if the guest or this host does not have the agent.
-func (n *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
-	if err := errors.Join(storage.RemoveStale(p.Run, driver.AgentSocket), storage.RemoveStale(driver.MachineDir(p), driver.AgentSocket, nix.AgentImage)); err != nil || !nix.StartsAgent(runner) {
+func (d *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
+	if err := errors.Join(hostfs.RemoveStale(p.Run, driver.AgentSocket), hostfs.RemoveStale(p.WorkDir(), driver.AgentSocket, nix.AgentImage)); err != nil || !nix.StartsAgent(runner) {
 		return nil, err
 	}
-	program, err := os.Open(n.Agent)
+	program, err := os.Open(d.Agent)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	} else if err != nil {
@@ -41,16 +41,16 @@ func (n *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
 	}
 	defer program.Close()
 	// O_EXCL follows no link that the hypervisor has left.
-	disk, err := os.OpenFile(filepath.Join(driver.MachineDir(p), nix.AgentImage), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o400)
+	disk, err := os.OpenFile(filepath.Join(p.WorkDir(), nix.AgentImage), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o400)
 	if err != nil {
 		return nil, err
 	}
 	size, err := io.Copy(disk, program)
-	bus := driver.Boot{Q35: nix.UsesPCI(runner)}
+	pci := nix.UsesPCI(runner)
 	return []string{
 			"-drive", "id=blixard-agent,format=raw,if=none,read-only=on,file=" + nix.AgentImage,
-			"-device", qemu.VirtioDevice(bus, "blk") + ",drive=blixard-agent,serial=blixard-agent",
-			"-device", qemu.VirtioDevice(bus, "serial") + ",id=blixard-serial",
+			"-device", qemu.VirtioDevice(pci, "blk") + ",drive=blixard-agent,serial=blixard-agent",
+			"-device", qemu.VirtioDevice(pci, "serial") + ",id=blixard-serial",
 			"-chardev", "socket,id=blixard-agent,server=on,wait=off,path=" + driver.AgentSocket,
 			"-device", "virtserialport,bus=blixard-serial.0,chardev=blixard-agent,name=" + agent.Port,
 		}, errors.Join(err, disk.Truncate((size+4095)&^4095), disk.Chmod(0o444), disk.Close(),
@@ -73,7 +73,7 @@ func forwardPorts(a *logv1.Assignment, runner string) (args []string, err error)
 		}
 		return args, nil
 	}
-	return []string{"-netdev", qemu.NetdevArg(nics[0], "blixard"), "-device", qemu.NetDevice(driver.Boot{Q35: nix.UsesPCI(runner)}, "blixard", nics[0])}, nil
+	return qemu.InterfaceArgs(nix.UsesPCI(runner), "blixard", nics[0]), nil
 }
 
 // WriteInput types on the console of a runner.

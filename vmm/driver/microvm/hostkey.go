@@ -20,16 +20,16 @@ const HostKeyFile = "ssh_host_ed25519_key"
 var hostKeyUUID = [16]byte([]byte("blixard-host-key"))
 
 // writeHostKeyDisk writes the disk with the key. The bytes are the same on every host, as a live move requires.
-func (n *Driver) writeHostKeyDisk(ctx context.Context, p driver.Dir, uid string) error {
-	key, err := n.HostKey(ctx, p, uid)
+func (d *Driver) writeHostKeyDisk(ctx context.Context, p driver.Dir, uid string) error {
+	key, err := d.HostKey(ctx, p, uid)
 	if err != nil {
 		return fmt.Errorf("get the VM's SSH host key: %w", err)
 	}
-	if err := RemoveHostKeyDisk(p); err != nil {
+	if err := removeHostKeyDisk(p); err != nil {
 		return err
 	}
 	// O_EXCL follows no link that the hypervisor has left.
-	f, err := os.OpenFile(filepath.Join(driver.MachineDir(p), nix.HostKeyImage), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o400)
+	f, err := os.OpenFile(filepath.Join(p.WorkDir(), nix.HostKeyImage), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o400)
 	if err != nil {
 		return err
 	}
@@ -40,13 +40,13 @@ func (n *Driver) writeHostKeyDisk(ctx context.Context, p driver.Dir, uid string)
 			HostKeyFile: {Mode: erofs.TypeRegular | 0o400, Data: data},
 		}}, hostKeyUUID)
 	}
-	if err == nil && n.User != nil {
-		err = f.Chown(int(n.User.UID), int(n.User.GID))
+	if err == nil && d.User != nil {
+		err = f.Chown(int(d.User.UID), int(d.User.GID))
 	}
 	return errors.Join(err, f.Close())
 }
 
-// RemoveHostKeyDisk keeps the key out of the left-behind files.
-func RemoveHostKeyDisk(p driver.Dir) error {
-	return os.RemoveAll(filepath.Join(driver.MachineDir(p), nix.HostKeyImage))
+// removeHostKeyDisk keeps the key out of the left-behind files.
+func removeHostKeyDisk(p driver.Dir) error {
+	return os.RemoveAll(filepath.Join(p.WorkDir(), nix.HostKeyImage))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"os/user"
@@ -13,47 +12,42 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/artifact"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// Driver runs a microvm.nix runner, with any hypervisor. The shim's steps replace the systemd
-// units of microvm.nix's host module:
-//
-//	tap-up, macvtap-up, pci-setup    as root, if the runner has them
-//	virtiofsd-run                    as root; the start waits for its sockets
-//	microvm-run                      as the user microvm, in the working directory
-//	microvm-shutdown                 on Stop, from the booted runner
-//	tap-down, macvtap-down           after the exit: see releaseResources
-//
-// The working directory is machineFolder in the VM's state directory, and contains volumes with
-// relative paths. A subdirectory is needed because the hypervisor's user owns it, and must not
-// control the daemon's files.
+// Driver runs microvm.nix runners. A Driver that only opens sessions needs no field except Log.
 type Driver struct {
-	Log                      *slog.Logger
-	ClusterID                string
-	Store                    *artifact.Store
-	Allowed                  isolate.AllowedPaths
-	Agent                    string // the path of blixard-guest
-	HostKey                  func(ctx context.Context, p driver.Dir, uid string) ([]byte, error)
+	Log       *slog.Logger
+	ClusterID string
+	Builder   Builder
+	Store     *artifact.Store
+	Allowed   isolate.AllowedPaths // for shares and volumes
+	Agent     string               // the path of blixard-guest
+	User      *shim.User           // the user of hypervisors, or nil for the daemon's user: see LookupUser
+	// HostKey returns the private SSH host key of a VM.
+	HostKey func(ctx context.Context, dir driver.Dir, uid string) ([]byte, error)
+
 	HasKVM, HasPIDNamespaces bool
-	Builder                  Builder    // nil if the driver only monitors
-	User                     *shim.User // nil for the daemon's user
 }
 
-// RunnerPath is the PATH of a runner's scripts, for NixOS and other distributions.
-const RunnerPath = "PATH=/run/wrappers/bin:/run/current-system/sw/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+var (
+	_ driver.Driver   = (*Driver)(nil)
+	_ driver.Builder  = (*Driver)(nil)
+	_ driver.Receiver = (*Driver)(nil)
+)
 
-// MicrovmUser returns the user that microvm.nix runs hypervisors as, or nil to use the daemon's
+// runnerPath is the PATH of a runner's scripts, for NixOS and other distributions.
+const runnerPath = "PATH=/run/wrappers/bin:/run/current-system/sw/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+// LookupUser returns the user that microvm.nix runs hypervisors as, or nil to use the daemon's
 // user.
-func MicrovmUser(logger *slog.Logger) *shim.User {
+func LookupUser(logger *slog.Logger) *shim.User {
 	log := func(why any) {
 		logger.Info("hypervisors of NixOS VMs run as the user of the daemon", "why", why)
 	}
@@ -87,108 +81,23 @@ func MicrovmUser(logger *slog.Logger) *shim.User {
 	return found
 }
 
-func (n *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
-	spec := a.GetSpec()
-	for _, v := range spec.GetNixos().GetVolumes() {
-		if p := v.GetData().GetPath(); filepath.IsAbs(p) && !n.Allowed.AllowsPath(p) {
-			return nil, n.Allowed.ForbiddenPathError("the volume", p)
-		}
-	}
-	for _, s := range spec.GetNixos().GetShares() {
-		if !bootspec.SharesStore(s) && !n.Allowed.AllowsPath(s.Source) {
-			return nil, n.Allowed.ForbiddenPathError("the share "+s.Tag, s.Source)
-		}
-	}
-	for _, p := range spec.GetFlake().GetConfig().GetHostPaths() {
-		if !n.Allowed.AllowsPath(p) {
-			return nil, n.Allowed.ForbiddenPathError("a share or volume", p)
-		}
-	}
-	all := bootspec.NixArtifacts(spec)
-	if l := a.GetPins().GetLock(); l != nil && spec.GetNixos() != nil {
-		all = append(all, l)
-	}
-	return all, nil
-}
-
-func (n *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
-	open := func(digest string) (io.ReadCloser, error) { return n.Store.Open(ctx, digest) }
-	pins := nixflake.Pins{
-		Nixpkgs: a.Pins.GetNixpkgs(), FlakeParts: a.Pins.GetFlakeParts(), Microvm: a.Pins.GetMicrovm(), Modules: a.Pins.GetModules(),
-	}
-	if f := a.Spec.GetFlake(); f.GetClosure() != nil {
-		return n.buildRunner(ctx, nix.Order{UID: a.Uid, Name: a.Name, Open: open, Closure: f.GetClosure().Digest, Want: &logv1.Runner{StorePath: f.StorePath}, Log: log})
-	}
-	if l := a.Pins.GetLock(); l != nil && a.Spec.GetNixos() != nil {
-		f, err := open(l.Digest)
-		if err != nil {
-			return nil, err
-		}
-		text, err := io.ReadAll(f)
-		f.Close()
-		if err != nil {
-			return nil, fmt.Errorf("read the pinned flake.lock: %w", err)
-		}
-		pins.Lock = string(text)
-	}
-	files, err := nixflake.Render(n.ClusterID, nixflake.VM{Name: a.Name, UID: a.Uid, Spec: a.Spec}, pins)
-	if err != nil {
-		return nil, err
-	}
-	return n.buildRunner(ctx, nix.Order{
-		UID: a.Uid, Name: a.Name, Files: files, Open: open, Fresh: a.Fresh,
-		Want: a.Runner, Addresses: a.RunnerAddresses, Log: log,
-	})
-}
-
-func (n *Driver) buildRunner(ctx context.Context, o nix.Order) (*logv1.Runner, error) {
-	runner, err := n.Builder.Build(ctx, o)
-	if err != nil {
-		return nil, err
-	}
-	return runner, n.checkShares(runner.StorePath)
-}
-
-// checkShares checks the shares of the built runner against AllowPaths, because a module or flake
-// can add shares to the spec. The Nix store is always allowed.
-func (n *Driver) checkShares(runner string) error {
-	for _, tag := range shareTags(runner) {
-		source, err := nix.Fact(runner, "virtiofs", tag, "source")
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-		if source != "" && source != filepath.Dir(runner) && filepath.IsAbs(source) && !n.Allowed.AllowsPath(source) {
-			return n.Allowed.ForbiddenPathError("the share "+tag, source)
-		}
-	}
-	return nil
-}
-
-func shareTags(runner string) (tags []string) {
-	list, _ := os.ReadDir(filepath.Join(runner, "share", "microvm", "virtiofs"))
-	for _, e := range list {
-		tags = append(tags, e.Name())
-	}
-	return tags
-}
-
-func (n *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Command, error) {
+func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Command, error) {
 	p, a, i := b.Dir, b.Assignment, b.Instance
-	if !n.HasPIDNamespaces && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+	if !d.HasPIDNamespaces && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		// A runner's scripts fork, and their children could survive the lease.
 		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a NixOS VM; it starts the VM as soon as the cluster has recorded this")
 	}
-	dir, runner := driver.MachineDir(p), a.Runner.StorePath
+	dir, runner := p.WorkDir(), a.Runner.StorePath
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return driver.Command{}, err
 	}
-	if n.User != nil {
-		if err := os.Chown(dir, int(n.User.UID), int(n.User.GID)); err != nil {
+	if d.User != nil {
+		if err := os.Chown(dir, int(d.User.UID), int(d.User.GID)); err != nil {
 			return driver.Command{}, err
 		}
 	}
 	if nix.NeedsHostKey(runner) {
-		if err := n.writeHostKeyDisk(ctx, p, i.UID); err != nil {
+		if err := d.writeHostKeyDisk(ctx, p, i.UID); err != nil {
 			return driver.Command{}, err
 		}
 	}
@@ -206,7 +115,7 @@ func (n *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 		}
 	}
 	if argv := script("virtiofsd-run"); argv != nil {
-		steps.Beside = shim.Programs{argv}
+		steps.Beside = [][]string{argv}
 		for _, tag := range shareTags(runner) {
 			s, err := nix.Fact(runner, "virtiofs", tag, "socket")
 			if err != nil {
@@ -218,20 +127,13 @@ func (n *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 	c := driver.Command{
 		Argv: []string{filepath.Join(runner, "bin", "microvm-run")},
 		// The daemon's environment, especially NOTIFY_SOCKET, must not be inherited.
-		Env: []string{RunnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
-		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: n.HasPIDNamespaces, User: n.User, Steps: steps,
+		Env: []string{runnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
+		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.HasPIDNamespaces, User: d.User, Steps: steps,
 	}
-	agentArgs, agentErr := n.attachAgent(p, runner)
+	agentArgs, agentErr := d.attachAgent(p, runner)
 	portArgs, portErr := forwardPorts(a, runner)
-	if err := errors.Join(agentErr, portErr, storage.RemoveStale(p.Run, inputPipe), unix.Mkfifo(steps.Input, 0o600)); err != nil {
+	if err := errors.Join(agentErr, portErr, hostfs.RemoveStale(p.Run, inputPipe), unix.Mkfifo(steps.Input, 0o600)); err != nil {
 		return driver.Command{}, err
 	}
-	return c, n.addQMPSocket(p, &c, runner, append(agentArgs, portArgs...)...)
-}
-
-// Builder is nix.Builder, or a fake of it.
-type Builder interface {
-	Build(context.Context, nix.Order) (*logv1.Runner, error)
-	Hold(uid string, paths ...string) error
-	Holding() map[string][]string
+	return c, d.addQMPSocket(p, &c, runner, append(agentArgs, portArgs...)...)
 }

@@ -14,13 +14,12 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
-	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/guest/tsc"
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A Nix runner that accepts extra QEMU arguments (nix.TakesArgs) gets a second QMP socket. The
@@ -33,20 +32,20 @@ import (
 //
 //	RUN/w -> the VM's directory "vm"     RUN/qmp, RUN/in, RUN/disks -> w/...
 //
-// An instance without RUN/w, such as one from an older daemon, is monitored by nixSession and cannot
+// An instance without RUN/w is monitored by socketSession and cannot
 // migrate.
 
-// nixQMPArgs is what such a QEMU is started with, and receiving is added if it waits for a guest.
+// The arguments of such a QEMU, and those that are added for a migration target.
 const (
-	nixQMPArgs      = "-qmp unix:" + driver.QMPSocket + ",server=on,wait=off"
-	nixIncomingArgs = " -S -incoming unix:" + driver.IncomingSocket
+	qmpArgs      = "-qmp unix:" + driver.QMPSocket + ",server=on,wait=off"
+	incomingArgs = " -S -incoming unix:" + driver.IncomingSocket
 )
 
 // addQMPSocket adds the second QMP socket to c, if the runner supports it. The shape is set if the
 // guest can also migrate.
-func (n *Driver) addQMPSocket(p driver.Dir, c *driver.Command, runner string, more ...string) error {
+func (d *Driver) addQMPSocket(p driver.Dir, c *driver.Command, runner string, more ...string) error {
 	sockets := []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket}
-	if err := errors.Join(storage.RemoveStale(p.Run, append(sockets, driver.WorkLink)...), storage.RemoveStale(c.Dir, append(sockets, driver.OutgoingSocket)...)); err != nil {
+	if err := errors.Join(hostfs.RemoveStale(p.Run, append(sockets, driver.WorkLink)...), hostfs.RemoveStale(c.Dir, append(sockets, driver.OutgoingSocket)...)); err != nil {
 		return err
 	}
 	if !nix.TakesArgs(runner) {
@@ -60,25 +59,25 @@ func (n *Driver) addQMPSocket(p driver.Dir, c *driver.Command, runner string, mo
 	if err := os.Symlink(c.Dir, filepath.Join(p.Run, driver.WorkLink)); err != nil {
 		return err
 	}
-	if nix.WhyNotMovable(runner) == "" {
-		c.Shape = RunnerShape(runner, n.HasKVM)
+	if nix.WhyNotMigratable(runner) == "" {
+		c.Shape = runnerShape(runner, d.HasKVM)
 	}
-	c.Env = append(c.Env, nix.ArgsEnv+"="+strings.Join(append(more, nixQMPArgs), " "))
+	c.Env = append(c.Env, nix.ArgsEnv+"="+strings.Join(append(more, qmpArgs), " "))
 	return nil
 }
 
 // PrepareIncoming makes QEMU wait for a guest, and not run it automatically.
-func (n *Driver) PrepareIncoming(_ context.Context, _ driver.Dir, _ shim.Instance, c driver.Command) (driver.Command, error) {
+func (d *Driver) PrepareIncoming(_ driver.Dir, c driver.Command) (driver.Command, error) {
 	i := slices.IndexFunc(c.Env, func(e string) bool { return strings.HasPrefix(e, nix.ArgsEnv+"=") })
 	if i < 0 {
 		return c, errors.New("its runner does not support moves while it runs")
 	}
-	c.Env[i] += nixIncomingArgs
+	c.Env[i] += incomingArgs
 	return c, nil
 }
 
-// RunnerShape returns the shape of a Nix runner on this host.
-func RunnerShape(runner string, kvm bool) string {
+// runnerShape returns the shape of a Nix runner on this host.
+func runnerShape(runner string, kvm bool) string {
 	words := []string{"runner=" + runner}
 	if kvm {
 		return strings.Join(append(words, "cpu="+strconv.Quote(driver.CPUModel())), "\n")
@@ -87,82 +86,85 @@ func RunnerShape(runner string, kvm bool) string {
 	return strings.Join(append(words, "tsc="+fmt.Sprint(khz)), "\n")
 }
 
-// nixLive is the session of a Nix VM with a second QMP socket.
-type nixLive struct {
-	migrate.Mover
+// qmpSession is the session of a Nix VM with a second QMP socket. The session embeds interfaces rather
+// than the QEMU session, because such a VM has no snapshots and no balloon.
+type qmpSession struct {
+	migrate.Migrator
+	migrate.Target
 	qemu   *qemu.Session
-	plain  *nixSession // only for classifyExit
+	plain  *socketSession // only for ClassifyExit
 	runner string
 }
 
-func (n *Driver) openQMPSession(p driver.Dir, tell func(driver.State)) driver.Session {
-	s := qemu.Attach(p, n.Log, tell)
-	words := &nixSession{place: p}
-	return &nixLive{Mover: s, qemu: s, plain: words, runner: words.bootedRunner()}
+var (
+	_ driver.DiskCounter  = (*qmpSession)(nil)
+	_ migrate.Migrator    = (*qmpSession)(nil)
+	_ migrate.DriveLister = (*qmpSession)(nil)
+	_ migrate.Target      = (*qmpSession)(nil)
+)
+
+func (d *Driver) openQMPSession(p driver.Dir, onState func(driver.State)) driver.Session {
+	s := qemu.Attach(p, d.Log, onState)
+	plain := &socketSession{dir: p}
+	return &qmpSession{Migrator: s, Target: s, qemu: s, plain: plain, runner: plain.bootedRunner()}
 }
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
 // microvm-shutdown.
-func (s *nixLive) RequestStop(ctx context.Context, h *shims.Shim) error {
-	if err := s.qemu.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		state, err := qemu.Control{C: c}.QueryState(ctx)
-		if err != nil || state != driver.Paused && state != driver.OutOfSpace {
-			return err
-		}
-		return s.qemu.ResumeIfAllowed(ctx, c)
-	}); err != nil && !errors.Is(err, qemu.ErrNoQMP) { // a QEMU that does not respond yet is not paused
+func (s *qmpSession) RequestStop(ctx context.Context, h *shims.Shim) error {
+	if err := s.qemu.ResumeIfPaused(ctx); err != nil {
 		return err
 	}
 	return h.Kill(ctx, syscall.SIGTERM)
 }
 
-func (s *nixLive) Pause(ctx context.Context) error  { return s.qemu.Pause(ctx) }
-func (s *nixLive) Resume(ctx context.Context) error { return s.qemu.Resume(ctx) }
-func (s *nixLive) DiskCounters(ctx context.Context) (uint64, uint64, error) {
+func (s *qmpSession) Pause(ctx context.Context) error  { return s.qemu.Pause(ctx) }
+func (s *qmpSession) Resume(ctx context.Context) error { return s.qemu.Resume(ctx) }
+func (s *qmpSession) DiskCounters(ctx context.Context) (uint64, uint64, error) {
 	return s.qemu.DiskCounters(ctx)
 }
-func (s *nixLive) Close() { s.qemu.Close() }
+func (s *qmpSession) Close() { s.qemu.Close() }
 
-func (s *nixLive) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	if s.qemu.HasKVMFailed() {
-		return qemu.BrokenExit()
+func (s *qmpSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
+	if e := s.qemu.KVMExit(); e != nil {
+		return e
 	}
 	return s.plain.ClassifyExit(e, ready)
 }
 
 // QueryVersion returns QEMU's version and whether it uses KVM, which depends on the host. A QEMU
 // that would lose writes during a migration is an error.
-func (s *nixLive) QueryVersion(ctx context.Context) (text string, err error) {
-	err = s.qemu.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		var accel struct {
-			Enabled bool `json:"enabled"`
-		}
-		var memory struct {
-			Base uint64 `json:"base-memory"`
-		}
-		if err := errors.Join(c.Execute(ctx, "query-kvm", nil, &accel), c.Execute(ctx, "query-memory-size-summary", nil, &memory)); err != nil {
-			return err
-		}
-		if text, err = c.Version(ctx); err != nil {
-			return err
-		}
-		major, _, _ := strings.Cut(text, ".")
-		if v, err := strconv.Atoi(major); !accel.Enabled && memory.Base%dirtyBugMultiple == 0 && (err != nil || v < 9) {
-			return fmt.Errorf("without KVM, its QEMU (%s) would lose data of a guest with so much memory during the move: use KVM, or QEMU 9.0 or newer", text)
-		}
-		text += fmt.Sprintf(" kvm=%t", accel.Enabled)
-		return nil
-	})
-	return text, err
+func (s *qmpSession) QueryVersion(ctx context.Context) (string, error) {
+	var accel struct {
+		Enabled bool `json:"enabled"`
+	}
+	var memory struct {
+		Base uint64 `json:"base-memory"`
+	}
+	if err := s.qemu.Execute(ctx, "query-kvm", &accel); err != nil {
+		return "", err
+	}
+	if err := s.qemu.Execute(ctx, "query-memory-size-summary", &memory); err != nil {
+		return "", err
+	}
+	version, err := s.qemu.QueryVersion(ctx)
+	if err != nil {
+		return "", err
+	}
+	major, _, _ := strings.Cut(version, ".")
+	if v, err := strconv.Atoi(major); !accel.Enabled && memory.Base%dirtyBugMultiple == 0 && (err != nil || v < 9) {
+		return "", fmt.Errorf("without KVM, QEMU %s would lose data of a guest with this memory size during a migration: use KVM, or QEMU 9.0 or newer", version)
+	}
+	return fmt.Sprintf("%s kvm=%t", version, accel.Enabled), nil
 }
 
 // dirtyBugMultiple is in bytes. QEMU before 9.0 loses writes during a migration if an emulated
-// guest's memory is a multiple of it: see machine.memoryArg.
+// guest's memory is a multiple of it: see package qemu.
 const dirtyBugMultiple = 64 * 4096
 
 // WritableDrives returns the drives to copy: writable files in the working directory. Read-only
 // files in the Nix store are skipped. Any other disk belongs to the host, and is an error.
-func (s *nixLive) WritableDrives(ctx context.Context) (drives []string, err error) {
+func (s *qmpSession) WritableDrives(ctx context.Context) (drives []string, err error) {
 	var all []struct {
 		Device   string `json:"device"`
 		Inserted *struct {
@@ -170,9 +172,7 @@ func (s *nixLive) WritableDrives(ctx context.Context) (drives []string, err erro
 			ReadOnly bool   `json:"ro"`
 		} `json:"inserted"`
 	}
-	err = s.qemu.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.Execute(ctx, "query-block", nil, &all)
-	})
+	err = s.qemu.Execute(ctx, "query-block", &all)
 	for _, d := range all {
 		switch f := d.Inserted; {
 		case f == nil, f.ReadOnly && f.File == nix.HostKeyImage, f.ReadOnly && strings.HasPrefix(f.File, filepath.Dir(s.runner)+"/"):
@@ -187,7 +187,7 @@ func (s *nixLive) WritableDrives(ctx context.Context) (drives []string, err erro
 }
 
 // ExportDisk lets the source write to a drive, if writableDrives lists it.
-func (s *nixLive) ExportDisk(ctx context.Context, drive string) error {
+func (s *qmpSession) ExportDisk(ctx context.Context, drive string) error {
 	drives, err := s.WritableDrives(ctx)
 	if err == nil && !slices.Contains(drives, drive) {
 		err = fmt.Errorf("it has no writable disk %.20q", drive)

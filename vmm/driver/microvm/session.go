@@ -19,20 +19,17 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/cloudhv"
 	"github.com/blixard/blixard/vmm/driver/firecracker"
-	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/driver/qemu"
-	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/console"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// nixSession polls the runner's own hypervisor socket until the guest runs, and later connects only
+// socketSession polls the runner's own hypervisor socket until the guest runs, and later connects only
 // for single requests. QEMU's socket allows one client, and must stay free for microvm-shutdown.
-type nixSession struct {
-	place  driver.Dir
+type socketSession struct {
+	dir    driver.Dir
 	cancel context.CancelFunc
 	done   chan struct{}
 
@@ -40,13 +37,13 @@ type nixSession struct {
 	paused bool
 }
 
-func (n *Driver) OpenSession(p driver.Dir, tell func(driver.State)) driver.Session {
-	if storage.Exists(filepath.Join(p.Run, driver.WorkLink)) {
-		return n.openQMPSession(p, tell)
+func (d *Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
+	if hostfs.Exists(filepath.Join(p.Run, driver.WorkLink)) {
+		return d.openQMPSession(p, onState)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &nixSession{place: p, cancel: cancel, done: make(chan struct{})}
-	go s.pollUntilReady(ctx, tell)
+	s := &socketSession{dir: p, cancel: cancel, done: make(chan struct{})}
+	go s.pollUntilReady(ctx, onState)
 	return s
 }
 
@@ -56,11 +53,11 @@ const (
 	assumeReadyAfter = 3 * time.Second // a hypervisor without a socket counts as ready after this time
 )
 
-func (s *nixSession) pollUntilReady(ctx context.Context, tell func(driver.State)) {
+func (s *socketSession) pollUntilReady(ctx context.Context, onState func(driver.State)) {
 	defer close(s.done)
 	runner := s.bootedRunner()
 	_, err := os.Stat(filepath.Join(runner, "bin", "microvm-shutdown"))
-	askable := err == nil // microvm.nix creates that script only if there is a socket
+	hasSocket := err == nil // microvm.nix creates that script only if there is a socket
 	tick := time.NewTicker(readyPoll)
 	defer tick.Stop()
 	for begin := time.Now(); ; {
@@ -69,7 +66,7 @@ func (s *nixSession) pollUntilReady(ctx context.Context, tell func(driver.State)
 			return
 		case <-tick.C:
 		}
-		state := driver.NotYet
+		state := driver.NotRunning
 		socket, _ := s.withControl(ctx, runner, func(ctx context.Context, c driver.Control) (err error) {
 			if c == nil { // for an unsupported hypervisor, an existing socket counts as running
 				state = driver.Running
@@ -78,19 +75,19 @@ func (s *nixSession) pollUntilReady(ctx context.Context, tell func(driver.State)
 			state, err = c.QueryState(ctx)
 			return err
 		})
-		if state != driver.NotYet || !socket && !askable && time.Since(begin) > assumeReadyAfter {
-			if state == driver.NotYet { // the hypervisor has no socket to query
+		if state != driver.NotRunning || !socket && !hasSocket && time.Since(begin) > assumeReadyAfter {
+			if state == driver.NotRunning { // the hypervisor has no socket to query
 				state = driver.Running
 			}
 			s.recordPaused(state == driver.Paused)
-			tell(state)
+			onState(state)
 			return
 		}
 	}
 }
 
-func (s *nixSession) bootedRunner() string {
-	runner, _ := os.Readlink(filepath.Join(s.place.State, "booted"))
+func (s *socketSession) bootedRunner() string {
+	runner, _ := os.Readlink(filepath.Join(s.dir.State, "booted"))
 	return runner
 }
 
@@ -102,8 +99,8 @@ func hypervisorOf(runner string) logv1.Hypervisor {
 
 // withControl calls ask on each socket in the working directory until one call succeeds. The bool
 // reports whether any socket exists.
-func (s *nixSession) withControl(ctx context.Context, runner string, ask func(context.Context, driver.Control) error) (there bool, err error) {
-	dir, err := os.Open(driver.MachineDir(s.place)) // a path through this descriptor is short enough for a socket address
+func (s *socketSession) withControl(ctx context.Context, runner string, do func(context.Context, driver.Control) error) (found bool, err error) {
+	dir, err := os.Open(s.dir.WorkDir()) // a path through this descriptor is short enough for a socket address
 	if err != nil {
 		return false, err
 	}
@@ -124,16 +121,16 @@ func (s *nixSession) withControl(ctx context.Context, runner string, ask func(co
 		if e.Type()&os.ModeSocket == 0 || !strings.HasSuffix(e.Name(), ".sock") || shares[e.Name()] {
 			continue
 		}
-		there = true
-		if err = CallControl(ctx, kind, fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), e.Name()), ask); err == nil {
+		found = true
+		if err = callControl(ctx, kind, fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), e.Name()), do); err == nil {
 			return true, nil
 		}
 	}
-	return there, err
+	return found, err
 }
 
-// CallControl connects to one socket, calls ask and disconnects.
-func CallControl(ctx context.Context, kind logv1.Hypervisor, socket string, ask func(context.Context, driver.Control) error) error {
+// callControl connects to one socket, calls ask and disconnects.
+func callControl(ctx context.Context, kind logv1.Hypervisor, socket string, do func(context.Context, driver.Control) error) error {
 	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
 	c, err := dialControl(ctx, kind, socket)
@@ -143,20 +140,20 @@ func CallControl(ctx context.Context, kind logv1.Hypervisor, socket string, ask 
 	if c != nil {
 		defer c.Close()
 	}
-	return ask(ctx, c)
+	return do(ctx, c)
 }
 
-func (s *nixSession) recordPaused(paused bool) {
+func (s *socketSession) recordPaused(paused bool) {
 	s.mu.Lock()
 	s.paused = paused
 	s.mu.Unlock()
 }
 
-func (s *nixSession) Pause(ctx context.Context) error { return s.setPaused(ctx, true) }
+func (s *socketSession) Pause(ctx context.Context) error { return s.setPaused(ctx, true) }
 
-func (s *nixSession) Resume(ctx context.Context) error { return s.setPaused(ctx, false) }
+func (s *socketSession) Resume(ctx context.Context) error { return s.setPaused(ctx, false) }
 
-func (s *nixSession) setPaused(ctx context.Context, pause bool) error {
+func (s *socketSession) setPaused(ctx context.Context, pause bool) error {
 	_, err := s.withControl(ctx, s.bootedRunner(), func(ctx context.Context, c driver.Control) error {
 		if c == nil {
 			return errors.New("its hypervisor does not support this")
@@ -178,11 +175,11 @@ func (s *nixSession) setPaused(ctx context.Context, pause bool) error {
 
 // RequestStop resumes a paused guest, and makes the VM's init run the booted runner's
 // microvm-shutdown.
-func (s *nixSession) RequestStop(ctx context.Context, h *shims.Shim) error {
+func (s *socketSession) RequestStop(ctx context.Context, h *shims.Shim) error {
 	s.mu.Lock()
-	was := s.paused
+	wasPaused := s.paused
 	s.mu.Unlock()
-	if was {
+	if wasPaused {
 		if err := s.Resume(ctx); err != nil {
 			return err
 		}
@@ -190,37 +187,32 @@ func (s *nixSession) RequestStop(ctx context.Context, h *shims.Shim) error {
 	return h.Kill(ctx, syscall.SIGTERM)
 }
 
-func (s *nixSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	said, _ := console.Tail(s.place.Console, 8<<10)
-	last := string(said)
-	if i := strings.LastIndex(last, "--- attempt "); i >= 0 {
-		last = last[i:]
-	}
-	words := driver.LastLines(last, 3, 600)
-	panicLine := driver.LineWith(last, "Kernel panic")
-	if end := driver.StepFailure(e, last); end != nil {
+func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
+	console := s.dir.ConsoleTail()
+	details := driver.LastLines(console, 3, 600)
+	if end := driver.StepFailure(e, console); end != nil {
 		return end
 	}
 	switch {
 	case e.Signal == int(unix.SIGTERM) && e.Asked == e.Signal:
 		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "it was stopped before its guest had booted"}
 	case e.Signal != 0:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + words}
-	case panicLine != "":
-		return &vmm.Exit{Code: 1, Reason: driver.Panicked, Message: "the guest's kernel panicked: " + driver.LastLines(panicLine, 1, 300)}
-	case firecracker.Codes[e.Code] != "" && hypervisorOf(s.bootedRunner()) == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		return firecracker.Exit(e, ready, last, "")
+		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + details}
+	case driver.ShowsPanic(console):
+		return driver.PanicExit(console)
+	case firecracker.IsExitCode(e.Code) && hypervisorOf(s.bootedRunner()) == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+		return firecracker.ExplainExit(e, ready, console, "")
 	case e.Code != 0 && !ready:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, words)}
+		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, details)}
 	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, words)}
-	case driver.ShowsReboot(last) && hypervisorOf(s.bootedRunner()) != logv1.Hypervisor_HYPERVISOR_FIRECRACKER: // a Firecracker guest powers off by rebooting
+		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, details)}
+	case driver.ShowsReboot(console) && hypervisorOf(s.bootedRunner()) != logv1.Hypervisor_HYPERVISOR_FIRECRACKER: // a Firecracker guest powers off by rebooting
 		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
 	}
 	return &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"}
 }
 
-func (s *nixSession) Close() {
+func (s *socketSession) Close() {
 	s.cancel()
 	<-s.done
 }
@@ -229,15 +221,11 @@ func (s *nixSession) Close() {
 func dialControl(ctx context.Context, kind logv1.Hypervisor, socket string) (driver.Control, error) {
 	switch kind {
 	case logv1.Hypervisor_HYPERVISOR_QEMU:
-		c, err := qmp.Dial(ctx, socket, nil)
-		if err != nil {
-			return nil, err
-		}
-		return qemu.Control{C: c}, nil
+		return qemu.DialControl(ctx, socket)
 	case logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
-		return cloudhv.Control{Client: httpvm.Client{Socket: socket}}, nil
+		return cloudhv.NewControl(socket), nil
 	case logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		return firecracker.Control{Client: httpvm.Client{Socket: socket}}, nil
+		return firecracker.NewControl(socket), nil
 	}
 	return nil, nil
 }

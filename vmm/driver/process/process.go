@@ -1,3 +1,8 @@
+// Package process runs a plain program in place of a VM, as the daemon's user and without isolation.
+//
+// The program's output is the console, and SIGTERM is the power button. The program is paused by
+// sending SIGSTOP to it and its descendants. SIGKILL, and therefore lease expiry, also works on stopped
+// processes.
 package process
 
 import (
@@ -18,11 +23,18 @@ import (
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
-// Driver runs a plain program in place of a VM, as the daemon's user and without isolation. The
-// output is the console, and SIGTERM is the power button. With a PID namespace, the program's
-// children end with it.
-type Driver struct{ PIDNamespace bool }
+// Driver runs plain programs.
+type Driver struct {
+	// PIDNamespace gives each program a PID namespace, so that its children end with it.
+	PIDNamespace bool
+}
 
+var (
+	_ driver.Driver  = Driver{}
+	_ driver.Builder = Driver{}
+)
+
+// Version stands in for a hypervisor's version in the facts of a host.
 const Version = "process: no isolation"
 
 func (Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
@@ -59,47 +71,47 @@ func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command
 	for k, v := range spec.Env {
 		env[k] = v
 	}
-	var words []string
+	var environ []string
 	for k, v := range env {
-		words = append(words, k+"="+v)
+		environ = append(environ, k+"="+v)
 	}
-	sort.Strings(words)
-	dir := driver.MachineDir(p)
+	sort.Strings(environ)
+	dir := p.WorkDir()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return driver.Command{}, err
 	}
-	return driver.Command{Argv: spec.Argv, Env: words, Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.PIDNamespace}, nil
+	return driver.Command{Argv: spec.Argv, Env: environ, Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.PIDNamespace}, nil
 }
 
-func (Driver) OpenSession(p driver.Dir, tell func(driver.State)) driver.Session {
-	all, err := driver.ReadProcessTree(p.Run)
-	if err == nil && all.IsStopped() {
-		tell(driver.Paused)
+func (Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
+	tree, err := driver.ReadProcessTree(p.Run)
+	if err == nil && tree.IsStopped() {
+		onState(driver.Paused)
 	} else {
-		tell(driver.Running)
+		onState(driver.Running)
 	}
-	return Session{p}
+	return session{p}
 }
 
-type Session struct{ place driver.Dir }
+type session struct{ dir driver.Dir }
 
-func (p Session) RequestStop(ctx context.Context, s *shims.Shim) error {
-	return errors.Join(p.Resume(ctx), s.Kill(ctx, syscall.SIGTERM))
+func (s session) RequestStop(ctx context.Context, sh *shims.Shim) error {
+	return errors.Join(s.Resume(ctx), sh.Kill(ctx, syscall.SIGTERM))
 }
 
-func (p Session) Pause(context.Context) error { return p.signalAll(syscall.SIGSTOP) }
+func (s session) Pause(context.Context) error { return s.signalAll(syscall.SIGSTOP) }
 
-func (p Session) Resume(context.Context) error { return p.signalAll(syscall.SIGCONT) }
+func (s session) Resume(context.Context) error { return s.signalAll(syscall.SIGCONT) }
 
-func (p Session) signalAll(s syscall.Signal) error {
-	all, err := driver.ReadProcessTree(p.place.Run)
+func (s session) signalAll(sig syscall.Signal) error {
+	tree, err := driver.ReadProcessTree(s.dir.Run)
 	if err != nil {
 		return err
 	}
-	return all.SignalAll(s)
+	return tree.Signal(sig)
 }
 
-func (Session) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
+func (session) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
 	switch {
 	case e.Signal != 0:
 		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "it was ended by the signal that asked it to stop"}
@@ -109,4 +121,4 @@ func (Session) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
 	return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program ended with exit code %d", e.Code)}
 }
 
-func (Session) Close() {}
+func (session) Close() {}

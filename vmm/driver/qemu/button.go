@@ -27,7 +27,7 @@ func (s *Session) mayBeBooting() bool { return time.Now().Before(s.bootDeadline(
 
 // bootDeadline returns QEMU's start time plus bootWindow, or zero if the start time is unknown.
 func (s *Session) bootDeadline() (at time.Time) {
-	st, err := os.Stat(filepath.Join(s.place.Run, driver.QMPSocket)) // QEMU creates the socket when it starts
+	st, err := os.Stat(filepath.Join(s.dir.Run, driver.QMPSocket)) // QEMU creates the socket when it starts
 	if err == nil && !st.ModTime().After(time.Now()) {
 		at = st.ModTime().Add(bootWindow)
 	}

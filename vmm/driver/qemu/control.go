@@ -7,24 +7,19 @@ import (
 	"github.com/blixard/blixard/vmm/driver/qmp"
 )
 
-func (s *Session) SetGuestMemory(ctx context.Context, leave, _ uint64) error {
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.Execute(ctx, "balloon", map[string]any{"value": leave << 20}, nil)
-	})
-}
-
-func (s *Session) GuestMemory(ctx context.Context, _ uint64) (uint64, error) {
-	var b struct {
-		Actual uint64 `json:"actual"`
+// DialControl connects to a QMP socket, for requests outside of a Session.
+func DialControl(ctx context.Context, socket string) (driver.Control, error) {
+	c, err := qmp.Dial(ctx, socket, nil)
+	if err != nil {
+		return nil, err
 	}
-	err := s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, "query-balloon", nil, &b) })
-	return b.Actual >> 20, err
+	return control{c}, nil
 }
 
-type Control struct{ C *qmp.Client }
+type control struct{ client *qmp.Client }
 
-func (q Control) QueryState(ctx context.Context) (driver.State, error) {
-	status, err := q.C.Status(ctx)
+func (q control) QueryState(ctx context.Context) (driver.State, error) {
+	status, err := q.client.Status(ctx)
 	return guestStates[status], err
 }
 
@@ -32,6 +27,6 @@ func (q Control) QueryState(ctx context.Context) (driver.State, error) {
 // passes all other errors to the guest.
 var guestStates = map[string]driver.State{"running": driver.Running, "paused": driver.Paused, "postmigrate": driver.Paused, "io-error": driver.OutOfSpace}
 
-func (q Control) Pause(ctx context.Context) error  { return q.C.Execute(ctx, "stop", nil, nil) }
-func (q Control) Resume(ctx context.Context) error { return q.C.Execute(ctx, "cont", nil, nil) }
-func (q Control) Close()                           { q.C.Close() }
+func (q control) Pause(ctx context.Context) error  { return q.client.Execute(ctx, "stop", nil, nil) }
+func (q control) Resume(ctx context.Context) error { return q.client.Execute(ctx, "cont", nil, nil) }
+func (q control) Close()                           { q.client.Close() }

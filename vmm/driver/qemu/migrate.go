@@ -8,20 +8,21 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
+	"github.com/blixard/blixard/vmm/migrate"
 )
 
-// This file implements mover for QEMU. The QMP command cont could create a second copy of the guest
+// This file implements live migration for QEMU. The QMP command cont could create a second copy of the guest
 // in three states:
 //   - on the source, during the switchover;
 //   - on the source, after the handover;
 //   - on the target, before TakeOver.
 //
-// resumeIfAllowed rejects the first two. The vm rejects the third, based on record.Incoming.
+// resumeIfAllowed rejects the first two. The runner rejects the third.
 
 var errMigrating = errors.New("it is moving to another host, and must not run here")
 
-// ResumeIfAllowed resumes a paused guest, unless the guest is migrating or may have left.
-func (s *Session) ResumeIfAllowed(ctx context.Context, c *qmp.Client) error {
+// resumeIfAllowed resumes a paused guest, unless the guest is migrating or may have left.
+func (s *Session) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
 	s.resumeMu.Lock()
 	defer s.resumeMu.Unlock()
 	if s.offered {
@@ -35,20 +36,20 @@ func (s *Session) ResumeIfAllowed(ctx context.Context, c *qmp.Client) error {
 	case status == "finish-migrate", status == "inmigrate":
 		return fmt.Errorf("its guest is being moved (%s)", status)
 	}
-	return Control{c}.Resume(ctx)
+	return control{c}.Resume(ctx)
 }
 
-// cancelOrphanedMove cancels a migration that this session is not driving, such as one from an
+// cancelOrphanedMigration cancels a migration that this session is not driving, such as one from an
 // earlier daemon. Such a migration has no relay, and may have left the guest paused in
 // pre-switchover.
-func (s *Session) cancelOrphanedMove(ctx context.Context, c *qmp.Client) error {
+func (s *Session) cancelOrphanedMigration(ctx context.Context, c *qmp.Client) error {
 	s.mu.Lock()
-	ours := s.sending
+	sending := s.sending
 	s.mu.Unlock()
-	if ours {
+	if sending {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, driver.QMPTimeout)
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	status, err := c.Status(ctx)
 	if err != nil || status == "inmigrate" || status == "postmigrate" {
@@ -58,48 +59,11 @@ func (s *Session) cancelOrphanedMove(ctx context.Context, c *qmp.Client) error {
 	if err != nil {
 		return err
 	}
-	if m.Over() {
-		return c.Unmirror(ctx)
+	if m.Ended() {
+		return c.RemoveMirrors(ctx)
 	}
-	s.q.Warn("a move that no host continues is cancelled; the guest continues to run here", "dir", s.place.Run, "status", m.Status)
-	return errors.Join(c.CancelMigration(ctx), c.Unmirror(ctx))
-}
-
-// queryState returns the guest's state. After an internal error of KVM, it also makes QEMU quit.
-func (s *Session) queryState(ctx context.Context, c *qmp.Client) (driver.State, error) {
-	status, err := c.Status(ctx)
-	s.mu.Lock()
-	short := s.shortage != nil
-	s.mu.Unlock()
-	switch {
-	case err != nil:
-		return driver.NotYet, err
-	case status == "inmigrate":
-		return driver.Waiting, nil
-	case status == "internal-error": // KVM can't continue the guest, and QEMU would never exit
-		s.mu.Lock()
-		s.kvmFailed = true
-		s.mu.Unlock()
-		return driver.NotYet, c.Execute(ctx, "quit", nil, nil)
-	case status == "io-error", status == "paused" && short:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if s.diskFull = true; s.pauseOrdered {
-			return driver.Paused, nil
-		}
-		return driver.OutOfSpace, nil
-	case status != "postmigrate":
-		return guestStates[status], nil
-	}
-	// A paused guest is also in postmigrate after a failed migration.
-	m, err := c.Migration(ctx)
-	if err != nil {
-		return driver.NotYet, err
-	}
-	if m.Status == qmp.MigrationCompleted {
-		return driver.MigratedOut, nil
-	}
-	return driver.Paused, nil
+	s.log.Warn("a migration that no host continues is cancelled; the guest continues to run here", "dir", s.dir.Run, "status", m.Status)
+	return errors.Join(c.CancelMigration(ctx), c.RemoveMirrors(ctx))
 }
 
 // socketArg returns the path by which QEMU reaches a socket.
@@ -110,27 +74,40 @@ func (s *Session) socketArg(socket string) string {
 	return socket
 }
 
-func (s *Session) BeginSend() {
+// BeginSend implements migrate.Migrator.
+func (s *Session) BeginSend() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.sending = true
+	return s.migrationChanged
 }
 
 func (s *Session) SendTo(ctx context.Context, socket string) error {
-	if err := s.place.GrantSocket(socket); err != nil {
+	if err := s.dir.GrantSocket(socket); err != nil {
 		return err
 	}
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		return c.SendTo(ctx, s.socketArg(socket), qmp.Limits{})
 	})
 }
 
-func (s *Session) MigrationStatus(ctx context.Context) (m qmp.Migration, err error) {
-	err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+// Progress implements migrate.Migrator.
+func (s *Session) Progress(ctx context.Context) (migrate.Progress, error) {
+	var m qmp.Migration
+	err := s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
 		m, err = c.Migration(ctx)
 		return err
 	})
-	return m, err
+	p := migrate.Progress{Status: m.Status + " " + m.Desc, SentBytes: m.RAM.Transferred, RemainingBytes: m.RAM.Remaining, ExpectedDowntimeMs: m.ExpectedDowntime}
+	switch {
+	case m.Status == qmp.PreSwitchover:
+		p.Phase = migrate.PreSwitchover
+	case m.Status == qmp.MigrationCompleted:
+		p.Phase = migrate.Completed
+	case m.Ended():
+		p.Phase = migrate.Inactive
+	}
+	return p, err
 }
 
 func (s *Session) ForbidResume() { s.setOffered(true) }
@@ -142,11 +119,11 @@ func (s *Session) setOffered(now bool) {
 }
 
 func (s *Session) SwitchOver(ctx context.Context) error {
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.HandOver(ctx) })
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.HandOver(ctx) })
 }
 
-func (s *Session) CancelMove(ctx context.Context) error {
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.CancelMigration(ctx) })
+func (s *Session) CancelMigration(ctx context.Context) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.CancelMigration(ctx) })
 }
 
 func (s *Session) EndSend(stays bool) {
@@ -159,7 +136,7 @@ func (s *Session) EndSend(stays bool) {
 }
 
 func (s *Session) QueryVersion(ctx context.Context) (text string, err error) {
-	err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		text, err = c.Version(ctx)
 		return err
 	})
@@ -168,24 +145,26 @@ func (s *Session) QueryVersion(ctx context.Context) (text string, err error) {
 
 func (s *Session) RefreshState() { trySignal(s.stateChanged) }
 
-func (s *Session) MigrationEvents() <-chan struct{} { return s.migrationChanged }
-
 func (s *Session) ExportDisk(ctx context.Context, drive string) error {
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		return c.Export(ctx, s.socketArg(s.place.LiveSocketPath(driver.DiskSocket)), drive)
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.Export(ctx, s.socketArg(s.dir.LiveSocketPath(driver.DiskSocket)), drive)
 	})
 }
 
 func (s *Session) StartMirror(ctx context.Context, socket, drive string) error {
-	if err := s.place.GrantSocket(socket); err != nil {
+	if err := s.dir.GrantSocket(socket); err != nil {
 		return err
 	}
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Mirror(ctx, s.socketArg(socket), drive) })
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Mirror(ctx, s.socketArg(socket), drive) })
 }
 
-func (s *Session) MirrorStates(ctx context.Context) (list []qmp.MirrorState, err error) {
-	err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		list, err = c.Mirrors(ctx)
+// Mirrors implements migrate.Migrator.
+func (s *Session) Mirrors(ctx context.Context) (list []migrate.Mirror, err error) {
+	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		states, err := c.Mirrors(ctx)
+		for _, m := range states {
+			list = append(list, migrate.Mirror(m))
+		}
 		return err
 	})
 	return list, err
@@ -196,21 +175,21 @@ func (s *Session) CompleteMirrors(ctx context.Context, drives []string) error {
 	if err != nil {
 		return err
 	}
-	return c.Settle(ctx, drives)
+	return c.CompleteMirrors(ctx, drives)
 }
 
 func (s *Session) RemoveMirrors(ctx context.Context) error {
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Unmirror(ctx) })
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.RemoveMirrors(ctx) })
 }
 
 // ResumeIncoming closes the disk exports, resumes the loaded guest, and announces its new location
 // on its networks.
 func (s *Session) ResumeIncoming(ctx context.Context) error {
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		if err := c.Unexport(ctx); err != nil {
 			return err
 		}
-		if err := s.ResumeIfAllowed(ctx, c); err != nil {
+		if err := s.resumeIfAllowed(ctx, c); err != nil {
 			return err
 		}
 		return c.Announce(ctx)

@@ -1,32 +1,26 @@
 package qemu
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
+	"log/slog"
 	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
-	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/shim/console"
+	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage"
 )
 
 // Session keeps a QMP connection to one running QEMU.
 type Session struct {
-	q                *Driver
-	place            driver.Dir
+	log              *slog.Logger
+	kvm              bool // false also if that is unknown
+	dir              driver.Dir
 	relativeSockets  bool // QEMU can reach sockets only in its working directory
 	onState          func(driver.State)
 	cancel           context.CancelFunc
@@ -53,24 +47,37 @@ type Session struct {
 	shortage *logv1.DiskShortage
 }
 
-// SessionTick is the interval of a session's periodic checks, such as whether a guest can resume
-// after a full disk.
-var SessionTick = 5 * time.Second
+var (
+	_ driver.Session     = (*Session)(nil)
+	_ driver.Saver       = (*Session)(nil)
+	_ driver.Ballooner   = (*Session)(nil)
+	_ driver.DiskCounter = (*Session)(nil)
+	_ migrate.Migrator   = (*Session)(nil)
+	_ migrate.Target     = (*Session)(nil)
+)
 
-// enoughSpace is the free disk space, in bytes, that a guest needs to continue. With less,
-// its next writes would pause it again at once, and each time is an event.
-const enoughSpace = 16 << 20
-
-func (s *Session) hasSpace() bool {
-	if s.shortage != nil {
-		return storage.MeasureShortage(s.place.State, s.shortage) == nil
-	}
-	var st unix.Statfs_t
-	dir := cmp.Or(s.place.State, s.place.Run)
-	return unix.Statfs(dir, &st) != nil || st.Bavail*uint64(st.Bsize) >= enoughSpace
+// Attach monitors a QEMU that another driver has started, with sockets in its working directory.
+func Attach(dir driver.Dir, log *slog.Logger, onState func(driver.State)) *Session {
+	return openSession(&Session{dir: dir, log: log, relativeSockets: true, onState: onState})
 }
 
-var ErrNoQMP = errors.New("QEMU does not respond on its QMP socket")
+// openSession completes s, and connects in the background.
+func openSession(s *Session) *Session {
+	ctx, cancel := context.WithCancel(context.Background())
+	s.cancel, s.done = cancel, make(chan struct{})
+	s.stateChanged, s.migrationChanged, s.pressed = make(chan struct{}, 1), make(chan struct{}, 1), make(chan struct{}, 1)
+	go s.connectLoop(ctx)
+	return s
+}
+
+// qmpTimeout limits one QMP command.
+const qmpTimeout = 3 * time.Second
+
+// sessionTick is the interval of a session's periodic checks, such as whether a guest can resume
+// after a full disk.
+var sessionTick = 5 * time.Second
+
+var errNoQMP = errors.New("QEMU does not respond on its QMP socket")
 
 // connectLoop serves a QMP connection, and reconnects with backoff until ctx ends.
 func (s *Session) connectLoop(ctx context.Context) {
@@ -89,13 +96,13 @@ func (s *Session) connectLoop(ctx context.Context) {
 }
 
 func (s *Session) dialQMP(ctx context.Context) (*qmp.Client, error) {
-	ctx, cancel := context.WithTimeout(ctx, driver.QMPTimeout)
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	c, err := driver.DialHypervisor(ctx, filepath.Join(s.place.Run, driver.QMPSocket))
+	c, err := driver.DialHypervisor(ctx, filepath.Join(s.dir.Run, driver.QMPSocket))
 	if err != nil {
 		return nil, err
 	}
-	return qmp.Talk(ctx, c, s.handleEvent)
+	return qmp.NewClient(ctx, c, s.handleEvent)
 }
 
 // serveConn handles one QMP connection until it ends. The loop reports the guest's state, repeats
@@ -110,71 +117,57 @@ func (s *Session) serveConn(ctx context.Context, c *qmp.Client) {
 		s.client = nil
 		s.mu.Unlock()
 	}()
-	if s.cancelOrphanedMove(ctx, c) != nil {
+	if s.cancelOrphanedMigration(ctx, c) != nil {
 		return
 	}
-	look := time.NewTicker(50 * time.Millisecond) // until the guest was seen to run
-	defer look.Stop()
-	tick := time.NewTicker(SessionTick)
+	poll := time.NewTicker(50 * time.Millisecond) // until the guest was seen to run
+	defer poll.Stop()
+	tick := time.NewTicker(sessionTick)
 	defer tick.Stop()
 	var press <-chan time.Time
 	s.layerBytes = s.measureLayer()
 	boot := bootWatch{s: s}
-	for ask, known := true, false; ; {
-		if ask {
-			ctx, cancel := context.WithTimeout(ctx, driver.QMPTimeout)
+	for query, known := true, false; ; {
+		if query {
+			ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 			state, err := s.queryState(ctx, c)
 			cancel()
 			if err != nil {
 				return
 			}
-			if state != driver.NotYet {
+			if state != driver.NotRunning {
 				s.onState(state)
 			}
-			if !known && state != driver.NotYet {
+			if !known && state != driver.NotRunning {
 				boot.armIfBooting(state)
 			}
 			// Keep polling while QEMU waits for a guest, because the arrival causes no event.
-			if known = known || state != driver.NotYet && state != driver.Waiting; known {
-				look.Stop()
+			if known = known || state != driver.NotRunning && state != driver.Waiting; known {
+				poll.Stop()
 			}
 		}
-		ask = true
+		query = true
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.Gone():
+		case <-c.Done():
 			return
-		case <-look.C:
+		case <-poll.C:
 		case <-s.stateChanged:
 		case <-s.pressed:
 			press = time.After(buttonRetry)
-			ask = false
+			query = false
 		case <-press:
-			pressing, cancel := context.WithTimeout(ctx, driver.QMPTimeout)
+			pressing, cancel := context.WithTimeout(ctx, qmpTimeout)
 			_ = s.pressButton(pressing, c) // a failed press is also repeated
 			cancel()
-			ask = false
+			query = false
 		case <-tick.C:
 			s.guardLayer(ctx, c)
 			s.resumeIfSpace(ctx, c)
 			boot.resetIfStuck(ctx, c)
-			ask = !known
+			query = !known
 		}
-	}
-}
-
-// resumeIfSpace resumes a guest that was paused by a full disk, once there is space. QEMU retries
-// the failed write, so no data is lost.
-func (s *Session) resumeIfSpace(ctx context.Context, c *qmp.Client) {
-	s.mu.Lock()
-	again := s.diskFull && !s.pauseOrdered && s.hasSpace()
-	s.diskFull = s.diskFull && !again
-	s.mu.Unlock()
-	if again {
-		ask, cancel := context.WithTimeout(ctx, driver.QMPTimeout)
-		_ = s.ResumeIfAllowed(ask, c) // the next event shows the result
-		cancel()
 	}
 }
 
@@ -203,10 +196,10 @@ func (s *Session) handleEvent(e qmp.Event) {
 		if d.NoSpace && d.Action == "stop" && !s.diskFull { // each pending write has an event
 			s.diskFull = true
 			trySignal(s.stateChanged)
-			s.q.Warn("a VM is paused, because the host's disk is full; it resumes when there is free space", "dir", s.place.State)
+			s.log.Warn("a VM is paused, because the host's disk is full; it resumes when there is free space", "dir", s.dir.State)
 		}
 	}
-	s.q.Log("QEMU event", "event", e.Name, "data", string(e.Data), "dir", s.place.Run)
+	s.log.Debug("QEMU event", "event", e.Name, "data", string(e.Data), "dir", s.dir.Run)
 }
 
 // trySignal sends on c, unless a signal is already pending.
@@ -217,9 +210,9 @@ func trySignal(c chan struct{}) {
 	}
 }
 
-// WithQMP calls do with the QMP connection. The wait for a connection and the call share qmpTimeout.
-func (s *Session) WithQMP(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
-	ctx, cancel := context.WithTimeout(ctx, driver.QMPTimeout)
+// withQMP calls do with the QMP connection. The wait for a connection and the call share qmpTimeout.
+func (s *Session) withQMP(ctx context.Context, do func(context.Context, *qmp.Client) error) error {
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	c, err := s.waitForClient(ctx)
 	if err != nil {
@@ -239,7 +232,7 @@ func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
 		}
 		select { // QEMU may still be starting
 		case <-ctx.Done():
-			return nil, ErrNoQMP
+			return nil, errNoQMP
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -249,9 +242,9 @@ func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
 	s.mu.Lock()
 	s.stopping = true
 	s.mu.Unlock()
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
-		if state, err := (Control{c}).QueryState(ctx); err == nil && (state == driver.Paused || state == driver.OutOfSpace) {
-			if err := s.ResumeIfAllowed(ctx, c); err != nil {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		if state, err := (control{c}).QueryState(ctx); err == nil && isPaused(state) {
+			if err := s.resumeIfAllowed(ctx, c); err != nil {
 				return err
 			}
 		}
@@ -266,7 +259,7 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 	c := s.client
 	s.mu.Unlock()
 	if c == nil {
-		return 0, 0, ErrNoQMP
+		return 0, 0, errNoQMP
 	}
 	var all []struct {
 		Stats struct {
@@ -285,65 +278,18 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 
 func (s *Session) Pause(ctx context.Context) error {
 	s.setPauseOrdered(true)
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return Control{c}.Pause(ctx) })
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })
 }
 
-func (s *Session) setPauseOrdered(held bool) {
+func (s *Session) setPauseOrdered(ordered bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.pauseOrdered = held
+	s.pauseOrdered = ordered
 }
 
 func (s *Session) Resume(ctx context.Context) error {
 	s.setPauseOrdered(false)
-	return s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return s.ResumeIfAllowed(ctx, c) })
-}
-
-// ClassifyExit waits for the last QMP events, and interprets QEMU's exit. QEMU exits with 0 after a
-// power-off, reboot or panic, so the events must distinguish them. If no daemon received the events,
-// the end of the console log is used.
-func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
-	s.mu.Lock()
-	c := s.client
-	s.mu.Unlock()
-	if c != nil {
-		select {
-		case <-c.Gone():
-		case <-time.After(time.Second):
-		}
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	words := s.q.logTail(s.place)
-	said, _ := console.Tail(s.place.Console, 8<<10)
-	last := said
-	if i := strings.LastIndex(string(said), "--- attempt "); i >= 0 {
-		last = said[i:]
-	}
-	panicLine := driver.LineWith(string(last), "Kernel panic")
-	if end := driver.StepFailure(e, s.q.readLog(s.place)); end != nil {
-		return end
-	}
-	switch {
-	case s.kvmFailed:
-		return BrokenExit()
-	case e.Signal != 0:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "QEMU was ended by a signal. " + words}
-	case e.Code != 0 && (!ready || e.Code == 1 && words != ""):
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("QEMU ended with exit code %d: %s", e.Code, words)}
-	case s.panicked || panicLine != "" && (s.shutdown.Reason == "guest-reset" || s.shutdown.Reason == ""):
-		return &vmm.Exit{Code: 1, Reason: driver.Panicked, Message: "the guest's kernel panicked: " + driver.LastLines(panicLine, 1, 300)}
-	case s.shutdown.Reason == "guest-reset", s.shutdown.Reason == "" && e.Code == 0 && driver.ShowsReboot(string(last)):
-		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
-	case e.Code != 0:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the guest ended with exit code %d", e.Code)}
-	}
-	return cmp.Or(programExit(s.place), &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"})
-}
-
-// BrokenExit returns the exit of a guest that KVM could not continue.
-func BrokenExit() *vmm.Exit {
-	return &vmm.Exit{Code: 1, Reason: driver.Crashed, Message: "KVM could not continue the guest (internal error)"}
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return s.resumeIfAllowed(ctx, c) })
 }
 
 func (s *Session) Close() {
@@ -351,9 +297,60 @@ func (s *Session) Close() {
 	<-s.done
 }
 
-// HasKVMFailed reports whether KVM could not continue the guest.
-func (s *Session) HasKVMFailed() bool {
+// ResumeIfPaused resumes the guest if it is paused. A QEMU that does not respond yet is not paused.
+func (s *Session) ResumeIfPaused(ctx context.Context) error {
+	err := s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		if state, err := (control{c}).QueryState(ctx); err != nil || !isPaused(state) {
+			return err
+		}
+		return s.resumeIfAllowed(ctx, c)
+	})
+	if errors.Is(err, errNoQMP) {
+		return nil
+	}
+	return err
+}
+
+func isPaused(s driver.State) bool { return s == driver.Paused || s == driver.OutOfSpace }
+
+// Execute runs a QMP command without arguments, and decodes its response into result.
+func (s *Session) Execute(ctx context.Context, command string, result any) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, command, nil, result) })
+}
+
+// queryState returns the guest's state. After an internal error of KVM, it also makes QEMU quit.
+func (s *Session) queryState(ctx context.Context, c *qmp.Client) (driver.State, error) {
+	status, err := c.Status(ctx)
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.kvmFailed
+	lacksSpace := s.shortage != nil
+	s.mu.Unlock()
+	switch {
+	case err != nil:
+		return driver.NotRunning, err
+	case status == "inmigrate":
+		return driver.Waiting, nil
+	case status == "internal-error": // KVM can't continue the guest, and QEMU would never exit
+		s.mu.Lock()
+		s.kvmFailed = true
+		s.mu.Unlock()
+		return driver.NotRunning, c.Execute(ctx, "quit", nil, nil)
+	case status == "io-error", status == "paused" && lacksSpace:
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.diskFull = true; s.pauseOrdered {
+			return driver.Paused, nil
+		}
+		return driver.OutOfSpace, nil
+	case status != "postmigrate":
+		return guestStates[status], nil
+	}
+	// A paused guest is also in postmigrate after a failed migration.
+	m, err := c.Migration(ctx)
+	if err != nil {
+		return driver.NotRunning, err
+	}
+	if m.Status == qmp.MigrationCompleted {
+		return driver.MigratedOut, nil
+	}
+	return driver.Paused, nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // QEMU saves and loads a guest as a migration stream. The daemon copies that stream between a socket
@@ -24,36 +25,36 @@ const saveSocket = "save"
 // MachineName returns the machine type and the accelerator, because device state differs between KVM
 // and emulation. The microvm type has no version, so QEMU's version must also match. Raise the
 // number whenever all VMs get another device.
-func (q *Driver) MachineName(spec *logv1.VMSpec) string {
+func (d *Driver) MachineName(spec *logv1.VMSpec) string {
 	name := "microvm 2"
 	if driver.UsesQ35(spec) {
 		name = "q35"
 	}
-	if q.Machine.KVM {
+	if d.machine.KVM {
 		return driver.KVMMachineName(name)
 	}
 	return name + ", tcg"
 }
 
 // TSCFrequency returns the host's TSC frequency as a shape entry, or "" under KVM.
-func (q *Driver) TSCFrequency() string {
-	if q.Machine.KVM {
+func (d *Driver) TSCFrequency() string {
+	if d.machine.KVM {
 		return ""
 	}
-	return "tsc=" + fmt.Sprint(q.Machine.TSCKHz)
+	return "tsc=" + fmt.Sprint(d.machine.TSCKHz)
 }
 
-func (q *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (driver.Command, error) {
-	c, err := q.PrepareCommand(ctx, b)
+func (d *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (driver.Command, error) {
+	c, err := d.PrepareCommand(ctx, b)
 	if err != nil {
 		return driver.Command{}, err
 	}
-	return q.PrepareIncoming(ctx, b.Dir, b.Instance, c)
+	return d.PrepareIncoming(b.Dir, c)
 }
 
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
-	socket := filepath.Join(s.place.Run, saveSocket)
-	if err := storage.RemoveStale(s.place.Run, saveSocket); err != nil {
+	socket := filepath.Join(s.dir.Run, saveSocket)
+	if err := hostfs.RemoveStale(s.dir.Run, saveSocket); err != nil {
 		return err
 	}
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
@@ -61,10 +62,10 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 		return err
 	}
 	defer l.Close() // which removes the socket
-	if err := s.place.GrantSocket(socket); err != nil {
+	if err := s.dir.GrantSocket(socket); err != nil {
 		return err
 	}
-	err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		return c.SaveTo(ctx, socket)
 	})
 	if err != nil {
@@ -91,11 +92,11 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 // cancelSave cancels a save and waits until QEMU has stopped it. The guest cannot resume earlier.
 func (s *Session) cancelSave(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
-	err := s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, "migrate_cancel", nil, nil) })
+	err := s.Execute(ctx, "migrate_cancel", nil)
 	for end := time.Now().Add(driver.RequestTimeout); err == nil && time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		status, _, asked := s.transferStatus(ctx)
-		if asked != nil || status != "cancelling" && status != "active" && status != "setup" && status != "device" {
-			return asked
+		status, _, queryErr := s.transferStatus(ctx)
+		if queryErr != nil || status != "cancelling" && status != "active" && status != "setup" && status != "device" {
+			return queryErr
 		}
 	}
 	return err
@@ -114,7 +115,7 @@ func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	if _, err := io.Copy(timeoutConn{conn}, f); err != nil {
-		return fmt.Errorf("QEMU can't load its guest: %w: %s", err, s.q.logTail(s.place))
+		return fmt.Errorf("QEMU can't load its guest: %w: %s", err, s.logTail())
 	}
 	conn.Close()
 	return s.waitForStatus(ctx, "paused", "completed")
@@ -123,7 +124,7 @@ func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 // dialIncoming connects to QEMU's incoming migration socket, and retries while QEMU starts.
 func (s *Session) dialIncoming(ctx context.Context) (net.Conn, error) {
 	for end := time.Now().Add(driver.StallTimeout); ; {
-		c, err := driver.DialHypervisor(ctx, filepath.Join(s.place.Run, driver.IncomingSocket))
+		c, err := driver.DialHypervisor(ctx, filepath.Join(s.dir.Run, driver.IncomingSocket))
 		if err == nil {
 			return c, nil
 		}
@@ -143,19 +144,19 @@ func (s *Session) waitForStatus(ctx context.Context, state, transfer string) err
 	for end := time.Now().Add(driver.StallTimeout); ; {
 		status, why, err := s.transferStatus(ctx)
 		if err != nil {
-			return fmt.Errorf("%w: %s", err, s.q.logTail(s.place))
+			return fmt.Errorf("%w: %s", err, s.logTail())
 		}
 		if status == "failed" || status == "cancelled" {
 			return fmt.Errorf("QEMU has cancelled it: %s", why)
 		}
 		now := ""
-		err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
+		err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
 			now, err = c.Status(ctx)
 			return err
 		})
 		switch {
 		case err != nil:
-			return fmt.Errorf("%w: %s", err, s.q.logTail(s.place))
+			return fmt.Errorf("%w: %s", err, s.logTail())
 		case now == state && status == transfer:
 			return nil
 		case time.Now().After(end):
@@ -174,19 +175,19 @@ func (s *Session) transferStatus(ctx context.Context) (status, why string, err e
 		Status string `json:"status"`
 		Error  string `json:"error-desc"`
 	}
-	err = s.WithQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Execute(ctx, "query-migrate", nil, &m) })
+	err = s.Execute(ctx, "query-migrate", &m)
 	return m.Status, m.Error, err
 }
 
 // timeoutConn is a connection whose reads and writes each time out after stallTimeout.
 type timeoutConn struct{ net.Conn }
 
-func (p timeoutConn) Read(b []byte) (int, error) {
-	p.SetReadDeadline(time.Now().Add(driver.StallTimeout))
-	return p.Conn.Read(b)
+func (dir timeoutConn) Read(b []byte) (int, error) {
+	dir.SetReadDeadline(time.Now().Add(driver.StallTimeout))
+	return dir.Conn.Read(b)
 }
 
-func (p timeoutConn) Write(b []byte) (int, error) {
-	p.SetWriteDeadline(time.Now().Add(driver.StallTimeout))
-	return p.Conn.Write(b)
+func (dir timeoutConn) Write(b []byte) (int, error) {
+	dir.SetWriteDeadline(time.Now().Add(driver.StallTimeout))
+	return dir.Conn.Write(b)
 }

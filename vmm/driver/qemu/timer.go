@@ -29,7 +29,7 @@ const bootWindow = time.Minute
 // armIfBooting enables the checks if the first state of an emulated guest is running. A restored or
 // migrated guest does not boot.
 func (b *bootWatch) armIfBooting(first driver.State) {
-	if b.s.q.Machine.KVM || first != driver.Running {
+	if b.s.kvm || first != driver.Running {
 		return
 	}
 	b.until = b.s.bootDeadline()
@@ -40,7 +40,7 @@ func (b *bootWatch) resetIfStuck(ctx context.Context, c *qmp.Client) {
 	if !time.Now().Before(b.until) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, driver.QMPTimeout)
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	was := b.stuck
 	if b.stuck = isTimerDisabled(ctx, c); !b.stuck || !was {
@@ -48,10 +48,10 @@ func (b *bootWatch) resetIfStuck(ctx context.Context, c *qmp.Client) {
 	}
 	b.stuck = false
 	if err := c.Reset(ctx); err != nil {
-		b.s.q.Warn("failed to reset a guest whose kernel has no timer", "dir", b.s.place.State, "err", err)
+		b.s.log.Warn("failed to reset a guest whose kernel has no timer", "dir", b.s.dir.State, "err", err)
 		return
 	}
-	b.s.q.Warn("reset a guest: its kernel had turned off its only timer, because this host was too busy while the kernel calibrated it", "dir", b.s.place.State)
+	b.s.log.Warn("reset a guest: its kernel had turned off its only timer, because this host was too busy while the kernel calibrated it", "dir", b.s.dir.State)
 }
 
 // isTimerDisabled reports whether the guest's first CPU is halted, with its APIC timer masked as a

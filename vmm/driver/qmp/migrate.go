@@ -23,9 +23,9 @@ import (
 // "completed", cont resumes the guest at the source. A target that is still loading remembers cont,
 // and runs the guest as soon as it is loaded.
 
-// Migration is the progress of a move.
+// Migration is the progress of a migration.
 type Migration struct {
-	// Status is empty if no move was started.
+	// Status is empty if no migration was started.
 	Status string `json:"status"`
 	// Desc is the reason for a failure.
 	Desc string `json:"error-desc"`
@@ -49,12 +49,12 @@ const (
 	PreSwitchover      = "pre-switchover"
 )
 
-// Over reports whether the move has ended, or was never started.
-func (m Migration) Over() bool {
+// Ended reports whether the migration has ended, or was never started.
+func (m Migration) Ended() bool {
 	return m.Status == "" || m.Status == "none" || m.Status == MigrationCompleted || m.Status == MigrationFailed || m.Status == MigrationCancelled
 }
 
-// Limits configures a move.
+// Limits configures a migration.
 type Limits struct {
 	// Bandwidth is in bytes per second, and Downtime is a target in milliseconds. 0: QEMU's
 	// default.
@@ -111,7 +111,7 @@ func (c *Client) ReceiveAt(ctx context.Context, socket string) error {
 	return c.Execute(ctx, "migrate-incoming", map[string]any{"uri": "unix:" + socket}, nil)
 }
 
-// Migration returns the progress of the move.
+// Migration returns the progress of the migration.
 func (c *Client) Migration(ctx context.Context) (Migration, error) {
 	var m Migration
 	err := c.Execute(ctx, "query-migrate", nil, &m)
@@ -123,7 +123,7 @@ func (c *Client) HandOver(ctx context.Context) error {
 	return c.Execute(ctx, "migrate-continue", map[string]any{"state": PreSwitchover}, nil)
 }
 
-// CancelMigration cancels a move, unless it is too late. Migration returns the result.
+// CancelMigration cancels a migration, unless it is too late. Migration returns the result.
 func (c *Client) CancelMigration(ctx context.Context) error {
 	return c.Execute(ctx, "migrate_cancel", nil, nil)
 }

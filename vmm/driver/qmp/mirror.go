@@ -13,10 +13,10 @@ import (
 //	source   mirror: everything once, and then whatever is written    (Mirror)
 //	         ready: the target has all but the newest writes          (Mirrors)
 //	         the guest is stopped; the job is ended, which has the
-//	         rest written, and flushed                                (Settle)
+//	         rest written, and flushed                                (CompleteMirrors)
 //
 // A failed mirror does not affect the guest, which writes to its own disk first. Jobs and block
-// nodes remain until Unmirror.
+// nodes remain until RemoveMirrors.
 
 const mirrorPrefix = "move-"
 
@@ -25,8 +25,8 @@ type MirrorState struct {
 	Drive string
 	// Ready means that the target has all data except the newest writes.
 	Ready bool
-	// Over means that the job has ended. Error is set if it failed.
-	Over  bool
+	// Ended means that the job has ended. Error is set if it failed.
+	Ended bool
 	Error string
 	// Done of Total bytes; Total grows when the guest writes again.
 	Done, Total uint64
@@ -140,19 +140,19 @@ func (c *Client) Mirrors(ctx context.Context) (list []MirrorState, err error) {
 		return nil, err
 	}
 	for _, j := range jobs {
-		drive, ours := strings.CutPrefix(j.ID, mirrorPrefix)
-		if !ours {
+		drive, owned := strings.CutPrefix(j.ID, mirrorPrefix)
+		if !owned {
 			continue
 		}
-		over := j.Status == "concluded" || j.Status == "null"
-		list = append(list, MirrorState{Drive: drive, Ready: j.Status == "ready", Over: over, Error: j.Error, Done: j.Progress, Total: j.Total})
+		ended := j.Status == "concluded" || j.Status == "null"
+		list = append(list, MirrorState{Drive: drive, Ready: j.Status == "ready", Ended: ended, Error: j.Error, Done: j.Progress, Total: j.Total})
 	}
 	return list, nil
 }
 
-// Settle completes the mirrors of a paused guest. Without an error, the targets have stored every
+// CompleteMirrors completes the mirrors of a paused guest. Without an error, the targets have stored every
 // write.
-func (c *Client) Settle(ctx context.Context, drives []string) error {
+func (c *Client) CompleteMirrors(ctx context.Context, drives []string) error {
 	for _, drive := range drives {
 		// Without force, cancelling a ready mirror completes it.
 		if err := c.Execute(ctx, "block-job-cancel", map[string]any{"device": mirrorPrefix + drive}, nil); err != nil {
@@ -164,19 +164,19 @@ func (c *Client) Settle(ctx context.Context, drives []string) error {
 		if err != nil {
 			return err
 		}
-		over := 0
+		ended := 0
 		for _, m := range states {
 			if m.Error != "" {
 				return fmt.Errorf("drive %s: %s", m.Drive, m.Error)
 			}
-			if m.Over {
-				over++
+			if m.Ended {
+				ended++
 			}
 		}
 		if len(states) < len(drives) {
 			return fmt.Errorf("%[2]d of %[1]d mirrors exist", len(drives), len(states))
 		}
-		if over == len(states) {
+		if ended == len(states) {
 			return nil
 		}
 		select {
@@ -187,8 +187,8 @@ func (c *Client) Settle(ctx context.Context, drives []string) error {
 	}
 }
 
-// Unmirror cancels all mirrors in any state, and removes their jobs and block nodes.
-func (c *Client) Unmirror(ctx context.Context) error {
+// RemoveMirrors cancels all mirrors in any state, and removes their jobs and block nodes.
+func (c *Client) RemoveMirrors(ctx context.Context) error {
 	for {
 		states, err := c.Mirrors(ctx)
 		if err != nil {
@@ -200,7 +200,7 @@ func (c *Client) Unmirror(ctx context.Context) error {
 		for _, m := range states {
 			id := mirrorPrefix + m.Drive
 			name, args := "job-dismiss", map[string]any{"id": id}
-			if !m.Over {
+			if !m.Ended {
 				name, args = "block-job-cancel", map[string]any{"device": id, "force": true}
 			}
 			if err := c.Execute(ctx, name, args, nil); err != nil && ctx.Err() != nil {

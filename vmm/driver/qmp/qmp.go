@@ -63,7 +63,7 @@ type Client struct {
 	mu      sync.Mutex // also orders the writes
 	lastID  uint64
 	waiting map[uint64]chan message
-	gone    chan struct{}
+	done    chan struct{}
 }
 
 type message struct {
@@ -87,13 +87,13 @@ func Dial(ctx context.Context, path string, event func(Event)) (*Client, error) 
 	if err != nil {
 		return nil, fmt.Errorf("connect to QEMU: %w", err)
 	}
-	return Talk(ctx, conn, event)
+	return NewClient(ctx, conn, event)
 }
 
-// Talk takes ownership of a connection, and returns after the handshake. A goroutine calls event
+// NewClient takes ownership of a connection, and returns after the handshake. A goroutine calls event
 // for each event, in order. event must not wait for the client.
-func Talk(ctx context.Context, conn net.Conn, event func(Event)) (*Client, error) {
-	c := &Client{conn: conn, event: event, waiting: map[uint64]chan message{}, gone: make(chan struct{})}
+func NewClient(ctx context.Context, conn net.Conn, event func(Event)) (*Client, error) {
+	c := &Client{conn: conn, event: event, waiting: map[uint64]chan message{}, done: make(chan struct{})}
 	in := bufio.NewReaderSize(conn, maxLine)
 	stop := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Unix(1, 0)) })
 	m, err := readMessage(in)
@@ -127,7 +127,7 @@ func readMessage(in *bufio.Reader) (m message, err error) {
 }
 
 func (c *Client) readLoop(in *bufio.Reader) {
-	defer close(c.gone)
+	defer close(c.done)
 	defer c.conn.Close()
 	for {
 		m, err := readMessage(in)
@@ -167,7 +167,7 @@ func (c *Client) Execute(ctx context.Context, name string, arguments, result any
 		return fmt.Errorf("%s: QEMU does not respond: %w", name, ctx.Err())
 	case m := <-answer:
 		return decodeResponse(name, m, result)
-	case <-c.gone:
+	case <-c.done:
 		select {
 		case m := <-answer: // the response arrived just before the end
 			return decodeResponse(name, m, result)
@@ -211,8 +211,8 @@ func decodeResponse(name string, m message, result any) error {
 	return nil
 }
 
-// Gone is closed when the connection has ended and the last event was handed out.
-func (c *Client) Gone() <-chan struct{} { return c.gone }
+// Done is closed when the connection has ended and the last event was handed out.
+func (c *Client) Done() <-chan struct{} { return c.done }
 
 // Close ends the connection. The VM continues.
 func (c *Client) Close() error { return c.conn.Close() }
@@ -238,9 +238,9 @@ func (c *Client) Get(ctx context.Context, path, property string, result any) err
 
 // Monitor runs a command of the human monitor, for data that QMP does not offer.
 func (c *Client) Monitor(ctx context.Context, command string) (string, error) {
-	var said string
-	err := c.Execute(ctx, "human-monitor-command", map[string]string{"command-line": command}, &said)
-	return said, err
+	var output string
+	err := c.Execute(ctx, "human-monitor-command", map[string]string{"command-line": command}, &output)
+	return output, err
 }
 
 // Reset resets the machine. Afterwards, a reset by the guest ends QEMU again.

@@ -137,7 +137,7 @@ func TestAConnectionThatEndsEndsItsCalls(t *testing.T) {
 	if _, err := c.Status(patient(t)); !errors.Is(err, ErrClosed) {
 		t.Fatal(err)
 	}
-	<-c.Gone()
+	<-c.Done()
 	if err := c.Quit(patient(t)); !errors.Is(err, ErrClosed) {
 		t.Fatal(err)
 	}

@@ -38,15 +38,15 @@ type Kernel struct {
 // requiredModules must be available as modules, or be built into the kernel.
 var requiredModules = []string{"erofs", "overlay", "ext4", "virtio_blk"}
 
-// NotFound is the error of a machine without a kernel that can be used.
-type NotFound struct {
+// NotFoundError is the error of a machine without a kernel that can be used.
+type NotFoundError struct {
 	// Rejected lists the kernels that were found, each with the reason.
 	Rejected []string
 	// Package is the distribution's package that provides a kernel.
 	Package string
 }
 
-func (e *NotFound) Error() string {
+func (e *NotFoundError) Error() string {
 	if len(e.Rejected) > 0 {
 		return "no kernel of this host can be used for container images: " + strings.Join(e.Rejected, "; ")
 	}
@@ -92,7 +92,7 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 			add(version, dir+"/modules", dir+"/vmlinuz")
 		}
 	}
-	missing := &NotFound{Package: packageOf(root)}
+	missing := &NotFoundError{Package: packageOf(root)}
 	for _, k := range all {
 		why := k.whyUnusable()
 		if why == "" {
@@ -196,9 +196,9 @@ func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 // and has loaded the needed modules.
 func CheckConsole(console string) error {
 	for line := range strings.Lines(console) {
-		isAbout := func(module string) bool { return strings.Contains(line, module+".ko") }
+		mentions := func(module string) bool { return strings.Contains(line, module+".ko") }
 		switch {
-		case strings.Contains(line, "Kernel panic"), strings.Contains(line, "error: load") && slices.ContainsFunc(requiredModules, isAbout):
+		case strings.Contains(line, "Kernel panic"), strings.Contains(line, "error: load") && slices.ContainsFunc(requiredModules, mentions):
 			return errors.New(strings.TrimSpace(line))
 		case strings.Contains(line, "blixard-guest: up"):
 			return nil

@@ -78,7 +78,7 @@ func TestFindWithoutKernelNamesPackage(t *testing.T) {
 	files := fakeTree("boot/vmlinuz-5.4", "lib/modules/5.4/kernel/overlay.ko")
 	files["etc/os-release"] = &fstest.MapFile{Data: []byte("ID=ubuntu\nID_LIKE=debian\n")}
 	_, err := Find(files, "5.4", acceptAll)
-	var missing *NotFound
+	var missing *NotFoundError
 	if !errors.As(err, &missing) || missing.Package != "linux-image-generic" || !strings.Contains(err.Error(), "5.4 has no module erofs") {
 		t.Errorf("%v", err)
 	}

@@ -10,10 +10,10 @@ import (
 	"strings"
 )
 
-// Place is the offset of the marks on a raw disk, and Bytes is their total size.
+// Offset is the offset of the marks on a raw disk, and Bytes is their total size.
 const (
-	Place = 1<<20 + 8192
-	Bytes = 8192
+	Offset = 1<<20 + 8192
+	Bytes  = 8192
 )
 
 // Disk is a device or file that stores marks.

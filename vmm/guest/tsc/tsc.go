@@ -36,14 +36,14 @@ func KHz() (int, error) {
 	return int(khz + 0.5), nil
 }
 
-// moment is one instant on both clocks.
-type moment struct {
+// sample is one instant on both clocks.
+type sample struct {
 	at    time.Time
 	ticks uint64
 }
 
 // sampleClocks reads both clocks as close together as it can.
-func sampleClocks() (best moment, ok bool) {
+func sampleClocks() (best sample, ok bool) {
 	closest := time.Duration(1<<63 - 1)
 	for range 50 {
 		before := time.Now()
@@ -51,7 +51,7 @@ func sampleClocks() (best moment, ok bool) {
 		after := time.Now()
 		if d := after.Sub(before); ticks != 0 && d < closest {
 			closest, ok = d, true
-			best = moment{before.Add(d / 2), ticks}
+			best = sample{before.Add(d / 2), ticks}
 		}
 	}
 	return best, ok

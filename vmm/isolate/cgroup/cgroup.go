@@ -39,12 +39,12 @@ import (
 // Tree is the cgroups of one daemon.
 type Tree struct {
 	base, own string
-	made      bool // the base was created in the root cgroup
+	created   bool // the base was created in the root cgroup
 	lockFD    int  // the lock, which keeps other daemons from removing the tree
 	// Bounds lists the available controllers, of cpu, memory and pids.
 	Bounds []string
-	// Lacks explains why controllers are missing; nil: all are available.
-	Lacks error
+	// Missing explains why controllers are missing; nil: all are available.
+	Missing error
 }
 
 // Limits of one VM. 0: none.
@@ -85,7 +85,7 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 		return nil, fmt.Errorf("%s is not in a cgroup2 file system", base)
 	}
 	above := s.rootAbove(base)
-	t := &Tree{base: base, own: filepath.Join(base, Name(identity)), made: above != "" && named == "", lockFD: -1}
+	t := &Tree{base: base, own: filepath.Join(base, Name(identity)), created: above != "" && named == "", lockFD: -1}
 	if err := t.createLocked(); err != nil {
 		return nil, fmt.Errorf("create the cgroup of the shims: %w", err)
 	}
@@ -111,7 +111,7 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 		why = append(why, strings.Join(list, ", ")+": "+text)
 	}
 	if slices.Sort(why); len(why) > 0 {
-		t.Lacks = errors.New(strings.Join(why, "; "))
+		t.Missing = errors.New(strings.Join(why, "; "))
 	}
 	return t, nil
 }
@@ -152,8 +152,8 @@ func (t *Tree) createLocked() error {
 		if err != nil {
 			return err
 		}
-		var ours, there unix.Stat_t
-		if unix.Fstat(fd, &ours) == nil && unix.Stat(dir, &there) == nil && ours.Ino == there.Ino {
+		var owned, existing unix.Stat_t
+		if unix.Fstat(fd, &owned) == nil && unix.Stat(dir, &existing) == nil && owned.Ino == existing.Ino {
 			t.lockFD = fd
 			return mkdir(t.Shims())
 		}
@@ -314,19 +314,19 @@ func (l Limits) applyTo(dir, controller string) error {
 		return errors.Join(writeControl(dir, "memory.max", number(l.MemoryBytes)), writeControl(dir, "memory.oom.group", "1"))
 	case "cpu":
 		const period = 100_000 // µs
-		most := "max"
+		limit := "max"
 		if l.CPUs > 0 {
-			most = number(l.CPUs * period / 100)
+			limit = number(l.CPUs * period / 100)
 		}
-		return errors.Join(writeControl(dir, "cpu.max", most+" "+strconv.Itoa(period)), writeControl(dir, "cpu.weight", strconv.FormatUint(min(max(l.Weight, 1), 10000), 10)))
+		return errors.Join(writeControl(dir, "cpu.max", limit+" "+strconv.Itoa(period)), writeControl(dir, "cpu.weight", strconv.FormatUint(min(max(l.Weight, 1), 10000), 10)))
 	case "pids":
 		return writeControl(dir, "pids.max", number(l.Processes))
 	}
 	return nil
 }
 
-// Starved reports whether the OOM killer has ended a process of the VM's newest attempt.
-func (t *Tree) Starved(uid string) bool {
+// WasOOMKilled reports whether the OOM killer has ended a process of the VM's newest attempt.
+func (t *Tree) WasOOMKilled(uid string) bool {
 	b, _ := os.ReadFile(filepath.Join(t.vmDir(uid), "memory.events"))
 	for line := range strings.Lines(string(b)) {
 		if n, ok := strings.CutPrefix(line, "oom_kill "); ok && strings.TrimSpace(n) != "0" {
@@ -448,7 +448,7 @@ func (t *Tree) Close() {
 	}) {
 		return // VMs are left; other daemons need the lock directory to sweep the tree later
 	}
-	if unix.Rmdir(t.Shims()) == nil && unix.Rmdir(filepath.Join(t.own, lockName)) == nil && unix.Rmdir(t.own) == nil && t.made {
+	if unix.Rmdir(t.Shims()) == nil && unix.Rmdir(filepath.Join(t.own, lockName)) == nil && unix.Rmdir(t.own) == nil && t.created {
 		_ = unix.Rmdir(t.base) // other daemons may be in it
 	}
 }

@@ -60,7 +60,7 @@ func here(t *testing.T) *Tree {
 // Children of a VM are in its cgroup and end with it, with any set of controllers.
 func TestTheLifeOfACgroup(t *testing.T) {
 	tree := here(t)
-	t.Logf("%s bounds %v; lacks: %v", tree.own, tree.Bounds, tree.Lacks)
+	t.Logf("%s bounds %v; lacks: %v", tree.own, tree.Bounds, tree.Missing)
 	if isDelegated(tree.own) {
 		t.Error("nobody has delegated it")
 	}
@@ -181,19 +181,19 @@ func TestBounds(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: a boot under emulation takes seconds")
 	}
-	var said string
+	var output string
 	tree, err := Open("", t.Name())
 	if err == nil {
 		tree.Close()
 	}
 	if err == nil && slices.Equal(tree.Bounds, controllers) {
-		said = bounds()
+		output = bounds()
 	} else {
-		said = boundsInAGuest(t)
+		output = boundsInAGuest(t)
 	}
-	t.Log("\n" + said)
+	t.Log("\n" + output)
 	for _, want := range []string{"bounds cpu,memory,pids", "memory: held", "cpu: held", "pids: held", "left: nothing"} {
-		if !strings.Contains(said, want+"\n") {
+		if !strings.Contains(output, want+"\n") {
 			t.Errorf("%q is missing", want)
 		}
 	}

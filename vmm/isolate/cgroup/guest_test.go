@@ -101,9 +101,9 @@ func bounds() string {
 		say("%s: %s", what, map[bool]string{true: "held", false: "NOT held"}[held])
 	}
 	free := try("eat", Limits{})
-	starvedFree := tree.Starved("eat")
+	starvedFree := tree.WasOOMKilled("eat")
 	eat := try("eat", Limits{MemoryBytes: 96 << 20})
-	verdict("memory", free.code == 0 && !starvedFree && eat.code != 0 && tree.Starved("eat"), "256 MiB without a bound: %v; with one of 96: %v, starved: %v", free.text, eat.text, tree.Starved("eat"))
+	verdict("memory", free.code == 0 && !starvedFree && eat.code != 0 && tree.WasOOMKilled("eat"), "256 MiB without a bound: %v; with one of 96: %v, starved: %v", free.text, eat.text, tree.WasOOMKilled("eat"))
 	all := try("spin", Limits{Weight: 100})
 	third := try("spin", Limits{CPUs: 30, Weight: 100})
 	verdict("cpu", third.code == 0 && third.cpu < all.cpu/2, "%.2f CPUs without a bound, %.2f with one of 30%%", all.cpu, third.cpu)
@@ -175,11 +175,11 @@ func boundsInAGuest(t *testing.T) string {
 	kill := time.AfterFunc(2*time.Minute, func() { _ = cmd.Process.Kill() })
 	defer kill.Stop()
 	out, err := cmd.CombinedOutput()
-	said := strings.ReplaceAll(string(out), "\r\n", "\n")
-	if err != nil || !strings.Contains(said, "done\n") {
-		t.Fatalf("the guest: %v: %s", err, said)
+	output := strings.ReplaceAll(string(out), "\r\n", "\n")
+	if err != nil || !strings.Contains(output, "done\n") {
+		t.Fatalf("the guest: %v: %s", err, output)
 	}
-	return said
+	return output
 }
 
 // static gives this program, or where it needs a loader the same without.

@@ -57,7 +57,7 @@ type Plug struct {
 const (
 	tapPrefix    = "bt"
 	bridgePrefix = "bb"
-	funnelPrefix = "bf"
+	ifbPrefix    = "bf"
 	mark         = "blixard" // a bridge's alias
 	// MaxPlugs is the largest number of interfaces of a VM.
 	MaxPlugs = 10
@@ -79,8 +79,8 @@ func (l *Links) Tap(uid string, index int) string {
 
 func (l *Links) tapNamePrefix(uid string) string { return tapPrefix + l.host + shortHash(7, "vm", uid) }
 
-// between is called between any two steps; tests end the process there.
-var between = func(string) {}
+// stepHook is called between any two steps; tests end the process there.
+var stepHook = func(string) {}
 
 // Plug creates the taps and bridges of a VM that is not running, after removing those of an earlier
 // start. The taps belong to owner, or to the daemon if owner is nil.
@@ -90,12 +90,12 @@ func (l *Links) Plug(uid string, plugs []Plug, owner *shim.User) error {
 			return err
 		}
 		for _, p := range plugs {
-			between("bridge")
+			stepHook("bridge")
 			b, err := l.ensureBridge(p)
 			if err != nil {
 				return fmt.Errorf("bridge %s: %w", p.Bridge, err)
 			}
-			between("tap")
+			stepHook("tap")
 			name := l.Tap(uid, p.Index)
 			if err := l.createTap(name, uid, b, owner); err != nil {
 				return fmt.Errorf("tap %s: %w", name, err)
@@ -141,8 +141,8 @@ func (l *Links) Sweep(uids []string) error {
 	})
 }
 
-// Able returns an error unless the daemon can create a tap and a bridge.
-func (l *Links) Able() error {
+// Check returns an error unless the daemon can create a tap and a bridge.
+func (l *Links) Check() error {
 	uid := "able"
 	return l.withLock(func() error {
 		if err := l.createTap(l.Tap(uid, 0), uid, nil, nil); err != nil {
@@ -202,7 +202,7 @@ func (l *Links) temporaryBridgeName() string { return bridgePrefix + l.host + "n
 func (l *Links) lockFile() string { return filepath.Join(l.dir, "links.lock") }
 
 // withLock runs do under a lock on the network namespace, which excludes daemons with any directory.
-// Older versions lock only the file.
+// The lock file also shows that a link may exist.
 func (l *Links) withLock(do func() error) error {
 	if err := os.MkdirAll(l.dir, 0o700); err != nil {
 		return err
@@ -259,7 +259,7 @@ func (l *Links) ensureBridge(p Plug) (netlink.Link, error) {
 		func() error { return addAddress(link, p.Address) },
 		func() error { return netlink.LinkSetUp(link) },
 	} {
-		between("bridge step")
+		stepHook("bridge step")
 		if err := step(); err != nil {
 			return nil, errors.Join(err, netlink.LinkDel(link))
 		}
@@ -307,18 +307,18 @@ func (l *Links) createTap(name, uid string, bridge netlink.Link, owner *shim.Use
 	if err := netlink.LinkAdd(t); err != nil {
 		return err
 	}
-	between("tap made")
+	stepHook("tap made")
 	if err := netlink.LinkSetAlias(t, mark+" "+uid); err != nil {
 		return err
 	}
 	if bridge == nil {
 		return nil
 	}
-	between("tap marked")
+	stepHook("tap marked")
 	if err := netlink.LinkSetMaster(t, bridge); err != nil {
 		return err
 	}
-	between("tap plugged")
+	stepHook("tap plugged")
 	return netlink.LinkSetUp(t)
 }
 
@@ -328,7 +328,7 @@ func (l *Links) removeTaps(uid string) error {
 	for i := range 2 * MaxPlugs {
 		name := l.Tap(uid, i/2)
 		if i%2 == 1 { // after its tap, which leads to it
-			name = funnelOf(name)
+			name = ifbName(name)
 		}
 		link, err := netlink.LinkByName(name)
 		if errors.As(err, new(netlink.LinkNotFoundError)) {
@@ -344,7 +344,7 @@ func (l *Links) removeTaps(uid string) error {
 			return fmt.Errorf("remove %s: %w", link.Attrs().Name, err)
 		}
 		removed = true
-		between("tap removed")
+		stepHook("tap removed")
 	}
 	if !removed {
 		return nil

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 		os.Exit(m.Run())
 	}
 	left, _ := strconv.Atoi(words[1])
-	between = func(string) {
+	stepHook = func(string) {
 		if left--; left < 0 {
 			unix.Kill(os.Getpid(), unix.SIGKILL)
 			select {}
@@ -57,7 +57,7 @@ func namespace(t *testing.T) {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Skipf("no network namespace can be had (root can): %v", err)
 	}
-	if err := New(t.TempDir(), "probe").Able(); err != nil {
+	if err := New(t.TempDir(), "probe").Check(); err != nil {
 		t.Skipf("no links can be made here: %v", err)
 	}
 }
@@ -93,7 +93,7 @@ func TestPlug(t *testing.T) {
 		if err := l.Plug("1-1", twoPlugs, nil); err != nil {
 			t.Fatal(err)
 		}
-		expect(t, "plugged", "lan", "dmz", l.Tap("1-1", 0), l.Tap("1-1", 2), funnelOf(l.Tap("1-1", 2)))
+		expect(t, "plugged", "lan", "dmz", l.Tap("1-1", 0), l.Tap("1-1", 2), ifbName(l.Tap("1-1", 2)))
 	}
 	lan, err := netlink.LinkByName("lan")
 	if err != nil {
@@ -144,7 +144,7 @@ func TestOthersAreLeftAlone(t *testing.T) {
 	if err := me.Plug("1-1", twoPlugs, nil); err != nil {
 		t.Fatal(err)
 	}
-	expect(t, "both", append(stays, me.Tap("1-1", 0), me.Tap("1-1", 2), funnelOf(me.Tap("1-1", 2)))...)
+	expect(t, "both", append(stays, me.Tap("1-1", 0), me.Tap("1-1", 2), ifbName(me.Tap("1-1", 2)))...)
 	if a, err := netlink.AddrList(theirs, unix.AF_INET); err != nil || len(a) != 0 {
 		t.Error("the operator's bridge was given an address: ", a, err)
 	}
@@ -204,7 +204,7 @@ func TestKilledBetweenAnyTwoSteps(t *testing.T) {
 						break
 					}
 					if err = l.Plug("1-1", twoPlugs, nil); err == nil {
-						expect(t, fmt.Sprint(verb, step, then), "lan", "dmz", l.Tap("1-1", 0), l.Tap("1-1", 2), funnelOf(l.Tap("1-1", 2)))
+						expect(t, fmt.Sprint(verb, step, then), "lan", "dmz", l.Tap("1-1", 0), l.Tap("1-1", 2), ifbName(l.Tap("1-1", 2)))
 						err = l.Unplug("1-1")
 					}
 				case "unplugged":

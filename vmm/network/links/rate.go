@@ -21,21 +21,21 @@ import (
 type Rate struct{ BytesPerSecond, BurstBytes uint64 }
 
 const (
-	leastBurst = 64 << 10 // the largest packet of a guest (GSO)
+	minBurst = 64 << 10 // the largest packet of a guest (GSO)
 	// A packet waits in the queue for at most 1/patience seconds.
-	patience = 10
+	queueDivisor = 10
 )
 
-// funnelOf returns the name of a tap's funnel.
-func funnelOf(tap string) string { return funnelPrefix + strings.TrimPrefix(tap, tapPrefix) }
+// ifbName returns the name of a tap's funnel.
+func ifbName(tap string) string { return ifbPrefix + strings.TrimPrefix(tap, tapPrefix) }
 
 func tapOf(link netlink.Link) string {
 	name := link.Attrs().Name
 	switch {
 	case link.Type() == "tuntap":
 		return name
-	case link.Type() == "ifb" && strings.HasPrefix(name, funnelPrefix):
-		return tapPrefix + strings.TrimPrefix(name, funnelPrefix)
+	case link.Type() == "ifb" && strings.HasPrefix(name, ifbPrefix):
+		return tapPrefix + strings.TrimPrefix(name, ifbPrefix)
 	}
 	return ""
 }
@@ -47,7 +47,7 @@ func limitTap(name, uid string, p Plug) error {
 		return err
 	}
 	if p.Receive.BytesPerSecond > 0 {
-		between("receive")
+		stepHook("receive")
 		if err := addTokenBucket(tap, p.Receive); err != nil {
 			return fmt.Errorf("traffic to the VM: %w", err)
 		}
@@ -55,30 +55,30 @@ func limitTap(name, uid string, p Plug) error {
 	if p.Send.BytesPerSecond == 0 {
 		return nil
 	}
-	between("funnel")
-	funnel := &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: funnelOf(name), TxQLen: 1000}}
-	if err := netlink.LinkAdd(funnel); err != nil {
+	stepHook("funnel")
+	ifb := &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: ifbName(name), TxQLen: 1000}}
+	if err := netlink.LinkAdd(ifb); err != nil {
 		return fmt.Errorf("traffic from the VM: create an ifb device, which needs the kernel module ifb: %w", err)
 	}
-	between("funnel made")
+	stepHook("funnel made")
 	root, in := netlink.MakeHandle(1, 0), netlink.MakeHandle(0xffff, 0)
 	for _, step := range []func() error{
-		func() error { return netlink.LinkSetAlias(funnel, mark+" "+uid) },
-		func() error { return addTokenBucket(funnel, p.Send) },
-		func() error { return netlink.LinkSetUp(funnel) },
+		func() error { return netlink.LinkSetAlias(ifb, mark+" "+uid) },
+		func() error { return addTokenBucket(ifb, p.Send) },
+		func() error { return netlink.LinkSetUp(ifb) },
 		func() error {
 			return netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: tap.Attrs().Index, Handle: in, Parent: netlink.HANDLE_INGRESS}})
 		},
 		func() error {
 			return netlink.FilterAdd(&netlink.U32{
 				FilterAttrs: netlink.FilterAttrs{LinkIndex: tap.Attrs().Index, Parent: in, Priority: 1, Protocol: unix.ETH_P_ALL},
-				ClassId:     root, RedirIndex: funnel.Attrs().Index,
+				ClassId:     root, RedirIndex: ifb.Attrs().Index,
 			})
 		},
 	} {
-		between("funnel step")
+		stepHook("funnel step")
 		if err := step(); err != nil {
-			return errors.Join(fmt.Errorf("traffic from the VM: %w", err), netlink.LinkDel(funnel))
+			return errors.Join(fmt.Errorf("traffic from the VM: %w", err), netlink.LinkDel(ifb))
 		}
 	}
 	return nil
@@ -88,10 +88,10 @@ func limitTap(name, uid string, p Plug) error {
 func addTokenBucket(link netlink.Link, r Rate) error {
 	burst := r.BurstBytes
 	if burst == 0 {
-		burst = max(r.BytesPerSecond/20, leastBurst)
+		burst = max(r.BytesPerSecond/20, minBurst)
 	}
 	burst = min(burst, 1<<30)
-	queue := min(burst+max(r.BytesPerSecond/patience, leastBurst), 1<<31)
+	queue := min(burst+max(r.BytesPerSecond/queueDivisor, minBurst), 1<<31)
 	return netlink.QdiscAdd(&netlink.Tbf{
 		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(1, 0), Parent: netlink.HANDLE_ROOT},
 		Rate:       r.BytesPerSecond, Limit: uint32(queue), Buffer: netlink.Xmittime(r.BytesPerSecond, uint32(burst)),

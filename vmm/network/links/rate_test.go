@@ -35,12 +35,12 @@ func TestRatesHold(t *testing.T) {
 	} {
 		drain(taps[c.to])
 		got := float64(send(t, taps[c.from], taps[c.to], seconds*float64(time.Second)))
-		most := rate*seconds + burst + 1600
+		limit := rate*seconds + burst + 1600
 		t.Logf("from %s to %s: %.0f kB in %v s", c.from, c.to, got/1000, seconds)
 		switch {
-		case c.bound && (got > most*1.05 || got < rate*seconds/2):
-			t.Errorf("from %s to %s: %.0f bytes, with a bound of %.0f", c.from, c.to, got, most)
-		case !c.bound && got < 2*most: // it sends 8 times the bound
+		case c.bound && (got > limit*1.05 || got < rate*seconds/2):
+			t.Errorf("from %s to %s: %.0f bytes, with a bound of %.0f", c.from, c.to, got, limit)
+		case !c.bound && got < 2*limit: // it sends 8 times the bound
 			t.Errorf("from %s to %s: %.0f bytes, although nothing bounds it", c.from, c.to, got)
 		}
 		time.Sleep(200 * time.Millisecond) // for what still waits in a queue

@@ -146,7 +146,7 @@ func (w *Writer) Finish(root *Inode, uuid [16]byte) error {
 	if total > 1<<32-1 {
 		return ErrTooLarge
 	}
-	out := &buffered{f: w.f, at: int64(meta) << blockBits}
+	out := &writeBuffer{f: w.f, at: int64(meta) << blockBits}
 	for _, i := range all {
 		if err := w.writeInode(out, int64(meta)<<blockBits, i); err != nil {
 			return err
@@ -268,7 +268,7 @@ func (w *Writer) moveData(to, from, size int64) error {
 }
 
 // writeInode writes an inode, with its directory entries or link target.
-func (w *Writer) writeInode(out *buffered, meta int64, i *Inode) error {
+func (w *Writer) writeInode(out *writeBuffer, meta int64, i *Inode) error {
 	const (
 		extended = 1
 		plain    = 0

@@ -116,14 +116,14 @@ func packXattrs(all map[string]string) ([]byte, error) {
 	return b, nil
 }
 
-// buffered combines writes at ascending offsets, and fills the gaps with zeros.
-type buffered struct {
+// writeBuffer combines writes at ascending offsets, and fills the gaps with zeros.
+type writeBuffer struct {
 	f    File
 	at   int64
 	data []byte
 }
 
-func (b *buffered) writeAt(at int64, p []byte) error {
+func (b *writeBuffer) writeAt(at int64, p []byte) error {
 	if len(b.data) > 1<<20 {
 		if err := b.flush(); err != nil {
 			return err
@@ -134,7 +134,7 @@ func (b *buffered) writeAt(at int64, p []byte) error {
 	return nil
 }
 
-func (b *buffered) flush() error {
+func (b *writeBuffer) flush() error {
 	_, err := b.f.WriteAt(b.data, b.at)
 	b.at += int64(len(b.data))
 	b.data = b.data[:0]

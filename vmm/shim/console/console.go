@@ -70,13 +70,13 @@ func firstOffset(f *os.File) int64 {
 }
 
 // Tail returns up to most bytes from the end of a log.
-func Tail(path string, most int64) ([]byte, error) {
-	r, err := Open(context.Background(), path, false, uint64(most))
+func Tail(path string, limit int64) ([]byte, error) {
+	r, err := Open(context.Background(), path, false, uint64(limit))
 	if err != nil {
 		return nil, err
 	}
 	defer r.Close()
-	return io.ReadAll(io.LimitReader(r, most))
+	return io.ReadAll(io.LimitReader(r, limit))
 }
 
 // Reader reads a log. Close may be called from another goroutine.

@@ -42,11 +42,11 @@ func all(t *testing.T, path string, tail uint64) string {
 
 func TestAttemptsShareOneLog(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "console.log")
-	for i, said := range []string{"hello\n", "cut off", "again\n"} {
+	for i, output := range []string{"hello\n", "cut off", "again\n"} {
 		if err := Mark(path, uint32(i+1)); err != nil {
 			t.Fatal(err)
 		}
-		write(t, path, said)
+		write(t, path, output)
 	}
 	want := "--- attempt 1 ---\nhello\n--- attempt 2 ---\ncut off\n--- attempt 3 ---\nagain\n"
 	if got := all(t, path, 0); got != want {

@@ -121,9 +121,9 @@ func (c *conn) sendMessage(m shim.Message) {
 }
 
 // readRequests reads the available data, and passes each complete request on.
-func (c *conn) readRequests(happened func(shim.Input)) {
+func (c *conn) readRequests(occurred func(shim.Input)) {
 	var chunk [1024]byte
-	n, err := readAgain(c.fd, chunk[:])
+	n, err := readRetrying(c.fd, chunk[:])
 	if errors.Is(err, unix.EAGAIN) {
 		return
 	}
@@ -142,7 +142,7 @@ func (c *conn) readRequests(happened func(shim.Input)) {
 			c.gone = true
 			return
 		}
-		happened(shim.Input{Kind: shim.Asked, Conn: c.id, Request: r})
+		occurred(shim.Input{Kind: shim.Asked, Conn: c.id, Request: r})
 		c.buf = append([]byte(nil), rest...)
 	}
 	if len(c.buf) > shim.MaxLine {

@@ -26,7 +26,7 @@ type vm struct {
 
 const (
 	inheritedLock = 100 // the lowest descriptor for the lock; programs may reuse low numbers
-	sweepPatience = 30 * time.Second
+	sweepTimeout  = 30 * time.Second
 )
 
 // startVM starts the VM from this thread, after the timer was set.
@@ -145,7 +145,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 		return fmt.Errorf("namespace's init: %w", err)
 	}
 	var b [512]byte
-	n, err := readAgain(p.vm.ctl, b[:])
+	n, err := readRetrying(p.vm.ctl, b[:])
 	if err != nil || n == 0 {
 		return fmt.Errorf("namespace's init ended: %v", err)
 	}
@@ -176,12 +176,12 @@ func (v *vm) killRemaining() (shim.Status, error) {
 	unix.Kill(-v.pid, unix.SIGKILL)
 	var err error
 	if v.cgroup != "" {
-		err = vmdir.KillCgroup(v.cgroup, sweepPatience)
+		err = vmdir.KillCgroup(v.cgroup, sweepTimeout)
 	}
 	end := v.reap()
 	if v.ctl >= 0 { // the child is init, which reports the program's status unless it was killed
-		if told := readEnd(v.ctl); told != nil {
-			end = *told
+		if sent := readEnd(v.ctl); sent != nil {
+			end = *sent
 		}
 	}
 	v.flushLogs()
@@ -195,7 +195,7 @@ func (v *vm) abortStart() {
 		v.reap()
 	}
 	if v.cgroup != "" {
-		vmdir.KillCgroup(v.cgroup, sweepPatience)
+		vmdir.KillCgroup(v.cgroup, sweepTimeout)
 	}
 	v.flushLogs()
 	*v = vm{pidfd: -1, ctl: -1}

@@ -49,14 +49,14 @@ func initMain(args []string) int {
 	args = args[1:]
 	unix.CloseOnExec(initCtl)
 	var word [8]byte
-	if n, err := readAgain(initCtl, word[:]); err != nil || string(word[:n]) != "go" {
+	if n, err := readRetrying(initCtl, word[:]); err != nil || string(word[:n]) != "go" {
 		return shim.CodeTrouble
 	}
 	if steps != nil {
-		return newStepper(steps, user).run(args)
+		return newStepRunner(steps, user).run(args)
 	}
 	signals := make(chan os.Signal, 32)
-	signal.Notify(signals, passedOn...)
+	signal.Notify(signals, forwardedSignals...)
 	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true}
 	pid, err := forkAs(user, args[0], args, attr)
@@ -83,8 +83,8 @@ func initMain(args []string) int {
 	}
 }
 
-// passedOn are the signals that an init hands to the program.
-var passedOn = []os.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2,
+// forwardedSignals are the signals that an init hands to the program.
+var forwardedSignals = []os.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2,
 	unix.SIGALRM, unix.SIGTERM, unix.SIGCONT, unix.SIGTSTP, unix.SIGWINCH}
 
 // reportEnd reports how the program ended.
@@ -98,7 +98,7 @@ func reportEnd(st shim.Status) {
 // readEnd reads what init reported, or nil if it has not.
 func readEnd(ctl int) *shim.Status {
 	var b [8]byte
-	if n, err := readAgain(ctl, b[:]); err != nil || n != len(b) {
+	if n, err := readRetrying(ctl, b[:]); err != nil || n != len(b) {
 		return nil
 	}
 	return &shim.Status{
@@ -107,7 +107,7 @@ func readEnd(ctl int) *shim.Status {
 	}
 }
 
-func readAgain(fd int, b []byte) (int, error) {
+func readRetrying(fd int, b []byte) (int, error) {
 	for {
 		n, err := unix.Read(fd, b)
 		if !errors.Is(err, unix.EINTR) {

@@ -24,12 +24,12 @@ type Jail struct {
 	At   string `json:"at"`
 	Root string `json:"root"`
 	// Bytes is the size of the tmpfs.
-	Bytes uint64  `json:"bytes"`
-	Shown []Shown `json:"shown"`
+	Bytes  uint64      `json:"bytes"`
+	Mounts []BindMount `json:"shown"`
 }
 
-// Shown is a file or directory of the host that is mounted in the jail.
-type Shown struct {
+// BindMount is a file or directory of the host that is mounted in the jail.
+type BindMount struct {
 	From     string `json:"from"`
 	To       string `json:"to"` // relative to the root
 	ReadOnly bool   `json:"readOnly,omitempty"`
@@ -69,7 +69,7 @@ func (j Jail) mountRoot() error {
 	if err := os.MkdirAll(root, 0o755); err != nil {
 		return err
 	}
-	for _, s := range j.Shown {
+	for _, s := range j.Mounts {
 		if !filepath.IsLocal(s.To) {
 			return fmt.Errorf("%q is not a valid path in a jail", s.To)
 		}
@@ -80,7 +80,7 @@ func (j Jail) mountRoot() error {
 	return nil
 }
 
-func (s Shown) mountAt(at string) error {
+func (s BindMount) mountAt(at string) error {
 	from, err := unix.Open(s.From, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err

@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/console"
 )
 
-// Programs don't write into their logs. They write into pipes, and the shim copies those
+// [][]string don't write into their logs. They write into pipes, and the shim copies those
 // to the logs, which it keeps within their limits. A full disk or a log that can't be
 // written loses output, and never stops a VM.
 //
@@ -32,9 +32,9 @@ const (
 	// copyPause follows each full buffer. This limits the output to 32 MiB per second, and with it
 	// the shim's CPU use.
 	copyPause = time.Millisecond
-	// copyPatience is for the rest of the output of a program that has ended.
-	copyPatience = 2 * time.Second
-	mostLeft     = 1 << 20 // bytes; the size of the largest pipe
+	// copyTimeout is for the rest of the output of a program that has ended.
+	copyTimeout   = 2 * time.Second
+	maxFlushBytes = 1 << 20 // bytes; the size of the largest pipe
 )
 
 // openLogs begins to copy the logs that the program opens itself.
@@ -104,7 +104,7 @@ func (c *copier) run() {
 			time.Sleep(copyPause)
 		}
 	}
-	for left := mostLeft; left > 0; {
+	for left := maxFlushBytes; left > 0; {
 		n, err := unix.Read(c.fd, buf)
 		if errors.Is(err, unix.EINTR) {
 			continue
@@ -124,7 +124,7 @@ func (v *vm) flushLogs() {
 	for _, c := range v.logs {
 		_ = c.pipe.SetReadDeadline(time.Unix(1, 0)) // closed: it has finished
 	}
-	late := time.After(copyPatience)
+	late := time.After(copyTimeout)
 	for _, c := range v.logs {
 		select {
 		case <-c.done:

@@ -108,7 +108,7 @@ func (p *process) performOutput(out shim.Output) {
 	case shim.Publish:
 		p.logError("shim.json", vmdir.WriteJSON(p.dir, vmdir.StateFile, p.state()))
 		p.forgetPages()
-		p.tellReady()
+		p.notifyReady()
 	case shim.Signal:
 		p.logError("signal", p.vm.sendSignal(syscall.Signal(out.Signal)))
 	case shim.Sweep:
@@ -196,7 +196,7 @@ func (p *process) state() shim.State {
 	return s
 }
 
-func (p *process) tellReady() {
+func (p *process) notifyReady() {
 	if p.ready < 0 {
 		return
 	}

@@ -23,7 +23,7 @@ const shareFD = 3
 //
 // The listening socket is descriptor 3 of the server. Only the hypervisor's user can connect.
 func shareMain(args []string) int {
-	var s sharing
+	var s shareMount
 	for len(args) > 1 && args[0] != "--" {
 		switch args[0] {
 		case "-source":
@@ -53,31 +53,31 @@ func shareMain(args []string) int {
 	return printFailure(shim.CodeExec, fmt.Sprintf("blixard: share %s: %s: %v\n", s.source, args[1], err))
 }
 
-type sharing struct {
+type shareMount struct {
 	source, at, socket string
 	user               *shim.User // nil: ours
 	readOnly           bool
 }
 
-func (s sharing) mount() error {
+func (s shareMount) mount() error {
 	if err := unshareMounts(); err != nil {
 		return err
 	}
-	folder, err := unix.Openat2(unix.AT_FDCWD, s.source, &unix.OpenHow{
+	dir, err := unix.Openat2(unix.AT_FDCWD, s.source, &unix.OpenHow{
 		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS,
 	})
 	if err != nil {
 		return os.NewSyscallError("open it without following symbolic links", err)
 	}
-	defer unix.Close(folder)
+	defer unix.Close(dir)
 	attr := uint64(unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID)
 	if s.readOnly {
 		attr |= unix.MOUNT_ATTR_RDONLY
 	}
-	return bindMount(folder, s.at, attr, unix.AT_RECURSIVE)
+	return bindMount(dir, s.at, attr, unix.AT_RECURSIVE)
 }
 
-func (s sharing) listen() error {
+func (s shareMount) listen() error {
 	if len(s.socket)+1 >= len(unix.RawSockaddrUnix{}.Path) {
 		return fmt.Errorf("%s is too long for a socket", s.socket)
 	}

@@ -16,9 +16,9 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// stepper is an init process that runs steps around its program. stepper forks only from its first
+// stepRunner is an init process that runs steps around its program. stepper forks only from its first
 // thread.
-type stepper struct {
+type stepRunner struct {
 	steps   *shim.Steps
 	user    *shim.User
 	signals chan os.Signal
@@ -28,21 +28,21 @@ type stepper struct {
 }
 
 const (
-	stepPatience = 60 * time.Second
-	socketLook   = 20 * time.Millisecond
-	// lonePatience is how long the program may outlive a helper. When both end together, either end
+	defaultStepTimeout = 60 * time.Second
+	socketPollInterval = 20 * time.Millisecond
+	// helperExitGrace is how long the program may outlive a helper. When both end together, either end
 	// can be seen first.
-	lonePatience = 5 * time.Second
+	helperExitGrace = 5 * time.Second
 )
 
-func newStepper(steps *shim.Steps, user *shim.User) *stepper {
-	s := &stepper{steps: steps, user: user, signals: make(chan os.Signal, 64)}
-	signal.Notify(s.signals, append(passedOn, unix.SIGCHLD)...)
+func newStepRunner(steps *shim.Steps, user *shim.User) *stepRunner {
+	s := &stepRunner{steps: steps, user: user, signals: make(chan os.Signal, 64)}
+	signal.Notify(s.signals, append(forwardedSignals, unix.SIGCHLD)...)
 	return s
 }
 
 // run reports the end of the program to the shim, and returns the exit code of init.
-func (s *stepper) run(argv []string) int {
+func (s *stepRunner) run(argv []string) int {
 	// Adopt orphans also without a namespace.
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 	raiseLimits()
@@ -56,7 +56,7 @@ func (s *stepper) run(argv []string) int {
 }
 
 // runSteps runs the steps and the program, and returns how the program ended.
-func (s *stepper) runSteps(argv []string) shim.Status {
+func (s *stepRunner) runSteps(argv []string) shim.Status {
 	for _, step := range s.steps.Before {
 		if end := s.runStep(step); end != nil {
 			return *end
@@ -82,8 +82,8 @@ func (s *stepper) runSteps(argv []string) shim.Status {
 
 // awaitAfterHelper waits briefly for the program after a helper has ended. A program that continues counts as
 // failed: without virtiofsd, a guest would hang permanently.
-func (s *stepper) awaitAfterHelper(argv []string, st shim.Status) shim.Status {
-	late := time.NewTimer(lonePatience)
+func (s *stepRunner) awaitAfterHelper(argv []string, st shim.Status) shim.Status {
+	late := time.NewTimer(helperExitGrace)
 	defer late.Stop()
 	for {
 		switch ended, end := s.awaitChild(late.C); {
@@ -96,7 +96,7 @@ func (s *stepper) awaitAfterHelper(argv []string, st shim.Status) shim.Status {
 }
 
 // runStep runs one step to its end, and returns nil if it succeeded.
-func (s *stepper) runStep(argv []string) *shim.Status {
+func (s *stepRunner) runStep(argv []string) *shim.Status {
 	pid, err := s.startChild(argv, nil, nil)
 	if err != nil {
 		return s.failureStatus(argv, err.Error())
@@ -120,7 +120,7 @@ func (s *stepper) runStep(argv []string) *shim.Status {
 }
 
 // startHelpers starts the helpers, and returns nil once all their sockets exist.
-func (s *stepper) startHelpers() *shim.Status {
+func (s *stepRunner) startHelpers() *shim.Status {
 	if len(s.steps.Beside) == 0 {
 		return nil
 	}
@@ -137,10 +137,10 @@ func (s *stepper) startHelpers() *shim.Status {
 		}
 		s.beside[pid] = argv
 	}
-	look := time.NewTicker(socketLook)
-	defer look.Stop()
+	poll := time.NewTicker(socketPollInterval)
+	defer poll.Stop()
 	for late := time.Now().Add(s.stepTimeout()); ; {
-		ended, end := s.awaitChild(look.C)
+		ended, end := s.awaitChild(poll.C)
 		switch {
 		case end != nil:
 			return end
@@ -162,15 +162,15 @@ func (s *stepper) startHelpers() *shim.Status {
 	}
 }
 
-// ended is a child that was reaped.
-type ended struct {
+// childExit is a child that was reaped.
+type childExit struct {
 	pid    int
 	status shim.Status
 }
 
 // awaitChild handles signals until a child ends, or the timer fires (nil, nil). A status means that the
 // program has ended, or was stopped before its start.
-func (s *stepper) awaitChild(timer <-chan time.Time) (*ended, *shim.Status) {
+func (s *stepRunner) awaitChild(timer <-chan time.Time) (*childExit, *shim.Status) {
 	for {
 		var ws unix.WaitStatus
 		pid, err := unix.Wait4(-1, &ws, unix.WNOHANG, nil)
@@ -182,7 +182,7 @@ func (s *stepper) awaitChild(timer <-chan time.Time) (*ended, *shim.Status) {
 			case s.stop:
 				s.stop = 0
 			}
-			return &ended{pid, st}, nil
+			return &childExit{pid, st}, nil
 		}
 		select {
 		case <-timer:
@@ -196,7 +196,7 @@ func (s *stepper) awaitChild(timer <-chan time.Time) (*ended, *shim.Status) {
 }
 
 // handleSignal forwards a signal to the program, or starts the step Stop.
-func (s *stepper) handleSignal(sig syscall.Signal) *shim.Status {
+func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 	switch {
 	case sig == unix.SIGCHLD:
 	case s.main == 0 && (sig == unix.SIGTERM || sig == unix.SIGINT):
@@ -214,7 +214,7 @@ func (s *stepper) handleSignal(sig syscall.Signal) *shim.Status {
 }
 
 // startChild starts a child with the same console, which ends when init does.
-func (s *stepper) startChild(argv []string, user *shim.User, openStdin func() (int, error), more ...string) (int, error) {
+func (s *stepRunner) startChild(argv []string, user *shim.User, openStdin func() (int, error), more ...string) (int, error) {
 	attr := &syscall.ProcAttr{Env: append(os.Environ(), more...), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if openStdin != nil {
@@ -232,15 +232,15 @@ func (s *stepper) startChild(argv []string, user *shim.User, openStdin func() (i
 	return forkAs(user, path, argv, attr)
 }
 
-func (s *stepper) stepTimeout() time.Duration {
+func (s *stepRunner) stepTimeout() time.Duration {
 	if n := s.steps.Seconds; n != 0 {
 		return time.Duration(n) * time.Second
 	}
-	return stepPatience
+	return defaultStepTimeout
 }
 
 // reportFailure writes the failure of a step to the console.
-func (s *stepper) reportFailure(argv []string, why string) shim.Status {
+func (s *stepRunner) reportFailure(argv []string, why string) shim.Status {
 	os.Stderr.WriteString(shim.StepSays + stepName(argv) + " failed: " + strings.TrimSpace(why) + "\n")
 	return shim.Status{Code: shim.StepFailed}
 }
@@ -253,7 +253,7 @@ func stepName(argv []string) string {
 	return filepath.Base(argv[0])
 }
 
-func (s *stepper) failureStatus(argv []string, why string) *shim.Status {
+func (s *stepRunner) failureStatus(argv []string, why string) *shim.Status {
 	end := s.reportFailure(argv, why)
 	return &end
 }
@@ -315,7 +315,7 @@ func openIdlePipe() (int, error) {
 }
 
 // openInput opens the program's input, also for writing, so that it does not end when a writer leaves.
-func (s *stepper) openInput() (int, error) {
+func (s *stepRunner) openInput() (int, error) {
 	if s.steps.Input == "" {
 		return openIdlePipe()
 	}

@@ -39,7 +39,7 @@ func (p *process) pollInputs() {
 	}
 	if fds[0].Revents != 0 {
 		var b [16]byte
-		readAgain(p.wake[0], b[:])
+		readRetrying(p.wake[0], b[:])
 		p.queueInput(shim.Input{Kind: shim.Stopped, Signal: int(unix.SIGTERM)})
 	}
 	for i, c := range conns {

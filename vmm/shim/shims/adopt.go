@@ -35,14 +35,14 @@ type State struct {
 // ErrVanished means that a VM has ended, and its shim wrote no exit.json.
 var ErrVanished = errors.New("the shim was killed and left no report")
 
-const dialPatience = 2 * time.Second
+const dialTimeout = 2 * time.Second
 
 // Adopt returns the state of the VM in dir, and a connection to its shim if the fate is Alive.
 func Adopt(dir string) (*Shim, State, error) {
 	if _, err := vmdir.SocketPath(dir); err != nil {
 		return nil, State{}, err
 	}
-	for deadline := time.Now().Add(dialPatience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(dialTimeout); ; time.Sleep(10 * time.Millisecond) {
 		dead, err := checkDead(dir)
 		if err != nil {
 			return nil, State{}, err

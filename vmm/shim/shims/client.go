@@ -160,7 +160,7 @@ func (s *Shim) sendRequest(ctx context.Context, r shim.Request) (shim.State, err
 	s.waiting[r.ID] = answer
 	// The write blocks only if a stopped shim has many unread requests. An incomplete line would
 	// corrupt the next request.
-	s.conn.SetWriteDeadline(time.Now().Add(dialPatience))
+	s.conn.SetWriteDeadline(time.Now().Add(dialTimeout))
 	_, err := s.conn.Write(shim.EncodeLine(r))
 	if err != nil {
 		s.conn.Close()

@@ -196,15 +196,15 @@ func TestBadPages(t *testing.T) {
 		os.WriteFile(path, b, 0o600)
 		return path
 	}
-	rotten := append([]byte(nil), b...)
-	rotten[20] ^= 1
+	corrupt := append([]byte(nil), b...)
+	corrupt[20] ^= 1
 	fifo := filepath.Join(h.run, "fifo")
 	unix.Mkfifo(fifo, 0o600)
 	link := filepath.Join(h.run, "link")
 	os.Symlink(good.Path(), link)
 	for name, path := range map[string]string{
 		"missing": filepath.Join(h.run, "none"), "short": write("short", b[:100]), "long": write("long", append(b, 0)),
-		"rotten": write("rotten", rotten), "other host": other.Path(), "other epoch": h.page(2, time.Hour).Path(),
+		"rotten": write("rotten", corrupt), "other host": other.Path(), "other epoch": h.page(2, time.Hour).Path(),
 		"fifo": fifo, "link": link, "directory": h.run,
 	} {
 		start := h.program("sleep", "300")

@@ -74,17 +74,17 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 		return nil, err
 	}
 	ended := make(chan error, 1)
-	said := make(chan bool, 1)
+	output := make(chan bool, 1)
 	go func() { // reaps the shim
 		b, _ := io.ReadAll(ready)
 		ready.Close()
-		said <- len(b) > 0
+		output <- len(b) > 0
 		ended <- cmd.Wait()
 	}()
 	select {
 	case <-ctx.Done():
 		return nil, fmt.Errorf("start VM in %s: %w", dir, ctx.Err())
-	case ok := <-said:
+	case ok := <-output:
 		if ok {
 			return connectStarted(ctx, dir)
 		}

@@ -57,7 +57,7 @@ func TestSteps(t *testing.T) {
 	bothWays(t, func(h *host, namespace bool) {
 		start, console := stepped(h, namespace, shim.Steps{
 			Before:  [][]string{sh("echo one $(id -u); (sleep 300.0551 &)"), sh("sleep 0.2; echo two")},
-			Beside:  shim.Programs{sh("sleep 0.3; echo beside $(id -u); " + listens("fs.sock")), sh(listens("fs2.sock"))},
+			Beside:  [][]string{sh("sleep 0.3; echo beside $(id -u); " + listens("fs.sock")), sh(listens("fs2.sock"))},
 			Sockets: []string{"fs.sock", "fs2.sock"},
 			Stop:    sh(`echo stop $(id -u); kill -USR1 "$MAINPID"; exec cat`),
 		}, `test -S fs.sock && test -S fs2.sock && echo main $(id -u); trap 'echo told; exit 5' USR1; while :; do sleep 0.05; done`)
@@ -96,8 +96,8 @@ func TestStepsThatFail(t *testing.T) {
 			"blixard: false failed: it ended with exit code 1":   {Before: [][]string{{"/bin/true"}, {"/bin/false"}, sh("echo never")}},
 			"blixard: nothing failed: no such file":              {Before: [][]string{{"/nowhere/nothing"}}},
 			"failed: it has not ended after 1s":                  {Before: [][]string{sh("sleep 300.0662")}, Seconds: 1},
-			"failed: the socket fs.sock does not exist after 1s": {Beside: shim.Programs{sh("sleep 300.0662")}, Sockets: []string{"fs.sock"}, Seconds: 1},
-			"failed: it ended with signal 9":                     {Beside: shim.Programs{sh("kill -9 $$")}, Sockets: []string{"fs.sock"}},
+			"failed: the socket fs.sock does not exist after 1s": {Beside: [][]string{sh("sleep 300.0662")}, Sockets: []string{"fs.sock"}, Seconds: 1},
+			"failed: it ended with signal 9":                     {Beside: [][]string{sh("kill -9 $$")}, Sockets: []string{"fs.sock"}},
 		} {
 			start, console := stepped(h, namespace, steps, "echo never")
 			e := h.wait(h.spawn(start))
@@ -124,7 +124,7 @@ func TestAProgramLeftAlone(t *testing.T) {
 			{"exit 0", "sleep 2; exit 5", "", 5},
 		} {
 			start, console := stepped(h, namespace, shim.Steps{
-				Beside:  shim.Programs{sh("(" + listens("fs.sock") + ") & while ! test -e here; do sleep 0.02; done; " + c.beside)},
+				Beside:  [][]string{sh("(" + listens("fs.sock") + ") & while ! test -e here; do sleep 0.02; done; " + c.beside)},
 				Sockets: []string{"fs.sock"},
 			}, "echo > here; "+c.main)
 			e := h.wait(h.spawn(start))
@@ -201,7 +201,7 @@ func TestStepsDieWithTheShim(t *testing.T) {
 func TestBadSteps(t *testing.T) {
 	h := newHost(t)
 	for _, steps := range []shim.Steps{
-		{Before: [][]string{{}}}, {Before: [][]string{{"sh"}}}, {Beside: shim.Programs{{"sh"}}}, {Beside: shim.Programs{{"/bin/sh"}, {}}}, {Stop: []string{"sh"}},
+		{Before: [][]string{{}}}, {Before: [][]string{{"sh"}}}, {Beside: [][]string{{"sh"}}}, {Beside: [][]string{{"/bin/sh"}, {}}}, {Stop: []string{"sh"}},
 		{Stop: []string{"/bin/sh", "a\x00"}}, {Sockets: []string{""}}, {Seconds: 3601},
 	} {
 		start := h.program("true")

@@ -103,8 +103,8 @@ func CgroupEmpty(dir string) (bool, error) {
 
 // KillCgroup kills whatever is in the cgroup, waits until it is empty, at most
 // for patience, and removes it.
-func KillCgroup(dir string, patience time.Duration) error {
-	for deadline := time.Now().Add(patience); ; time.Sleep(2 * time.Millisecond) {
+func KillCgroup(dir string, timeout time.Duration) error {
+	for deadline := time.Now().Add(timeout); ; time.Sleep(2 * time.Millisecond) {
 		if err := os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0); errors.Is(err, os.ErrNotExist) {
 			return nil
 		}

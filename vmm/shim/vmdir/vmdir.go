@@ -20,6 +20,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/shim"
 )
 
 // Names of the files.
@@ -73,7 +75,7 @@ func WriteJSON(dir, name string, v any) (err error) {
 }
 
 // ReadFile reads a regular file of up to most bytes. A FIFO is rejected, because it would block.
-func ReadFile(path string, most int64) ([]byte, error) {
+func ReadFile(path string, limit int64) ([]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
@@ -84,9 +86,27 @@ func ReadFile(path string, most int64) ([]byte, error) {
 	} else if !st.Mode().IsRegular() {
 		return nil, fmt.Errorf("%s is not a regular file", path)
 	}
-	b, err := io.ReadAll(io.LimitReader(f, most+1))
-	if err == nil && int64(len(b)) > most {
-		err = fmt.Errorf("%s has more than %d bytes", path, most)
+	b, err := io.ReadAll(io.LimitReader(f, limit+1))
+	if err == nil && int64(len(b)) > limit {
+		err = fmt.Errorf("%s has more than %d bytes", path, limit)
 	}
 	return b, err
+}
+
+// ReadStart returns the start file in a run directory.
+func ReadStart(dir string) (shim.Start, error) {
+	b, err := ReadFile(filepath.Join(dir, StartFile), shim.MaxStart)
+	if err != nil {
+		return shim.Start{}, err
+	}
+	return shim.DecodeStart(b)
+}
+
+// ReadState returns the state that the shim has last published in a run directory.
+func ReadState(dir string) (state shim.State, err error) {
+	b, err := ReadFile(filepath.Join(dir, StateFile), shim.MaxLine)
+	if err == nil {
+		err = json.Unmarshal(b, &state)
+	}
+	return state, err
 }

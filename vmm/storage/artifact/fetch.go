@@ -17,8 +17,8 @@ type Fetcher interface {
 	Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.ReadCloser, error)
 }
 
-// pauses has the delay before each round over all addresses.
-var pauses = []time.Duration{0, 300 * time.Millisecond, 2 * time.Second}
+// retryDelays has the delay before each round over all addresses.
+var retryDelays = []time.Duration{0, 300 * time.Millisecond, 2 * time.Second}
 
 // Ensure fetches an artifact unless the store has it. Each address is tried several times.
 // Concurrent calls for one artifact fetch it once.
@@ -38,7 +38,7 @@ func (s *Store) Ensure(ctx context.Context, fetcher Fetcher, source *logv1.Artif
 	if have, ok := s.Has(a.Digest); ok && have == a.Size {
 		return nil // a concurrent call has fetched it
 	}
-	for _, pause := range pauses {
+	for _, pause := range retryDelays {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("fetch artifact %s: %w", shortDigest(a.Digest), ctx.Err())

@@ -229,7 +229,7 @@ func TestEnsureTriesEveryAddress(t *testing.T) {
 }
 
 func TestEnsureSaysWhoSaidWhat(t *testing.T) {
-	pauses = []time.Duration{0, time.Millisecond}
+	retryDelays = []time.Duration{0, time.Millisecond}
 	s := open(t, t.TempDir())
 	b := []byte("an initrd")
 	source := &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: digestOf(b), Size: uint64(len(b))}, Addresses: []string{"down:1", "liar:1"}}
@@ -256,8 +256,8 @@ func TestPutLeavesReserveFree(t *testing.T) {
 			t.Skip("only root can mount a small disk:", err)
 		}
 		t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
-		s, most, errAdmitted := open(t, dir), (diskMiB-reserveMiB)<<20, errors.New("the content was read")
-		for size, want := range map[uint64]error{most: errAdmitted, most + 1: ErrFull} {
+		s, limit, errAdmitted := open(t, dir), (diskMiB-reserveMiB)<<20, errors.New("the content was read")
+		for size, want := range map[uint64]error{limit: errAdmitted, limit + 1: ErrFull} {
 			if err := s.Put(ctx, iotest.ErrReader(errAdmitted), digestOf(nil), size); !errors.Is(err, want) {
 				t.Errorf("%d bytes on a disk of %d MiB: got %v, want %v", size, diskMiB, err, want)
 			}

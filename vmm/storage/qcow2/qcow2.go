@@ -19,58 +19,58 @@ import (
 // The L1 table has its full size from the beginning. So growing an image changes only one number in
 // the first sector, which is atomic.
 const (
-	qcow2Cluster = 64 << 10
-	qcow2Magic   = 0x514649fb
-	qcow2L1      = 3 // first cluster of the L1 table
-	qcow2L1Count = 16
-	qcow2L1Entry = qcow2Cluster / 8 * qcow2Cluster // bytes of the disk per L1 entry
-	qcow2MaxSize = qcow2L1Count * qcow2Cluster / 8 * qcow2L1Entry
-	qcow2Header  = 104
+	clusterSize  = 64 << 10
+	magic        = 0x514649fb
+	l1Offset     = 3 // first cluster of the L1 table
+	l1Count      = 16
+	l1EntryBytes = clusterSize / 8 * clusterSize // bytes of the disk per L1 entry
+	maxSize      = l1Count * clusterSize / 8 * l1EntryBytes
+	headerSize   = 104
 )
 
-// MakeQcow2 writes an empty image into an empty file.
-func MakeQcow2(f *os.File, size int64) error {
-	if size <= 0 || size%512 != 0 || size > qcow2MaxSize {
+// Create writes an empty image into an empty file.
+func Create(f *os.File, size int64) error {
+	if size <= 0 || size%512 != 0 || size > maxSize {
 		return fmt.Errorf("%d bytes is not a valid size of a qcow2 image", size)
 	}
-	h := make([]byte, qcow2Header)
+	h := make([]byte, headerSize)
 	be := binary.BigEndian
-	be.PutUint32(h[0:], qcow2Magic)
+	be.PutUint32(h[0:], magic)
 	be.PutUint32(h[4:], 3)   // version
 	be.PutUint32(h[20:], 16) // cluster bits
 	be.PutUint64(h[24:], uint64(size))
-	be.PutUint32(h[36:], qcow2L1Count*qcow2Cluster/8)
-	be.PutUint64(h[40:], qcow2L1*qcow2Cluster)
-	be.PutUint64(h[48:], 1*qcow2Cluster) // refcount table
-	be.PutUint32(h[56:], 1)              // clusters of the refcount table
-	be.PutUint32(h[96:], 4)              // refcounts of 16 bits
-	be.PutUint32(h[100:], qcow2Header)
+	be.PutUint32(h[36:], l1Count*clusterSize/8)
+	be.PutUint64(h[40:], l1Offset*clusterSize)
+	be.PutUint64(h[48:], 1*clusterSize) // refcount table
+	be.PutUint32(h[56:], 1)             // clusters of the refcount table
+	be.PutUint32(h[96:], 4)             // refcounts of 16 bits
+	be.PutUint32(h[100:], headerSize)
 	table := make([]byte, 8)
-	be.PutUint64(table, 2*qcow2Cluster)
-	const used = qcow2L1 + qcow2L1Count
+	be.PutUint64(table, 2*clusterSize)
+	const used = l1Offset + l1Count
 	counts := make([]byte, 2*used)
 	for i := range used {
 		be.PutUint16(counts[2*i:], 1)
 	}
-	for at, b := range map[int64][]byte{0: h, qcow2Cluster: table, 2 * qcow2Cluster: counts} {
+	for at, b := range map[int64][]byte{0: h, clusterSize: table, 2 * clusterSize: counts} {
 		if _, err := f.WriteAt(b, at); err != nil {
 			return err
 		}
 	}
-	return f.Truncate(used * qcow2Cluster)
+	return f.Truncate(used * clusterSize)
 }
 
-// Qcow2Size returns the virtual size of an image, or an error if the image cannot be used as a
+// Size returns the virtual size of an image, or an error if the image cannot be used as a
 // volume.
-func Qcow2Size(f io.ReaderAt) (size int64, err error) {
-	h := make([]byte, qcow2Header)
+func Size(f io.ReaderAt) (size int64, err error) {
+	h := make([]byte, headerSize)
 	if _, err := f.ReadAt(h, 0); err != nil {
 		return 0, fmt.Errorf("read the header of a qcow2 image: %w", err)
 	}
 	be := binary.BigEndian
 	size = int64(be.Uint64(h[24:]))
 	switch {
-	case be.Uint32(h) != qcow2Magic || be.Uint32(h[4:]) != 3:
+	case be.Uint32(h) != magic || be.Uint32(h[4:]) != 3:
 		return 0, errors.New("it is not a qcow2 image of version 3")
 	case be.Uint64(h[8:]) != 0:
 		return 0, errors.New("the qcow2 image has a backing file")
@@ -78,19 +78,19 @@ func Qcow2Size(f io.ReaderAt) (size int64, err error) {
 		return 0, errors.New("the qcow2 image is encrypted")
 	case be.Uint64(h[72:])&4 != 0:
 		return 0, errors.New("the data of the qcow2 image are in another file")
-	case size <= 0 || size > qcow2MaxSize:
+	case size <= 0 || size > maxSize:
 		return 0, fmt.Errorf("the qcow2 image has an invalid size of %d bytes", size)
 	}
 	return size, nil
 }
 
-// GrowQcow2 raises the virtual size of an image that is not in use. The image never shrinks.
-func GrowQcow2(f *os.File, size int64) error {
-	was, err := Qcow2Size(f)
+// Grow raises the virtual size of an image that is not in use. The image never shrinks.
+func Grow(f *os.File, size int64) error {
+	was, err := Size(f)
 	if err != nil || was >= size {
 		return err
 	}
-	h := make([]byte, qcow2Header)
+	h := make([]byte, headerSize)
 	if _, err := f.ReadAt(h, 0); err != nil {
 		return err
 	}

@@ -1,0 +1,26 @@
+package driver
+
+import (
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestDevicesMakeQ35TheDefault(t *testing.T) {
+	for want, spec := range map[bool]*logv1.VMSpec{
+		true:  {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}},
+		false: {Devices: []*logv1.DeviceRequest{{Kind: "gpu"}}, Machine: logv1.Machine_MACHINE_MICROVM},
+	} {
+		if UsesQ35(spec) != want {
+			t.Errorf("%v is on a PC: %t", spec, !want)
+		}
+	}
+}
+
+func TestSharesPreventMigration(t *testing.T) {
+	b := Boot{}
+	b.Shares = []Share{{Tag: "a", Socket: "/r/fs,0", Step: []string{"/s"}}}
+	if c := b.AddShareSteps(Command{Shape: "x"}); c.Shape != "" || !c.PIDNamespace || len(c.Steps.Beside) != 1 {
+		t.Errorf("it could be moved, or is not held: %+v", c)
+	}
+}

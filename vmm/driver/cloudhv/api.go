@@ -1,0 +1,97 @@
+package cloudhv
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"path/filepath"
+
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/httpvm"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// NewControl returns the control for the API socket of a cloud-hypervisor.
+func NewControl(socket string) driver.Control { return control{httpvm.Client{Socket: socket}} }
+
+// control speaks cloud-hypervisor's API, version 1.
+type control struct{ httpvm.Client }
+
+func (c control) put(ctx context.Context, what string, body any) error {
+	return c.Call(ctx, http.MethodPut, "/api/v1/"+what, body, nil)
+}
+
+func (c control) QueryState(ctx context.Context) (driver.State, error) {
+	var info struct {
+		State string `json:"state"`
+	}
+	err := c.Call(ctx, http.MethodGet, "/api/v1/vm.info", nil, &info)
+	return map[string]driver.State{"Running": driver.Running, "Paused": driver.Paused}[info.State], err
+}
+
+func (c control) Pause(ctx context.Context) error  { return c.put(ctx, "vm.pause", nil) }
+func (c control) Resume(ctx context.Context) error { return c.put(ctx, "vm.resume", nil) }
+func (control) Close()                             {}
+
+// api is the control of an instance that this driver has started.
+type api struct {
+	control
+	dir    driver.Dir
+	resets *resetWatcher
+}
+
+var (
+	_ httpvm.Poller      = api{}
+	_ driver.DiskCounter = api{}
+)
+
+func newAPI(dir driver.Dir, log *slog.Logger) api {
+	c := control{httpvm.Client{Socket: filepath.Join(dir.Run, driver.APISocket)}}
+	resets := &resetWatcher{path: filepath.Join(dir.Run, eventsFile), control: c, log: log}
+	resets.skipOldEvents()
+	return api{c, dir, resets}
+}
+
+func (a api) Poll(ctx context.Context) { a.resets.shutDownIfReset(ctx) }
+
+func (a api) PressButton(ctx context.Context) error { return a.put(ctx, "vm.power-button", nil) }
+
+func (a api) SaveSnapshot(ctx context.Context, dir string) error {
+	return a.put(ctx, "vm.snapshot", map[string]string{"destination_url": "file://" + dir})
+}
+
+func (a api) LoadSnapshot(ctx context.Context) error {
+	return a.put(ctx, "vm.restore", map[string]string{"source_url": "file://" + filepath.Join(a.dir.Run, restoreDir)})
+}
+
+func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
+	return a.resets.classifyExit(e, ready, console, a.dir)
+}
+
+func (a api) SetBalloon(ctx context.Context, mib uint64) error {
+	return a.put(ctx, "vm.resize", map[string]uint64{"desired_balloon": mib << 20})
+}
+
+func (a api) BalloonSize(ctx context.Context, boot uint64) (uint64, error) {
+	var info struct {
+		Actual uint64 `json:"memory_actual_size"`
+	}
+	err := a.Call(ctx, http.MethodGet, "/api/v1/vm.info", nil, &info)
+	return boot - min(info.Actual>>20, boot), err
+}
+
+// DiskCounters sums the bytes read and written over all devices. Only disks have these counters.
+func (a api) DiskCounters(ctx context.Context) (read, written uint64, err error) {
+	var devices map[string]struct {
+		Read    uint64 `json:"read_bytes"`
+		Written uint64 `json:"write_bytes"`
+	}
+	if err := a.Call(ctx, http.MethodGet, "/api/v1/vm.counters", nil, &devices); err != nil {
+		return 0, 0, err
+	}
+	for _, d := range devices {
+		read, written = read+d.Read, written+d.Written
+	}
+	return read, written, nil
+}

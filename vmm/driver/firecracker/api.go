@@ -1,0 +1,84 @@
+package firecracker
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"path/filepath"
+
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/httpvm"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+)
+
+// NewControl returns the control for the API socket of a Firecracker.
+func NewControl(socket string) driver.Control { return control{httpvm.Client{Socket: socket}} }
+
+// control speaks Firecracker's API.
+type control struct{ httpvm.Client }
+
+func (c control) QueryState(ctx context.Context) (driver.State, error) {
+	var info struct {
+		State string `json:"state"`
+	}
+	err := c.Call(ctx, http.MethodGet, "/", nil, &info)
+	return map[string]driver.State{"Running": driver.Running, "Paused": driver.Paused}[info.State], err
+}
+
+func (c control) setState(ctx context.Context, state string) error {
+	return c.Call(ctx, http.MethodPatch, "/vm", map[string]string{"state": state}, nil)
+}
+
+func (c control) Pause(ctx context.Context) error  { return c.setState(ctx, "Paused") }
+func (c control) Resume(ctx context.Context) error { return c.setState(ctx, "Resumed") }
+func (control) Close()                             {}
+
+// api is the control of an instance that this driver has started.
+type api struct {
+	control
+	dir driver.Dir
+}
+
+func (a api) PressButton(ctx context.Context) error {
+	return a.Call(ctx, http.MethodPut, "/actions", map[string]string{"action_type": "SendCtrlAltDel"}, nil)
+}
+
+func (a api) SetBalloon(ctx context.Context, mib uint64) error {
+	return a.Call(ctx, http.MethodPatch, "/balloon", map[string]uint64{"amount_mib": mib}, nil)
+}
+
+func (a api) BalloonSize(ctx context.Context, _ uint64) (uint64, error) {
+	var s struct {
+		Actual uint64 `json:"actual_mib"`
+	}
+	err := a.Call(ctx, http.MethodGet, "/balloon/statistics", nil, &s)
+	return s.Actual, err
+}
+
+func (a api) SaveSnapshot(ctx context.Context, dir string) error {
+	return a.Call(ctx, http.MethodPut, "/snapshot/create", map[string]string{
+		"snapshot_type": "Full",
+		"snapshot_path": filepath.Join(dir, stateFile), "mem_file_path": filepath.Join(dir, memoryFile),
+	}, nil)
+}
+
+// LoadSnapshot sends the request that PrepareRestore has stored.
+func (a api) LoadSnapshot(ctx context.Context) error {
+	request, err := vmdir.ReadFile(filepath.Join(a.dir.Run, loadFile), 64<<10)
+	if err != nil {
+		return err
+	}
+	return a.Call(ctx, http.MethodPut, "/snapshot/load", json.RawMessage(request), nil)
+}
+
+func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
+	log := driver.TailFile(filepath.Join(a.dir.Run, httpvm.LogFile), 3, 600)
+	if what := jailerFailure(a.dir, e, log); what != "" && !ready {
+		message := fmt.Sprintf("Firecracker was not started: exit code %d, %s: %s", e.Code, what, driver.LastLines(console, 3, 600))
+		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: message}
+	}
+	return ExplainExit(e, ready, console, log)
+}

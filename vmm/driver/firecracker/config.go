@@ -1,0 +1,124 @@
+package firecracker
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/httpvm"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// config is the part of Firecracker's configuration file that Blixard uses. The drives
+// field is required, even if empty.
+type config struct {
+	Boot    bootSource `json:"boot-source"`
+	Machine machine    `json:"machine-config"`
+	Drives  []drive    `json:"drives"`
+	NICs    []nic      `json:"network-interfaces,omitempty"`
+	Balloon balloon    `json:"balloon"`
+}
+
+// balloon configures an initially empty balloon. Statistics are the only way to read its
+// size.
+type balloon struct {
+	MiB          uint64 `json:"amount_mib"`
+	DeflateOnOOM bool   `json:"deflate_on_oom"`
+	Statistics   int    `json:"stats_polling_interval_s"`
+}
+
+type nic struct {
+	ID  string `json:"iface_id"`
+	Tap string `json:"host_dev_name"`
+	MAC string `json:"guest_mac"`
+}
+
+type bootSource struct {
+	Kernel string `json:"kernel_image_path"`
+	Initrd string `json:"initrd_path,omitempty"`
+	Args   string `json:"boot_args"`
+}
+
+type machine struct {
+	VCPUs     uint32 `json:"vcpu_count"`
+	MemoryMiB uint64 `json:"mem_size_mib"`
+}
+
+type drive struct {
+	ID       string `json:"drive_id"`
+	Path     string `json:"path_on_host"`
+	Root     bool   `json:"is_root_device"`
+	ReadOnly bool   `json:"is_read_only"`
+
+	Limiter *limiter `json:"rate_limiter,omitempty"`
+}
+
+// limiter has a bucket of tokens for bytes, and one for operations.
+type limiter struct {
+	Bandwidth *bucket `json:"bandwidth,omitempty"`
+	Ops       *bucket `json:"ops,omitempty"`
+}
+
+type bucket struct {
+	Size   uint64 `json:"size"`
+	Refill uint64 `json:"refill_time"` // ms
+}
+
+func rateLimiter(d storage.Disk) *limiter {
+	if d.BytesPerSecond == 0 && d.OpsPerSecond == 0 {
+		return nil
+	}
+	l := new(limiter)
+	if d.BytesPerSecond > 0 {
+		l.Bandwidth = &bucket{d.BytesPerSecond, httpvm.RefillMs}
+	}
+	if d.OpsPerSecond > 0 {
+		l.Ops = &bucket{d.OpsPerSecond, httpvm.RefillMs}
+	}
+	return l
+}
+
+func (d *Driver) buildConfig(b driver.Boot) (config, error) {
+	args, err := b.CommandLine("console=ttyS0", "quiet", "panic=-1", "reboot=k", "pci=off")
+	if err != nil {
+		return config{}, err
+	}
+	c := config{
+		Boot:    bootSource{b.Kernel, b.Initrd, args},
+		Machine: machine{b.VCPUs, b.MemoryMiB},
+		Drives:  []drive{},
+		Balloon: balloon{DeflateOnOOM: true, Statistics: 1},
+	}
+	for _, disk := range b.Disks {
+		if disk.Format != "raw" {
+			return config{}, fmt.Errorf("disk %s has the format %s, and Firecracker supports only raw", disk.Name, disk.Format)
+		}
+		path := disk.Path
+		if own, ok := ownPath(b, disk); ok {
+			path = own
+		}
+		// Drive ids cannot contain '-'. The guest sees no serials, only the order of the drives.
+		c.Drives = append(c.Drives, drive{strings.ReplaceAll(disk.Name, "-", "_"), path, false, disk.ReadOnly, rateLimiter(disk)})
+	}
+	for i, n := range b.NICs {
+		c.NICs = append(c.NICs, nic{nicID(i), n.Tap, n.MAC})
+	}
+	for i := range c.Drives {
+		for j := range i {
+			if c.Drives[i].ID == c.Drives[j].ID {
+				return c, fmt.Errorf("the disks %s and %s have the same name for Firecracker, which does not support '-': rename one", b.Disks[i].Name, b.Disks[j].Name)
+			}
+		}
+	}
+	return c, nil
+}
+
+// ownPath returns a disk's path relative to the VM's directory, and whether the disk is inside that
+// directory.
+func ownPath(b driver.Boot, d storage.Disk) (string, bool) {
+	own, err := filepath.Rel(b.Dir.State, d.Path)
+	return own, err == nil && filepath.IsLocal(own)
+}
+
+func nicID(i int) string { return fmt.Sprintf("eth%d", i) }

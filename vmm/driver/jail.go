@@ -1,0 +1,36 @@
+package driver
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// The directories of a hypervisor with a private root directory: see package firecracker.
+const (
+	JailDir  = "jail"  // in Dir.Run; marks the instance as jailed
+	SavedDir = "saved" // in Dir.State; the hypervisor writes snapshots there
+)
+
+// IsJailed reports whether the current instance uses a jail.
+func (d Dir) IsJailed() bool { return hostfs.Exists(filepath.Join(d.Run, JailDir)) }
+
+// SnapshotTarget returns the directory that the hypervisor writes a snapshot to, as a host path and
+// as the hypervisor sees it.
+func (d Dir) SnapshotTarget(dir string) (path, seenAs string) {
+	if d.IsJailed() {
+		return filepath.Join(d.State, SavedDir), "/" + SavedDir
+	}
+	return dir, dir
+}
+
+// ResetJail removes the VM's jail directories, and creates empty ones if jailed is set.
+func (d Dir) ResetJail(jailed bool) error {
+	jail, saved := filepath.Join(d.Run, JailDir), filepath.Join(d.State, SavedDir)
+	if err := errors.Join(os.RemoveAll(jail), os.RemoveAll(saved)); err != nil || !jailed {
+		return err
+	}
+	return errors.Join(os.Mkdir(saved, 0o700), os.Lchown(saved, int(d.User.UID), int(d.User.GID)), os.Mkdir(jail, 0o700))
+}

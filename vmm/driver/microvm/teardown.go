@@ -1,0 +1,58 @@
+package microvm
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+const teardownTimeout = 20 * time.Second
+
+// Teardown removes the generated disks and the host interfaces of a runner that has exited. Each step is
+// idempotent, and a failure is only logged.
+func Teardown(ctx context.Context, log *slog.Logger, dir driver.Dir, runner string) {
+	if err := removeHostKeyDisk(dir); err != nil {
+		log.Warn("failed to remove the disk with the SSH host key of a VM", "err", err)
+	}
+	if err := hostfs.RemoveStale(dir.WorkDir(), nix.AgentImage); err != nil {
+		log.Warn("failed to remove the disk with the agent of a VM", "err", err)
+	}
+	for _, name := range []string{"tap-down", "macvtap-down"} {
+		program := filepath.Join(runner, "bin", name)
+		if _, err := os.Stat(program); err != nil || ctx.Err() != nil {
+			continue
+		}
+		if err := runScript(ctx, dir, program); err != nil {
+			log.Info("failed to remove an interface of a VM", "err", err)
+		}
+	}
+}
+
+// runScript runs a script of a Nix runner on the host, as the daemon's user.
+func runScript(ctx context.Context, dir driver.Dir, program string) error {
+	ctx, cancel := context.WithTimeout(ctx, teardownTimeout)
+	defer cancel()
+	var out bytes.Buffer
+	cmd := exec.CommandContext(ctx, program)
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = []string{runnerPath}, dir.WorkDir(), &out, &out
+	if _, err := os.Stat(cmd.Dir); err != nil {
+		cmd.Dir = "/"
+	}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd.WaitDelay = time.Second
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%s: %w: %s", program, err, driver.LastLines(out.String(), 3, 300))
+	}
+	return nil
+}

@@ -1,0 +1,21 @@
+package qemu
+
+import (
+	"context"
+
+	"github.com/blixard/blixard/vmm/driver/qmp"
+)
+
+func (s *Session) SetGuestMemory(ctx context.Context, keep, _ uint64) error {
+	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
+		return c.Execute(ctx, "balloon", map[string]any{"value": keep << 20}, nil)
+	})
+}
+
+func (s *Session) GuestMemory(ctx context.Context, _ uint64) (uint64, error) {
+	var b struct {
+		Actual uint64 `json:"actual"`
+	}
+	err := s.Execute(ctx, "query-balloon", &b)
+	return b.Actual >> 20, err
+}

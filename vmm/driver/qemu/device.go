@@ -1,0 +1,49 @@
+package qemu
+
+import (
+	"fmt"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/network"
+)
+
+// VirtioDevice returns QEMU's name of a virtio device, on a PCI bus or else memory-mapped.
+func VirtioDevice(pci bool, device string) string {
+	if pci {
+		return "virtio-" + device + "-pci"
+	}
+	return "virtio-" + device + "-device"
+}
+
+// InterfaceArgs returns the arguments for a network interface, whose backend gets the name id.
+func InterfaceArgs(pci bool, id string, n network.NIC) []string {
+	device := fmt.Sprintf("%s,netdev=%s,mac=%s", VirtioDevice(pci, "net"), id, n.MAC)
+	if pci {
+		device += ",romfile=" // guests don't boot from the network
+	}
+	return []string{"-netdev", netdevArg(n, id), "-device", device}
+}
+
+// netdevArg returns the value of QEMU's -netdev option.
+func netdevArg(n network.NIC, id string) string {
+	if n.Tap != "" {
+		return "tap,id=" + id + ",ifname=" + n.Tap + ",script=no,downscript=no"
+	}
+	text := "user,id=" + id + ",ipv6=off"
+	if n.Restrict {
+		text += ",restrict=on"
+	}
+	for _, dir := range n.Ports {
+		text += "," + HostForward(dir)
+	}
+	return text
+}
+
+// HostForward returns the option of QEMU's user network for a port.
+func HostForward(dir *logv1.PortForward) string {
+	protocol := "tcp"
+	if dir.Protocol == logv1.Protocol_PROTOCOL_UDP {
+		protocol = "udp"
+	}
+	return fmt.Sprintf("hostfwd=%s:%s:%d-:%d", protocol, dir.Address, dir.HostPort, dir.GuestPort)
+}

@@ -1,0 +1,86 @@
+package qemu
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+)
+
+// ClassifyExit waits for the last QMP events, and interprets QEMU's exit. QEMU exits with 0 after a
+// power-off, reboot or panic, so the events must distinguish them. If no daemon received the events,
+// the end of the console log is used.
+func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
+	s.mu.Lock()
+	c := s.client
+	s.mu.Unlock()
+	if c != nil {
+		select {
+		case <-c.Done():
+		case <-time.After(time.Second):
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	logTail := s.logTail()
+	console := s.dir.ConsoleTail()
+	if end := driver.StepFailure(e, s.readLog()); end != nil {
+		return end
+	}
+	switch {
+	case s.kvmFailed:
+		return kvmExit()
+	case e.Signal != 0:
+		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "QEMU was ended by a signal. " + logTail}
+	case e.Code != 0 && (!ready || e.Code == 1 && logTail != ""):
+		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("QEMU ended with exit code %d: %s", e.Code, logTail)}
+	case s.panicked || driver.ShowsPanic(console) && (s.shutdown.Reason == "guest-reset" || s.shutdown.Reason == ""):
+		return driver.PanicExit(console)
+	case s.shutdown.Reason == "guest-reset", s.shutdown.Reason == "" && e.Code == 0 && driver.ShowsReboot(console):
+		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
+	case e.Code != 0:
+		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the guest ended with exit code %d", e.Code)}
+	}
+	return cmp.Or(programExit(s.dir), &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"})
+}
+
+// KVMExit returns the exit of a guest that KVM could not continue, or nil if KVM has not failed.
+func (s *Session) KVMExit() *vmm.Exit {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.kvmFailed {
+		return nil
+	}
+	return kvmExit()
+}
+
+func kvmExit() *vmm.Exit {
+	return &vmm.Exit{Code: 1, Reason: driver.Crashed, Message: "KVM could not continue the guest (internal error)"}
+}
+
+// programExit returns how the program of a guest has ended, or nil if the guest has not reported it.
+func programExit(dir driver.Dir) *vmm.Exit {
+	var exit agent.Exit
+	if data, err := vmdir.ReadFile(filepath.Join(dir.Run, exitLog), 16<<10); err != nil || json.Unmarshal(data, &exit) != nil {
+		return nil
+	}
+	if exit.Message != "" {
+		return &vmm.Exit{Code: int32(exit.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message))}
+	}
+	return &vmm.Exit{Code: int32(exit.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
+}
+
+// readLog returns the output of QEMU and its helper processes.
+func (s *Session) readLog() string {
+	b, _ := vmdir.ReadFile(filepath.Join(s.dir.Run, logFile), 8<<20)
+	return string(b)
+}
+
+func (s *Session) logTail() string { return driver.LastLines(s.readLog(), 3, 600) }

@@ -1,0 +1,74 @@
+package qemu
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os/exec"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/guest/tsc"
+)
+
+// Machine holds the QEMU settings that all VMs of a host share.
+type Machine struct {
+	Program   string
+	KVM       bool
+	TSCKHz    int  // under emulation; 0: not known
+	noSandbox bool // QEMU was built without seccomp
+}
+
+// Detect returns the settings for an installed QEMU. The function finds out whether QEMU can use
+// seccomp, and measures the TSC frequency for emulated guests.
+func Detect(ctx context.Context, program string, kvm bool, log *slog.Logger) Machine {
+	m := Machine{Program: program, KVM: kvm}
+	if err := checkSandbox(ctx, program); err != nil {
+		m.noSandbox = true
+		log.Warn("QEMU can't limit its system calls on this host: a guest that escapes from QEMU has the rights of this daemon", "err", err)
+	}
+	if !kvm {
+		var err error
+		if m.TSCKHz, err = tsc.KHz(); err != nil {
+			log.Warn("guests may hang at boot on a busy host", "err", err)
+		}
+	}
+	return m
+}
+
+// sandbox limits a guest that escapes into QEMU. The filter denies obsolete system calls, privilege
+// changes, new processes and resource control.
+const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
+
+// checkSandbox returns an error if QEMU cannot run under seccomp. The test starts a QEMU that quits
+// at once.
+func checkSandbox(ctx context.Context, program string) error {
+	ctx, cancel := context.WithTimeout(ctx, driver.VersionTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, program, "-M", "none", "-nodefaults", "-no-user-config", "-display", "none", "-sandbox", sandbox, "-qmp", "stdio")
+	cmd.Stdin = strings.NewReader(`{"execute":"qmp_capabilities"}{"execute":"quit"}`)
+	cmd.WaitDelay = time.Second
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, driver.LastLines(string(out), 1, 200))
+	}
+	return nil
+}
+
+// shapeOf returns the shape of a boot on this host.
+func (m Machine) shapeOf(b driver.Boot) string {
+	words := []string{"machine=" + machineArg(b), "smp=" + fmt.Sprint(b.VCPUs), "memory=" + m.memoryArg(b), fmt.Sprintf("balloon=%t", m.balloonMiB(b) > 0)}
+	if m.KVM {
+		words = append(words, "accel=kvm", "cpu="+strconv.Quote(driver.CPUModel()))
+	} else {
+		words = append(words, "accel=tcg", "tsc="+fmt.Sprint(m.TSCKHz))
+	}
+	for _, d := range b.Disks {
+		words = append(words, fmt.Sprintf("disk=%s,ro=%t,bytes=%d", d.Name, d.ReadOnly, d.Bytes))
+	}
+	for _, n := range b.NICs {
+		words = append(words, fmt.Sprintf("nic=%s,user=%t", n.MAC, n.User))
+	}
+	return strings.Join(words, "\n")
+}

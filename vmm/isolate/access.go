@@ -1,0 +1,87 @@
+package isolate
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/shimproc"
+)
+
+// Needs lists what a hypervisor must be able to open.
+type Needs struct {
+	Dirs      []string // the daemon's directories
+	Program   string   // the hypervisor, with its firmware and libraries; may be empty
+	KVM, Taps bool
+}
+
+// WithAccess returns u with the paths and devices that it needs and can't open. The shim makes them
+// available in the VM's mount namespace, so permissions on the host stay as they are.
+func WithAccess(u shim.User, needs Needs) *shim.User {
+	paths := slices.Clone(needs.Dirs)
+	if resolved, err := filepath.EvalSymlinks(needs.Program); err == nil && needs.Program != "" {
+		paths = append(paths, needs.Program, filepath.Join(resolved, "../../share/qemu"), filepath.Join(resolved, "../../lib"))
+	}
+	for _, path := range paths {
+		if resolved, err := filepath.EvalSymlinks(path); err == nil && (hasClosedParent(path, &u) || hasClosedParent(resolved, &u)) {
+			u.Paths = append(u.Paths, path)
+		}
+	}
+	if needs.KVM && shimproc.Denies(kvmDevice, &u, unix.R_OK|unix.W_OK) {
+		u.Devices = append(u.Devices, kvmDevice)
+	}
+	if needs.Taps && shimproc.Denies(tunDevice, &u, unix.R_OK|unix.W_OK) {
+		u.Devices = append(u.Devices, tunDevice)
+	}
+	return &u
+}
+
+func hasClosedParent(path string, u *shim.User) bool {
+	dir := filepath.Dir(path)
+	return dir != path && (shimproc.Denies(dir, u, unix.X_OK) || hasClosedParent(dir, u))
+}
+
+// HasLowPorts reports whether a VM publishes a port that only root can open.
+func HasLowPorts(spec *logv1.VMSpec) bool {
+	first := uint64(1024)
+	if b, err := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start"); err == nil {
+		if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 16); err == nil {
+			first = n
+		}
+	}
+	for _, n := range spec.GetNetworks() {
+		for _, p := range n.GetPorts() {
+			if uint64(p.HostPort) < first && n.GetUser() != nil {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// OutputAs runs a command as a user, which may be nil. The command ends with the daemon.
+func OutputAs(user *shim.User, cmd *exec.Cmd) (out []byte, err error) {
+	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	var done sync.WaitGroup
+	done.Go(func() {
+		runtime.LockOSThread()              // for Pdeathsig and the mounts; the thread ends with this goroutine
+		if unix.Gettid() == unix.Getpid() { // /proc/self must keep its mounts
+			defer runtime.UnlockOSThread()
+			out, err = OutputAs(user, cmd)
+		} else if err = shimproc.PrepareUser(user, cmd.SysProcAttr); err == nil {
+			out, err = cmd.CombinedOutput()
+		}
+	})
+	done.Wait()
+	return out, err
+}

@@ -1,0 +1,42 @@
+package isolate
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+func TestEachVMGetsOwnUser(t *testing.T) {
+	for _, bad := range []string{"0-5", "9-3", "root", "no-such-user-here", "1-4294967295", "5-"} {
+		if u, err := parseUsers(bad); err == nil {
+			t.Errorf("%s: %+v", bad, u)
+		}
+	}
+	u, err := parseUsers("200-202")
+	if err != nil {
+		t.Fatal(err)
+	}
+	of := func(uid string, had *shim.User) *shim.User {
+		t.Helper()
+		user, err := u.Assign(uid, had)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return user
+	}
+	a, b, c := of("a", nil), of("b", nil), of("c", nil)
+	if a.UID == b.UID || b.UID == c.UID || a.UID == c.UID || a.GID != 200 || c.UID > 202 {
+		t.Errorf("%+v %+v %+v", a, b, c)
+	}
+	if again := of("b", b); again.UID != b.UID {
+		t.Errorf("another user at the next start: %+v", again)
+	}
+	if d := of("d", nil); d.UID < 200 || d.UID > 202 { // more VMs than users
+		t.Errorf("%+v", d)
+	}
+	u.Release("d")
+	u.Release("b")
+	if e := of("e", &shim.User{UID: 9}); e.UID != b.UID {
+		t.Errorf("the one that is free is %d, not %d", b.UID, e.UID)
+	}
+}

@@ -1,0 +1,86 @@
+package migrate
+
+import "context"
+
+// Migrator is a driver's session whose guest can be the source of a live migration.
+type Migrator interface {
+	// QueryVersion returns the version of the running hypervisor.
+	QueryVersion(context.Context) (string, error)
+	// BeginSend marks a migration as owned by this daemon, so that a reconnect does not cancel it. The
+	// channel signals that the progress may have changed.
+	BeginSend() <-chan struct{}
+	// EndSend ends the migration. If stays is set, the guest may be resumed here again.
+	EndSend(stays bool)
+
+	// StartMirror starts copying a drive to a socket.
+	StartMirror(ctx context.Context, socket, drive string) error
+	// Mirrors returns the progress of all mirrors.
+	Mirrors(context.Context) ([]Mirror, error)
+	// CompleteMirrors finishes the mirrors of a paused guest. On success, the target has every write to
+	// these drives.
+	CompleteMirrors(ctx context.Context, drives []string) error
+	// RemoveMirrors cancels all mirrors and cleans up after them.
+	RemoveMirrors(context.Context) error
+
+	// SendTo starts sending the guest's memory to a socket.
+	SendTo(ctx context.Context, socket string) error
+	// Progress returns the progress of the newest transfer.
+	Progress(context.Context) (Progress, error)
+	// ForbidResume makes every resume fail, because the guest may have left.
+	ForbidResume()
+	// SwitchOver lets a transfer continue from PreSwitchover, which hands the guest over.
+	SwitchOver(context.Context) error
+	// CancelMigration cancels a transfer, unless it has completed.
+	CancelMigration(context.Context) error
+}
+
+// DriveLister is a Migrator that gets the drives to copy from its hypervisor.
+type DriveLister interface {
+	WritableDrives(context.Context) ([]string, error)
+}
+
+// Target is a driver's session whose hypervisor can receive a guest.
+type Target interface {
+	// QueryVersion returns the version of the running hypervisor.
+	QueryVersion(context.Context) (string, error)
+	// ExportDisk lets the source write to a drive, before the guest runs.
+	ExportDisk(ctx context.Context, drive string) error
+	// RefreshState makes the session query the guest's state soon.
+	RefreshState()
+	// ResumeIncoming runs a guest that has arrived.
+	ResumeIncoming(context.Context) error
+}
+
+// Phase is how far the transfer of a guest's memory has come.
+type Phase uint8
+
+// The phases of a transfer.
+const (
+	Copying       Phase = iota
+	PreSwitchover       // the guest is paused, and the hypervisor waits for SwitchOver
+	Completed           // the target has acknowledged everything
+	Inactive            // the transfer has failed, was cancelled, or was never started
+)
+
+// Progress is the state of a transfer.
+type Progress struct {
+	Phase Phase
+	// Status is the hypervisor's description of the phase, with the cause of a failure.
+	Status                    string
+	SentBytes, RemainingBytes uint64
+	ExpectedDowntimeMs        int64
+}
+
+func (p Progress) ended() bool { return p.Phase == Completed || p.Phase == Inactive }
+
+// Mirror is the progress of the copy of one drive.
+type Mirror struct {
+	Drive string
+	// Ready means that the target has all data except the newest writes.
+	Ready bool
+	// Ended means that the copy has stopped. Error is set if it failed.
+	Ended bool
+	Error string
+	// Done of Total bytes are copied. Total grows when the guest writes again.
+	Done, Total uint64
+}

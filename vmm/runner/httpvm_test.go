@@ -1,0 +1,143 @@
+package runner
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/fakevmm"
+	"github.com/blixard/blixard/vmm/driver/httpvm"
+)
+
+const (
+	cloudKind       = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
+	firecrackerKind = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+)
+
+func TestHypervisorExitCodesAreExplained(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		kind         logv1.Hypervisor
+		word, reason string
+		code         int32
+		says         string
+	}{
+		{firecrackerKind, "fake.exit=148", driver.Crashed, 148, "seccomp"},
+		{firecrackerKind, "fake.exit=149", driver.Crashed, 149, "SIGBUS"},
+		{firecrackerKind, "fake.exit=157", driver.Crashed, 157, "SIGILL"},
+		{firecrackerKind, "fake.exit=77", driver.Crashed, 77, "no known meaning"},
+		{firecrackerKind, "fake.early=153", driver.BootFailed, 153, "invalid arguments"},
+		{firecrackerKind, "fake.early=1", driver.BootFailed, 1, "it ends before its guest is up"},
+		{cloudKind, "fake.exit=1", driver.Crashed, 1, "exit code 1"},
+		{cloudKind, "fake.early=1", driver.BootFailed, 1, "it ends before its guest is up"},
+	} {
+		t.Run(c.kind.String()+" "+c.word, func(t *testing.T) {
+			b := fakeBench(t, c.kind)
+			i := newInstance("1-1", 1)
+			b.must(vmm.Start, i, b.fakeVM(c.kind, i.UID, c.word))
+			if e := b.awaitExit(i, c.reason); e.Code != c.code || !strings.Contains(e.Message, c.says) {
+				t.Errorf("%+v", e)
+			}
+		})
+	}
+}
+
+func (b *bench) fakeVM(kind logv1.Hypervisor, uid, cmdline string) *logv1.Assignment {
+	a := scriptVM(uid, "")
+	a.Hypervisor = kind
+	a.Spec = &logv1.VMSpec{MemoryMib: 128, Vcpus: 1, Source: &logv1.VMSpec_Image{Image: &logv1.Image{
+		Kernel: b.putArtifact([]byte("\x7fELF, and the rest is of no importance")), Cmdline: cmdline,
+	}}}
+	return a
+}
+
+func TestFirecrackerConfigErrorIsReported(t *testing.T) {
+	t.Parallel()
+	b := fakeBench(t, firecrackerKind)
+	i := newInstance("1-1", 1)
+	a := b.fakeVM(firecrackerKind, i.UID, "")
+	a.Spec.Vcpus = 64
+	b.must(vmm.Start, i, a)
+	if e := b.awaitExit(i, driver.BootFailed); e.Code != 152 || !strings.Contains(e.Message, "an invalid configuration") || !strings.Contains(e.Message, "single json failed") {
+		t.Errorf("%+v", e)
+	}
+}
+
+// Requests to an API that never responds fail, and Kill still works.
+func TestHungAPITimesOut(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []logv1.Hypervisor{cloudKind, firecrackerKind} {
+		b := fakeBench(t, kind)
+		i := newInstance("1-1", 1)
+		b.must(vmm.Start, i, b.fakeVM(kind, i.UID, "fake.mute=1"))
+		b.awaitConsole(i.UID, "tick 1 ")
+		for _, verb := range []vmm.Verb{vmm.Stop, vmm.Pause, vmm.Resume} {
+			if err := b.doVerb(verb, i, nil); err == nil {
+				t.Errorf("%v: %v was done", kind, verb)
+			}
+		}
+		b.must(vmm.Kill, i, nil)
+		b.awaitExit(i, driver.Killed)
+	}
+}
+
+// An unknown request ends the fake, so no test can pass with one.
+func TestFakeRejectsUnknownRequests(t *testing.T) {
+	t.Parallel()
+	for kind, call := range map[logv1.Hypervisor][2]string{
+		cloudKind: {"PUT", "/api/v1/vm.boot"}, firecrackerKind: {"PUT", "/mmds"},
+	} {
+		b := fakeBench(t, kind)
+		i := newInstance("1-1", 1)
+		b.must(vmm.Start, i, b.fakeVM(kind, i.UID, ""))
+		b.awaitReady(i)
+		_ = httpvm.Client{Socket: filepath.Join(b.h.paths.runOf(i.UID), driver.APISocket)}.Call(t.Context(), call[0], call[1], nil, nil)
+		if e := b.awaitExit(i, driver.Crashed); e.Code != fakevmm.CodeViolation || !strings.Contains(b.readConsole(i.UID), "VIOLATION: "+call[0]+" "+call[1]) {
+			t.Errorf("%+v", e)
+		}
+	}
+}
+
+// A Nix VM is paused through its runner's own socket.
+func TestNixVMPausesAndResumes(t *testing.T) {
+	t.Parallel()
+	b, s := nixBench(t)
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	fake := filepath.Join(t.TempDir(), fakevmm.Firecracker)
+	if err := os.Symlink(self, fake); err != nil {
+		t.Fatal(err)
+	}
+	const config = `{"boot-source":{"kernel_image_path":"k","boot_args":"reboot=k blixard.tick=50ms"},"drives":[],"machine-config":{"vcpu_count":1,"mem_size_mib":64}}`
+	s.script = map[string]string{
+		"share/microvm/hypervisor": "firecracker",
+		"microvm-run": fmt.Sprintf(`printf '\177ELF' > k; echo '%s' > c.json; rm -f a.sock; exec %s --id vm --api-sock a.sock --config-file c.json --log-path log --level Warning`,
+			config, fake),
+		"microvm-shutdown": "kill $MAINPID",
+	}
+	i := newInstance("1-1", 1)
+	b.buildRunner(i, flakeVM("1-1", 1))
+	b.must(vmm.Start, i, flakeVM("1-1", 1))
+	b.awaitReady(i)
+	r := rig{bench: b}
+	r.awaitTicks(i.UID, 2)
+	b.must(vmm.Pause, i, nil)
+	b.must(vmm.Pause, i, nil)
+	b.awaitReport("paused", i, func(v vmm.Report) bool { return v.Paused })
+	r.assertSilent(t, i.UID)
+	b.reopenHost()
+	b.awaitReport("paused, after the daemon", i, func(v vmm.Report) bool { return v.Ready && v.Paused })
+	ticks := r.lastTick(i.UID)
+	b.must(vmm.Resume, i, nil)
+	r.awaitTicks(i.UID, ticks+2)
+	b.must(vmm.Pause, i, nil)
+	b.must(vmm.Stop, i, nil)
+	b.awaitDown(i)
+}

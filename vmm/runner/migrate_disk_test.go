@@ -1,0 +1,175 @@
+package runner
+
+import (
+	"encoding/binary"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
+)
+
+// withDisk gives a VM a disk of its own, on which its guest counts.
+func withDisk(a *logv1.Assignment) {
+	a.Spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 64}}
+}
+
+const countsOnDisk = "blixard.tick=20ms blixard.count=data"
+
+// The layout of the guest's ring buffer on disk: see cmd/blixard-guest.
+const (
+	countSlots = 128
+	countPage  = 4096
+)
+
+// assertDiskCounts checks that an idle disk has every number up to said, as far back as its ring
+// buffer reaches.
+func assertDiskCounts(t testing.TB, path string, output int) {
+	t.Helper()
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for n := max(1, output-countSlots+2); n <= output; n++ {
+		at := n % countSlots * countPage
+		for _, off := range []int{0, countPage - 8} {
+			if is := int(binary.LittleEndian.Uint64(b[at+off:])); is != n && is != n+countSlots {
+				t.Fatalf("it said %d, and where %d was written the disk has %d", output, n, is)
+			}
+		}
+	}
+}
+
+func lastOf(all []int) int { return all[len(all)-1] }
+
+func (b guestBench) dataDisk() string {
+	return storage.DiskPath(b.h.paths.stateOf(migratingUID), "data")
+}
+
+// Failed migrations do not disturb a writing guest. After a successful one, the target has every
+// acknowledged write.
+func TestMigrationKeepsDiskWrites(t *testing.T) {
+	t.Parallel()
+	r := newMigrationFixture(t, countsOnDisk, withDisk)
+	r.checkAdmission()
+	killed := func(i shim.Instance) func() {
+		return func() { killProcess(r.t.(*testing.T), r.to.queryShim(i).VM.PID) }
+	}
+	for _, c := range []struct {
+		name, at string
+		spoil    func(shim.Instance) func()
+		always   bool
+	}{
+		{"the way is cut midway", "copying", func(shim.Instance) func() { return r.cutConns }, true},
+		{"the way is cut when the memory goes", "send", func(shim.Instance) func() { return r.cutConns }, false},
+		{"the way is cut at the door", "switchover", func(shim.Instance) func() { return r.cutConns }, true},
+		{"the way is cut when the disks have gone", "mirrored", func(shim.Instance) func() { return r.cutConns }, false},
+		{"the target dies while it is copied to", "copying", killed, false},
+		{"the target dies at the door", "switchover", killed, false},
+		{"the daemon ends when a mirror begins", "mirror", nil, false},
+		{"the daemon ends midway", "copying", nil, true},
+		{"the daemon ends when the memory goes", "send", nil, false},
+		{"the daemon ends at the door", "switchover", nil, false},
+		{"the daemon ends when the disks have gone", "mirrored", nil, true},
+	} {
+		// "scripts/soak migrations" runs all cases.
+		if !c.always && os.Getenv("BLIXARD_MIGRATIONS") == "" {
+			continue
+		}
+		t.Run(c.name, func(t *testing.T) {
+			r.from.t, r.to.t, r.t = t, t, t
+			if c.spoil == nil {
+				r.restartDaemonAt(c.at)
+			} else {
+				r.failAtStep(c.at, c.spoil)
+			}
+			r.mu.Lock()
+			r.onStep = nil
+			r.mu.Unlock()
+		})
+	}
+	r.from.t, r.to.t, r.t = t, t, t
+	target := r.mustMigrate()
+	if err := r.from.doVerb(vmm.Resume, r.source, nil); err == nil {
+		t.Error("a guest that has left was let run")
+	}
+	r.from.must(vmm.Kill, r.source, nil)
+	// Both copies have all writes up to the handover. Only the target has later ones.
+	left := lastOf(parseTicks(t, r.from.readConsole(migratingUID)))
+	assertDiskCounts(t, r.from.dataDisk(), left)
+	r.from.must(vmm.Remove, r.source, nil)
+	r.to.must(vmm.Kill, target, nil)
+	output := lastOf(parseTicks(t, r.to.readConsole(migratingUID)))
+	if output <= left {
+		t.Errorf("it had said %d there, and has said %d here", left, output)
+	}
+	assertDiskCounts(t, r.to.dataDisk(), output)
+}
+
+// failAtStep injects a fault at a step, and checks that the guest continues on the source.
+func (r *migrationFixture) failAtStep(at string, spoil func(shim.Instance) func()) {
+	r.t.Helper()
+	target := r.startTarget()
+	r.atStep(at, spoil(target))
+	r.startSend()
+	p := r.awaitOutcome()
+	if p.HandedOver != 0 || !p.Outgoing.Failed || p.Outgoing.Message == "" || !p.Ready || p.Paused {
+		r.t.Errorf("%+v", p)
+	}
+	r.t.Logf("%s", p.Outgoing.Message)
+	awaitProgress(r.from)
+	r.removeTarget(target)
+}
+
+// restartDaemonAt restarts the source's daemon at a step, and checks that the guest continues there.
+func (r *migrationFixture) restartDaemonAt(at string) {
+	r.t.Helper()
+	target := r.startTarget()
+	reached, proceed := make(chan struct{}), make(chan struct{})
+	r.atStep(at, func() { close(reached); <-proceed })
+	r.startSend()
+	<-reached
+	r.from.h.cancel() // the daemon does no more work
+	r.cutConns()
+	close(proceed)
+	r.from.reopenHost()
+	r.from.awaitReport("ready", r.source, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.HandedOver == 0 })
+	awaitProgress(r.from)
+	r.removeTarget(target)
+}
+
+// checkAdmission checks that the target rejects a stream from another node, an unknown disk, and a
+// disk that does not fit.
+func (r *migrationFixture) checkAdmission() {
+	r.t.Helper()
+	target := r.startTarget()
+	for name, p := range map[string]MigrationStream{
+		"another node, memory": {Node: sourceNode + 1},
+		"another node, a disk": {Node: sourceNode + 1, Disk: "d0"},
+		"a disk it has not":    {Node: sourceNode, Disk: "d1"},
+	} {
+		p.UID, p.Migration = migratingUID, r.index
+		if _, err := r.to.h.Admit(r.t.Context(), p); err == nil {
+			r.t.Errorf("%s: admitted", name)
+		} else if !regexp.MustCompile(`not from node|has no writable disk`).MatchString(err.Error()) {
+			r.t.Errorf("%s: %v", name, err)
+		}
+	}
+	r.removeTarget(target)
+	r.index++
+	i := shim.Instance{UID: migratingUID, Generation: 1, Index: r.index, Attempt: 1}
+	a := proto.CloneOf(r.a)
+	a.Incarnation.Index = r.index
+	a.Spec.GetImage().Disks[0].SizeMib = 1 << 30
+	a.Migration = &logv1.MigrationOrder{Id: r.index, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: sourceNode}
+	if err := r.to.doVerb(vmm.Receive, i, a); err == nil || !strings.Contains(err.Error(), "not enough disk space") {
+		r.t.Errorf("it has room for all of that: %v", err)
+	}
+	r.to.must(vmm.Remove, i, nil)
+}

@@ -1,0 +1,184 @@
+package runner
+
+import (
+	"encoding/binary"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// arrivingOrder returns the order for a copy of o that arrives by a migration.
+func arrivingOrder(o *logv1.VolumeOrder, migration uint64, remove bool) *logv1.VolumeOrder {
+	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Arriving: true, Remove: remove}
+}
+
+func confirmedOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
+	return &logv1.VolumeOrder{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: migration, Made: true}
+}
+
+func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
+	o = confirmedOrder(o, migration)
+	o.Remove = true
+	return o
+}
+
+// This test is TestMigrationKeepsDiskWrites for a volume.
+func TestMigrationKeepsVolumeWrites(t *testing.T) {
+	formats := []logv1.VolumeFormat{qcow2Format}
+	if os.Getenv("BLIXARD_MIGRATIONS") != "" { // set by "scripts/soak migrations"
+		formats = append(formats, rawFormat)
+	}
+	for _, format := range formats {
+		t.Run(strings.ToLower(strings.TrimPrefix(format.String(), "VOLUME_FORMAT_")), func(t *testing.T) { testVolumeMigration(t, format) })
+	}
+}
+
+func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
+	o := volumeOrder("1-9", 64, format)
+	r := newMigrationFixture(t, countsOnDisk, func(a *logv1.Assignment) { a.Volumes = volumeMount(o, false) })
+	killed := func(i shim.Instance) func() {
+		return func() { killProcess(r.t.(*testing.T), r.to.queryShim(i).VM.PID) }
+	}
+	cut := func(shim.Instance) func() { return r.cutConns }
+	for _, c := range []struct {
+		name, at string
+		spoil    func(shim.Instance) func()
+		always   bool
+	}{
+		{"the way is cut midway", "copying", cut, false},
+		{"the way is cut when the disks have gone", "mirrored", cut, false},
+		{"the target dies while it is copied to", "copying", killed, false},
+		{"the target dies at the door", "switchover", killed, false},
+		{"the daemon ends midway", "copying", nil, false},
+		{"the daemon ends at the door", "switchover", nil, false},
+		{"the daemon ends when the disks have gone", "mirrored", nil, true},
+	} {
+		// "scripts/soak migrations" runs all cases.
+		if !c.always && os.Getenv("BLIXARD_MIGRATIONS") == "" {
+			continue
+		}
+		t.Run(c.name, func(t *testing.T) {
+			r.from.t, r.to.t, r.t = t, t, t
+			if c.spoil == nil {
+				r.restartDaemonAt(c.at)
+			} else {
+				r.failAtStep(c.at, c.spoil)
+			}
+			r.mu.Lock()
+			r.onStep = nil
+			r.mu.Unlock()
+			r.to.keepVolumes(r.index+1, arrivingOrder(o, r.index, true))
+			r.to.awaitVolume(o, "gone with its move", func(v *logv1.VolumeReport) bool { return v == nil })
+			r.index++ // the orders' revision
+		})
+	}
+	r.from.t, r.to.t, r.t = t, t, t
+	target := r.startTarget()
+	r.startSend()
+	if p := r.awaitOutcome(); p.HandedOver == 0 {
+		t.Fatalf("it stays: %+v", p.Outgoing)
+	}
+	r.to.awaitReport("loaded", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
+	// Until TakeOver the migration can still fail, so the copy stays marked.
+	marked := func(v *logv1.VolumeReport) bool { return v != nil && v.Arriving && v.Copy == r.index }
+	r.to.awaitVolume(o, "offered", marked)
+	r.to.reopenHost()
+	r.to.awaitReport("loaded, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded })
+	r.to.awaitVolume(o, "marked, after a restart", marked)
+	if err := r.to.h.ReadDisk(t.Context(), o.Uid, "", "", func(*logv1.VolumeData) error { return nil }); err == nil || !strings.Contains(err.Error(), "being copied") {
+		t.Errorf("a backup reads it: %v", err)
+	}
+	// The daemon exits after clearing the mark, but before resuming the guest.
+	reached, on := make(chan struct{}), make(chan struct{})
+	r.atStep("unmarked", func() { r.to.h.cancel(); close(reached); <-on })
+	r.to.sendAction(vmm.Action{ID: 1 << 41, Verb: vmm.TakeOver, Instance: target, Host: r.to.hostEpoch()})
+	<-reached
+	close(on)
+	r.to.reopenHost()
+	r.to.awaitReport("loaded or here, after a restart", target, func(p vmm.Report) bool { return p.Incoming == vmm.Loaded || p.Ready })
+	r.to.must(vmm.TakeOver, target, nil)
+	r.to.must(vmm.Resume, target, nil)
+	r.to.awaitReport("ready", target, func(p vmm.Report) bool { return p.Ready && !p.Paused && p.Incoming == 0 })
+	r.to.awaitVolume(o, "the volume", func(v *logv1.VolumeReport) bool { return v != nil && !v.Arriving && v.Copy == r.index })
+	awaitProgress(r.to)
+	// A stale order, or one for the source's copy, removes nothing on the target.
+	r.to.keepVolumes(r.index+1, arrivingOrder(o, r.index, true))
+	r.to.keepVolumes(r.index+2, removeOrder(o, 0))
+	// The source removes its copy once its instance has exited.
+	r.from.keepVolumes(r.index+1, removeOrder(o, 0))
+	r.from.awaitVolume(o, "open at the source", func(v *logv1.VolumeReport) bool { return v != nil && strings.Contains(v.Error, "has it open") })
+	left := lastOf(parseTicks(t, r.from.readConsole(migratingUID)))
+	if format == rawFormat {
+		assertDiskCounts(t, r.from.h.volumes.DiskPath(o.Uid), left)
+	}
+	r.from.must(vmm.Kill, r.source, nil)
+	r.from.awaitVolume(o, "gone from the source", func(v *logv1.VolumeReport) bool { return v == nil })
+	r.from.must(vmm.Remove, r.source, nil)
+	r.to.must(vmm.Kill, target, nil)
+	output := lastOf(parseTicks(t, r.to.readConsole(migratingUID)))
+	if output <= left {
+		t.Errorf("it had said %d there, and has said %d here", left, output)
+	}
+	r.to.awaitVolume(o, "still there", func(v *logv1.VolumeReport) bool { return v != nil && v.Error == "" })
+	disk := r.to.h.volumes.DiskPath(o.Uid)
+	if format == qcow2Format {
+		disk = r.to.convertToRaw(o)
+	}
+	assertDiskCounts(t, disk, output)
+}
+
+// convertToRaw converts an unused qcow2 volume to a raw file, and returns its path.
+func (b guestBench) convertToRaw(o *logv1.VolumeOrder) string {
+	b.t.Helper()
+	is, err := os.ReadFile(b.h.volumes.DiskPath(o.Uid))
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	at64 := func(at uint64) uint64 { return binary.BigEndian.Uint64(is[at:]) & (1<<56 - 1) &^ 511 }
+	bits, l1 := binary.BigEndian.Uint32(is[20:]), at64(40)
+	cluster := uint64(1) << bits
+	raw := make([]byte, o.SizeMib<<20)
+	for at := uint64(0); at < uint64(len(raw)); at += cluster {
+		if l2 := at64(l1 + at/cluster/(cluster/8)*8); l2 != 0 {
+			if data := at64(l2 + at/cluster%(cluster/8)*8); data != 0 {
+				copy(raw[at:], is[data:min(data+cluster, uint64(len(is)))])
+			}
+		}
+	}
+	path := filepath.Join(b.t.(*testing.T).TempDir(), "raw")
+	if err := os.WriteFile(path, raw, 0o600); err != nil {
+		b.t.Fatal(err)
+	}
+	return path
+}
+
+// keepVolumes sends a Keep action.
+func (b guestBench) keepVolumes(revision uint64, list ...*logv1.VolumeOrder) {
+	b.sendAction(vmm.Action{ID: 1<<40 + revision, Verb: vmm.Keep, Volumes: list, Revision: revision})
+}
+
+// awaitVolume waits until the host's report of a volume satisfies is. The report is nil for an
+// absent volume.
+func (b guestBench) awaitVolume(o *logv1.VolumeOrder, what string, is func(*logv1.VolumeReport) bool) {
+	b.t.Helper()
+	var inv *logv1.VolumeInventory
+	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		inv, _ = b.h.volumes.Inventory()
+		var v *logv1.VolumeReport
+		for _, r := range inv.GetVolumes() {
+			if r.Uid == o.Uid && !r.Absent {
+				v = r
+			}
+		}
+		if is(v) {
+			return
+		}
+	}
+	b.t.Fatalf("the volume is not %s: %v", what, inv)
+}

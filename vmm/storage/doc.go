@@ -1,0 +1,17 @@
+// Package storage keeps the disks of one host, and never loses one that a user has not deleted.
+//
+//	STATE/vms/<uid>/disks/*.raw   a VM's own disks          [CreateDisk]
+//	STATE/volumes/<uid>/          volumes of the cluster    [Volumes]
+//	STATE/snapshots/<uid>/        memory and disks          [Snapshots]
+//	STATE/boots/<boot>/<uid>/     memory of warm VMs        [Boots]
+//	STATE/left/<id>/              data that no VM uses      [Leftovers]
+//
+// Everything is written under a temporary name, synced, and then renamed. After a crash, a volume or a
+// snapshot is complete or absent, and the Recover methods remove the temporary files.
+//
+// Data moves between hosts as a stream of logv1.VolumeData: a header, the chunks that are not zero, and
+// a checksum. Each Send function has a Receive function, which creates nothing from a damaged stream.
+//
+// The package has no notion of a running VM. The runner acquires volumes before a start, and releases
+// them after the exit.
+package storage

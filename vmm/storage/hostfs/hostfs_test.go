@@ -1,0 +1,28 @@
+package hostfs
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestCopyFileKeepsHoles(t *testing.T) {
+	from, to := filepath.Join(t.TempDir(), "a"), filepath.Join(t.TempDir(), "b")
+	if err := errors.Join(os.WriteFile(from, []byte("data"), 0o600), os.Truncate(from, 32<<20), CopyFile(t.Context(), from, to)); err != nil {
+		t.Fatal(err)
+	}
+	if b, _ := os.ReadFile(to); len(b) != 32<<20 || string(b[:4]) != "data" || Usage(to) > 1<<20 {
+		t.Errorf("the copy has %d bytes, and uses %d", len(b), Usage(to))
+	}
+}
+
+func TestSymlinksAreNotFollowed(t *testing.T) {
+	file, link := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "link")
+	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Symlink(file, link)); err != nil {
+		t.Fatal(err)
+	}
+	if SetOwnerAndMode(link, uint32(os.Geteuid()), uint32(os.Getegid()), 0o666) == nil || CopyFile(t.Context(), link, file+".copy") == nil {
+		t.Error("a symlink was followed")
+	}
+}

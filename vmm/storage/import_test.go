@@ -1,0 +1,114 @@
+package storage
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/artifact"
+	"github.com/blixard/blixard/vmm/storage/diskimage"
+)
+
+// imageContent is the disk in testdata/compressed.qcow2, which qemu-img convert -c made.
+func imageContent() []byte {
+	b := make([]byte, 8<<20)
+	for i := range 8 {
+		line := fmt.Appendf(nil, "block %d of the image\n", i)
+		copy(b[i<<20+12345:], bytes.Repeat(line, 2000))
+	}
+	return b
+}
+
+func TestMakeDiskConvertsQcow2(t *testing.T) {
+	t.Parallel()
+	store := newStore(t)
+	image, err := os.ReadFile("testdata/compressed.qcow2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	source := putArtifact(t, store, image)
+	state := t.TempDir()
+	if err := CreateDisk(t.Context(), store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 10}); err != nil {
+		t.Fatal(err)
+	}
+	got, err := os.ReadFile(DiskPath(state, "root"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := append(imageContent(), make([]byte, 2<<20)...); !bytes.Equal(got, want) {
+		t.Errorf("the disk has %d bytes and another content than the image's %d", len(got), len(want))
+	}
+	if err := CreateDisk(t.Context(), store, state, &logv1.Disk{Name: "small", Source: source, SizeMib: 7}); !errors.Is(err, diskimage.ErrRefused) {
+		t.Errorf("a disk smaller than its image: %v", err)
+	}
+
+	// A qcow2 header that a guest writes to its raw disk is not interpreted.
+	head := bytes.Clone(image[:512])
+	head[15] = 100 // the offset of a backing file
+	f, err := os.OpenFile(DiskPath(state, "root"), os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := f.Write(head); err != nil {
+		t.Fatal(err)
+	}
+	f.Close()
+	if err := CreateDisk(t.Context(), store, state, &logv1.Disk{Name: "root", Source: source, SizeMib: 12}); err != nil {
+		t.Fatal(err)
+	}
+	if again, _ := os.ReadFile(DiskPath(state, "root")); len(again) != 12<<20 || !bytes.Equal(again[:512], head) {
+		t.Error("the disk was changed")
+	}
+}
+
+func TestMakeDiskRejectsDamagedQcow2(t *testing.T) {
+	t.Parallel()
+	store := newStore(t)
+	good, err := os.ReadFile("testdata/compressed.qcow2")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, change := range map[string]func([]byte) []byte{
+		"cut short":        func(b []byte) []byte { return b[:len(b)/2] },
+		"only a header":    func(b []byte) []byte { return b[:200] },
+		"backing file":     func(b []byte) []byte { b[14] = 1; return b },
+		"L1 table outside": func(b []byte) []byte { b[41] = 1; return b },
+		"no L1 table":      func(b []byte) []byte { copy(b[36:48], make([]byte, 12)); return b },
+		"another cluster":  func(b []byte) []byte { b[23] = 9; return b },
+	} {
+		state := t.TempDir()
+		err := CreateDisk(t.Context(), store, state, &logv1.Disk{Name: "root", Source: putArtifact(t, store, change(bytes.Clone(good))), SizeMib: 8})
+		if err == nil {
+			t.Errorf("%s: a disk was made", name)
+		}
+		t.Logf("%s: %v", name, err)
+		if left, _ := filepath.Glob(filepath.Join(state, "disks", "*")); len(left) > 0 {
+			t.Errorf("%s: left %v", name, left)
+		}
+	}
+}
+
+func newStore(t *testing.T) *artifact.Store {
+	store, err := artifact.Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return store
+}
+
+func putArtifact(t *testing.T, store *artifact.Store, data []byte) *logv1.Artifact {
+	t.Helper()
+	sum := sha256.Sum256(data)
+	a := &logv1.Artifact{Digest: hex.EncodeToString(sum[:]), Size: uint64(len(data))}
+	if err := store.Put(context.Background(), bytes.NewReader(data), a.Digest, a.Size); err != nil {
+		t.Fatal(err)
+	}
+	return a
+}

@@ -1,0 +1,261 @@
+package storage
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	rawFormat   = logv1.VolumeFormat_VOLUME_FORMAT_RAW
+	qcow2Format = logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+)
+
+// volumeFixture is a volumes under test, with its last reported inventory.
+type volumeFixture struct {
+	*Volumes
+	t    *testing.T
+	last *logv1.VolumeInventory
+}
+
+func newVolumeFixture(t *testing.T, state string) *volumeFixture {
+	t.Helper()
+	s := &volumeFixture{t: t}
+	s.Volumes = NewVolumes(state, filepath.Join(state, "trash"), slog.New(slog.NewTextHandler(t.Output(), nil)), func(inv *logv1.VolumeInventory) { s.last = inv })
+	if err := errors.Join(os.MkdirAll(s.trash, 0o700), s.Recover()); err != nil {
+		t.Fatal(err)
+	}
+	inv, err := s.Inventory()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.last = inv
+	return s
+}
+
+func (s *volumeFixture) reportOf(uid string) *logv1.VolumeReport {
+	for _, r := range s.last.GetVolumes() {
+		if r.Uid == uid {
+			return r
+		}
+	}
+	return &logv1.VolumeReport{Absent: true}
+}
+
+func volumeOrder(uid string, mib uint64, format logv1.VolumeFormat) *logv1.VolumeOrder {
+	return &logv1.VolumeOrder{Uid: uid, Name: "v" + uid, SizeMib: mib, Format: format}
+}
+
+func volumeMount(o *logv1.VolumeOrder, readOnly bool) []*logv1.VolumeConfig {
+	return []*logv1.VolumeConfig{{Volume: o, Disk: "data", ReadOnly: readOnly}}
+}
+
+func orderList(list ...*logv1.VolumeOrder) []*logv1.VolumeOrder { return list }
+
+func TestVolumeIsCreatedGrownAndRemoved(t *testing.T) {
+	for _, format := range []logv1.VolumeFormat{rawFormat, qcow2Format} {
+		t.Run(format.String(), func(t *testing.T) {
+			s := newVolumeFixture(t, t.TempDir())
+			o := volumeOrder("1-1", 16, format)
+			s.SetOrders(orderList(o), 5)
+			if r := s.reportOf("1-1"); s.last.Revision != 5 || r.SizeMib != 16 || r.Error != "" || r.Format != format || r.Name != "v1-1" {
+				t.Fatal(s.last)
+			}
+			o.SizeMib, o.Made = 3<<20, true // far more than its first L1 entries reach
+			if room := s.checkSpace(3 << 40); room == nil {
+				t.Skip("a disk with 3 TiB free")
+			}
+			s.SetOrders(orderList(o), 6)
+			if r := s.reportOf("1-1"); r.SizeMib != 16 || !strings.Contains(r.Error, "not enough disk space for a disk of the VM") {
+				t.Fatal("it says that it has room for 3 TiB: ", r)
+			}
+			o.SizeMib = 64
+			s.SetOrders(orderList(o), 7)
+			if r := s.reportOf("1-1"); r.SizeMib != 64 || r.Error != "" {
+				t.Fatal(r)
+			}
+			o.Remove = true
+			s.SetOrders(orderList(o), 8)
+			if !s.reportOf("1-1").Absent || s.last.Revision != 8 || s.exists("1-1") {
+				t.Fatal(s.last)
+			}
+			if left, _ := filepath.Glob(filepath.Join(s.root, "*")); len(left) > 0 {
+				t.Fatal(left)
+			}
+		})
+	}
+}
+
+// An open volume is neither grown nor removed, and is shared only among readers.
+func TestOpenVolumeIsNotChanged(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	o := volumeOrder("1-1", 8, rawFormat)
+	s.SetOrders(orderList(o), 1)
+	list, err := s.Acquire("a", volumeMount(o, false))
+	if err != nil || len(list) != 1 || list[0] != (Disk{Name: "data", Path: s.DiskPath("1-1"), Format: "raw"}) {
+		t.Fatal(list, err)
+	}
+	for _, readOnly := range []bool{false, true} {
+		if _, err := s.Acquire("b", volumeMount(o, readOnly)); err == nil || !strings.Contains(err.Error(), "the VM a still uses") {
+			t.Fatal(readOnly, err)
+		}
+	}
+	o.SizeMib, o.Made = 16, true
+	s.SetOrders(orderList(o), 2)
+	if r := s.reportOf("1-1"); r.SizeMib != 8 || r.Error != "" {
+		t.Fatal("it grew under a VM, or could not: ", r)
+	}
+	gone := volumeOrder("1-1", 16, rawFormat)
+	gone.Remove = true
+	s.SetOrders(orderList(gone), 3)
+	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, "VM a has it open") {
+		t.Fatal(r)
+	}
+	s.SetOrders(orderList(o), 4)
+	s.Release("a")
+	s.RetryOrders() // the queue does not run in this test
+	if r := s.reportOf("1-1"); r.SizeMib != 16 {
+		t.Fatal("it did not grow when it could: ", r)
+	}
+	for _, vm := range []string{"a", "b"} {
+		if _, err := s.Acquire(vm, volumeMount(o, true)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := s.Acquire("c", volumeMount(o, false)); err == nil {
+		t.Fatal("it is written while it is read")
+	}
+
+	// The next daemon adopts the open volumes.
+	next := newVolumeFixture(t, filepath.Dir(s.root))
+	next.Adopt("a", []OpenVolume{{Volume: "1-1", Writes: true}})
+	if _, err := next.Acquire("b", volumeMount(o, true)); err == nil {
+		t.Fatal("it is read while it is written")
+	}
+}
+
+func TestLockedVolumeIsNotRemoved(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	o := volumeOrder("1-1", 8, rawFormat)
+	s.SetOrders(orderList(o), 1)
+	f, err := os.OpenFile(s.DiskPath("1-1"), os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	l := unix.Flock_t{Type: unix.F_RDLCK, Start: 100, Len: 1} // one of the bytes that QEMU locks
+	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &l); err != nil {
+		t.Fatal(err)
+	}
+	o.Remove = true
+	s.SetOrders(orderList(o), 2)
+	if r := s.reportOf("1-1"); r.Absent || !strings.Contains(r.Error, "another process has it open") {
+		t.Fatal(r)
+	}
+}
+
+// A lost volume is not recreated, because a blank disk would hide the loss. A volume without an
+// order is kept and reported. An incomplete volume is removed.
+func TestVolumesAreNeverRecreatedOrDropped(t *testing.T) {
+	state := t.TempDir()
+	s := newVolumeFixture(t, state)
+	a, b := volumeOrder("1-1", 8, rawFormat), volumeOrder("1-2", 8, qcow2Format)
+	s.SetOrders(orderList(a, b), 1)
+	if err := os.WriteFile(s.DiskPath("1-2"), []byte("no image"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.RemoveAll(s.dirOf("1-1")); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.MkdirAll(s.dirOf("1-3")+tempSuffix, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	s = newVolumeFixture(t, state)
+	if _, err := os.Stat(s.dirOf("1-3") + tempSuffix); err == nil {
+		t.Error("what was never whole is still there")
+	}
+	if r := s.reportOf("1-2"); r.Absent || !strings.Contains(r.Error, "qcow2") {
+		t.Error("a broken image: ", r)
+	}
+	a.Made = true
+	s.SetOrders(orderList(a), 2)
+	if r := s.reportOf("1-1"); !r.Absent || !strings.Contains(r.Error, "does not create it again") {
+		t.Error("a lost volume: ", r)
+	}
+	if _, err := s.Acquire("vm", volumeMount(a, false)); err == nil || s.exists("1-1") {
+		t.Error("a start made a lost volume: ", err)
+	}
+	if s.reportOf("1-2").Absent {
+		t.Error("what is not ordered has gone")
+	}
+	c := volumeOrder("1-4", 8, rawFormat)
+	c.Written = true
+	s.SetOrders(orderList(a, c), 3)
+	if _, err := s.Acquire("vm", volumeMount(c, false)); err == nil || s.exists("1-4") {
+		t.Error("a blank volume instead of one that is being sent: ", err)
+	}
+	s.SetOrders(orderList(a, volumeOrder("../../x", 8, rawFormat)), 4)
+	if _, err := os.Stat(filepath.Join(state, "x")); err == nil {
+		t.Error("it left its directory")
+	}
+}
+
+func TestOutdatedVolumeOrdersAreIgnored(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	s.SetOrders(orderList(volumeOrder("1-1", 8, rawFormat)), 5)
+	s.SetOrders(orderList(volumeOrder("1-2", 8, rawFormat)), 4)
+	if !s.reportOf("1-2").Absent || s.last.Revision != 5 {
+		t.Fatal(s.last)
+	}
+}
+
+// A volume that was deleted externally is not recreated, even if its order lacks Made. A volume is
+// not reported as removed during its upload.
+func TestVanishedVolumeIsNotRecreated(t *testing.T) {
+	s := newVolumeFixture(t, t.TempDir())
+	s.SetOrders(orderList(volumeOrder("1-1", 16, rawFormat)), 5)
+	if err := os.RemoveAll(s.dirOf("1-1")); err != nil {
+		t.Fatal(err)
+	}
+	s.RetryOrders()
+	if r := s.reportOf("1-1"); s.exists("1-1") || !r.Absent || !strings.Contains(r.Error, "is missing on this host") {
+		t.Fatal("an empty one is there in its place: ", r)
+	}
+
+	o := volumeOrder("1-2", 16, rawFormat)
+	o.Written = true
+	s.mu.Lock()
+	s.busy["1-2"] = "it is being written"
+	s.mu.Unlock()
+	o.Remove = true
+	s.SetOrders(orderList(o), 6)
+	if r := s.reportOf("1-2"); r == nil || r.Error == "" {
+		t.Fatal("one that is being written is said to be gone: ", s.last)
+	}
+}
+
+// The orders lack Made until the cluster has recorded the volume.
+func TestVolumeThatVanishesBeforeItsFirstOrderIsNotCreatedAgain(t *testing.T) {
+	state, o := t.TempDir(), volumeOrder("1-1", 8, rawFormat)
+	creator := newVolumeFixture(t, state)
+	if _, err := creator.Acquire("a", volumeMount(o, false)); err != nil {
+		t.Fatal(err)
+	}
+	creator.Release("a")
+	for name, s := range map[string]*volumeFixture{"the same daemon": creator, "the next daemon": newVolumeFixture(t, state)} {
+		if err := os.RemoveAll(s.dirOf(o.Uid)); err != nil {
+			t.Fatal(err)
+		}
+		s.SetOrders(orderList(o), 1)
+		if r := s.reportOf(o.Uid); !r.Absent || !strings.Contains(r.Error, "is missing") {
+			t.Errorf("%s reports %v", name, r)
+		}
+	}
+}

@@ -1,0 +1,112 @@
+package storage
+
+import (
+	"fmt"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// OpenVolume is one volume of an instance, as its record keeps it.
+type OpenVolume struct {
+	Volume string `json:"volume"`
+	Writes bool   `json:"writes,omitempty"`
+}
+
+// VolumesOf returns the volumes that an assignment opens.
+func VolumesOf(a *logv1.Assignment) (list []OpenVolume) {
+	for _, m := range a.GetVolumes() {
+		list = append(list, OpenVolume{m.GetVolume().GetUid(), !m.ReadOnly})
+	}
+	return list
+}
+
+// Acquire creates or grows the volumes of a starting VM, marks them as open, and returns
+// their disks in order. Two VMs can share a volume only if both open it read-only.
+func (v *Volumes) Acquire(vm string, mounts []*logv1.VolumeConfig) (list []Disk, err error) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	defer func() {
+		if err != nil {
+			v.releaseLocked(vm)
+		}
+		v.reportInventory(false)
+	}()
+	if err := v.checkIncomingSpace(mounts); err != nil {
+		return nil, err
+	}
+	for _, m := range mounts {
+		o := m.GetVolume()
+		if err := CheckUID(o.GetUid()); err != nil {
+			return nil, err
+		}
+		if err := CheckDisk(&logv1.Disk{Name: m.Disk, SizeMib: o.SizeMib}); err != nil {
+			return nil, err
+		}
+		if why := v.busy[o.Uid]; why != "" {
+			return nil, fmt.Errorf("can't open the volume %s: %s", o.Name, why)
+		}
+		for other, writes := range v.open[o.Uid] {
+			if other != vm && (writes || !m.ReadOnly) {
+				return nil, fmt.Errorf("the VM %[2]s still uses the volume %[1]s", o.Name, other)
+			}
+		}
+		if o.Arriving {
+			if err := v.createIncoming(o); err != nil {
+				return nil, fmt.Errorf("volume %s: %w", o.Name, WrapDiskFull(err, ErrDiskFull))
+			}
+		} else if !v.isOpen(o.Uid) {
+			if err := v.ensure(o); err != nil {
+				return nil, err
+			}
+		}
+		v.markOpen(vm, OpenVolume{o.Uid, !m.ReadOnly})
+		format := "raw"
+		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
+			format = "qcow2"
+		}
+		list = append(list, Disk{Name: m.Disk, Path: v.DiskPath(o.Uid), ReadOnly: m.ReadOnly, Format: format, BytesPerSecond: m.Limit.GetBytesPerSecond(), OpsPerSecond: m.Limit.GetOpsPerSecond()})
+	}
+	return list, nil
+}
+
+// markOpen records that a VM has a volume open.
+func (v *Volumes) markOpen(vm string, o OpenVolume) {
+	if v.open[o.Volume] == nil {
+		v.open[o.Volume] = map[string]bool{}
+	}
+	v.open[o.Volume][vm] = v.open[o.Volume][vm] || o.Writes
+}
+
+// Adopt records the open volumes of a VM that an earlier daemon started.
+func (v *Volumes) Adopt(vm string, list []OpenVolume) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, o := range list {
+		v.markOpen(vm, o)
+	}
+}
+
+// Release releases the volumes of a VM that has exited, and reports whether it had any. Orders
+// may be waiting for them.
+func (v *Volumes) Release(vm string) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.releaseLocked(vm)
+}
+
+func (v *Volumes) releaseLocked(vm string) (released bool) {
+	for uid, by := range v.open {
+		if _, has := by[vm]; !has {
+			continue
+		}
+		released = true
+		if delete(by, vm); len(by) == 0 {
+			delete(v.open, uid)
+			if err := hostfs.ReclaimFile(v.DiskPath(uid)); err != nil {
+				v.log.Warn("failed to change the owner of an unused volume", "err", err)
+			}
+		}
+	}
+	return released
+}

@@ -60,7 +60,8 @@ func (c *DeployCmd) planDeploy(s *session.Session, e draft.EvaluatedFlake) (plan
 		plan = append(plan, st)
 	}
 	for _, name := range slices.Sorted(maps.Keys(existing)) {
-		if vm := existing[name]; c.Fleet != "" && vm.Annotations[fleetAnnotation] == c.Fleet && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
+		vm := existing[name]
+		if c.Fleet != "" && vm.Annotations[fleetAnnotation] == c.Fleet && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
 			plan = append(plan, &step{name: name, before: vm, vm: vm, prune: c.Prune})
 		}
 	}

@@ -61,7 +61,7 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 	}
 	m := header.GetMemory()
 	fmt.Fprintf(s.Out, "%s contains VM %s with its memory and %s.\n", c.File, header.GetName(), output.Count(len(header.GetDisks()), "disk"))
-	fmt.Fprintf(s.Out, "It can only be restored with its memory by %s %s, on %s.\n", resource.HypervisorName(m.GetHypervisor()),
+	fmt.Fprintf(s.Out, "The VM can only be restored with its memory by %s %s, on %s.\n", resource.HypervisorName(m.GetHypervisor()),
 		m.GetHypervisorVersion(), m.GetMachine())
 	return nil
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/clitest"
+
 	"github.com/alecthomas/kong"
 )
 
@@ -80,7 +82,7 @@ func TestDocumentedCommandsParse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	root, parsed := loadGrammar(t).Node, 0
+	root, parsed := Grammar().Node, 0
 	for _, page := range append(pages, "../../../README.md", "../../../CONTRIBUTING.md") {
 		b, err := os.ReadFile(page)
 		if err != nil {
@@ -109,10 +111,10 @@ func TestDocumentedCommandsParse(t *testing.T) {
 		}
 		for _, span := range codeSpan.FindAllString(codeBlock.ReplaceAllString(string(b), ""), -1) {
 			text := strings.Trim(span, "`")
-			if !strings.HasPrefix(text, "blixard ") && findSubcommand(root, strings.Fields(text + " x")[0]) == nil {
+			if !strings.HasPrefix(text, "blixard ") && clitest.FindSubcommand(root, strings.Fields(text + " x")[0]) == nil {
 				continue
 			}
-			for _, wrong := range wrongAdvice(root, nil, text) {
+			for _, wrong := range clitest.WrongAdvice(root, nil, text) {
 				t.Errorf("%s: %s: %s", page, span, wrong)
 			}
 		}

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/clitest"
+
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -204,10 +206,10 @@ func checkOutput(t testing.TB, args []string, text string) {
 
 // commandOf returns the name of the command in a command line, without defaults.
 func commandOf(t testing.TB, args []string) string {
-	n := loadGrammar(t).Node
+	n := Grammar().Node
 	var names []string
 	for i := 0; i < len(args); i++ {
-		if c := findSubcommand(n, args[i]); c != nil {
+		if c := clitest.FindSubcommand(n, args[i]); c != nil {
 			n, names = c, append(names, c.Name)
 		} else if args[i] == "--server" {
 			i++

@@ -10,8 +10,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli"
+	"github.com/blixard/blixard/cmd/blixard/cli/clitest"
 )
 
 // result is the exit code and the output of a command.
@@ -93,3 +97,29 @@ func (c *Cluster) AwaitOutput(want string, args ...string) {
 		return nil
 	})
 }
+
+// checkAdvice fails the test when a command prints a next step that doesn't exist.
+func checkAdvice(t testing.TB, args []string, stderr string) {
+	t.Helper()
+	root := grammar().Node
+	ran := root
+	for _, a := range args {
+		if c := clitest.FindSubcommand(ran, a); c != nil {
+			ran = c
+		} else if ran != root && !strings.HasPrefix(a, "-") { // before the command, it's the value of a flag
+			break
+		}
+	}
+	if d := ran.DefaultCmd; d != nil && d.Tag.Default == "withargs" {
+		ran = d
+	}
+	for line := range strings.Lines(stderr) {
+		if next, ok := strings.CutPrefix(strings.TrimSpace(line), "next:"); ok {
+			for _, wrong := range clitest.WrongAdvice(root, ran, next) {
+				t.Errorf("%q: %s: %s", args, wrong, line)
+			}
+		}
+	}
+}
+
+var grammar = sync.OnceValue(cli.Grammar)

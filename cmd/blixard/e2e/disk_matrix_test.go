@@ -180,9 +180,8 @@ func everyCellExists(t *testing.T) {
 			tried[name] = true
 		}
 	}
-	grammar := loadGrammar(t)
-	for _, leaf := range grammar.Leaves(false) {
-		name, _, _ := strings.Cut(strings.TrimPrefix(leaf.FullPath(), grammar.Name+" "), " (") // aliases
+	for _, leaf := range grammar().Leaves(false) {
+		name, _, _ := strings.Cut(strings.TrimPrefix(leaf.FullPath(), grammar().Name+" "), " (") // aliases
 		if (harmless[name] == "") != tried[name] {
 			t.Errorf("blixard %s must be in a row of the matrix, or be harmless", name)
 		}

@@ -39,7 +39,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 			t.Errorf("%s %s prints more than one table of two rows:\n%s", step.command, step.names, out)
 		}
 	}
-	for _, group := range loadGrammar(t).Children {
+	for _, group := range grammar().Children {
 		for _, command := range group.Children {
 			if name := group.Name + " " + command.Name; takesNames(command) && !tested[name] {
 				t.Errorf("%s takes several names, and isn't tested", name)

@@ -1,6 +1,7 @@
 package local
 
 import (
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -21,16 +22,19 @@ func TestStartPolicies(t *testing.T) {
 		{&machineState{}, [3]string{started, started, started}},
 	} {
 		for policy, want := range test.want {
-			m := NewMachine(t.TempDir(), t.TempDir(), Output{Messages: io.Discard, Progress: func(string) {}})
-			m.Node.Program = "false"
-			if test.state != nil {
-				if err := writeJSON(m.stateFile(), test.state); err != nil {
-					t.Fatal(err)
+			t.Run(fmt.Sprintf("%+v, policy %d", test.state, policy), func(t *testing.T) {
+				t.Parallel()
+				m := NewMachine(t.TempDir(), "/nonexistent", Output{Messages: io.Discard, Progress: func(string) {}})
+				m.Node.Program = "false"
+				if test.state != nil {
+					if err := writeJSON(m.stateFile(), test.state); err != nil {
+						t.Fatal(err)
+					}
 				}
-			}
-			if _, err := m.FindOrStart(t.Context(), Demand{Policy: StartPolicy(policy)}); err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("state %+v, policy %d: %v, want %q", test.state, policy, err, want)
-			}
+				if _, err := m.FindOrStart(t.Context(), Demand{Policy: StartPolicy(policy)}); err == nil || !strings.Contains(err.Error(), want) {
+					t.Errorf("%v, want %q", err, want)
+				}
+			})
 		}
 	}
 }

@@ -1,51 +1,17 @@
-package e2e
+// Package clitest lets tests compare the commands and flags that a text names with the real grammar.
+package clitest
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
-	"testing"
 
 	"github.com/alecthomas/kong"
 )
 
-// loadGrammar returns the grammar of the command line. testdata/grammar.json stands in for it while
-// the command line is package main, which can't be imported.
-func loadGrammar(t testing.TB) *kong.Application {
-	t.Helper()
-	type command struct {
-		Name, Default  string
-		Aliases, Flags []string
-		Children       []command
-	}
-	var root command
-	b, err := os.ReadFile("testdata/grammar.json")
-	if err := errors.Join(err, json.Unmarshal(b, &root)); err != nil {
-		t.Fatal(err)
-	}
-	var convert func(c command, parent *kong.Node) *kong.Node
-	convert = func(c command, parent *kong.Node) *kong.Node {
-		n := &kong.Node{Type: kong.CommandNode, Name: c.Name, Aliases: c.Aliases, Parent: parent, Tag: &kong.Tag{Default: "withargs"}}
-		for _, f := range c.Flags {
-			name, short, _ := strings.Cut(f, " ")
-			n.Flags = append(n.Flags, &kong.Flag{Value: &kong.Value{Name: name}, Short: rune((short + "\x00")[0])})
-		}
-		for _, child := range c.Children {
-			n.Children = append(n.Children, convert(child, n))
-		}
-		n.DefaultCmd = findSubcommand(n, c.Default)
-		return n
-	}
-	n := convert(root, nil)
-	n.Type = kong.ApplicationNode
-	return &kong.Application{Node: n}
-}
-
-func findSubcommand(n *kong.Node, name string) *kong.Node {
+// FindSubcommand returns the child of n with a name or an alias, or nil.
+func FindSubcommand(n *kong.Node, name string) *kong.Node {
 	for _, c := range n.Children {
 		if c.Name == name || slices.Contains(c.Aliases, name) {
 			return c
@@ -80,9 +46,9 @@ var (
 	trailingPunctuation = regexp.MustCompile(`[,;:.)'"]+$`)
 )
 
-// wrongAdvice lists the commands and flags in a text that don't exist. A flag without a command
+// WrongAdvice lists the commands and flags in a text that don't exist. A flag without a command
 // before it must belong to ran, or to any command if ran is nil.
-func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
+func WrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 	words := strings.Fields(text)
 	for i := 0; i < len(words); i++ {
 		word := strings.TrimLeft(words[i], `'"(`)
@@ -98,7 +64,7 @@ func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 			if i == from {
 				word = strings.TrimLeft(word, `'"(`)
 			}
-			c := findSubcommand(n, trailingPunctuation.ReplaceAllString(word, ""))
+			c := FindSubcommand(n, trailingPunctuation.ReplaceAllString(word, ""))
 			if c == nil || n == root && slices.Contains([]string{"run", "start", "stop"}, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) { // ordinary verbs
 				break
 			}
@@ -139,28 +105,4 @@ func wrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 		}
 	}
 	return wrong
-}
-
-// checkAdvice fails the test when a command prints a next step that doesn't exist.
-func checkAdvice(t testing.TB, args []string, stderr string) {
-	t.Helper()
-	root := loadGrammar(t).Node
-	ran := root
-	for _, a := range args {
-		if c := findSubcommand(ran, a); c != nil {
-			ran = c
-		} else if ran != root && !strings.HasPrefix(a, "-") { // before the command, it's the value of a flag
-			break
-		}
-	}
-	if d := ran.DefaultCmd; d != nil && d.Tag.Default == "withargs" {
-		ran = d
-	}
-	for line := range strings.Lines(stderr) {
-		if next, ok := strings.CutPrefix(strings.TrimSpace(line), "next:"); ok {
-			for _, wrong := range wrongAdvice(root, ran, next) {
-				t.Errorf("%q: %s: %s", args, wrong, line)
-			}
-		}
-	}
 }

@@ -8,9 +8,13 @@ default:
 demo *args:
     scripts/demo {{args}}
 
-# Set up, lint, and run every test, real microVMs included: what CI runs
+# Set up, lint, and run the tests, as CI does (--quick: without VMs or daemons)
 test *flags:
     scripts/test {{flags}}
+
+# Also run the tests that take too long for CI
+test-slow *args:
+    scripts/test-slow {{args}}
 
 # Check format, vet, linter and generated code
 lint:

@@ -40,10 +40,10 @@ func TestCrashAtEveryPointOfAMigration(t *testing.T) {
 	crashEverywhere(t, "migration")
 }
 
-// This is the longest enumeration. `scripts/soak moving` runs it.
+// This is the longest enumeration.
 func TestCrashAtEveryPointOfAMigrationWithAVolume(t *testing.T) {
-	if os.Getenv("BLIXARD_ENUMERATE") == "" {
-		t.Skip("long: BLIXARD_ENUMERATE=all")
+	if os.Getenv("BLIXARD_SLOW") == "" {
+		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
 	}
 	crashEverywhere(t, "volume")
 }

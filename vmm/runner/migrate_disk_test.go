@@ -78,8 +78,8 @@ func TestMigrationKeepsDiskWrites(t *testing.T) {
 		{"the daemon ends at the door", "switchover", nil, false},
 		{"the daemon ends when the disks have gone", "mirrored", nil, true},
 	} {
-		// "scripts/soak migrations" runs all cases.
-		if !c.always && os.Getenv("BLIXARD_MIGRATIONS") == "" {
+		// scripts/test-slow runs all cases.
+		if !c.always && os.Getenv("BLIXARD_SLOW") == "" {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {

@@ -31,7 +31,7 @@ func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
 // This test is TestMigrationKeepsDiskWrites for a volume.
 func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	formats := []logv1.VolumeFormat{qcow2Format}
-	if os.Getenv("BLIXARD_MIGRATIONS") != "" { // set by "scripts/soak migrations"
+	if os.Getenv("BLIXARD_SLOW") != "" { // set by scripts/test-slow
 		formats = append(formats, rawFormat)
 	}
 	for _, format := range formats {
@@ -59,8 +59,8 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 		{"the daemon ends at the door", "switchover", nil, false},
 		{"the daemon ends when the disks have gone", "mirrored", nil, true},
 	} {
-		// "scripts/soak migrations" runs all cases.
-		if !c.always && os.Getenv("BLIXARD_MIGRATIONS") == "" {
+		// scripts/test-slow runs all cases.
+		if !c.always && os.Getenv("BLIXARD_SLOW") == "" {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {

@@ -22,7 +22,7 @@ func TestDiskSourceFormatIsDetected(t *testing.T) {
 		return path
 	}
 	kernel := write("vmlinux", []byte("\x7fELF, which nobody boots here"))
-	image, err := os.ReadFile("../../../vmm/runner/testdata/compressed.qcow2") // virtual size 8 MiB
+	image, err := os.ReadFile("../../../vmm/storage/testdata/compressed.qcow2") // virtual size 8 MiB
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,12 +2,12 @@
 name: ch-container
 hypervisor: cloud-hypervisor
 vcpus: 4
-memory_mib: 3072
+memory: 3GiB
+interfaces:
+  - tap: {bridge: br0}
 nixos:
-  networks:
-    - tap: {bridge: br0}
-  volumes:
-    - data: {path: containers.img, size_mib: 16384, mount_point: /var/lib/containers}
+  disks:
+    - {path: containers.img, size: 16GiB, mount_point: /var/lib/containers}
   kernel:
     package: linuxPackages_latest
     params: [quiet, "mitigations=off"]

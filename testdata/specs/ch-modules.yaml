@@ -1,7 +1,7 @@
 # Modules of every kind, a script at boot, and hostile text in it.
 name: ch-modules
 hypervisor: cloud-hypervisor
-restart: on-failure
+restart_policy: on-failure
 nixos:
   kernel:
     params: ["a=${b}", 'x=\\y']

@@ -1,12 +1,12 @@
 # Prometheus and Grafana.
 name: ch-monitoring
 hypervisor: cloud-hypervisor
-memory_mib: 1536
+memory: 1536MiB
+interfaces:
+  - tap: {bridge: br0}
 nixos:
-  networks:
-    - tap: {bridge: br0}
-  volumes:
-    - data: {path: monitoring.img, size_mib: 4096, mount_point: /var/lib/monitoring}
+  disks:
+    - {path: monitoring.img, size: 4GiB, mount_point: /var/lib/monitoring}
   modules:
     - flake_part: monitoring
     - inline: |

@@ -1,8 +1,8 @@
-# Every kind of network, and a vsock address of one's own.
+# Every kind of interface, and a fixed vsock address.
 name: ch-networks
 hypervisor: cloud-hypervisor
+interfaces:
+  - tap: {bridge: br0}
+  - {tap: {name: tap-b}, mac: "02:00:00:00:00:0B"}
 nixos:
-  networks:
-    - tap: {bridge: br0}
-    - tap: {id: tap-b, mac: "02:00:00:00:00:0B"}
   vsock_cid: 4242

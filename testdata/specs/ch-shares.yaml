@@ -1,10 +1,10 @@
-# Folders of the host.
+# Directories of the host.
 name: ch-shares
 hypervisor: cloud-hypervisor
-memory_mib: 640
-nixos:
-  networks:
-    - tap: {}
-  shares:
-    - {tag: src, source: /srv/src, mount_point: /src}
-    - {tag: ro, source: /srv/data@1, mount_point: /mnt/data, read_only: true}
+memory: 640MiB
+interfaces:
+  - tap: {}
+shares:
+  - {tag: src, source: /srv/src, mount_point: /src}
+  - {tag: ro, source: /srv/data@1, mount_point: /mnt/data, read_only: true}
+nixos: {}

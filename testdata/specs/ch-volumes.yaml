@@ -1,11 +1,11 @@
-# Every kind of volume.
+# Every kind of disk.
 name: ch-volumes
 hypervisor: cloud-hypervisor
 vcpus: 3
-memory_mib: 768
+memory: 768MiB
 nixos:
-  volumes:
-    - root: {size_mib: 2048}
-    - data: {path: a.img, size_mib: 64, mount_point: /srv/a}
-    - data: {path: /srv/images/golden.raw, read_only: true, mount_point: /srv/golden}
-    - data: {path: spare.img, size_mib: 128}
+  disks:
+    - {size: 2GiB, mount_point: /}
+    - {path: a.img, size: 64MiB, mount_point: /srv/a}
+    - {path: /srv/images/golden.raw, read_only: true, mount_point: /srv/golden}
+    - {path: spare.img, size: 128MiB}

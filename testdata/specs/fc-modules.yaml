@@ -1,7 +1,7 @@
 # Modules of every kind, a script at boot, and hostile text in it.
 name: fc-modules
 hypervisor: firecracker
-restart: on-failure
+restart_policy: on-failure
 nixos:
   kernel:
     params: ["a=${b}", 'x=\\y']

@@ -1,4 +1,4 @@
-# A folder with a flake, packed.
+# A directory with a flake, packed.
 name: packed
 flake:
   packed: ../runner-flake

@@ -1,6 +1,6 @@
-# A whole path in somebody's own flake.
+# A whole path in a user's flake.
 name: path
-memory_mib: 256
+memory: 256MiB
 flake:
   ref: git+https://example.org/infra
   attribute: packages.x86_64-linux.web-1

@@ -1,4 +1,4 @@
-# Somebody's own flake.
+# A user's flake.
 name: theirs
 flake:
   ref: github:me/infra?dir=vms

@@ -2,12 +2,12 @@
 name: qemu-database
 hypervisor: qemu
 vcpus: 2
-memory_mib: 4096
+memory: 4GiB
+interfaces:
+  - tap: {}
 nixos:
-  networks:
-    - tap: {}
-  volumes:
-    - root: {size_mib: 8192}
+  disks:
+    - {size: 8GiB, mount_point: /}
   modules:
     - flake_part: database
     - inline: |

@@ -1,9 +1,9 @@
-# Every kind of network, and a vsock address of one's own.
+# Every kind of interface, and a fixed vsock address.
 name: qemu-networks
 hypervisor: qemu
+interfaces:
+  - tap: {bridge: br0}
+  - {tap: {name: tap-b}, mac: "02:00:00:00:00:0B"}
+  - user: {}
 nixos:
-  networks:
-    - tap: {bridge: br0}
-    - tap: {id: tap-b, mac: "02:00:00:00:00:0B"}
-    - user: {}
   vsock_cid: 4242

@@ -2,13 +2,13 @@
 name: qemu-two-profiles
 hypervisor: qemu
 vcpus: 2
-memory_mib: 2560
+memory: 2560MiB
+interfaces:
+  - tap: {bridge: br0}
 nixos:
-  networks:
-    - tap: {bridge: br0}
-  volumes:
-    - data: {path: www.img, size_mib: 1024, mount_point: /var/www}
-    - data: {path: db.img, size_mib: 4096, mount_point: /var/lib/postgresql}
+  disks:
+    - {path: www.img, size: 1GiB, mount_point: /var/www}
+    - {path: db.img, size: 4GiB, mount_point: /var/lib/postgresql}
   modules:
     - flake_part: webserver
     - flake_part: database

@@ -1,12 +1,12 @@
 # nginx on another port, its files on a volume of their own.
 name: qemu-webserver
 hypervisor: qemu
-memory_mib: 1024
+memory: 1GiB
+interfaces:
+  - tap: {bridge: br0}
 nixos:
-  networks:
-    - tap: {bridge: br0}
-  volumes:
-    - data: {path: www.img, size_mib: 512, mount_point: /var/www}
+  disks:
+    - {path: www.img, size: 512MiB, mount_point: /var/www}
   modules:
     - flake_part: webserver
     - inline: |

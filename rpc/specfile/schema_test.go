@@ -5,6 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -46,6 +49,42 @@ func validate(schema *jsonschema.Schema, file []byte) error {
 		}
 		if err != nil {
 			return err
+		}
+	}
+}
+
+// The schema and the reader accept each example file, and each example of the documentation.
+func TestExamplesAreValid(t *testing.T) {
+	schema, block, name := compileSchema(t), regexp.MustCompile("(?s)```yaml\n(.*?)```"), regexp.MustCompile(`(?m)^name:`)
+	for pattern, least := range map[string]int{"../../testdata/specs/*.yaml": 30, "../../docs/*.md": 10, "../../*.md": 0} {
+		files, _ := filepath.Glob(pattern) // the pattern is valid
+		checked := 0
+		for _, file := range files {
+			content, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			examples := [][][]byte{{nil, content}}
+			if strings.HasSuffix(file, ".md") {
+				examples = block.FindAllSubmatch(content, -1)
+			}
+			for _, match := range examples {
+				example := match[1]
+				if bytes.Contains(example, []byte("scrape_configs:")) { // a file of Prometheus
+					continue
+				}
+				if !name.Match(example) {
+					example = append([]byte("name: fragment\n"), example...)
+				}
+				_, err := Read(file, example)
+				if err := errors.Join(err, validate(schema, example)); err != nil {
+					t.Errorf("%s:\n%s%v", file, example, err)
+				}
+				checked++
+			}
+		}
+		if checked < least {
+			t.Errorf("%s has only %d examples", pattern, checked)
 		}
 	}
 }

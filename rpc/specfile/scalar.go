@@ -149,6 +149,16 @@ func enumScalar(e protoreflect.EnumDescriptor) scalar {
 	}
 }
 
+// ParseEnum returns the value of an enum that a flag names with its word.
+func ParseEnum(flag string, e protoreflect.EnumDescriptor, word string) (protoreflect.EnumNumber, error) {
+	v, err := enumScalar(e).parse(word)
+	if err != nil {
+		err.File = flag
+		return 0, err
+	}
+	return v.Enum(), nil
+}
+
 // enumWord returns on-failure for RESTART_POLICY_ON_FAILURE.
 func enumWord(v protoreflect.EnumValueDescriptor) string {
 	prefix := strings.TrimSuffix(string(v.Parent().(protoreflect.EnumDescriptor).Values().Get(0).Name()), "UNSPECIFIED")

@@ -44,6 +44,7 @@ type rootCmd struct {
 	Auth    cluster.AuthCmd    `cmd:"" group:"Access:" help:"Check your rights."`
 
 	Completion completionCmd `cmd:"" group:"This program:" help:"Print shell completion code for bash, zsh or fish."`
+	Schema     schemaCmd     `cmd:"" group:"This program:" help:"Print the JSON schema of spec files, for editors."`
 	Version    versionCmd    `cmd:"" group:"This program:" help:"Show the version."`
 
 	Modules fleet.ModulesCmd `cmd:"" hidden:"" group:"This program:" help:"Write Blixard's NixOS and flake-parts modules to a directory (-o DIR)."`

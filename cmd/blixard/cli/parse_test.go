@@ -128,7 +128,7 @@ func TestRenderRejectsSyntaxError(t *testing.T) {
 	var out, errs bytes.Buffer
 	dir := filepath.Join(t.TempDir(), "out")
 	code := Run(t.Context(), []string{"vm", "render", "-f", spec, "-o", dir, "--nix", nix}, nil, &out, &errs)
-	if code != failure.ExitUsage || !strings.Contains(errs.String(), "spec.nixos.modules[0].inline: line 1, column 7: syntax error, unexpected ';'") {
+	if code != failure.ExitUsage || !strings.Contains(errs.String(), ": nixos.modules[0].inline: line 1, column 7: syntax error, unexpected ';'") {
 		t.Errorf("exit %d: %s", code, &errs)
 	}
 	if _, err := os.Stat(dir); err == nil {

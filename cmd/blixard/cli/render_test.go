@@ -12,14 +12,12 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/nixflake"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write testdata/flakes anew")
@@ -117,15 +115,17 @@ func TestRenderRejectsBadInput(t *testing.T) {
 		t.Fatal(err)
 	}
 	for text, want := range map[string]string{
-		"name: a\nprocess: {argv: [/bin/true]}":                                    "not built by Nix",
-		"name: a\nhypervisor: firecracker\nnixos: {networks: [user: {}]}":          "no support for user network in Firecracker",
-		"name: a\nhypervisor: qemu\nmemory_mib: 2048\nnixos: {}":                   "QEMU hangs with exactly 2048 MiB",
-		"name: a\nnixos: {modules: [{file: ./nothing.nix}]}":                       "no such file",
-		"name: a\nnixos: {modules: [{file: 'sha256:00'}]}":                         "works offline",
-		"name: a\nnixos: {modules: [{inline: a, file: b}]}":                        "nixos.modules[0] has either inline or file",
-		"name: a\nflake: {packed: .}":                                              "flake.nix is missing",
-		"name: a\nnixos: {volumes: [{data: {path: x.img, size: 1}}]}":              `did you mean "size_mib"?`,
-		"name: a\nnixos: {shares: [{tag: a, source: /b, mount_point: ../../etc}]}": "shares[0].mount_point",
+		"name: a\nprocess: {argv: [/bin/true]}":                                         "not built by Nix",
+		"name: a\nhypervisor: firecracker\nnixos: {}\ninterfaces: [user: {}]":           "no support for user network in Firecracker",
+		"name: a\nhypervisor: qemu\nmemory: 2GiB\nnixos: {}":                            "spec.yaml:3: memory: QEMU hangs with exactly 2048 MiB",
+		"name: a\nnixos: {modules: [{file: ./nothing.nix}]}":                            "no such file",
+		"name: a\nnixos: {modules: [{file: 'sha256:00'}]}":                              "works offline",
+		"name: a\nnixos: {modules: [{inline: a, file: b}]}":                             "nixos.modules[0].file: the field can't be combined with inline",
+		"name: a\nflake: {ref: ./infra}":                                                "write packed: ./DIR",
+		"name: a\nflake: {packed: {digest: " + strings.Repeat("a", 64) + ", size: 1B}}": "works offline",
+		"name: a\nflake: {packed: .}":                                                   "flake.nix is missing",
+		"name: a\nnixos: {disks: [{path: x.img, size_mib: 1}]}":                         "write size: 1MiB",
+		"name: a\nnixos: {}\nshares: [{tag: a, source: /b, mount_point: ../../etc}]":    "shares[0].mount_point",
 	} {
 		var out, errs bytes.Buffer
 		code := Run(t.Context(), []string{"vm", "render", "-f", spec(text), "-o", filepath.Join(dir, "out")}, nil, &out, &errs)
@@ -253,7 +253,7 @@ func TestMatrix(t *testing.T) {
 			"a module adds to microvm.volumes"},
 		"state-without-a-volume": {
 			"name: x\nnixos: {modules: [{flake_part: database}]}",
-			"- data: {path: database.img, size_mib: 4096, mount_point: /var/lib/postgresql}"},
+			"- {path: database.img, size: 4096MiB, mount_point: /var/lib/postgresql}"},
 		"no-such-module": {
 			"name: x\nnixos: {modules: [{flake_part: webserfer}]}",
 			"attribute 'webserfer' missing"},
@@ -350,7 +350,8 @@ func compareEvaluated(t *testing.T, name string, out []byte) {
 
 // checkAgainstSpec compares the evaluated configuration with its spec.
 func (e *evaluated) checkAgainstSpec(t *testing.T, d *draft.VM) {
-	s, n := proto.Clone(d.Spec).(*logv1.VMSpec), d.Spec.GetNixos()
+	s, _ := resource.SpecRecord(d.Spec, false) // the spec was rendered, so it converts
+	n := s.GetNixos()
 	if s.Vcpus == 0 {
 		s.Vcpus = 1
 	}

@@ -42,7 +42,7 @@ func TestBadInputIsRejected(t *testing.T) {
 		{with("web", "--vcpus", "257"), []string{"vcpus"}},
 		{with("web", "--memory", "18446744073709551615"), []string{"memory"}},
 		{with("web", "--memory", "3"), []string{"memory"}},
-		{with("web", "--restart", "sometimes"), []string{"always, on-failure, never"}},
+		{with("web", "--restart", "sometimes"), []string{"always, on-failure or never"}},
 		{with("web", "--hypervisor", "vmware"), []string{"qemu"}},
 		{with("web", "--label", "a b=c"), []string{"label"}},
 		{with("web", "--priority", "2000"), []string{"priority"}},

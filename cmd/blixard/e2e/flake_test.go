@@ -584,7 +584,7 @@ func TestForbiddenShareIsRejectedBeforeBuild(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	spec := filepath.Join(t.TempDir(), "spec.yaml")
-	if err := os.WriteFile(spec, []byte("name: web\nhypervisor: qemu\nnixos: {shares: [{tag: etc, source: /etc, mount_point: /mnt}]}\n"), 0o600); err != nil {
+	if err := os.WriteFile(spec, []byte("name: web\nhypervisor: qemu\nnixos: {}\nshares: [{tag: etc, source: /etc, mount_point: /mnt}]\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c.Fails(failure.ExitConflict, []string{"/etc", "--allow-path"}, "--timeout", "60s", "vm", "create", "-f", spec)

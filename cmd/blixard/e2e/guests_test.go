@@ -140,7 +140,7 @@ func TestBadGuestsReportTheirFailure(t *testing.T) {
 	}
 	c.Fails(failure.ExitUsage, []string{"--kernel", "is not a Linux kernel"}, "vm", "create", "junk", "--kernel", junk)
 	spec := filepath.Join(t.TempDir(), "junk.yaml")
-	if err := os.WriteFile(spec, []byte("name: junk\nimage:\n  kernel: "+junk+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(spec, []byte("name: junk\nboot:\n  kernel: "+junk+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c.Fails(failure.ExitUsage, []string{"junk.yaml:3", "is not a Linux kernel"}, "vm", "create", "-f", spec)

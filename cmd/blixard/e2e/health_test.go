@@ -28,14 +28,14 @@ func TestTCPProbeRestartsUnhealthyVM(t *testing.T) {
 	defer l.Close()
 	spec := func(restart string) string {
 		return fmt.Sprintf(`name: web
-restart: %s
-stop_grace_ms: 1000
+restart_policy: %s
+stop_grace: 1s
 process: {argv: [/bin/sleep, "1000"]}
 health:
   tcp: {host: 127.0.0.2, port: %d}
-  start_period_ms: 1
-  interval_ms: 1000
-  timeout_ms: 500
+  start_period: 1ms
+  interval: 1s
+  timeout: 500ms
   unhealthy_threshold: 2
 `, restart, l.Addr().(*net.TCPAddr).Port)
 	}
@@ -84,9 +84,9 @@ health:
 	if now, _ := c.VM("web"); now.GetStatus().GetAttempt() != vm.GetStatus().GetAttempt() || now.GetStatus().GetPhase() != logv1.Phase_PHASE_RUNNING {
 		t.Errorf("it was ended: %v", now.GetStatus())
 	}
-	c.Fails(failure.ExitUsage, []string{"spec.health.tcp.host"}, createTicker("x", "--health", "tcp://web:80")...)
+	c.Fails(failure.ExitUsage, []string{"health.tcp.host"}, createTicker("x", "--health", "tcp://web:80")...)
 	c.Fails(failure.ExitUsage, []string{"want agent, tcp://"}, createTicker("x", "--health", "ftp://127.0.0.1")...)
-	c.Fails(failure.ExitUsage, []string{"spec.health.agent", "no support for agent in process"}, createTicker("x", "--health", "agent")...)
+	c.Fails(failure.ExitUsage, []string{"health.agent", "no support for agent in process"}, createTicker("x", "--health", "agent")...)
 }
 
 func TestAgentProbeRestartsHungGuest(t *testing.T) {
@@ -95,15 +95,15 @@ func TestAgentProbeRestartsHungGuest(t *testing.T) {
 	c := startCluster(t, 1)
 	pushGuest(c)
 	r := c.RunInput(`name: web
-memory_mib: 192
+memory: 192MiB
 hypervisor: qemu
-stop_grace_ms: 2000
-image: {kernel: kernel, initrd: guest}
+stop_grace: 2s
+boot: {kernel: kernel, initrd: guest}
 health:
   agent: {}
-  start_period_ms: 60000
-  interval_ms: 2000
-  timeout_ms: 2000
+  start_period: 60s
+  interval: 2s
+  timeout: 2s
   unhealthy_threshold: 2
 `, "--timeout", "120s", "vm", "create", "-f", "-")
 	if r.code != 0 {

@@ -369,7 +369,7 @@ func TestRealVMStopsAndFailsOver(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	spec := "name: web\nmemory_mib: 192\nimage:\n  kernel: ./vmlinuz\n  initrd: initrd\n"
+	spec := "name: web\nmemory: 192MiB\nboot:\n  kernel: ./vmlinuz\n  initrd: initrd\n"
 	file := filepath.Join(client, "web.yaml")
 	if err := os.WriteFile(file, []byte(spec), 0o600); err != nil {
 		t.Fatal(err)

@@ -201,7 +201,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	if err := os.WriteFile(bad, []byte("name: bad\nnixos: {modules: [{inline: '{ a = ; }'}]}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.Fails(failure.ExitUsage, []string{"spec.nixos.modules[0].inline: line 1, column 7: syntax error, unexpected ';'"}, "vm", "create", "-f", bad)
+	c.Fails(failure.ExitUsage, []string{"bad.yaml:2: nixos.modules[0].inline: line 1, column 7: syntax error, unexpected ';'"}, "vm", "create", "-f", bad)
 
 	r := onTerminal(t, c.Command(testContext(t), "vm", "create", "web", "--flake", flake+"#web", "--memory", "64", "--on-host-loss", "replace"))
 	if r.code != 0 || !strings.Contains(r.err, "packed "+flake+": 2 files, ") || !strings.Contains(r.out, "Running") || !strings.Contains(r.out, "Runner: ") {
@@ -331,7 +331,7 @@ func TestPinsRejectMismatchedLock(t *testing.T) {
 	// A file replaces all pins, so omitted ones return to their defaults.
 	c.Must("cluster", "pins", "set", "-f", write("pins.yaml", "nixpkgs: github:me/nixpkgs\nlock: ./flake.lock\n"))
 	shown("nixpkgs github:me/nixpkgs", "microvm github:microvm-nix/microvm.nix (the default)", "Locked by sha256:")
-	c.Fails(failure.ExitUsage, []string{`pins.yaml:1: unknown field "nixpgs"; did you mean "nixpkgs"?`}, "cluster", "pins", "set", "-f", write("pins.yaml", "nixpgs: a"))
+	c.Fails(failure.ExitUsage, []string{`pins.yaml:1: nixpgs: unknown field`, "did you mean nixpkgs?"}, "cluster", "pins", "set", "-f", write("pins.yaml", "nixpgs: a"))
 	if out := c.Must("cluster", "pins", "show", "-o", "yaml"); !strings.HasPrefix(out, "nixpkgs: github:me/nixpkgs\nlock:\n") {
 		t.Errorf("as YAML: %s", out)
 	}

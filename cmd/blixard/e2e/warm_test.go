@@ -18,7 +18,7 @@ func TestWarmVMRestartsFromSavedBoot(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	create := pushGuest(c)
-	c.Fails(failure.ExitUsage, []string{"spec.warm", "data"}, create("web", "--warm", "--disk", "name=data,size=8")...)
+	c.Fails(failure.ExitUsage, []string{"warm: ", "data"}, create("web", "--warm", "--disk", "name=data,size=8")...)
 	if out := c.Must(create("web", "--warm", "--network", "user", "--cmdline", "blixard.tick=100ms")...); strings.Contains(out, "Started") {
 		t.Errorf("create says what only get is asked for:\n%s", out)
 	}

@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // Exit codes. Scripts depend on these values.
@@ -77,6 +78,9 @@ func AsFailure(err error) *Failure {
 	var f *Failure
 	if errors.As(err, &f) {
 		return f
+	}
+	if e, ok := errors.AsType[*specfile.Error](err); ok {
+		return &Failure{Code: ExitUsage, What: strings.TrimSuffix(err.Error(), e.Error()) + e.Summary(), Next: e.Advice}
 	}
 	var c *connect.Error
 	if errors.As(err, &c) {

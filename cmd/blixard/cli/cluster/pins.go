@@ -139,8 +139,7 @@ func (c *pinsSetCmd) applyFlags(d *draft.VM, p *blixardv1.Pins) {
 	case *c.Lock == "":
 		p.Lock = nil
 	default:
-		p.Lock = d.ReferImage("--lock", *c.Lock, "")
-		d.Refs[0].MaxBytes = 1 << 20
+		p.Lock = d.Refer("--lock", *c.Lock, draft.Lock)
 	}
 }
 

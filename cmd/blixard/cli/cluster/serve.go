@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/version"
+	"github.com/blixard/blixard/rpc/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 )
 
@@ -30,8 +31,8 @@ type ServeCmd struct {
 	Servers    []string          `env:"BLIXARD_MOVED_SERVERS" placeholder:"HOST:PORT" help:"New addresses of the servers, if they have moved too."`
 	Role       []string          `env:"BLIXARD_ROLES" placeholder:"ROLE" help:"server, host or both (default both)."`
 	Vcpus      uint32            `env:"BLIXARD_VCPUS" help:"vCPUs available to VMs (default: all)."`
-	Memory     uint64            `env:"BLIXARD_MEMORY_MIB" placeholder:"MIB" help:"Memory available to VMs, in MiB (default: all except a reserve)."`
-	Disk       uint64            `env:"BLIXARD_DISK_MIB" placeholder:"MIB" help:"Disk space available to VMs, in MiB (default: the free space)."`
+	Memory     specfile.Size     `env:"BLIXARD_MEMORY" placeholder:"SIZE" help:"Memory available to VMs, such as 64GiB (default: all except a reserve)."`
+	Disk       specfile.Size     `env:"BLIXARD_DISK" placeholder:"SIZE" help:"Disk space available to VMs, such as 64GiB (default: the free space)."`
 	Label      map[string]string `env:"BLIXARD_LABELS" mapsep:"," placeholder:"KEY=VALUE" help:"Label that VMs can require. Repeatable."`
 	Device     []string          `env:"BLIXARD_DEVICES" placeholder:"KIND=ADDRESS" help:"PCI device for VMs, bound to vfio-pci (gpu=0000:65:00.0). Repeatable."`
 	Cgroup     string            `env:"BLIXARD_CGROUP" placeholder:"DIR" help:"${cgroup_help}"`
@@ -96,8 +97,8 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	}
 	cfg.Allow, cfg.NoInit = append(cfg.Allow, c.Allow...), c.NoInit
 	daemon.Set(&cfg.Capacity.Vcpus, c.Vcpus)
-	daemon.Set(&cfg.Capacity.MemoryMib, c.Memory)
-	daemon.Set(&cfg.Capacity.DiskMib, c.Disk)
+	daemon.Set(&cfg.Capacity.MemoryMib, c.Memory.MiB())
+	daemon.Set(&cfg.Capacity.DiskMib, c.Disk.MiB())
 	daemon.Set(&cfg.Cgroup, c.Cgroup)
 	daemon.Set(&cfg.VMUsers, c.VMUsers)
 	daemon.Set(&cfg.Jailer, c.Jailer)

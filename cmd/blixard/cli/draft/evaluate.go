@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
@@ -60,30 +59,24 @@ func Prepare(s *session.Session, d *VM) error {
 		return err
 	}
 	f := d.Spec.GetFlake()
-	if f == nil || f.GetClosure() != nil || d.Existing != nil && !d.HasNewFlake {
+	if f == nil || f.GetClosure() != nil || d.Existing != nil && !d.hasNewFlake {
 		return nil
 	}
 	if old := d.Existing.GetSpec(); old != nil && old.GetFlake() == nil && old.GetNixos() == nil {
 		return nil // the server rejects the change of kind, so an evaluation would only delay that
 	}
 	f.Config, f.StorePath = nil, ""
-	spec, err := d.PublicSpec()
-	if err != nil {
+	if err := d.Validate(); err != nil {
 		return err
 	}
-	spec.GetFlake().Attribute = cmp.Or(f.Attribute, d.Name)
-	e, err := EvaluateFlake(s, spec.GetFlake(), spec.Require)
+	e, err := EvaluateFlake(s, &blixardv1.Flake{From: f.From, Attribute: cmp.Or(f.Attribute, d.Name)}, d.Spec.Require)
 	if err != nil {
 		return err
 	}
 	if len(e.Vms) != 1 {
 		return fmt.Errorf("the evaluation has returned %d VMs instead of one", len(e.Vms))
 	}
-	evaluated, bad := resource.SpecRecord(e.Vms[0].Spec, false)
-	if bad != nil {
-		return validationFailure(bad)
-	}
-	f.Config = evaluated.GetFlake().GetConfig()
+	f.Config = e.Vms[0].GetSpec().GetFlake().GetConfig()
 	return nil
 }
 

@@ -20,22 +20,23 @@ import (
 // because all users of a host can read its Nix store. Files that git ignores are left out, as Nix
 // does.
 
-// OpenLocal opens the local file that r refers to. A directory is packed first, and packed then
+// openLocal opens the local file that r refers to. A directory is packed first, and packed then
 // summarizes it for the user.
-func (r ref) OpenLocal() (f *os.File, packed string, err error) {
+func (r ref) openLocal() (f *os.File, packed string, err error) {
 	path := r.localPath()
-	if r.Folder && filepath.Base(path) == "flake.nix" {
+	if r.Field == packedFlake && filepath.Base(path) == "flake.nix" {
 		path = filepath.Dir(path)
 	}
-	if st, err := os.Stat(path); r.Folder && err == nil && st.IsDir() {
-		return packFolder(path)
+	if st, err := os.Stat(path); r.Field == packedFlake && err == nil && st.IsDir() {
+		return packDirectory(path)
 	}
-	if f, err = OpenRegular(path); err != nil || r.MaxBytes == 0 {
+	maxBytes := maxFileBytes[r.Field]
+	if f, err = OpenRegular(path); err != nil || maxBytes == 0 {
 		return f, "", err
 	}
 	st, err := f.Stat()
-	if err == nil && st.Size() > r.MaxBytes {
-		err = fmt.Errorf("%s has %s, and the limit is %s", path, output.Bytes(uint64(st.Size())), output.Bytes(uint64(r.MaxBytes)))
+	if err == nil && st.Size() > maxBytes {
+		err = fmt.Errorf("%s has %s, and the limit is %s", path, output.Bytes(uint64(st.Size())), output.Bytes(uint64(maxBytes)))
 	}
 	if err != nil {
 		f.Close()
@@ -44,9 +45,9 @@ func (r ref) OpenLocal() (f *os.File, packed string, err error) {
 	return f, "", nil
 }
 
-// packFolder packs a directory into an unlinked temporary file, and also returns a summary for the
+// packDirectory packs a directory into an unlinked temporary file, and also returns a summary for the
 // user.
-func packFolder(dir string) (*os.File, string, error) {
+func packDirectory(dir string) (*os.File, string, error) {
 	source, ignored, unasked := withoutGitIgnored(dir)
 	b, err := nixflake.Pack(source)
 	if errors.Is(err, fs.ErrNotExist) && fileExists(filepath.Join(dir, "flake.nix")) {

@@ -12,12 +12,29 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/rpc/specfile"
 )
+
+func flakeRef(text, dir string) ref {
+	return ref{specfile.Reference{Text: text, Field: packedFlake}, dir}
+}
+
+// readSpec writes a spec file to a directory, and reads it.
+func readSpec(t *testing.T, dir, content string) ([]*VM, error) {
+	t.Helper()
+	path := filepath.Join(dir, "spec.yaml")
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return ReadSpecs(path, nil)
+}
 
 func packedNames(t *testing.T, r ref) (names []string, said string, err error) {
 	t.Helper()
-	f, said, err := r.OpenLocal()
+	f, said, err := r.openLocal()
 	if err != nil {
 		return nil, "", err
 	}
@@ -39,18 +56,17 @@ func TestFlakeDirectoryIsPacked(t *testing.T) {
 		t.Fatal(want, err)
 	}
 	for _, text := range []string{"runner-flake", "runner-flake/", "./runner-flake/flake.nix"} {
-		names, said, err := packedNames(t, ref{Text: text, base: flakesDir, Folder: true})
+		names, said, err := packedNames(t, flakeRef(text, flakesDir))
 		if err != nil || !slices.Equal(names, want) || !strings.Contains(said, fmt.Sprintf("runner-flake: %d files, ", len(want))) {
 			t.Errorf("%s: %q, %q, %v", text, names, said, err)
 		}
 	}
 	for r, want := range map[ref]string{
-		{Text: ".", base: flakesDir, Folder: true}:           "flake.nix is missing",
-		{Text: "nowhere", base: flakesDir, Folder: true}:     "no such file",
-		{Text: "runner-flake", base: flakesDir}:              "not a regular file", // only a flake may be a directory
-		{Text: "evaluate.nix", base: flakesDir, MaxBytes: 5}: "the limit is 5 B",
+		flakeRef(".", flakesDir):       "flake.nix is missing",
+		flakeRef("nowhere", flakesDir): "no such file",
+		{specfile.Reference{Text: "runner-flake", Field: Kernel}, flakesDir}: "not a regular file", // only a flake may be a directory
 	} {
-		if _, _, err := r.OpenLocal(); err == nil || !strings.Contains(err.Error(), want) {
+		if _, _, err := r.openLocal(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", r, err)
 		}
 	}
@@ -78,7 +94,7 @@ func TestPackLeavesOutWhatGitIgnores(t *testing.T) {
 		}
 	}
 	all := []string{".env", "flake.nix", "new.nix", "sub/disk.qcow2", "sub/web.nix", "target/big"}
-	if names, said, err := packedNames(t, ref{Text: dir, Folder: true}); err != nil || !slices.Equal(names, all) || strings.Contains(said, "git") {
+	if names, said, err := packedNames(t, flakeRef(dir, "")); err != nil || !slices.Equal(names, all) || strings.Contains(said, "git") {
 		t.Errorf("without git: %q, %q, %v", names, said, err)
 	}
 	git("init", "-q")
@@ -87,13 +103,13 @@ func TestPackLeavesOutWhatGitIgnores(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []string{"flake.nix", "new.nix", "sub/web.nix"}
-	names, said, err := packedNames(t, ref{Text: dir, Folder: true})
+	names, said, err := packedNames(t, flakeRef(dir, ""))
 	if err != nil || !slices.Equal(names, want) || !strings.Contains(said, "3 files") || !strings.Contains(said, "without the files that git ignores (.env, sub/disk.qcow2, target/)") {
 		t.Errorf("%q, %q, %v", names, said, err)
 	}
 	// If git cannot run, all files are packed, with a note.
 	t.Setenv("PATH", t.TempDir())
-	if names, said, err := packedNames(t, ref{Text: dir, Folder: true}); err != nil || !slices.Equal(names, all) || !strings.Contains(said, "git could not be run") {
+	if names, said, err := packedNames(t, flakeRef(dir, "")); err != nil || !slices.Equal(names, all) || !strings.Contains(said, "git could not be run") {
 		t.Errorf("git fails: %q, %q, %v", names, said, err)
 	}
 }
@@ -104,18 +120,18 @@ func TestModuleIsBounded(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "big.nix"), make([]byte, 2<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	drafts, err := parseSpecs([]byte("name: a\nnixos: {modules: [{file: big.nix}]}"), "f", dir)
+	drafts, err := readSpec(t, dir, "name: a\nnixos: {modules: [{file: big.nix}]}")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := drafts[0].Refs[0].OpenLocal(); err == nil || !strings.Contains(err.Error(), "2.0 MiB, and the limit is 1.0 MiB") {
+	if _, _, err := drafts[0].refs()[0].openLocal(); err == nil || !strings.Contains(err.Error(), "2.0 MiB, and the limit is 1.0 MiB") {
 		t.Error(err)
 	}
-	drafts, err = parseSpecs([]byte("name: a\nimage: {kernel: big.nix}"), "f", dir)
+	drafts, err = readSpec(t, dir, "name: a\nboot: {kernel: big.nix}")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, _, err := drafts[0].Refs[0].OpenLocal()
+	f, _, err := drafts[0].refs()[0].openLocal()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,3 +142,28 @@ func TestModuleIsBounded(t *testing.T) {
 }
 
 const flakesDir = "../../../../testdata"
+
+// Each field that decides how a file is checked exists, and its path is relative to the spec file.
+func TestReferencesHaveTheirFields(t *testing.T) {
+	dir := t.TempDir()
+	drafts, err := readSpec(t, dir, `
+{name: a, boot: {kernel: ./f, initrd: ./f, disks: [{source: ./f}]}}
+---
+{name: b, nixos: {modules: [{file: ./f}]}}
+---
+{name: c, flake: {packed: ./f}}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var fields []protoreflect.FullName
+	for _, d := range drafts {
+		for _, r := range d.refs() {
+			if fields = append(fields, r.Field); r.localPath() != filepath.Join(dir, "f") {
+				t.Errorf("%s has the path %s", r.Position, r.localPath())
+			}
+		}
+	}
+	if want := []protoreflect.FullName{Kernel, Initrd, DiskSource, moduleFile, packedFlake}; !slices.Equal(fields, want) {
+		t.Errorf("got %v, want %v", fields, want)
+	}
+}

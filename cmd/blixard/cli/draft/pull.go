@@ -22,7 +22,8 @@ func PullImage(s *session.Session, name string, policy blixardv1.PullPolicy) (*b
 	defer s.SuspendTimeout()()
 	request := &blixardv1.PullImageRequest{Reference: name, Policy: policy}
 	image, refused := sendPull(s, request)
-	if code := connect.CodeOf(refused); code != connect.CodeNotFound && code != connect.CodeFailedPrecondition || policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
+	code := connect.CodeOf(refused)
+	if code != connect.CodeNotFound && code != connect.CodeFailedPrecondition || policy == blixardv1.PullPolicy_PULL_POLICY_NEVER {
 		return image, refused
 	}
 	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
@@ -31,10 +32,11 @@ func PullImage(s *session.Session, name string, policy blixardv1.PullPolicy) (*b
 	switch request.Token, err = oci.FetchToken(ctx, name); {
 	case request.Token != "":
 		return sendPull(s, request)
-	case err == nil || connect.CodeOf(refused) != connect.CodeNotFound:
+	case err == nil || code != connect.CodeNotFound:
 		return nil, refused
 	}
-	f := &failure.Failure{Code: failure.ExitError, What: "cannot log in to the registry of " + name, Why: err.Error(), Next: "run 'docker login' or 'podman login' again"}
+	f := &failure.Failure{Code: failure.ExitError, What: "cannot log in to the registry of " + name, Why: err.Error(),
+		Next: "run 'docker login' or 'podman login' again"}
 	if errors.Is(err, oci.ErrNoTokens) {
 		f.Next = "pull the image with another program, then use 'blixard image import FILE'"
 	}
@@ -43,11 +45,11 @@ func PullImage(s *session.Session, name string, policy blixardv1.PullPolicy) (*b
 
 // PullMissingImage pulls the container image of a valid draft, unless the cluster has it.
 func PullMissingImage(s *session.Session, d *VM) error {
-	image := d.Spec.GetContainer()
+	image := d.Spec.GetImage()
 	if image == nil {
 		return nil
 	}
-	_, err := d.PublicSpec()
+	err := d.Validate()
 	if err == nil {
 		_, err = PullImage(s, image.Reference, blixardv1.PullPolicy_PULL_POLICY_MISSING)
 	}

@@ -15,34 +15,41 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 // RenderFlake writes the flake of a VM to dir. An empty uid stands for the name. parser may be nil.
 func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixflake.Pins, parser *daemon.Parser, dir string) error {
-	contents, err := d.readLocally()
+	contents, err := d.ReadLocally()
 	if err != nil {
 		return err
 	}
-	if bad := vmspec.ValidateVM(d.Name, d.Spec); bad != nil {
-		return validationFailure(bad)
+	if err := d.Validate(); err != nil {
+		return err
 	}
+	record, _ := resource.SpecRecord(d.Spec, false) // Validate has converted the spec before
 	if uid == "" {
 		uid = d.Name
 	}
-	files, err := nixflake.Render(clusterID, nixflake.VM{Name: d.Name, UID: uid, Spec: d.Spec}, pins)
+	files, err := nixflake.Render(clusterID, nixflake.VM{Name: d.Name, UID: uid, Spec: record}, pins)
 	if errors.Is(err, nixflake.ErrSource) {
 		return failure.Usagef("the VM is not built by Nix: render needs nixos or flake in the spec")
 	}
 	if err != nil {
 		return err
 	}
+	for _, f := range files {
+		if f.Digest != "" && contents[f.Digest] == nil {
+			return failure.Usagef("'vm render' works offline and can't read sha256:%s of a cluster; use the path of the file", f.Digest)
+		}
+	}
 	if parser != nil {
 		err := parser.Parse(ctx, nixflake.InlineModules(files))
 		var bad *daemon.SyntaxError
 		if errors.As(err, &bad) {
-			return validationFailure(bad.Refusal())
+			return d.Locate(apierr.PublicDetail(bad.Refusal()))
 		}
 		if err != nil {
 			return err
@@ -51,29 +58,29 @@ func (d *VM) RenderFlake(ctx context.Context, clusterID, uid string, pins nixfla
 	return WriteFiles(dir, files, contents)
 }
 
-// readLocally resolves the artifacts of a draft from local files, and returns their contents by
+// ReadLocally resolves the artifacts of a draft from local files, and returns their contents by
 // digest.
-func (d *VM) readLocally() (map[string][]byte, error) {
+func (d *VM) ReadLocally() (map[string][]byte, error) {
 	contents := map[string][]byte{}
-	for _, r := range d.Refs {
+	for _, r := range d.refs() {
 		if strings.HasPrefix(r.Text, "sha256:") {
-			return nil, r.UsageError("'vm render' works offline and can't read images of a cluster; use the path of the file")
+			return nil, r.usageError("'vm render' works offline and can't read images of a cluster; use the path of the file")
 		}
-		f, _, err := r.OpenLocal()
+		f, _, err := r.openLocal()
 		if err != nil {
-			return nil, r.UsageError("%v", err)
+			return nil, r.usageError("%v", err)
 		}
 		b, err := io.ReadAll(io.LimitReader(f, nixflake.MaxPacked+1))
 		f.Close()
 		if err != nil {
-			return nil, r.UsageError("%v", err)
+			return nil, r.usageError("%v", err)
 		}
 		if len(b) > nixflake.MaxPacked {
-			return nil, r.UsageError("it is larger than %s", output.Bytes(nixflake.MaxPacked))
+			return nil, r.usageError("the file is larger than %s", output.Bytes(nixflake.MaxPacked))
 		}
 		sum := sha256.Sum256(b)
 		digest := hex.EncodeToString(sum[:])
-		r.SetDigest(digest, uint64(len(b)))
+		r.Target.Digest, r.Target.SizeBytes = digest, uint64(len(b))
 		contents[digest] = b
 	}
 	return contents, nil

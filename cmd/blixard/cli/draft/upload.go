@@ -27,12 +27,12 @@ import (
 
 // ResolveImages finds every artifact of a draft, uploading what the cluster lacks.
 func (d *VM) ResolveImages(s *session.Session) error {
-	for _, r := range d.Refs {
+	for _, r := range d.refs() {
 		a, err := r.findOrUpload(s)
 		if err != nil {
 			return err
 		}
-		r.SetDigest(a.GetSpec().GetDigest(), a.GetSpec().GetSizeBytes())
+		r.Target.Digest, r.Target.SizeBytes = a.GetSpec().GetDigest(), a.GetSpec().GetSizeBytes()
 	}
 	return nil
 }
@@ -43,44 +43,44 @@ func (r ref) findOrUpload(s *session.Session) (*blixardv1.Image, error) {
 	if digest, ok := strings.CutPrefix(r.Text, "sha256:"); ok {
 		a, err := findImage(s, digest)
 		if a == nil && err == nil {
-			err = &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: the cluster does not have the image %s", r.field, r.Text),
+			err = &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: the cluster does not have the image %s", r.Position, r.Text),
 				Next: "pass the file itself, or upload it with 'blixard image push FILE'"}
 		}
 		return a, err
 	}
 	path := r.localPath()
-	f, packed, err := r.OpenLocal()
-	if errors.Is(err, os.ErrNotExist) && !r.Folder {
+	f, packed, err := r.openLocal()
+	if errors.Is(err, os.ErrNotExist) && r.Field != packedFlake {
 		if vmspec.ValidateImageName(r.Text) != nil { // it can only be a path
-			return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: no such file: %s", r.field, path), Next: "check the path"}
+			return nil, &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: no such file: %s", r.Position, path), Next: "check the path"}
 		}
 		a, err := findImage(s, r.Text)
 		if err != nil {
-			return nil, fmt.Errorf("%s: no such file: %s; and %w", r.field, path, err)
+			return nil, fmt.Errorf("%s: no such file: %s; and %w", r.Position, path, err)
 		}
 		if a == nil {
-			err = &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: %s does not exist", r.field, r.Text),
+			err = &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("%s: %s does not exist", r.Position, r.Text),
 				Why:  fmt.Sprintf("neither a file %s nor an image with that name exists", path),
 				Next: "check the path; 'blixard image list' shows the images"}
 		}
 		return a, err
 	}
 	if err != nil {
-		return nil, r.UsageError("%v", err)
+		return nil, r.usageError("%v", err)
 	}
 	defer f.Close()
-	if r.Kernel {
+	if r.Field == Kernel {
 		if err := checkKernel(f); err != nil {
-			return nil, r.UsageError("%v", err)
+			return nil, r.usageError("%v", err)
 		}
 	}
-	if r.Disk {
+	if r.Field == DiskSource {
 		head, err := headOf(f, diskimage.Head)
 		if err == nil {
 			_, err = diskimage.Recognise(head)
 		}
 		if err != nil {
-			return nil, r.UsageError("%v", err)
+			return nil, r.usageError("%v", err)
 		}
 	}
 	a, there, err := UploadImage(s, f, "")
@@ -118,7 +118,8 @@ func UploadImage(s *session.Session, f *os.File, name string) (*blixardv1.Image,
 		return nil, false, err
 	}
 	if st.Mode().IsRegular() && st.Size() == 0 {
-		return nil, false, &failure.Failure{Code: failure.ExitUsage, What: f.Name() + " is empty", Why: "the file has 0 bytes", Next: "create the file again, or use another one"}
+		return nil, false, &failure.Failure{Code: failure.ExitUsage, What: f.Name() + " is empty", Why: "the file has 0 bytes",
+			Next: "create the file again, or use another one"}
 	}
 	r := &meter{r: f, total: st.Size(), p: p, what: "reading " + filepath.Base(f.Name())}
 	h := sha256.New()
@@ -147,6 +148,7 @@ func UploadImage(s *session.Session, f *os.File, name string) (*blixardv1.Image,
 	return a, false, err
 }
 
+// OpenRegular opens a file, unless it is a directory, a device or a FIFO.
 func OpenRegular(path string) (*os.File, error) {
 	st, err := os.Stat(path) // before the open, which a FIFO would block
 	if err != nil {

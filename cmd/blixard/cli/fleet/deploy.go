@@ -14,9 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/core/vmspec"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/resource"
 )
 
 // startTimeout is how long a deploy waits for each VM that was built.
@@ -98,14 +96,14 @@ func (c *DeployCmd) evaluateFlake(s *session.Session, local *localNix) (draft.Ev
 	if local != nil {
 		return local.evaluateFlake(s.Context(), c.Flake)
 	}
-	d := &draft.VM{Spec: &logv1.VMSpec{}}
+	d := draft.New("")
 	if err := d.SetFlake("deploy", c.Flake); err != nil {
 		return draft.EvaluatedFlake{}, err
 	}
 	if err := d.ResolveImages(s); err != nil {
 		return draft.EvaluatedFlake{}, err
 	}
-	return draft.EvaluateFlake(s, resource.Spec(d.Spec).GetFlake(), c.On)
+	return draft.EvaluateFlake(s, d.Spec.GetFlake(), c.On)
 }
 
 // checkFleet sets the name of the fleet, and checks it.

@@ -3,8 +3,6 @@ package fleet
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -15,8 +13,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/nix"
 )
 
@@ -54,27 +52,22 @@ func (l *localNix) close() {
 
 // evaluateFlake evaluates a flake. The files are not uploaded.
 func (l *localNix) evaluateFlake(ctx context.Context, reference string) (e draft.EvaluatedFlake, err error) {
-	d := &draft.VM{Spec: &logv1.VMSpec{}}
+	d := draft.New("")
 	if err := d.SetFlake("deploy", reference); err != nil {
 		return e, err
 	}
-	var packed []byte
-	for _, r := range d.Refs {
-		f, _, err := r.OpenLocal()
-		if err != nil {
-			return e, r.UsageError("%v", err)
-		}
-		packed, err = io.ReadAll(f)
-		if err := errors.Join(err, f.Close()); err != nil {
-			return e, err
-		}
-		r.SetDigest(fmt.Sprintf("%x", sha256.Sum256(packed)), uint64(len(packed)))
+	contents, err := d.ReadLocally()
+	if err != nil {
+		return e, err
 	}
-	l.fleet, err = l.builder.Evaluate(ctx, d.Spec.GetFlake(), func(string) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(packed)), nil })
+	record, _ := resource.SpecRecord(d.Spec, false) // a spec with only a flake always converts
+	l.fleet, err = l.builder.Evaluate(ctx, record.GetFlake(), func(digest string) (io.ReadCloser, error) {
+		return io.NopCloser(bytes.NewReader(contents[digest])), nil
+	})
 	if err != nil {
 		return e, draft.NixFailure(err)
 	}
-	vms, err := daemon.FlakeVMs(d.Spec.GetFlake(), l.fleet)
+	vms, err := daemon.FlakeVMs(record.GetFlake(), l.fleet)
 	return draft.EvaluatedFlake{Fleet: l.fleet.Name, Vms: vms}, err
 }
 

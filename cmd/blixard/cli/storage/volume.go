@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // VolumeCmd is 'blixard volume'.
@@ -22,14 +23,14 @@ type VolumeCmd struct {
 }
 
 type volumeCreateCmd struct {
-	Name   string `arg:"" help:"Name of the volume."`
-	Size   uint64 `required:"" placeholder:"MIB" help:"Size in MiB."`
-	Format string `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
-	Host   string `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
+	Name   string        `arg:"" help:"Name of the volume."`
+	Size   specfile.Size `required:"" placeholder:"SIZE" help:"Size, such as 10GiB."`
+	Format string        `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
+	Host   string        `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
 }
 
 func (c *volumeCreateCmd) Run(s *session.Session) error {
-	spec := &blixardv1.VolumeSpec{SizeBytes: c.Size << 20}
+	spec := &blixardv1.VolumeSpec{SizeBytes: uint64(c.Size)}
 	if err := draft.EnumFlag(&spec.Format, "--format", c.Format); err != nil {
 		return err
 	}
@@ -43,14 +44,14 @@ func (c *volumeCreateCmd) Run(s *session.Session) error {
 }
 
 type volumeGrowCmd struct {
-	Name string `arg:"" help:"Name of the volume." predictor:"volume"`
-	Size uint64 `required:"" placeholder:"MIB" help:"New size in MiB."`
+	Name string        `arg:"" help:"Name of the volume." predictor:"volume"`
+	Size specfile.Size `required:"" placeholder:"SIZE" help:"New size, such as 20GiB."`
 }
 
 func (c *volumeGrowCmd) Run(s *session.Session) error {
 	return s.RunChange(func(id string) error {
 		r, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{
-			RequestId: id, Name: c.Name, Spec: &blixardv1.VolumeSpec{SizeBytes: c.Size << 20},
+			RequestId: id, Name: c.Name, Spec: &blixardv1.VolumeSpec{SizeBytes: uint64(c.Size)},
 		})
 		if err != nil {
 			return err

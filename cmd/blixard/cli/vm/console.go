@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // A console consists of the VM's log as output and WriteVMConsole as input. Any number of clients
@@ -27,9 +28,9 @@ const (
 )
 
 type consoleCmd struct {
-	Name     string `arg:"" help:"Name of the VM." predictor:"vm"`
-	ReadOnly bool   `short:"r" help:"Do not send any input."`
-	Tail     uint64 `default:"4096" placeholder:"BYTES" help:"Bytes of earlier output to show first."`
+	Name     string         `arg:"" help:"Name of the VM." predictor:"vm"`
+	ReadOnly bool           `short:"r" help:"Do not send any input."`
+	Tail     specfile.Bytes `default:"4KiB" placeholder:"SIZE" help:"Amount of earlier output to show first (default 4KiB)."`
 }
 
 func (c *consoleCmd) Run(s *session.Session) error {
@@ -58,7 +59,7 @@ func (c *consoleCmd) Run(s *session.Session) error {
 		return nil
 	})
 	out := output.FilterEscapes(s.Out, output.ScreenEscapes)
-	err := s.FollowLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: c.Tail}, func(m *blixardv1.StreamVMLogsResponse) error {
+	err := s.FollowLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: c.Name, TailBytes: uint64(c.Tail)}, func(m *blixardv1.StreamVMLogsResponse) error {
 		if err := begin(); err != nil { // a server has answered
 			return err
 		}

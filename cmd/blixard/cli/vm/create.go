@@ -9,7 +9,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -51,12 +50,12 @@ func (c *createCmd) Run(s *session.Session) error {
 
 // create creates the VM of a draft whose files are in the cluster.
 func create(s *session.Session, requestID string, d *draft.VM, validateOnly bool) (*blixardv1.VM, error) {
-	spec, err := d.PublicSpec()
-	if err != nil {
+	if err := d.Validate(); err != nil {
 		return nil, err
 	}
-	return s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
-		RequestId: requestID, Name: d.Name, Labels: d.Spec.Labels, Spec: spec, TakeOver: d.TakeOver, ValidateOnly: validateOnly})
+	vm, err := s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
+		RequestId: requestID, Name: d.Name, Labels: d.Labels, Spec: d.Spec, TakeOver: d.TakeOver, ValidateOnly: validateOnly})
+	return vm, d.LocateRefusal(err)
 }
 
 func (c *createCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
@@ -126,7 +125,8 @@ func (c *createCmd) draftFromFlags() (*draft.VM, error) {
 	if c.Name == "" {
 		return nil, failure.Usagef("a VM needs a name, or -f FILE")
 	}
-	d := &draft.VM{Name: c.Name, Spec: &logv1.VMSpec{}, TakeOver: draft.ParseTakeOver(c.TakeOver, c.Name)}
+	d := draft.New(c.Name)
+	d.TakeOver = draft.ParseTakeOver(c.TakeOver, c.Name)
 	if err := c.SpecFlags.applyFlags(d, "--restart", c.Restart); err != nil {
 		return nil, err
 	}

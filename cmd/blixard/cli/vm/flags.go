@@ -10,10 +10,12 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // SpecFlags are the flags that describe a VM. A missing flag leaves its field unset, or unchanged in
@@ -28,16 +30,16 @@ type SpecFlags struct {
 	Kernel     string            `placeholder:"WHAT" help:"Kernel: a file, sha256:DIGEST or an image name." predictor:"image"`
 	Initrd     string            `placeholder:"WHAT" help:"Initial ramdisk: a file, sha256:DIGEST or an image name." predictor:"image"`
 	Cmdline    *string           `placeholder:"TEXT" help:"Additional kernel arguments."`
-	Disk       []string          `sep:"none" placeholder:"name=N,source=WHAT,size=MIB" help:"Disk of the VM: name=N[,source=IMAGE][,size=MIB][,ro]. Repeatable."`
+	Disk       []string          `sep:"none" placeholder:"name=N,size=SIZE" help:"Disk of the VM: name=N[,source=IMAGE][,size=SIZE][,ro]. Repeatable."`
 	Network    []string          `sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network to attach, or user for the hypervisor's NAT. Repeatable."`
 	Port       []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Forward a host port to a guest port. Repeatable."`
 	Volume     []string          `sep:"none" placeholder:"NAME[:ro]" help:"Volume to attach as a disk. Repeatable."`
 	Device     []string          `placeholder:"KIND[=COUNT]" help:"PCI devices of the host to pass through; none removes them. Repeatable."`
-	Share      []string          `sep:"none" placeholder:"TAG=/FOLDER[:ro]" help:"Host directory to share with the guest (mount -t virtiofs TAG DIR); none removes all. Repeatable."`
+	Share      []string          `sep:"none" placeholder:"TAG=/DIR[:ro]" help:"Host directory to share with the guest (mount -t virtiofs TAG DIR); none removes all. Repeatable."`
 	Process    bool              `help:"Run a program without isolation instead of a VM."`
 	Env        map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Environment variable for --process or --image. Repeatable."`
 	Vcpus      *uint32           `placeholder:"N" help:"Number of vCPUs (default 1)."`
-	Memory     *uint64           `placeholder:"MIB" help:"Memory in MiB (default 512)."`
+	Memory     *specfile.Size    `placeholder:"SIZE" help:"Memory, such as 2GiB (default 512MiB)."`
 	OnHostLoss string            `placeholder:"WHAT" help:"If the host is lost: replace (restart elsewhere) or wait for the host (default with disks)."`
 	OnUpdate   string            `placeholder:"WHAT" help:"When an update takes effect: next-start or restart (default next-start)."`
 	Prebuild   *uint32           `placeholder:"N" help:"Number of additional hosts that keep the Nix build ready (default 0)."`
@@ -46,11 +48,11 @@ type SpecFlags struct {
 	Lease      *time.Duration    `placeholder:"TIME" help:"Lease duration for this VM (default: the cluster's)."`
 	StopGrace  *time.Duration    `placeholder:"TIME" help:"Time to shut down before the VM is killed (default 20s)."`
 	Priority   *int32            `placeholder:"N" help:"Priority from -1000 to 1000. VMs with a higher one are placed first (default 0)."`
-	Set        []string          `sep:"none" placeholder:"KEY=VALUE" help:"Any field of a spec file, such as health.interval_ms=500. An empty value removes it. Repeatable."`
+	Set        []string          `sep:"none" placeholder:"KEY=VALUE" help:"Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable."`
 }
 
 // applyDevices sets the devices of a spec from --device: gpu, gpu=2, or none.
-func (c *SpecFlags) applyDevices(s *logv1.VMSpec) error {
+func (c *SpecFlags) applyDevices(s *blixardv1.VMSpec) error {
 	if len(c.Device) == 0 {
 		return nil
 	}
@@ -60,7 +62,7 @@ func (c *SpecFlags) applyDevices(s *logv1.VMSpec) error {
 	}
 	for _, text := range c.Device {
 		kind, count, counted := strings.Cut(text, "=")
-		d := &logv1.DeviceRequest{Kind: kind}
+		d := &blixardv1.DeviceRequest{Kind: kind}
 		if counted {
 			n, err := strconv.ParseUint(count, 10, 32)
 			if err != nil || n == 0 {
@@ -74,7 +76,7 @@ func (c *SpecFlags) applyDevices(s *logv1.VMSpec) error {
 }
 
 // applyShares sets the shares of a spec from --share: TAG=/DIR, TAG=/DIR:ro, or none.
-func (c *SpecFlags) applyShares(s *logv1.VMSpec) error {
+func (c *SpecFlags) applyShares(s *blixardv1.VMSpec) error {
 	if len(c.Share) == 0 {
 		return nil
 	}
@@ -83,24 +85,24 @@ func (c *SpecFlags) applyShares(s *logv1.VMSpec) error {
 		return nil
 	}
 	for _, text := range c.Share {
-		tag, folder, ok := strings.Cut(text, "=")
-		folder, readOnly := strings.CutSuffix(folder, ":ro")
-		if !ok || tag == "" || !strings.HasPrefix(folder, "/") {
+		tag, dir, ok := strings.Cut(text, "=")
+		dir, readOnly := strings.CutSuffix(dir, ":ro")
+		if !ok || tag == "" || !strings.HasPrefix(dir, "/") {
 			return failure.Usagef("--share %s: want TAG=/DIRECTORY or TAG=/DIRECTORY:ro, with a directory of the host", text)
 		}
-		s.Shares = append(s.Shares, &logv1.Share{Tag: tag, Source: folder, ReadOnly: readOnly})
+		s.Shares = append(s.Shares, &blixardv1.Share{Tag: tag, Source: dir, ReadOnly: readOnly})
 	}
 	return nil
 }
 
 // applyVolumes adds the volumes of --volume to those that a spec already has.
-func (c *SpecFlags) applyVolumes(s *logv1.VMSpec) error {
+func (c *SpecFlags) applyVolumes(s *blixardv1.VMSpec) error {
 	for _, text := range c.Volume {
-		m, err := draft.ParseMount(text)
+		m, err := specfile.ParseMount(text)
 		if err != nil {
 			return failure.Usagef("--volume %s: %v", text, err)
 		}
-		i := slices.IndexFunc(s.Volumes, func(o *logv1.VolumeMount) bool { return o.Volume == m.Volume })
+		i := slices.IndexFunc(s.Volumes, func(o *blixardv1.VolumeMount) bool { return o.Volume == m.Volume })
 		if i >= 0 {
 			s.Volumes[i].ReadOnly = m.ReadOnly
 			continue
@@ -114,21 +116,17 @@ func (c *SpecFlags) applyVolumes(s *logv1.VMSpec) error {
 func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err error) {
 	s := d.Spec
 	draft.SetIfGiven(&s.Vcpus, c.Vcpus)
-	draft.SetIfGiven(&s.MemoryMib, c.Memory)
+	draft.SetIfGiven(&s.MemoryBytes, (*uint64)(c.Memory))
 	draft.SetIfGiven(&s.Priority, c.Priority)
 	draft.SetIfGiven(&s.Warm, c.Warm)
 	draft.SetIfGiven(&s.Prebuild, c.Prebuild)
-	s.Labels = mergeMaps(s.Labels, c.Label)
+	d.Labels = mergeMaps(d.Labels, c.Label)
 	s.Require = mergeMaps(s.Require, c.Require)
 	if c.Lease != nil {
-		if s.LeaseMs, err = toMilliseconds("--lease", *c.Lease); err != nil {
-			return err
-		}
+		s.Lease = durationpb.New(*c.Lease)
 	}
 	if c.StopGrace != nil {
-		if s.StopGraceMs, err = toMilliseconds("--stop-grace", *c.StopGrace); err != nil {
-			return err
-		}
+		s.StopGrace = durationpb.New(*c.StopGrace)
 	}
 	if err := c.applyNetworks(s); err != nil {
 		return err
@@ -153,7 +151,7 @@ func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err erro
 	if err := draft.EnumFlag(&s.Machine, "--machine", c.Machine); err != nil {
 		return err
 	}
-	if err := draft.EnumFlag(&s.Restart, policyFlag, policy); err != nil {
+	if err := draft.EnumFlag(&s.RestartPolicy, policyFlag, policy); err != nil {
 		return err
 	}
 	if err := draft.EnumFlag(&s.OnUpdate, "--on-update", c.OnUpdate); err != nil {
@@ -163,8 +161,8 @@ func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err erro
 }
 
 // healthFlag parses --health, and keeps the timing fields of old.
-func healthFlag(text string, old *logv1.Health) (*logv1.Health, error) {
-	h := &logv1.Health{}
+func healthFlag(text string, old *blixardv1.Health) (*blixardv1.Health, error) {
+	h := &blixardv1.Health{}
 	if old != nil {
 		h = proto.CloneOf(old)
 	}
@@ -180,13 +178,13 @@ func healthFlag(text string, old *logv1.Health) (*logv1.Health, error) {
 	}
 	switch {
 	case text == "process":
-		h.Probe = &logv1.Health_Process{Process: &logv1.ProcessProbe{}}
+		h.Probe = &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}
 	case text == "agent":
-		h.Probe = &logv1.Health_Agent{Agent: &logv1.AgentProbe{}}
+		h.Probe = &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}
 	case u.Scheme == "tcp" && u.Path == "":
-		h.Probe = &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: u.Hostname(), Port: uint32(port)}}
+		h.Probe = &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: u.Hostname(), Port: uint32(port)}}
 	case u.Scheme == "http":
-		h.Probe = &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: u.Hostname(), Port: uint32(port), Path: u.RequestURI()}}
+		h.Probe = &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: u.Hostname(), Port: uint32(port), Path: u.RequestURI()}}
 	default:
 		return nil, failure.Usagef("--health %s: want agent, tcp://HOST:PORT, http://HOST:PORT/PATH or process", text)
 	}
@@ -207,21 +205,21 @@ func mergeMaps(old, more map[string]string) map[string]string {
 
 // applySource applies the flags that select what a VM boots.
 func (c *SpecFlags) applySource(d *draft.VM, argv []string) error {
-	image := c.Kernel != "" || c.Initrd != "" || c.Cmdline != nil || len(c.Disk) > 0
+	boot := c.Kernel != "" || c.Initrd != "" || c.Cmdline != nil || len(c.Disk) > 0
 	switch {
-	case c.Image != "" && (image || c.Process || c.Flake != ""):
+	case c.Image != "" && (boot || c.Process || c.Flake != ""):
 		return failure.Usagef("--image cannot be combined with --kernel, --initrd, --cmdline, --disk, --flake or --process")
 	case c.Image != "":
-		i := cmp.Or(d.Spec.GetContainer(), &logv1.ContainerImage{}) // an update keeps the other fields
+		i := cmp.Or(d.Spec.GetImage(), &blixardv1.ContainerImage{}) // an update keeps the other fields
 		i.Reference, i.Env = c.Image, mergeMaps(i.Env, c.Env)
 		if len(argv) > 0 {
 			i.Args = argv
 		}
-		d.Spec.Source = &logv1.VMSpec_Container{Container: i}
+		d.Spec.Source = &blixardv1.VMSpec_Image{Image: i}
 		return nil
-	case c.Flake != "" && (image || c.Process):
+	case c.Flake != "" && (boot || c.Process):
 		return failure.Usagef("--flake cannot be combined with --kernel, --initrd, --cmdline, --disk or --process")
-	case c.Process && image:
+	case c.Process && boot:
 		return failure.Usagef("--process cannot be combined with --kernel, --initrd, --cmdline or --disk")
 	case c.Process && len(argv) == 0:
 		return failure.Usagef("--process needs a program after --: --process -- /bin/sleep 1000")
@@ -230,39 +228,37 @@ func (c *SpecFlags) applySource(d *draft.VM, argv []string) error {
 	case !c.Process && len(c.Env) > 0:
 		return failure.Usagef("--env is for --image and --process only")
 	case c.Process:
-		d.Spec.Source = &logv1.VMSpec_Process{Process: &logv1.Process{Argv: argv, Env: c.Env}}
+		d.Spec.Source = &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: argv, Env: c.Env}}
 	case c.Flake != "":
 		if d.Spec.GetFlake().GetConfig() != nil { // earlier flags have only repeated the old flake
-			d.Spec.Vcpus, d.Spec.MemoryMib, d.Spec.Hypervisor = 0, 0, 0
+			d.Spec.Vcpus, d.Spec.MemoryBytes, d.Spec.Hypervisor = 0, 0, 0
 			sizes := SpecFlags{Vcpus: c.Vcpus, Memory: c.Memory, Hypervisor: c.Hypervisor}
 			if err := sizes.applyFlags(d, "", ""); err != nil {
 				return err
 			}
 		}
-		d.HasNewFlake = true
 		return d.SetFlake("--flake", c.Flake)
-	case image:
+	case boot:
 		return c.applyBootImage(d)
 	}
 	return nil
 }
 
 func (c *SpecFlags) applyBootImage(d *draft.VM) error {
-	i := d.Spec.GetImage()
+	i := d.Spec.GetBoot()
 	if i == nil {
 		if c.Kernel == "" {
 			return failure.Usagef("--initrd, --cmdline and --disk need --kernel")
 		}
-		i = &logv1.Image{}
-		d.Spec.Source = &logv1.VMSpec_Image{Image: i}
+		i = &blixardv1.BootImage{}
+		d.Spec.Source = &blixardv1.VMSpec_Boot{Boot: i}
 	}
 	draft.SetIfGiven(&i.Cmdline, c.Cmdline)
 	if c.Kernel != "" {
-		i.Kernel = d.ReferArtifact("--kernel", c.Kernel, "")
-		d.Refs[len(d.Refs)-1].Kernel = true
+		i.Kernel = d.Refer("--kernel", c.Kernel, draft.Kernel)
 	}
 	if c.Initrd != "" {
-		i.Initrd = d.ReferArtifact("--initrd", c.Initrd, "")
+		i.Initrd = d.Refer("--initrd", c.Initrd, draft.Initrd)
 	}
 	for _, text := range c.Disk {
 		disk, err := parseDisk(d, text)
@@ -276,36 +272,38 @@ func (c *SpecFlags) applyBootImage(d *draft.VM) error {
 
 // applyNetworks applies --network and --port. Ports belong to the user interface, which is added if
 // it is missing.
-func (c *SpecFlags) applyNetworks(s *logv1.VMSpec) error {
+func (c *SpecFlags) applyNetworks(s *blixardv1.VMSpec) error {
 	if len(c.Network) == 0 && len(c.Port) == 0 {
 		return nil
 	}
 	if len(c.Network) > 0 {
-		s.Networks = nil
+		s.Interfaces = nil
 	}
 	for _, text := range c.Network {
 		name, address, _ := strings.Cut(text, ",")
-		n := &logv1.Interface{Kind: &logv1.Interface_Network{Network: name}, Address: address}
+		n := &blixardv1.Interface{Kind: &blixardv1.Interface_Network{Network: name}, Address: address}
 		if name == userNetwork {
-			n.Kind = &logv1.Interface_User{User: &logv1.UserInterface{}}
+			n.Kind = &blixardv1.Interface_User{User: &blixardv1.UserInterface{}}
 		}
-		s.Networks = append(s.Networks, n)
+		s.Interfaces = append(s.Interfaces, n)
 	}
 	if len(c.Port) == 0 {
 		return nil
 	}
-	i := slices.IndexFunc(s.Networks, func(n *logv1.Interface) bool { return n.GetUser() != nil })
+	i := slices.IndexFunc(s.Interfaces, func(n *blixardv1.Interface) bool {
+		return n.GetUser() != nil && (s.GetNixos() == nil || len(n.Ports) > 0) // a NixOS VM has a separate interface for ports
+	})
 	if i < 0 {
-		i = len(s.Networks)
-		s.Networks = append(s.Networks, &logv1.Interface{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}})
+		i = len(s.Interfaces)
+		s.Interfaces = append(s.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_User{User: &blixardv1.UserInterface{}}})
 	}
-	s.Networks[i].Ports = nil
+	s.Interfaces[i].Ports = nil
 	for _, text := range c.Port {
-		p, err := draft.ParsePort(text)
+		p, err := specfile.ParsePort(text)
 		if err != nil {
 			return failure.Usagef("-p %s: %v", text, err)
 		}
-		s.Networks[i].Ports = append(s.Networks[i].Ports, p)
+		s.Interfaces[i].Ports = append(s.Interfaces[i].Ports, p)
 	}
 	return nil
 }
@@ -313,9 +311,9 @@ func (c *SpecFlags) applyNetworks(s *logv1.VMSpec) error {
 // userNetwork is the value of --network that selects the hypervisor's NAT.
 const userNetwork = "user"
 
-// parseDisk parses name=N[,source=WHAT][,size=MIB][,ro].
-func parseDisk(d *draft.VM, text string) (*logv1.Disk, error) {
-	disk := &logv1.Disk{}
+// parseDisk parses name=N[,source=WHAT][,size=SIZE][,ro].
+func parseDisk(d *draft.VM, text string) (*blixardv1.Disk, error) {
+	disk := &blixardv1.Disk{}
 	for part := range strings.SplitSeq(text, ",") {
 		key, value, given := strings.Cut(part, "=")
 		switch {
@@ -324,27 +322,16 @@ func parseDisk(d *draft.VM, text string) (*logv1.Disk, error) {
 		case key == "name" && given:
 			disk.Name = value
 		case key == "source" && given:
-			disk.Source = d.ReferArtifact("--disk source", value, "")
-			d.Refs[len(d.Refs)-1].Disk = true
+			disk.Source = d.Refer("--disk source", value, draft.DiskSource)
 		case key == "size" && given:
-			n, err := strconv.ParseUint(value, 10, 64)
-			if err != nil {
-				return nil, failure.Usagef("--disk %s: size=%s is not a number of MiB", text, value)
+			if err := (*specfile.Size)(&disk.SizeBytes).UnmarshalText([]byte(value)); err != nil {
+				return nil, failure.Usagef("--disk %s: %v", text, err)
 			}
-			disk.SizeMib = n
 		default:
-			return nil, failure.Usagef("--disk %s: %q is not one of name=N, source=IMAGE, size=MIB, ro", text, part)
+			return nil, failure.Usagef("--disk %s: %q is not one of name=N, source=IMAGE, size=SIZE, ro", text, part)
 		}
 	}
 	return disk, nil
-}
-
-func toMilliseconds(flag string, d time.Duration) (uint32, error) {
-	ms := d.Milliseconds()
-	if d < 0 || ms > 1<<32-1 || d != time.Duration(ms)*time.Millisecond {
-		return 0, failure.Usagef("%s %s: want whole milliseconds, from 1ms to 1193h", flag, d)
-	}
-	return uint32(ms), nil
 }
 
 // setFields applies the --set flags in their order. Their keys are the fields of a spec file, joined with dots.
@@ -354,7 +341,7 @@ func (c *SpecFlags) setFields(d *draft.VM) error {
 		if !ok {
 			return failure.Usagef("--set %s: want KEY=VALUE", flag)
 		}
-		if err := d.SetField(key, value); err != nil {
+		if err := d.Set("--set", key, value); err != nil {
 			return err
 		}
 	}

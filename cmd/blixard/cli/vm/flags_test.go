@@ -6,11 +6,12 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
 func TestDeviceFlagSetsRequests(t *testing.T) {
-	s := &logv1.VMSpec{}
+	s := &blixardv1.VMSpec{}
 	if err := (&SpecFlags{Device: []string{"gpu=2", "nic"}}).applyDevices(s); err != nil || len(s.Devices) != 2 || s.Devices[0].Count != 2 || s.Devices[1].Kind != "nic" {
 		t.Fatal(s, err)
 	}
@@ -26,7 +27,7 @@ func TestDeviceFlagSetsRequests(t *testing.T) {
 }
 
 func TestShareFlagSetsShares(t *testing.T) {
-	s := &logv1.VMSpec{}
+	s := &blixardv1.VMSpec{}
 	if err := (&SpecFlags{Share: []string{"www=/srv/www", "src=/srv/a=b:ro"}}).applyShares(s); err != nil || len(s.Shares) != 2 ||
 		s.Shares[0].Tag != "www" || s.Shares[0].Source != "/srv/www" || s.Shares[0].ReadOnly ||
 		s.Shares[1].Source != "/srv/a=b" || !s.Shares[1].ReadOnly {
@@ -43,7 +44,7 @@ func TestShareFlagSetsShares(t *testing.T) {
 	if err := (&SpecFlags{Share: []string{"none"}}).applyShares(s); err != nil || s.Shares != nil {
 		t.Error(s.Shares, err)
 	}
-	d, err := draft.ReadSpecs("-", strings.NewReader("name: web\nimage: {kernel: sha256:"+strings.Repeat("a", 64)+"}\nshares:\n  - {tag: www, source: /srv/www, read_only: true}\n"))
+	d, err := draft.ReadSpecs("-", strings.NewReader("name: web\nboot: {kernel: sha256:"+strings.Repeat("a", 64)+"}\nshares:\n  - {tag: www, source: /srv/www, read_only: true}\n"))
 	if err != nil || len(d[0].Spec.Shares) != 1 || !d[0].Spec.Shares[0].ReadOnly {
 		t.Error(d, err)
 	}
@@ -57,9 +58,31 @@ func TestShareFlagSetsShares(t *testing.T) {
 }
 
 func TestPortFlagAddsUserInterface(t *testing.T) {
-	spec := &logv1.VMSpec{}
+	spec := &blixardv1.VMSpec{}
 	flags := SpecFlags{Network: []string{"lan,10.1.0.5"}, Port: []string{"8080:80"}}
-	if err := flags.applyNetworks(spec); err != nil || len(spec.Networks) != 2 || spec.Networks[0].Address != "10.1.0.5" || spec.Networks[1].GetUser() == nil || spec.Networks[1].Ports[0].HostPort != 8080 {
-		t.Error(err, spec.Networks)
+	if err := flags.applyNetworks(spec); err != nil || len(spec.Interfaces) != 2 || spec.Interfaces[0].Address != "10.1.0.5" || spec.Interfaces[1].GetUser() == nil || spec.Interfaces[1].Ports[0].HostPort != 8080 {
+		t.Error(err, spec.Interfaces)
+	}
+}
+
+func TestPortFlagKeepsInterfacesOfNixOS(t *testing.T) {
+	d, err := draft.ReadSpecs("-", strings.NewReader("{name: a, hypervisor: qemu, nixos: {}, interfaces: [{user: {}, mac: '02:00:00:00:00:01'}]}"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 2 { // the second flag replaces the ports of the first
+		if err := (&SpecFlags{Port: []string{"8080:80"}}).applyNetworks(d[0].Spec); err != nil || d[0].Validate() != nil || len(d[0].Spec.Interfaces) != 2 {
+			t.Error(err, d[0].Validate(), d[0].Spec)
+		}
+	}
+}
+
+func TestSetFlagIsAppliedLast(t *testing.T) {
+	d, err := parseArgs(t, "create", "web", "--set", "memory=2GiB", "--memory", "1GiB", "--image", "nginx").Create.draftFromFlags()
+	if err != nil || d.Spec.MemoryBytes != 2<<30 {
+		t.Error(d, err)
+	}
+	if _, err := parseArgs(t, "create", "web", "--set", "vcpus").Create.draftFromFlags(); err == nil || !strings.Contains(err.Error(), "want KEY=VALUE") {
+		t.Error(err)
 	}
 }

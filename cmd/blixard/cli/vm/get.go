@@ -1,10 +1,7 @@
 package vm
 
 import (
-	"fmt"
-
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
-	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -34,13 +31,9 @@ func (c *getCmd) Run(s *session.Session) error {
 
 // printSpecFile prints a VM as a file for 'vm create -f' and 'vm update -f'.
 func printSpecFile(s *session.Session, vm *blixardv1.VM) error {
-	d, err := draft.Of(vm)
-	if err != nil {
-		return err
-	}
-	b, err := output.Marshal(output.FormatYAML, d.Spec)
+	file, err := draft.Of(vm).Marshal()
 	if err == nil {
-		_, err = fmt.Fprintf(s.Out, "name: %s\n%s", d.Name, b)
+		_, err = s.Out.Write(file)
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // LogsCmd is 'blixard logs'.
@@ -75,14 +76,14 @@ func writeLogChunk(w io.Writer, req *blixardv1.StreamVMLogsRequest, m *blixardv1
 }
 
 type consoleLogCmd struct {
-	Name   string `arg:"" help:"Name of the VM." predictor:"vm"`
-	Follow bool   `short:"f" help:"Show new output as it arrives."`
-	Tail   uint64 `placeholder:"BYTES" help:"Number of bytes to show from the end."`
-	Build  bool   `help:"Show the log of the newest build."`
+	Name   string         `arg:"" help:"Name of the VM." predictor:"vm"`
+	Follow bool           `short:"f" help:"Show new output as it arrives."`
+	Tail   specfile.Bytes `placeholder:"SIZE" help:"Amount to show from the end, such as 4KiB (default: all)."`
+	Build  bool           `help:"Show the log of the newest build."`
 }
 
 func (c *consoleLogCmd) Run(s *session.Session) error {
-	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Follow: c.Follow, TailBytes: c.Tail, Build: c.Build}
+	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Follow: c.Follow, TailBytes: uint64(c.Tail), Build: c.Build}
 	if c.Follow {
 		return followLogs(s.CommandContext(), s, req)
 	}

@@ -5,14 +5,15 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 type resizeCmd struct {
-	Name         string  `arg:"" help:"Name of the VM." predictor:"vm"`
-	Memory       *uint64 `placeholder:"MIB" help:"Memory in MiB. Takes effect at once up to the amount at the last start."`
-	Cpus         *uint32 `aliases:"vcpus" placeholder:"N" help:"Number of vCPUs. Takes effect at the next start."`
-	Restart      bool    `help:"Restart the VM now."`
-	ValidateOnly bool    `help:"Validate the request without changing anything."`
+	Name         string         `arg:"" help:"Name of the VM." predictor:"vm"`
+	Memory       *specfile.Size `placeholder:"SIZE" help:"Memory, such as 2GiB. Takes effect at once up to the amount at the last start."`
+	Cpus         *uint32        `aliases:"vcpus" placeholder:"N" help:"Number of vCPUs. Takes effect at the next start."`
+	Restart      bool           `help:"Restart the VM now."`
+	ValidateOnly bool           `help:"Validate the request without changing anything."`
 }
 
 // Run updates the memory and vCPUs of a VM, and waits for the part of the change that needs no
@@ -25,11 +26,8 @@ func (c *resizeCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	d, err := draft.Of(vm)
-	if err != nil {
-		return err
-	}
-	draft.SetIfGiven(&d.Spec.MemoryMib, c.Memory)
+	d := draft.Of(vm)
+	draft.SetIfGiven(&d.Spec.MemoryBytes, (*uint64)(c.Memory))
 	draft.SetIfGiven(&d.Spec.Vcpus, c.Cpus)
 	resize := func(id, _ string) (*blixardv1.VM, error) { return update(s, id, d, c.ValidateOnly, c.Restart) }
 	if c.ValidateOnly {

@@ -9,9 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/signal"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -23,8 +21,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // RunCmd is 'blixard run'.
@@ -38,9 +36,9 @@ type RunCmd struct {
 	Entrypoint *string           `placeholder:"PROGRAM" help:"Program that replaces the entry point and the command of the image."`
 	Publish    []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Forward a port of the host to the VM. Repeatable."`
 	Volume     []string          `short:"v" sep:"none" placeholder:"NAME:/PATH[:ro]" help:"Mount a volume, which is created if necessary. Repeatable."`
-	Memory     sizeFlag          `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2g (default 512m)."`
+	Memory     specfile.Size     `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2g (default 512m)."`
 	Cpus       float64           `placeholder:"N" help:"Number of vCPUs, rounded up (default 1)."`
-	Size       sizeFlag          `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
+	Size       specfile.Size     `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
 	Pull       string            `enum:"missing,always,never" default:"missing" placeholder:"WHEN" help:"When to pull the image: missing, always or never (default missing)."`
 	Restart    string            `enum:"no,never,on-failure,always,unless-stopped" default:"no" placeholder:"POLICY" help:"Restart the program after its end: no, on-failure or always (default no)."`
 	Network    []string          `sep:"none" default:"user" placeholder:"NAME" help:"Network to attach: its name, none, or user for NAT (default user). Repeatable." predictor:"network"`
@@ -76,7 +74,7 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 		return err
 	}
 	policy := blixardv1.PullPolicy(blixardv1.PullPolicy_value["PULL_POLICY_"+strings.ToUpper(c.Pull)])
-	if _, err := draft.PullImage(s, d.Spec.GetContainer().Reference, policy); err != nil {
+	if _, err := draft.PullImage(s, d.Spec.GetImage().Reference, policy); err != nil {
 		return err
 	}
 	vm, err := c.createVM(s, d)
@@ -111,10 +109,12 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 	case !(c.Cpus >= 0 && c.Cpus <= 256):
 		return nil, failure.Usagef("--cpus %v: want 1 to 256", c.Cpus)
 	}
-	d := &draft.VM{Name: cmp.Or(c.Name, randomName()), Spec: &logv1.VMSpec{
-		Source: &logv1.VMSpec_Container{Container: image}, DeleteAfterEnd: c.Rm, MemoryMib: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
-	}}
-	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Port: c.Publish, Label: c.Label, Require: c.Require, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace}
+	d := draft.New(cmp.Or(c.Name, randomName()))
+	d.Spec = &blixardv1.VMSpec{
+		Source: &blixardv1.VMSpec_Image{Image: image}, DeleteAfterEnd: c.Rm, MemoryBytes: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
+	}
+	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Port: c.Publish, Label: c.Label, Require: c.Require,
+		OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace}
 	if !offline {
 		flags.Network = c.Network
 	}
@@ -132,13 +132,13 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 		mount.Disk = fmt.Sprintf("mount-%d", i) // the name of a volume may be too long for a serial
 		d.Spec.Volumes = append(d.Spec.Volumes, mount)
 	}
-	_, err = d.PublicSpec()
-	return d, err
+	return d, d.Validate()
 }
 
-func (c *RunCmd) containerImage() (image *logv1.ContainerImage, err error) {
+func (c *RunCmd) containerImage() (image *blixardv1.ContainerImage, err error) {
 	// In the background, only a terminal keeps the input of a program open.
-	image = &logv1.ContainerImage{WorkingDir: c.Workdir, User: c.User, SizeMib: uint64(c.Size), Terminal: c.TTY || c.Detach && c.Interactive, AwaitClient: !c.Detach}
+	image = &blixardv1.ContainerImage{WorkingDir: c.Workdir, User: c.User, SizeBytes: uint64(c.Size),
+		Terminal: c.TTY || c.Detach && c.Interactive, AwaitClient: !c.Detach}
 	image.Reference, image.Args = splitCommand(c.Words)
 	switch {
 	case c.Entrypoint == nil:
@@ -154,7 +154,7 @@ func (c *RunCmd) containerImage() (image *logv1.ContainerImage, err error) {
 }
 
 // parseVolumeFlag parses NAME:/PATH[:ro].
-func parseVolumeFlag(text string) (*logv1.VolumeMount, error) {
+func parseVolumeFlag(text string) (*blixardv1.VolumeMount, error) {
 	name, rest, _ := strings.Cut(text, ":")
 	path, mode, _ := strings.Cut(rest, ":")
 	switch {
@@ -164,7 +164,7 @@ func parseVolumeFlag(text string) (*logv1.VolumeMount, error) {
 		return nil, &failure.Failure{What: "--volume " + text + ": local directories can't be mounted", Why: "the VM may run on another machine",
 			Next: "use the name of a volume, and copy the files with 'blixard cp'"}
 	}
-	return &logv1.VolumeMount{Volume: name, MountPoint: path, ReadOnly: mode == "ro"}, nil
+	return &blixardv1.VolumeMount{Volume: name, MountPoint: path, ReadOnly: mode == "ro"}, nil
 }
 
 // newVolumeBytes is small, because a host reserves the whole size of a volume.
@@ -312,21 +312,6 @@ func finishVM(ctx context.Context, s *session.Session, vm *blixardv1.VM, stop bo
 		condition = session.VMDeleted
 	}
 	_, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: condition})
-	return err
-}
-
-// sizeFlag is a number of MiB, written as 512, 512m, 1.5g or 2GiB.
-type sizeFlag uint64
-
-var sizePattern = regexp.MustCompile(`^(\d{1,8}(?:\.\d+)?)(?:([kmgt])(?:i?b)?)?$`)
-
-func (s *sizeFlag) UnmarshalText(text []byte) error {
-	m := sizePattern.FindStringSubmatch(strings.ToLower(string(text)))
-	if m == nil {
-		return fmt.Errorf("%q is not a size such as 512m or 2g", text)
-	}
-	n, err := strconv.ParseFloat(m[1], 64)
-	*s = sizeFlag(math.Ceil(n * map[string]float64{"k": 1.0 / 1024, "": 1, "m": 1, "g": 1 << 10, "t": 1 << 20}[m[2]]))
 	return err
 }
 

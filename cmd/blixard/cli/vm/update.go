@@ -12,7 +12,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -83,10 +82,7 @@ func draftNames(drafts []*draft.VM) string {
 
 // draftFromFlags returns the current spec of a VM with the flags applied.
 func (c *updateCmd) draftFromFlags(vm *blixardv1.VM) (*draft.VM, error) {
-	d, err := draft.Of(vm)
-	if err != nil {
-		return nil, err
-	}
+	d := draft.Of(vm)
 	if err := c.SpecFlags.applyFlags(d, "--restart-policy", c.RestartPolicy); err != nil {
 		return nil, err
 	}
@@ -95,9 +91,9 @@ func (c *updateCmd) draftFromFlags(vm *blixardv1.VM) (*draft.VM, error) {
 	}
 	if len(c.Disk)+len(c.Volume)+len(c.Share) > 0 && c.OnHostLoss == "" {
 		// Reset the policy to its default: the old one could lose the data of the new disk or share.
-		d.Spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+		d.Spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	}
-	err = c.SpecFlags.applySource(d, c.Argv)
+	err := c.SpecFlags.applySource(d, c.Argv)
 	if err != nil && len(c.Argv) > 0 && c.Restart && !c.Process {
 		return nil, failure.Usagef("unexpected argument %s; --restart restarts now, and --restart-policy sets the policy", c.Argv[0])
 	}
@@ -124,7 +120,7 @@ func updateAll(s *session.Session, drafts []*draft.VM, c *updateCmd) error {
 
 // update replaces the spec and the labels of a VM with those of a draft.
 func update(s *session.Session, requestID string, d *draft.VM, validateOnly, restart bool) (*blixardv1.VM, error) {
-	spec, err := d.PublicSpec()
+	err := d.Validate()
 	if err == nil && d.Existing == nil {
 		d.Existing, err = s.GetVM(d.Name)
 	}
@@ -133,15 +129,15 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 	}
 	r, err := s.API.VM.UpdateVM(s.Context(), &blixardv1.UpdateVMRequest{
 		RequestId: requestID, Name: d.Name, Uid: d.Existing.GetUid(), Revision: d.Existing.GetRevision(),
-		Spec: spec, Labels: d.Spec.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart})
+		Spec: d.Spec, Labels: d.Labels, UpdateMask: []string{"spec", "labels"}, ValidateOnly: validateOnly, Restart: restart})
 	removed := maps.Clone(d.Existing.GetLabels())
-	for key := range d.Spec.Labels {
+	for key := range d.Labels {
 		delete(removed, key)
 	}
 	if err == nil && len(removed) > 0 {
 		fmt.Fprintf(s.Err, "The update removes these labels of %s: %s\n", d.Name, output.Labels(removed))
 	}
-	return r, err
+	return r, d.LocateRefusal(err)
 }
 
 // upToDate returns the conditions to wait for after a change of a spec. The host must have built the
@@ -183,9 +179,9 @@ func (c *buildCmd) Run(s *session.Session) error {
 }
 
 // detachVolumes removes the volumes of --detach from a spec.
-func (c *updateCmd) detachVolumes(s *logv1.VMSpec) error {
+func (c *updateCmd) detachVolumes(s *blixardv1.VMSpec) error {
 	for _, name := range c.Detach {
-		i := slices.IndexFunc(s.Volumes, func(o *logv1.VolumeMount) bool { return o.Volume == name })
+		i := slices.IndexFunc(s.Volumes, func(o *blixardv1.VolumeMount) bool { return o.Volume == name })
 		if i < 0 {
 			return failure.Usagef("--detach %s: the VM has no such volume", name)
 		}

@@ -2,17 +2,18 @@ package vm
 
 import (
 	"errors"
+	"maps"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/alecthomas/kong"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/resource"
 )
 
 // parseArgs parses a command line with kong.
@@ -47,10 +48,10 @@ func TestFlakeFlagPacksLocalPaths(t *testing.T) {
 		}
 		f := d.Spec.GetFlake()
 		path := ""
-		if len(d.Refs) == 1 && d.Refs[0].Folder && d.Refs[0].Target == f.GetPacked() {
-			path = d.Refs[0].Text
+		if len(d.References) == 1 && d.References[0].Field.Name() == "packed" && d.References[0].Target == f.GetPacked() {
+			path = d.References[0].Text
 		}
-		if f.GetRef() != want.ref || path != want.path || f.GetAttribute() != want.attribute || d.Spec.MemoryMib != 1024 {
+		if f.GetRef() != want.ref || path != want.path || f.GetAttribute() != want.attribute || d.Spec.MemoryBytes != 1<<30 {
 			t.Errorf("%s: %v, packed %q", text, f, path)
 		}
 	}
@@ -67,39 +68,43 @@ func TestFlakeFlagPacksLocalPaths(t *testing.T) {
 }
 
 func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
-	vm := &logv1.VM{Name: "web", Tags: &logv1.Tags{Labels: map[string]string{"a": "1"}}, Spec: &logv1.VMSpec{
-		Vcpus: 2, MemoryMib: 512, Priority: 5, Prebuild: 2, Labels: map[string]string{"a": "1"}, StopGraceMs: 1000,
-		Restart: logv1.RestartPolicy_RESTART_POLICY_ALWAYS, OnHostLoss: logv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
-		Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: &logv1.Artifact{Digest: "k"}, Cmdline: "quiet"}},
+	vm := &blixardv1.VM{Name: "web", Labels: map[string]string{"a": "1"}, Spec: &blixardv1.VMSpec{
+		Vcpus: 2, MemoryBytes: 512 << 20, Priority: 5, Prebuild: 2, StopGrace: durationpb.New(time.Second),
+		RestartPolicy: blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS, OnHostLoss: blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE,
+		Source: &blixardv1.VMSpec_Boot{Boot: &blixardv1.BootImage{Kernel: &blixardv1.ImageRef{Digest: "k"}, Cmdline: "quiet"}},
 	}}
 	for _, c := range []struct {
 		args string
-		want func(*logv1.VMSpec)
+		want func(*blixardv1.VMSpec)
 	}{
-		{"--memory 1024", func(s *logv1.VMSpec) { s.MemoryMib = 1024 }},
-		{"--priority 0 --prebuild 0", func(s *logv1.VMSpec) { s.Priority, s.Prebuild = 0, 0 }},
-		{"--label b=2 --label a=3", func(s *logv1.VMSpec) { s.Labels = map[string]string{"a": "3", "b": "2"} }},
-		{"--restart --restart-policy never", func(s *logv1.VMSpec) { s.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER }},
-		{"--on-update restart", func(s *logv1.VMSpec) { s.OnUpdate = logv1.OnUpdate_ON_UPDATE_RESTART }},
-		{"--cmdline=", func(s *logv1.VMSpec) { s.GetImage().Cmdline = "" }},
-		{"--kernel new", func(s *logv1.VMSpec) { s.GetImage().Kernel = &logv1.Artifact{} }},
-		{"--disk name=x,size=1", func(s *logv1.VMSpec) {
-			s.GetImage().Disks = []*logv1.Disk{{Name: "x", SizeMib: 1}}
-			s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED // else the disk would be lost with its host
+		{"--memory 1024", func(s *blixardv1.VMSpec) { s.MemoryBytes = 1 << 30 }},
+		{"--memory 1.5GiB", func(s *blixardv1.VMSpec) { s.MemoryBytes = 1536 << 20 }},
+		{"--priority 0 --prebuild 0", func(s *blixardv1.VMSpec) { s.Priority, s.Prebuild = 0, 0 }},
+		{"--restart --restart-policy never", func(s *blixardv1.VMSpec) { s.RestartPolicy = blixardv1.RestartPolicy_RESTART_POLICY_NEVER }},
+		{"--on-update restart", func(s *blixardv1.VMSpec) { s.OnUpdate = blixardv1.OnUpdate_ON_UPDATE_RESTART }},
+		{"--cmdline=", func(s *blixardv1.VMSpec) { s.GetBoot().Cmdline = "" }},
+		{"--kernel new", func(s *blixardv1.VMSpec) { s.GetBoot().Kernel = &blixardv1.ImageRef{} }},
+		{"--disk name=x,size=1", func(s *blixardv1.VMSpec) {
+			s.GetBoot().Disks = []*blixardv1.Disk{{Name: "x", SizeBytes: 1 << 20}}
+			s.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED // else the disk would be lost with its host
 		}},
-		{"--disk name=x,size=1 --on-host-loss replace", func(s *logv1.VMSpec) {
-			s.GetImage().Disks = []*logv1.Disk{{Name: "x", SizeMib: 1}}
+		{"--disk name=x,size=1MiB --on-host-loss replace", func(s *blixardv1.VMSpec) {
+			s.GetBoot().Disks = []*blixardv1.Disk{{Name: "x", SizeBytes: 1 << 20}}
 		}},
-		{"--process -- /bin/true", func(s *logv1.VMSpec) { s.Source = processSource("/bin/true") }},
+		{"--process -- /bin/true", func(s *blixardv1.VMSpec) { s.Source = processSource("/bin/true") }},
 	} {
 		u := parseArgs(t, append([]string{"update", "web"}, strings.Fields(c.args)...)...).Update
 		before := proto.CloneOf(vm)
-		d, err := u.draftFromFlags(publicVM(vm))
+		d, err := u.draftFromFlags(vm)
 		want := proto.CloneOf(vm.Spec)
 		c.want(want)
-		if err != nil || !proto.Equal(d.Spec, want) || !proto.Equal(vm, before) {
+		if err != nil || !proto.Equal(d.Spec, want) || !maps.Equal(d.Labels, vm.Labels) || !proto.Equal(vm, before) {
 			t.Errorf("%s: %v\n got %v\nwant %v", c.args, err, d, want)
 		}
+	}
+	d, err := parseArgs(t, "update", "web", "--label", "b=2", "--label", "a=3").Update.draftFromFlags(vm)
+	if err != nil || !maps.Equal(d.Labels, map[string]string{"a": "3", "b": "2"}) || !proto.Equal(d.Spec, vm.Spec) || len(vm.Labels) != 1 {
+		t.Errorf("--label: %v, %v", d, err)
 	}
 	for args, want := range map[string]string{
 		"web":                            "nothing to change",
@@ -112,7 +117,7 @@ func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 		u := parseArgs(t, append([]string{"update"}, strings.Fields(args)...)...).Update
 		drafts, err := u.readDrafts(&output.Terminal{})
 		if err == nil && drafts == nil {
-			_, err = u.draftFromFlags(publicVM(vm))
+			_, err = u.draftFromFlags(vm)
 		}
 		if err == nil || failure.AsFailure(err).Code != failure.ExitUsage || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", args, err)
@@ -120,8 +125,6 @@ func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 	}
 }
 
-func publicVM(v *logv1.VM) *blixardv1.VM { return resource.VM(v, func(uint64) string { return "" }) }
-
-func processSource(argv ...string) *logv1.VMSpec_Process {
-	return &logv1.VMSpec_Process{Process: &logv1.Process{Argv: argv}}
+func processSource(argv ...string) *blixardv1.VMSpec_Process {
+	return &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: argv}}
 }

@@ -2,19 +2,16 @@ package vmview
 
 import (
 	"cmp"
-	"encoding/json"
-	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
-
-	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/blixard/blixard/nixflake"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
+// FindGeneration returns the generation with a number, or nil.
 func FindGeneration(all []*blixardv1.VMGeneration, n uint32) *blixardv1.VMGeneration {
 	for _, g := range all {
 		if g.Generation == n {
@@ -31,6 +28,7 @@ func (d Difference) String() string {
 	return d.What + " " + cmp.Or(d.From, "none") + " → " + cmp.Or(d.To, "none")
 }
 
+// DiffPackages compares the packages of two systems.
 func DiffPackages(from, to []string) (list []Difference) {
 	for _, c := range nixflake.DiffPackages(from, to) {
 		list = append(list, Difference{c.Name, strings.Join(c.From, " "), strings.Join(c.To, " ")})
@@ -40,7 +38,7 @@ func DiffPackages(from, to []string) (list []Difference) {
 
 // DiffSpecs compares two specs, without the places where their flakes come from.
 func DiffSpecs(from, to *blixardv1.VMSpec) (list []Difference) {
-	a, b := flattenSpec(from), flattenSpec(to)
+	a, b := specfile.Flatten(from), specfile.Flatten(to)
 	both := maps.Clone(a)
 	maps.Copy(both, b)
 	for _, field := range slices.Sorted(maps.Keys(both)) {
@@ -49,36 +47,4 @@ func DiffSpecs(from, to *blixardv1.VMSpec) (list []Difference) {
 		}
 	}
 	return list
-}
-
-// flattenSpec returns the values of a spec by their paths, such as health.tcp.port.
-func flattenSpec(spec *blixardv1.VMSpec) map[string]string {
-	values := map[string]string{}
-	var add func(path string, value any)
-	add = func(path string, value any) {
-		switch value := value.(type) {
-		case map[string]any:
-			if len(value) == 0 {
-				values[path] = "{}"
-			}
-			for key, field := range value {
-				add(strings.TrimPrefix(path+"."+key, "."), field)
-			}
-		case []any:
-			for i, item := range value {
-				add(fmt.Sprintf("%s[%d]", path, i), item)
-			}
-		default:
-			text := cmp.Or(fmt.Sprint(value), `""`)
-			if n, err := strconv.ParseUint(text, 10, 64); err == nil && n%(1<<20) == 0 && strings.HasSuffix(path, "_bytes") {
-				path, text = strings.TrimSuffix(path, "_bytes"), fmt.Sprint(n>>20, " MiB")
-			}
-			values[path] = text
-		}
-	}
-	var tree any
-	encoded, _ := protojson.MarshalOptions{UseProtoNames: true}.Marshal(spec) // a decoded message can be encoded
-	_ = json.Unmarshal(encoded, &tree)
-	add("", tree)
-	return values
 }

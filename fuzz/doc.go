@@ -3,7 +3,7 @@
 //   - lease pages and the shim's protocol in vmm/shim
 //   - database files in core/bolt
 //   - frames in rpc
-//   - spec files in cmd/blixard
+//   - spec files in rpc/specfile
 //
 // Each target runs its seeds with the ordinary tests. For a longer run:
 //

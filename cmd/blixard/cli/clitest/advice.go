@@ -65,7 +65,8 @@ func WrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 				word = strings.TrimLeft(word, `'"(`)
 			}
 			c := FindSubcommand(n, trailingPunctuation.ReplaceAllString(word, ""))
-			if c == nil || n == root && slices.Contains([]string{"run", "start", "stop"}, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) { // ordinary verbs
+			// These names are also ordinary verbs.
+			if c == nil || n == root && slices.Contains([]string{"run", "start", "stop"}, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) {
 				break
 			}
 			n = c
@@ -74,7 +75,8 @@ func WrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 			}
 		}
 		named := n != root && len(n.Children) == 0
-		if from > 0 && strings.TrimLeft(words[from-1], `'"(`) == "blixard" && n != root && !named && i < len(words) && !trailingPunctuation.MatchString(words[i-1]) && !strings.HasPrefix(words[i], "-") {
+		if from > 0 && strings.TrimLeft(words[from-1], `'"(`) == "blixard" && n != root && !named &&
+			i < len(words) && !trailingPunctuation.MatchString(words[i-1]) && !strings.HasPrefix(words[i], "-") {
 			wrong = append(wrong, fmt.Sprintf("there is no command %q", n.FullPath()+" "+words[i]))
 		}
 		for ; i < len(words); i++ { // its flags and arguments

@@ -16,7 +16,7 @@ type createCmd struct {
 	Name string   `arg:"" optional:"" help:"Name of the VM (default: the name in the file)." predictor:"vm"`
 	Argv []string `arg:"" optional:"" help:"With --process: the program and its arguments, after --."`
 
-	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"YAML file with one or more VM specs, or - for standard input. Repeatable." predictor:"file"`
+	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"${create_file_help}" predictor:"file"`
 	ValidateOnly bool     `help:"Validate the request without changing anything."`
 	TakeOver     string   `placeholder:"NODE[:DIR]" help:"With --flake: start on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
 

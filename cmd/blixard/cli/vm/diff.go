@@ -23,13 +23,21 @@ func (c *diffCmd) Run(s *session.Session) error {
 		return err
 	}
 	if len(all) < 2 {
-		return &failure.Failure{Code: failure.ExitNotFound, What: "the VM " + c.Name + " has only one generation", Next: "'blixard deploy --dry-run' compares it with a flake"}
+		return &failure.Failure{
+			Code: failure.ExitNotFound,
+			What: "the VM " + c.Name + " has only one generation",
+			Next: "'blixard deploy --dry-run' compares it with a flake",
+		}
 	}
 	var pair []*blixardv1.VMGeneration
 	for _, n := range []uint32{cmp.Or(c.From, all[1].Generation), cmp.Or(c.To, all[0].Generation)} {
 		found := vmview.FindGeneration(all, n)
 		if found == nil {
-			return &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("the VM %s has no generation %d", c.Name, n), Next: "blixard vm history " + c.Name}
+			return &failure.Failure{
+				Code: failure.ExitNotFound,
+				What: fmt.Sprintf("the VM %s has no generation %d", c.Name, n),
+				Next: "blixard vm history " + c.Name,
+			}
 		}
 		pair = append(pair, found)
 	}

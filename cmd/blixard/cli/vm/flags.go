@@ -21,11 +21,11 @@ import (
 // SpecFlags are the flags that describe a VM. A missing flag leaves its field unset, or unchanged in
 // an update.
 type SpecFlags struct {
-	Flake      string            `placeholder:"REF[#ATTR]" help:"Flake that defines the VM: a local directory (./infra#web) or a reference that every host can reach."`
+	Flake      string            `placeholder:"REF[#ATTR]" help:"${spec_flake_help}"`
 	Hypervisor string            `placeholder:"NAME" help:"qemu, cloud-hypervisor, firecracker or process (default: any that supports the spec)."`
 	Machine    string            `placeholder:"TYPE" help:"QEMU machine type: microvm (default, boots fastest) or q35 (default with PCI devices)."`
 	Warm       *bool             `negatable:"" help:"Start from a saved boot if the host has one. Needs the guest agent and no writable disks."`
-	Health     string            `placeholder:"PROBE" help:"Health check: agent, process, tcp://HOST:PORT or http://HOST:PORT/PATH. Unhealthy VMs are restarted."`
+	Health     string            `placeholder:"PROBE" help:"${spec_health_help}"`
 	Image      string            `placeholder:"NAME" help:"Container image, such as nginx:1.29. Arguments after -- replace its command." predictor:"image"`
 	Kernel     string            `placeholder:"WHAT" help:"Kernel: a file, sha256:DIGEST or an image name." predictor:"image"`
 	Initrd     string            `placeholder:"WHAT" help:"Initial ramdisk: a file, sha256:DIGEST or an image name." predictor:"image"`
@@ -35,7 +35,7 @@ type SpecFlags struct {
 	Port       []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Forward a host port to a guest port. Repeatable."`
 	Volume     []string          `sep:"none" placeholder:"NAME[:ro]" help:"Volume to attach as a disk. Repeatable."`
 	Device     []string          `placeholder:"KIND[=COUNT]" help:"PCI devices of the host to pass through; none removes them. Repeatable."`
-	Share      []string          `sep:"none" placeholder:"TAG=/DIR[:ro]" help:"Host directory to share with the guest (mount -t virtiofs TAG DIR); none removes all. Repeatable."`
+	Share      []string          `sep:"none" placeholder:"TAG=/DIR[:ro]" help:"${spec_share_help}"`
 	Process    bool              `help:"Run a program without isolation instead of a VM."`
 	Env        map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Environment variable for --process or --image. Repeatable."`
 	Vcpus      *uint32           `placeholder:"N" help:"Number of vCPUs (default 1)."`
@@ -48,7 +48,7 @@ type SpecFlags struct {
 	Lease      *time.Duration    `placeholder:"TIME" help:"Lease duration for this VM (default: the cluster's)."`
 	StopGrace  *time.Duration    `placeholder:"TIME" help:"Time to shut down before the VM is killed (default 20s)."`
 	Priority   *int32            `placeholder:"N" help:"Priority from -1000 to 1000. VMs with a higher one are placed first (default 0)."`
-	Set        []string          `sep:"none" placeholder:"KEY=VALUE" help:"Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable."`
+	Set        []string          `sep:"none" placeholder:"KEY=VALUE" help:"${spec_set_help}"`
 }
 
 // applyDevices sets the devices of a spec from --device: gpu, gpu=2, or none.

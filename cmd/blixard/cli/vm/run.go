@@ -39,13 +39,13 @@ type RunCmd struct {
 	Memory     specfile.Size     `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2g (default 512m)."`
 	Cpus       float64           `placeholder:"N" help:"Number of vCPUs, rounded up (default 1)."`
 	Size       specfile.Size     `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
-	Pull       string            `enum:"missing,always,never" default:"missing" placeholder:"WHEN" help:"When to pull the image: missing, always or never (default missing)."`
-	Restart    string            `enum:"no,never,on-failure,always,unless-stopped" default:"no" placeholder:"POLICY" help:"Restart the program after its end: no, on-failure or always (default no)."`
-	Network    []string          `sep:"none" default:"user" placeholder:"NAME" help:"Network to attach: its name, none, or user for NAT (default user). Repeatable." predictor:"network"`
+	Pull       string            `enum:"missing,always,never" default:"missing" placeholder:"WHEN" help:"${run_pull_help}"`
+	Restart    string            `enum:"no,never,on-failure,always,unless-stopped" default:"no" placeholder:"POLICY" help:"${run_restart_help}"`
+	Network    []string          `sep:"none" default:"user" placeholder:"NAME" help:"${run_network_help}" predictor:"network"`
 	Label      map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Label of the VM. Repeatable."`
 	Require    map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
 	Health     string            `placeholder:"PROBE" help:"Health check: agent, tcp://HOST:PORT or http://HOST:PORT/PATH."`
-	OnHostLoss string            `placeholder:"WHAT" help:"wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm)."`
+	OnHostLoss string            `placeholder:"WHAT" help:"${run_on_host_loss_help}"`
 	StopGrace  time.Duration     `default:"10s" placeholder:"TIME" help:"Time to shut down before the VM is killed (default 10s)."`
 	Hypervisor string            `placeholder:"NAME" help:"Hypervisor. Only qemu runs container images."`
 }
@@ -176,7 +176,9 @@ func (c *RunCmd) createVM(s *session.Session, d *draft.VM) (vm *blixardv1.VM, er
 		if mount.ReadOnly {
 			continue // a new volume has no file system
 		}
-		_, err := s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{Name: mount.Volume, Spec: &blixardv1.VolumeSpec{SizeBytes: newVolumeBytes}})
+		_, err := s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{
+			Name: mount.Volume, Spec: &blixardv1.VolumeSpec{SizeBytes: newVolumeBytes},
+		})
 		if err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
 			return nil, err
 		}
@@ -193,7 +195,10 @@ func (c *RunCmd) createVM(s *session.Session, d *draft.VM) (vm *blixardv1.VM, er
 			return vm, err
 		}
 		if c.Name != "" {
-			return nil, &failure.Failure{What: "a VM named " + c.Name + " exists", Next: "choose another --name, or delete that VM with 'blixard rm " + c.Name + "'"}
+			return nil, &failure.Failure{
+				What: "a VM named " + c.Name + " exists",
+				Next: "choose another --name, or delete that VM with 'blixard rm " + c.Name + "'",
+			}
 		}
 		d.Name = fmt.Sprintf("%s-%d", randomName(), try)
 	}

@@ -22,7 +22,7 @@ type updateCmd struct {
 	Name string   `arg:"" optional:"" help:"Name of the VM (default: the name in the file)." predictor:"vm"`
 	Argv []string `arg:"" optional:"" help:"With --process: the program and its arguments, after --."`
 
-	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"YAML file with complete new specs, or - for standard input. Repeatable." predictor:"file"`
+	File         []string `short:"f" sep:"none" placeholder:"FILE" help:"${update_file_help}" predictor:"file"`
 	ValidateOnly bool     `help:"Validate the request without changing anything."`
 	Restart      bool     `help:"Restart the VM when the new spec is built."`
 
@@ -67,7 +67,8 @@ func (c *updateCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {
 	}
 	drafts, err := readAllSpecs(c.File, t)
 	if err == nil && c.Name != "" && (len(drafts) != 1 || drafts[0].Name != c.Name) {
-		return nil, failure.Usagef("%s describes %s, not %s alone: leave out the name, or correct it", strings.Join(c.File, " and "), draftNames(drafts), c.Name)
+		return nil, failure.Usagef("%s describes %s, not %s alone: leave out the name, or correct it", strings.Join(c.File, " and "),
+			draftNames(drafts), c.Name)
 	}
 	return drafts, err
 }

@@ -20,7 +20,7 @@ import (
 func parseArgs(t *testing.T, args ...string) *Cmd {
 	t.Helper()
 	var cmd Cmd
-	k, err := kong.New(&cmd)
+	k, err := kong.New(&cmd, LongHelp)
 	if err != nil {
 		t.Fatal(err)
 	}

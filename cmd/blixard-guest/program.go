@@ -23,33 +23,34 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/container"
+	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
 // clientTimeout is how long a program waits for the client that has created its VM.
 const clientTimeout = time.Minute
 
 // runProgram runs the program of a container image, and then ends the guest.
-func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan press) {
+func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <-chan pid1.Press) {
 	stopping, stop := context.WithCancel(context.Background())
 	go func() {
 		for range pressed {
 			stop()
 		}
 	}()
-	var log io.Writer = out.f
-	if port, err := openPort(container.LogPort); err == nil {
+	var log io.Writer = out.File
+	if port, err := pid1.OpenPort(container.LogPort); err == nil {
 		log = port
 	}
-	exitPort, portErr := openPort(container.ExitPort)
+	exitPort, portErr := pid1.OpenPort(container.ExitPort)
 	printk, _ := os.OpenFile("/proc/sys/kernel/printk", os.O_WRONLY, 0) // while /proc is certain to exist
 	_, _ = printk.WriteAt([]byte("4"), 0)                               // the log shows errors from now on, such as a lack of memory
 	nameservers, netErr := configureNetwork(p.Nets.List())
 	used, err := c.Enter(nameservers)
-	markTime("image mounted")
+	pid1.MarkTime("image mounted")
 
 	ns, program := &namespace{ready: make(chan struct{})}, agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname, "container=blixard"}, c.Env...), Dir: c.Dir, User: c.User}
-	go serveAgent(out, &agent.Server{Defaults: command, Start: ns.startInside, Main: program, Restored: refreshAfterRestore})
+	go pid1.ServeAgent(out, &agent.Server{Defaults: command, Start: ns.startInside, Main: program, Restored: pid1.RefreshAfterRestore})
 	if c.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
 	}
@@ -73,7 +74,7 @@ func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan
 	c.Leave()
 	switch ns.endSignal() { // reboot(2) reports its command to the parent of a PID namespace
 	case syscall.SIGHUP:
-		resetMachine()
+		pid1.Reset()
 	case syscall.SIGINT:
 		exit.Code = 0
 	}
@@ -85,25 +86,16 @@ func runProgram(out *console, p boot.Params, c *container.Config, pressed <-chan
 	}
 	program.Finish(stopping, exit)
 	_, _ = printk.WriteString("0") // keeps "reboot: Power down" out of the program's log
-	powerOff()
-}
-
-// markTime writes a step of the start to the kernel's log, where dmesg shows it with its time.
-func markTime(step string) {
-	_ = os.WriteFile("/dev/kmsg", []byte("<6>blixard-guest: "+step+"\n"), 0)
+	pid1.PowerOff()
 }
 
 // configureNetwork configures loopback and the interfaces, and returns their name servers.
 func configureNetwork(nets []boot.Net) (nameservers []netip.Addr, err error) {
-	if err := configureInterface("lo", boot.Net{Addr: netip.MustParsePrefix("127.0.0.1/8")}); err != nil {
+	if _, err := pid1.ConfigureInterface(boot.Net{Device: "lo", Addr: netip.MustParsePrefix("127.0.0.1/8")}); err != nil {
 		return nil, err
 	}
 	for _, n := range nets {
-		name, err := interfaceOf(n)
-		if err != nil {
-			return nil, err
-		}
-		if err := configureInterface(name, n); err != nil {
+		if _, err := pid1.ConfigureInterface(n); err != nil {
 			return nil, err
 		}
 		for _, server := range n.DNS {
@@ -167,7 +159,7 @@ func (n *namespace) startInit(cmd *exec.Cmd) error {
 	}
 	n.init = cmd
 	close(n.ready)
-	markTime("program started")
+	pid1.MarkTime("program started")
 	return nil
 }
 

@@ -1,10 +1,10 @@
-// Package guest packs the initramfs of Blixard's own guest, which the demo and the tests boot.
+// Package guest packs the initramfs of a guest: for container images, or for the demo and the tests.
 //
 // A microVM starts from a kernel and an initramfs. The kernel comes unchanged from a distribution.
 // The initramfs is the guest's whole user space: one static program as /init, and kernel modules,
 // because distributions build virtio as modules.
 //
-//	/init                  cmd/blixard-guest
+//	/init                  cmd/blixard-guest, or cmd/blixard-testguest
 //	/modules/00-NAME.ko    in the order in which they must be loaded
 //	/dev /proc /sys ...    empty, mounted by init
 //

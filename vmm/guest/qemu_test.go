@@ -15,6 +15,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/guest/testparams"
 	"github.com/blixard/blixard/vmm/guest/tsc"
 )
 
@@ -25,7 +26,7 @@ import (
 const waitTimeout = 2 * time.Minute
 
 func TestGuestBootsServesAgentAndPowersOff(t *testing.T) {
-	vm := startVM(t, boot.Params{Name: "web", UID: "u-1", Attempt: 3, Tick: 200 * time.Millisecond})
+	vm := startVM(t, testparams.Params{Params: boot.Params{Name: "web", UID: "u-1", Attempt: 3}, Tick: 200 * time.Millisecond})
 	vm.awaitLine("blixard-guest: up name=web uid=u-1 attempt=3")
 	t.Logf("up after %v", time.Since(vm.started).Round(10*time.Millisecond))
 	for n := 1; n <= 3; n++ {
@@ -70,7 +71,7 @@ func TestGuestBootsServesAgentAndPowersOff(t *testing.T) {
 }
 
 func TestDeafGuestIgnoresPowerButton(t *testing.T) {
-	vm := startVM(t, boot.Params{Name: "deaf", Tick: 100 * time.Millisecond, Behave: boot.Behaviour{Kind: boot.Deaf}})
+	vm := startVM(t, testparams.Params{Params: boot.Params{Name: "deaf"}, Tick: 100 * time.Millisecond, Behave: testparams.Behaviour{Kind: testparams.Deaf}})
 	vm.awaitLine("blixard-guest: up name=deaf")
 	vm.pressPowerButton()
 	vm.awaitLine("blixard-guest: power button, ignored")
@@ -81,13 +82,13 @@ func TestDeafGuestIgnoresPowerButton(t *testing.T) {
 }
 
 func TestGuestExitsWithCode(t *testing.T) {
-	vm := startVM(t, boot.Params{Behave: boot.Behaviour{Kind: boot.Exit, Code: 7}})
+	vm := startVM(t, testparams.Params{Behave: testparams.Behaviour{Kind: testparams.Exit, Code: 7}})
 	vm.awaitExit(7)
 	vm.awaitLine("blixard-guest: up")
 }
 
 func TestCrashAfterPanicsGuest(t *testing.T) {
-	vm := startVM(t, boot.Params{Tick: 100 * time.Millisecond, Behave: boot.Behaviour{Kind: boot.CrashAfter, After: 3 * time.Second}})
+	vm := startVM(t, testparams.Params{Tick: 100 * time.Millisecond, Behave: testparams.Behaviour{Kind: testparams.CrashAfter, After: 3 * time.Second}})
 	vm.awaitExit(0) // with -no-reboot, QEMU exits at the reset after a panic
 	vm.awaitLine("blixard-guest: tick 1")
 	vm.awaitLine("Kernel panic - not syncing: Attempted to kill init!")
@@ -103,7 +104,7 @@ type vm struct {
 	stderr  bytes.Buffer
 }
 
-func startVM(t *testing.T, p boot.Params) *vm {
+func startVM(t *testing.T, p testparams.Params) *vm {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("-short: a boot under emulation takes seconds")

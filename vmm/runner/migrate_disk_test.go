@@ -22,7 +22,7 @@ func withDisk(a *logv1.Assignment) {
 
 const countsOnDisk = "blixard.tick=20ms blixard.count=data"
 
-// The layout of the guest's ring buffer on disk: see cmd/blixard-guest.
+// The layout of the guest's ring buffer on disk: see cmd/blixard-testguest.
 const (
 	countSlots = 128
 	countPage  = 4096

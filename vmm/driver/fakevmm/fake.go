@@ -21,8 +21,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/marks"
+	"github.com/blixard/blixard/vmm/guest/testparams"
 )
 
 // The program names that select a fake hypervisor.
@@ -434,7 +434,7 @@ func (f *fake) runGuest() {
 		if ticks == 0 {
 			f.state = "Running"
 		}
-		p, err := boot.Parse(f.machine.Cmdline)
+		p, err := testparams.Parse(f.machine.Cmdline)
 		f.mu.Unlock()
 		if err != nil {
 			fmt.Printf("blixard-guest: %v\n", err)
@@ -455,7 +455,7 @@ func (f *fake) runGuest() {
 }
 
 // bootGuest prints the guest's boot output, and returns false if the guest resets right away.
-func (f *fake) bootGuest(p boot.Params) bool {
+func (f *fake) bootGuest(p testparams.Params) bool {
 	time.Sleep(50 * time.Millisecond)
 	for _, n := range p.Nets.List() {
 		fmt.Printf("blixard-guest: net %s %s\n", n.Device, n.Addr)
@@ -467,14 +467,14 @@ func (f *fake) bootGuest(p boot.Params) bool {
 		os.Exit(code)
 	}
 	switch p.Behave.Kind {
-	case boot.Exit:
+	case testparams.Exit:
 		f.powerOff()
 		return false
-	case boot.Panic:
+	case testparams.Panic:
 		fmt.Println("Kernel panic - not syncing: as it was told")
 		f.writeEvent("guest", "panic")
 		return false
-	case boot.Reboot:
+	case testparams.Reboot:
 		return false
 	}
 	return true
@@ -482,7 +482,7 @@ func (f *fake) bootGuest(p boot.Params) bool {
 
 // writeMarks appends a mark to each disk in blixard.note. In a qcow2 file, it uses an offset beyond
 // the data of any test image.
-func (f *fake) writeMarks(p boot.Params) {
+func (f *fake) writeMarks(p testparams.Params) {
 	for _, serial := range strings.FieldsFunc(p.Note, func(r rune) bool { return r == ',' }) {
 		i := slices.IndexFunc(f.machine.Drives, func(d drive) bool { return d.Serial == serial })
 		if i < 0 {
@@ -506,7 +506,7 @@ func (f *fake) writeMarks(p boot.Params) {
 }
 
 // tickUntilShutdown prints ticks while the guest is not paused, until it shuts down.
-func (f *fake) tickUntilShutdown(p boot.Params) {
+func (f *fake) tickUntilShutdown(p testparams.Params) {
 	button := "power button"
 	if f.vendor == Firecracker {
 		button = "ctrl-alt-del"
@@ -514,7 +514,7 @@ func (f *fake) tickUntilShutdown(p boot.Params) {
 	for {
 		select {
 		case <-f.button:
-			if p.Behave.Kind == boot.Deaf {
+			if p.Behave.Kind == testparams.Deaf {
 				fmt.Printf("blixard-guest: %s, ignored\n", button)
 				continue
 			}

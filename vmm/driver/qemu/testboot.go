@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/shim"
@@ -36,7 +35,7 @@ func (m Machine) bootOnce(ctx context.Context, user *shim.User, kernel, initrd [
 	if m.KVM {
 		accel = "kvm"
 	}
-	cmdline, err := m.kernelCmdline(driver.Boot{Name: "test", Image: &logv1.Image{Cmdline: "blixard.behave=exit"}})
+	cmdline, err := m.kernelCmdline(driver.Boot{Name: "test"})
 	if err != nil {
 		return "", err
 	}

@@ -121,11 +121,3 @@ func (n Net) KernelArgs(hostname string) (list []string) {
 	}
 	return list
 }
-
-func (n Net) paramPairs() (pairs [][2]string) {
-	for _, w := range n.KernelArgs("") {
-		k, v, _ := strings.Cut(w, "=")
-		pairs = append(pairs, [2]string{k, v})
-	}
-	return pairs
-}

@@ -1,41 +1,40 @@
 //go:build linux && amd64
 
-package main
+package pid1
 
 import (
 	"encoding/binary"
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// press is a shutdown request from the virtual hardware.
-type press string
+// Press is a shutdown request from the virtual hardware.
+type Press string
 
 const (
-	powerButton press = "power button"
+	powerButton Press = "power button"
 	// ctrlAltDel is used by Firecracker, which has no power button.
-	ctrlAltDel press = "ctrl-alt-del"
+	ctrlAltDel Press = "ctrl-alt-del"
 )
 
-// shutDown ends the guest in the way that the sender of p expects. Firecracker exits on a reset, and
+// ShutDown ends the guest in the way that the sender of p expects. Firecracker exits on a reset, and
 // ignores a power-off.
-func (p press) shutDown() {
+func (p Press) ShutDown() {
 	if p == ctrlAltDel {
-		resetMachine()
+		Reset()
 	}
-	powerOff()
+	PowerOff()
 }
 
 // watchPowerButton returns a channel of shutdown requests. All input devices that already exist are
 // open when it returns.
-func watchPowerButton() <-chan press {
-	pressed := make(chan press, 1)
+func watchPowerButton() <-chan Press {
+	pressed := make(chan Press, 1)
 	watchCtrlAltDel(pressed)
 	w := inputWatcher{pressed: pressed, known: map[string]bool{}}
 	if !w.scanDevices() {
@@ -45,7 +44,7 @@ func watchPowerButton() <-chan press {
 }
 
 // watchCtrlAltDel makes the kernel send SIGINT for Ctrl-Alt-Del, instead of resetting the machine.
-func watchCtrlAltDel(pressed chan<- press) {
+func watchCtrlAltDel(pressed chan<- Press) {
 	sig := make(chan os.Signal, 1)
 	signal.Notify(sig, unix.SIGINT)
 	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_CAD_OFF) // on failure, the reset also ends the guest
@@ -59,7 +58,7 @@ func watchCtrlAltDel(pressed chan<- press) {
 // inputWatcher reads all input devices. Only a power button sends the power key, so the devices need
 // no filtering.
 type inputWatcher struct {
-	pressed chan<- press
+	pressed chan<- Press
 	known   map[string]bool
 }
 
@@ -131,17 +130,17 @@ func powerPresses(events []byte) (n int) {
 	return n
 }
 
-// The functions below that end the guest never return.
-
-func powerOff() {
+// PowerOff syncs the disks and ends the machine. It never returns.
+func PowerOff() {
 	cmdline, _ := os.ReadFile("/proc/cmdline")
 	if endsByReset(string(cmdline)) {
-		resetMachine()
+		Reset()
 	}
 	syncAndReboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 }
 
-func resetMachine() { syncAndReboot(unix.LINUX_REBOOT_CMD_RESTART) }
+// Reset syncs the disks and resets the machine. It never returns.
+func Reset() { syncAndReboot(unix.LINUX_REBOOT_CMD_RESTART) }
 
 // endsByReset reports whether the hypervisor exits on a reset by the keyboard controller. The host
 // signals that for Firecracker with reboot=k.
@@ -158,25 +157,8 @@ func endsByReset(cmdline string) bool {
 func syncAndReboot(cmd int) {
 	unix.Sync()
 	_ = unix.Reboot(cmd)
-	panicKernel() // reboot(2) has failed
+	PanicKernel() // reboot(2) has failed
 }
 
-// panicKernel exits process 1, which makes the kernel panic.
-func panicKernel() { os.Exit(1) }
-
-// exitMachine makes QEMU exit with code, through an isa-debug-exit device at port 0xf4: writing v
-// gives the code (v<<1)|1. Without that device, or for code 0, it powers off.
-func exitMachine(code int) {
-	const port = 0xf4
-	if code != 0 {
-		unix.Sync()
-		runtime.LockOSThread() // the permission belongs to the thread
-		if err := unix.Ioperm(port, 4, 1); err == nil {
-			outb(port, byte(code>>1))
-		}
-	}
-	powerOff()
-}
-
-// outb writes v to an I/O port. See outb_amd64.s.
-func outb(port uint16, v byte)
+// PanicKernel exits process 1, which makes the kernel panic.
+func PanicKernel() { os.Exit(1) }

@@ -1,10 +1,9 @@
 //go:build linux && amd64
 
-package main
+package pid1
 
 import (
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"os"
@@ -15,67 +14,6 @@ import (
 
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
-
-// serveNet configures the interfaces, and runs an echo server on TCP port 7. The server listens
-// before an address is printed, so a test can connect at once.
-func serveNet(out *console, nets []boot.Net, p boot.Params) {
-	l, err := net.Listen("tcp4", ":7")
-	if err != nil {
-		out.printLine("error: network: %v", err)
-		return
-	}
-	for _, n := range nets {
-		name, err := interfaceOf(n)
-		if err == nil {
-			err = configureInterface(name, n)
-		}
-		if err != nil {
-			out.printLine("error: network: %v", err)
-			continue
-		}
-		out.printLine("net %s %s", name, n.Addr)
-	}
-	if p.Dial != "" {
-		go dialEcho(out, p)
-	}
-	for {
-		c, err := l.Accept()
-		if err != nil {
-			time.Sleep(time.Second) // out of descriptors, until connections close
-			continue
-		}
-		go func() {
-			defer c.Close()
-			_, _ = io.Copy(c, c)
-		}()
-	}
-}
-
-// dialEcho sends a greeting to the echo server at p.Dial on each tick, and prints each success.
-func dialEcho(out *console, p boot.Params) {
-	once := func() error {
-		c, err := net.DialTimeout("tcp4", p.Dial, 3*time.Second)
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		_ = c.SetDeadline(time.Now().Add(3 * time.Second))
-		word := []byte("greetings from " + p.Name)
-		if _, err := c.Write(word); err != nil {
-			return err
-		}
-		back := make([]byte, len(word))
-		if _, err := io.ReadFull(c, back); err != nil || string(back) != string(word) {
-			return fmt.Errorf("heard %q: %w", back, err)
-		}
-		return nil
-	}
-	for ; ; time.Sleep(p.Tick) {
-		if once() == nil { // the peer may not be up yet
-			out.printLine("reached %s", p.Dial)
-		}
-	}
-}
 
 // interfaceOf waits for the interface with n's MAC address, or else its device name, and returns the
 // name.
@@ -92,7 +30,7 @@ func interfaceOf(n boot.Net) (string, error) {
 	return "", fmt.Errorf("there is no interface %s %s", n.Device, n.MAC)
 }
 
-// configureInterface sets the address, the mask and the default route. configureInterface uses
+// configureInterface sets the address, the mask and the default route. The function uses
 // ioctls, because netlink would need a library.
 func configureInterface(name string, n boot.Net) error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
@@ -156,4 +94,13 @@ func addDefaultRoute(fd int, gw netip.Addr) error {
 		return os.NewSyscallError("ioctl", errno)
 	}
 	return nil
+}
+
+// ConfigureInterface waits for an interface, gives it its address and route, and returns its name.
+func ConfigureInterface(n boot.Net) (string, error) {
+	name, err := interfaceOf(n)
+	if err != nil {
+		return "", err
+	}
+	return name, configureInterface(name, n)
 }

@@ -12,7 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/guest/pid1"
+	"github.com/blixard/blixard/vmm/guest/testparams"
 )
 
 // The host and the guest each write one file in a share.
@@ -23,15 +24,15 @@ const (
 
 // mountShares mounts the shares in p.Share, prints the host's note in each, and writes the guest's
 // note if possible.
-func mountShares(out *console, p boot.Params) {
+func mountShares(out *pid1.Console, p testparams.Params) {
 	for _, tag := range strings.FieldsFunc(p.Share, func(r rune) bool { return r == ',' }) {
 		if err := mountShare(out, tag, fmt.Sprintf("uid=%s attempt=%d\n", p.UID, p.Attempt)); err != nil {
-			out.printLine("error: share %s: %v", tag, err)
+			out.Printf("error: share %s: %v", tag, err)
 		}
 	}
 }
 
-func mountShare(out *console, tag, note string) error {
+func mountShare(out *pid1.Console, tag, note string) error {
 	dir := filepath.Join("/run", filepath.Base(tag))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -43,15 +44,15 @@ func mountShare(out *console, tag, note string) error {
 	if err != nil {
 		return err
 	}
-	out.printLine("share %s holds %q", tag, bytes.TrimSpace(held))
+	out.Printf("share %s holds %q", tag, bytes.TrimSpace(held))
 	err = os.WriteFile(filepath.Join(dir, guestsNote), []byte(note), 0o644)
 	if errors.Is(err, unix.EROFS) {
-		out.printLine("share %s is read-only", tag)
+		out.Printf("share %s is read-only", tag)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	out.printLine("share %s has a note now", tag)
+	out.Printf("share %s has a note now", tag)
 	return nil
 }

@@ -7,11 +7,13 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
 // reportHostKey mounts the disk with the serial host-key as a NixOS guest does, and prints a
 // hash of the key. The key itself must not be in the console log.
-func reportHostKey(out *console) {
+func reportHostKey(out *pid1.Console) {
 	dev, _, err := diskBySerial("host-key")
 	if err != nil {
 		return
@@ -25,8 +27,8 @@ func reportHostKey(out *console) {
 		key, err = os.ReadFile(dir + "/ssh_host_ed25519_key")
 	}
 	if err != nil {
-		out.printLine("error: host key: %v", err)
+		out.Printf("error: host key: %v", err)
 		return
 	}
-	out.printLine("host key has the hash %x", sha256.Sum256(key))
+	out.Printf("host key has the hash %x", sha256.Sum256(key))
 }

@@ -1,4 +1,4 @@
-package boot
+package testparams
 
 import (
 	"errors"

@@ -10,8 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/marks"
+	"github.com/blixard/blixard/vmm/guest/pid1"
+	"github.com/blixard/blixard/vmm/guest/testparams"
 )
 
 // A note identifies the last VM that wrote a disk. The note is written at a fixed offset, and at the
@@ -22,15 +23,15 @@ const (
 )
 
 // leaveNotes prints the note on each disk in p.Note, and replaces it on writable disks.
-func leaveNotes(out *console, p boot.Params) {
+func leaveNotes(out *pid1.Console, p testparams.Params) {
 	for _, serial := range strings.FieldsFunc(p.Note, func(r rune) bool { return r == ',' }) {
 		if err := leaveNote(out, serial, p); err != nil {
-			out.printLine("error: disk %s: %v", serial, err)
+			out.Printf("error: disk %s: %v", serial, err)
 		}
 	}
 }
 
-func leaveNote(out *console, serial string, p boot.Params) error {
+func leaveNote(out *pid1.Console, serial string, p testparams.Params) error {
 	dev, readOnly, err := diskBySerial(serial)
 	if err != nil {
 		return err
@@ -52,7 +53,7 @@ func leaveNote(out *console, serial string, p boot.Params) error {
 	if _, err := f.ReadAt(held, noteAt); err != nil {
 		return err
 	}
-	out.printLine("disk %s of %d holds %q", serial, size, bytes.TrimRight(held, "\x00"))
+	out.Printf("disk %s of %d holds %q", serial, size, bytes.TrimRight(held, "\x00"))
 	mark := fmt.Sprintf("%d-%x", p.Attempt, time.Now().UnixNano()&0xffffff)
 	if readOnly {
 		mark = ""
@@ -61,9 +62,9 @@ func leaveNote(out *console, serial string, p boot.Params) error {
 	if err != nil {
 		return err
 	}
-	out.printLine("disk %s has the marks %s", serial, strings.Join(all, " "))
+	out.Printf("disk %s has the marks %s", serial, strings.Join(all, " "))
 	if readOnly {
-		out.printLine("disk %s is read-only", serial)
+		out.Printf("disk %s is read-only", serial)
 		return nil
 	}
 	mine := make([]byte, noteBytes)
@@ -76,7 +77,7 @@ func leaveNote(out *console, serial string, p boot.Params) error {
 	if err := f.Sync(); err != nil {
 		return err
 	}
-	out.printLine("disk %s has a note now", serial)
+	out.Printf("disk %s has a note now", serial)
 	return nil
 }
 

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
 // applets are the only programs of the test guest. They are enough to test the input, output, exit
@@ -32,13 +34,13 @@ var applets = map[string]func(args []string) error{
 var errQuiet = errors.New("failed")
 
 // linkApplets gives every applet a name in /bin.
-func linkApplets(out *console) {
+func linkApplets(out *pid1.Console) {
 	if err := os.MkdirAll("/bin", 0o755); err != nil {
-		out.printLine("error: %v", err)
+		out.Printf("error: %v", err)
 	}
 	for name := range applets {
 		if err := os.Symlink("/init", filepath.Join("/bin", name)); err != nil {
-			out.printLine("error: %v", err)
+			out.Printf("error: %v", err)
 		}
 	}
 }
@@ -47,7 +49,7 @@ func linkApplets(out *console) {
 func runApplet(name string, args []string) int {
 	f, ok := applets[name]
 	if !ok {
-		fmt.Fprintf(os.Stderr, "%s is the init of a blixard guest: it runs as PID 1 inside a microVM, and does nothing elsewhere\n", name)
+		fmt.Fprintf(os.Stderr, "%s is the init of Blixard's test guest: it runs as PID 1 inside a microVM, and does nothing elsewhere\n", name)
 		return 127
 	}
 	err := f(args)

@@ -1,6 +1,6 @@
 //go:build linux && amd64
 
-package main
+package pid1
 
 import (
 	"errors"
@@ -10,6 +10,35 @@ import (
 
 	"golang.org/x/sys/unix"
 )
+
+// Mount mounts the virtual file systems, and returns the console and the kernel's command line. Errors
+// are printed on the console.
+func Mount() (out *Console, cmdline string) {
+	mountErr := mountAll()
+	MarkTime("agent started")
+	out = openConsole()
+	b, err := os.ReadFile("/proc/cmdline")
+	for _, err := range []error{mountErr, err} {
+		if err != nil {
+			out.Printf("error: %v", err)
+		}
+	}
+	return out, string(b)
+}
+
+// Start loads the kernel modules and sets the host name. The channel receives each request to shut
+// down from now on. Errors are printed on the console.
+func Start(out *Console, hostname string) <-chan Press {
+	for _, err := range loadModules("/modules") {
+		out.Printf("error: %v", err)
+	}
+	MarkTime("modules loaded")
+	pressed := watchPowerButton()
+	if err := setHostname(hostname); err != nil {
+		out.Printf("error: %v", err)
+	}
+	return pressed
+}
 
 // mountAll mounts the virtual file systems, and continues after a failure, so that the guest can
 // still report it on the console.
@@ -24,17 +53,6 @@ func mountAll() error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// openConsole opens the console with blocking writes. The fallback is standard output, which may be
-// closed.
-func openConsole() *console {
-	for _, path := range []string{"/dev/console", "/dev/ttyS0"} {
-		if fd, err := unix.Open(path, unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC, 0); err == nil {
-			return &console{os.NewFile(uintptr(fd), path)}
-		}
-	}
-	return &console{os.Stdout}
 }
 
 // loadModules loads the modules in dir, sorted by the names that the packer chose. Loading continues

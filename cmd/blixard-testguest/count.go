@@ -6,6 +6,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"os"
+
+	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
 // The guest's counter is stored on a disk, in a ring of pages: number n goes to slot n % countSlots.
@@ -18,7 +20,7 @@ const (
 
 // openCounter returns a function that stores a number on a disk, and the number after the highest
 // stored one. Without a serial, put does nothing.
-func openCounter(out *console, serial string) (put func(int) error, first int) {
+func openCounter(out *pid1.Console, serial string) (put func(int) error, first int) {
 	if serial == "" {
 		return func(int) error { return nil }, 1
 	}
@@ -26,7 +28,7 @@ func openCounter(out *console, serial string) (put func(int) error, first int) {
 	if err != nil {
 		return func(int) error { return err }, 1
 	}
-	out.printLine("disk %s has counted to %d", serial, last)
+	out.Printf("disk %s has counted to %d", serial, last)
 	return func(n int) error { return putCount(f, n) }, last + 1
 }
 

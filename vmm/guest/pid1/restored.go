@@ -1,6 +1,6 @@
 //go:build linux && amd64
 
-package main
+package pid1
 
 import (
 	"encoding/binary"
@@ -15,9 +15,9 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// refreshAfterRestore sets the random seed, the clock and, if given, the host name of a restored
-// guest. refreshAfterRestore returns how far the clock has moved, and continues after a failure.
-func refreshAfterRestore(r agent.Restored) (step time.Duration, err error) {
+// RefreshAfterRestore sets the random seed, the clock and, if given, the host name of a restored
+// guest. RefreshAfterRestore returns how far the clock has moved, and continues after a failure.
+func RefreshAfterRestore(r agent.Restored) (step time.Duration, err error) {
 	err = reseedRandom(r.Seed)
 	now, before := unix.NsecToTimespec(r.UnixNS), time.Now()
 	if clockErr := unix.ClockSettime(unix.CLOCK_REALTIME, &now); clockErr != nil {

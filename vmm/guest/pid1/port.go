@@ -1,6 +1,6 @@
 //go:build linux && amd64
 
-package main
+package pid1
 
 import (
 	"cmp"
@@ -17,9 +17,12 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
-// serveAgent serves the agent's port, and returns only if the port is missing or cannot be opened.
-func serveAgent(out *console, server *agent.Server) {
-	port, err := openPort(agent.Port)
+// ServiceName is the agent's name as a service of another system, and the serial of the disk that has it.
+const ServiceName = "blixard-agent"
+
+// ServeAgent serves the agent's port, and returns only if the port is missing or cannot be opened.
+func ServeAgent(out *Console, server *agent.Server) {
+	port, err := OpenPort(agent.Port)
 	if errors.Is(err, errNoPort) {
 		return
 	}
@@ -28,12 +31,12 @@ func serveAgent(out *console, server *agent.Server) {
 		err = port.notifyChanges(changed)
 	}
 	if err != nil {
-		out.printLine("error: agent port: %v", err)
+		out.Printf("error: agent port: %v", err)
 		return
 	}
 	for {
 		if err := server.Serve(port); err != io.EOF {
-			out.printLine("error: agent port: %v", err)
+			out.Printf("error: agent port: %v", err)
 		}
 		select {
 		case <-changed:
@@ -53,18 +56,18 @@ func findPort(class, name string) string {
 	return ""
 }
 
-// port is the descriptor of a virtio-serial port. Go's poller does not work with these devices, so
+// Port is the descriptor of a virtio-serial port. Go's poller does not work with these devices, so
 // all calls block.
-type port int
+type Port int
 
 var errNoPort = errors.New("the machine does not have this port")
 
-// openPort opens the port with a name, and waits about a minute for it to appear.
-func openPort(name string) (port, error) {
+// OpenPort opens the port with a name, and waits about a minute for it to appear.
+func OpenPort(name string) (Port, error) {
 	for wait := 2 * time.Millisecond; wait < 15*time.Second; wait += wait / 4 {
 		if path := findPort("/sys/class/virtio-ports", name); path != "" {
 			fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
-			return port(fd), err
+			return Port(fd), err
 		}
 		time.Sleep(wait)
 	}
@@ -72,7 +75,7 @@ func openPort(name string) (port, error) {
 }
 
 // notifyChanges sends to a channel when a host connects or disconnects.
-func (p port) notifyChanges(changed chan<- os.Signal) error {
+func (p Port) notifyChanges(changed chan<- os.Signal) error {
 	signal.Notify(changed, unix.SIGIO)
 	if _, err := unix.FcntlInt(uintptr(p), unix.F_SETOWN, os.Getpid()); err != nil {
 		return err
@@ -82,7 +85,7 @@ func (p port) notifyChanges(changed chan<- os.Signal) error {
 }
 
 // Read returns io.EOF while no host is connected.
-func (p port) Read(b []byte) (int, error) {
+func (p Port) Read(b []byte) (int, error) {
 	for {
 		switch n, err := unix.Read(int(p), b); {
 		case err == unix.EINTR || err == unix.EAGAIN:
@@ -95,7 +98,7 @@ func (p port) Read(b []byte) (int, error) {
 }
 
 // Write blocks while no host is connected.
-func (p port) Write(b []byte) (written int, err error) {
+func (p Port) Write(b []byte) (written int, err error) {
 	for written < len(b) {
 		switch n, err := unix.Write(int(p), b[written:]); {
 		case err == unix.ENOMEM: // the driver needs contiguous memory

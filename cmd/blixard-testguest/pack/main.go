@@ -1,12 +1,12 @@
 // Command pack creates the initramfs of the test guest.
 //
-//	go run ./cmd/blixard-guest/pack -kernel-dir DIR -o initrd
-//	go run ./cmd/blixard-guest/pack -vmlinuz vmlinuz -vmlinux vmlinux
+//	go run ./cmd/blixard-testguest/pack -kernel-dir DIR -o initrd
+//	go run ./cmd/blixard-testguest/pack -vmlinuz vmlinuz -vmlinux vmlinux
 //
 // The second form extracts the ELF kernel from a compressed one. The forms can be combined.
 //
 // DIR contains the modules of one kernel: lib/modules/VERSION, or an unpacked kernel package. Unless
-// -init names a program, pack builds cmd/blixard-guest as a static, reproducible binary.
+// -init names a program, pack builds cmd/blixard-testguest as a static, reproducible binary.
 package main
 
 import (
@@ -21,11 +21,11 @@ import (
 	"github.com/blixard/blixard/vmm/guest"
 )
 
-const initPackage = "github.com/blixard/blixard/cmd/blixard-guest"
+const initPackage = "github.com/blixard/blixard/cmd/blixard-testguest"
 
 func main() {
 	var o options
-	flag.StringVar(&o.kernelDir, "kernel-dir", "", "folder with the kernel's modules below it")
+	flag.StringVar(&o.kernelDir, "kernel-dir", "", "directory with the kernel's modules below it")
 	flag.StringVar(&o.init, "init", "", "the program to run as /init; built from "+initPackage+" when not given")
 	flag.StringVar(&o.out, "o", "", "where to write the initramfs")
 	flag.StringVar(&o.vmlinuz, "vmlinuz", "", "a compressed kernel (bzImage)")
@@ -87,7 +87,7 @@ func initProgram(given string) ([]byte, error) {
 	if given != "" {
 		return os.ReadFile(given)
 	}
-	dir, err := os.MkdirTemp("", "blixard-guest-")
+	dir, err := os.MkdirTemp("", "blixard-testguest-")
 	if err != nil {
 		return nil, err
 	}

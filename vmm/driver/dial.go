@@ -50,7 +50,7 @@ func DialHypervisor(ctx context.Context, path string) (*net.UnixConn, error) {
 		return nil, err
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFSOCK {
-		return nil, fmt.Errorf("%s: %w: it is not a socket", path, ErrWrongPeer)
+		return nil, fmt.Errorf("%s: %w: the file is not a socket", path, ErrWrongPeer)
 	}
 	c, err := dialUnix(ctx, "/proc/self/fd/"+strconv.Itoa(socket), path)
 	if err != nil {

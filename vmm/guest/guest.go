@@ -130,7 +130,7 @@ func validateFile(f File) error {
 	case name == "" || name == "." || path.Clean("/" + name)[1:] != name:
 		return fmt.Errorf("%w: want it relative and clean", ErrPath)
 	case strings.ContainsRune(name, 0):
-		return fmt.Errorf("%w: it has a NUL", ErrPath)
+		return fmt.Errorf("%w: the path has a NUL", ErrPath)
 	case name == "TRAILER!!!":
 		return fmt.Errorf("%w: that name ends an archive", ErrPath)
 	case len(name) > longest:

@@ -74,5 +74,5 @@ func decompressKernel(p []byte) ([]byte, error) {
 	case bytes.HasPrefix(p, []byte{0x28, 0xb5, 0x2f, 0xfd}):
 		return decompressWith("zstd", body)
 	}
-	return nil, fmt.Errorf("its compression is not gzip, lz4, xz or zstd: it begins with % x", p[:4])
+	return nil, fmt.Errorf("the compression is not gzip, lz4, xz or zstd: the data begin with % x", p[:4])
 }

@@ -69,7 +69,7 @@ func checkAncestors(pid int) error {
 		}
 		name, _, _ := strings.Cut(string(line), "\x00")
 		if filepath.Base(name) == shimproc.Name {
-			return fmt.Errorf("%w: its shim is process %d", ErrVMProcess, pid)
+			return fmt.Errorf("%w: the shim is process %d", ErrVMProcess, pid)
 		}
 		if pid, err = vmdir.Parent(pid); err != nil {
 			return err

@@ -13,7 +13,7 @@ import (
 )
 
 // errNotMigrated means that a migration failed, and the guest continues on this host.
-var errNotMigrated = errors.New("it was not moved, and continues to run on this host")
+var errNotMigrated = errors.New("the VM was not migrated, and continues to run on this host")
 
 // Config connects a Source to its host. All functions are required.
 type Config struct {
@@ -120,7 +120,7 @@ func (s *Source) Run(ctx context.Context) (err error) {
 		case <-changed:
 		case <-tick.C:
 		case <-switchoverDeadline:
-			return s.abort(ctx, fmt.Errorf("the other host did not take it over within %s after the guest had stopped", switchoverTimeout))
+			return s.abort(ctx, fmt.Errorf("the target host did not take the guest over within %s after the guest had stopped", switchoverTimeout))
 		case err := <-broken:
 			return s.abort(ctx, err)
 		case err := <-relayed:
@@ -271,7 +271,7 @@ func (s *Source) abort(ctx context.Context, cause error) error {
 	ctx = context.WithoutCancel(ctx)
 	for {
 		if !s.cfg.Alive() {
-			return fmt.Errorf("it ended during the move: %w", cause)
+			return fmt.Errorf("the VM ended during the migration: %w", cause)
 		}
 		p, err := s.migrator.Progress(ctx)
 		switch {

@@ -283,10 +283,10 @@ func (j *job) writeArtifact(f nixflake.File, path string) error {
 		return err
 	}
 	if len(b) > nixflake.MaxPacked {
-		return fmt.Errorf("its size exceeds %d MiB", nixflake.MaxPacked>>20)
+		return fmt.Errorf("the size exceeds %d MiB", nixflake.MaxPacked>>20)
 	}
 	if sum := sha256.Sum256(b); hex.EncodeToString(sum[:]) != f.Digest {
-		return fmt.Errorf("its content has the digest %x", sum)
+		return fmt.Errorf("the content has the digest %x", sum)
 	}
 	if !f.Unpack {
 		return writeFile(path, false, b)

@@ -28,11 +28,11 @@ func (v *vm) resizeMemory(ctx context.Context, a vmm.Action) error {
 	s, ok := v.session.(driver.Ballooner)
 	boot := v.rec.BootMiB
 	if !ok || boot == 0 {
-		return errors.New("it has no balloon")
+		return errors.New("the VM has no balloon")
 	}
 	want := min(a.Assignment.GetSpec().GetMemoryMib(), boot)
 	if want == 0 {
-		return errors.New("its memory size is not known")
+		return errors.New("the VM's memory size is not known")
 	}
 	callCtx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()

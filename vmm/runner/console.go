@@ -12,7 +12,7 @@ import (
 )
 
 // ErrNoConsole means that a VM's console does not accept input.
-var ErrNoConsole = errors.New("its console does not support input")
+var ErrNoConsole = errors.New("the console does not support input")
 
 // WriteConsole sends input to the console of a VM on this host.
 func (h *Host) WriteConsole(ctx context.Context, uid string, data []byte) error {

@@ -27,7 +27,7 @@ import (
 //	STATE/vms/<uid>/vm/              all that a flake or a program keeps ("directory")
 //
 // A start takes only files with the uid that its assignment names. A file with another uid
-// is left behind (left.go). A disk that was made before and is missing fails the start: an
+// is left behind (storage.Leftovers). A disk that was made before and is missing fails the start: an
 // empty disk in its place would hide the loss.
 
 // directoryDisk is the name of the disk that is the whole working directory.
@@ -158,7 +158,7 @@ func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 	return nil
 }
 
-// markCreatedDisks sets Made for each disk whose file exists.
+// markCreatedDisks sets Created for each disk whose file exists.
 func (r *record) markCreatedDisks(state string) {
 	for name, d := range r.Own {
 		if !d.Created && hostfs.Exists(d.absPath(state)) {

@@ -23,19 +23,17 @@
 //	    qemu.log                 QEMU's own output
 //	    api vmm.log              socket and log of cloud-hypervisor or Firecracker
 //	    events                   output of cloud-hypervisor's event monitor
-//	    *.pipe                   FIFOs from the hypervisor to the shim: see logs.go
+//	    *.pipe                   FIFOs from the hypervisor to the shim
 //	    config.json              Firecracker's configuration
-//	    jail                     Firecracker's private root directory: see jail.go
+//	    jail                     Firecracker's private root directory: see package firecracker
 //	STATE/vms/<uid>/instance.json   the instance, its lease and its last exit
-//	STATE/vms/<uid>/disks/*.raw     the VM's own disks: see own.go
+//	STATE/vms/<uid>/disks/*.raw     the VM's own disks: see disks.go
 //	STATE/vms/<uid>/vmlinux         the kernel, if it had to be unpacked
 //	STATE/vms/<uid>/initrd          the initrd with a container's configuration
 //	STATE/vms/<uid>/console.log     console output of all attempts
 //	STATE/vms/<uid>/vm/             working directory of a Nix runner or a program
-//	STATE/volumes/<uid>/            a volume of the cluster: see volumes.go
-//	STATE/boots/                    saved boots of warm VMs: see warm.go
 //	STATE/trash/                    removed files that are not deleted yet
-//	STATE/left/<id>/                a disk that no VM uses here: see left.go
+//	STATE/...                       volumes, snapshots and left-behind disks: see package storage
 //
 // Resource limits are stored in cgroups: see package cgroup.
 //
@@ -48,14 +46,12 @@
 // instance.json adds facts that those cannot show, such as the lease class of a page, or an exit
 // that no shim recorded.
 //
-// # Drivers
+// # What the runner uses
 //
-// A driver supports one kind of hypervisor. The driver lists the required artifacts and builds the
-// command line. A session of the driver monitors, stops and pauses one guest, and interprets its
-// exit.
+// The runner decides the order of the steps, and leaves each step to a package below it: storage for
+// disks, network for taps and ports, isolate for users and limits, driver for the hypervisor, migrate
+// for the transfer of a guest, and guestconn for agents and consoles. vm.startInstance shows that order.
 //
-// QEMU, cloud-hypervisor and Firecracker boot images (image.go). A Nix runner contains its own
-// hypervisor (nix.go). A plain program has no isolation (process.go). Requests that all hypervisors
-// support are in control.go. TestConformance runs the same scenarios against each hypervisor.
-// Without KVM, package fakevmm simulates those that need it.
+// TestConformance runs the same scenarios against each hypervisor. Without KVM, package fakevmm
+// simulates those that need it.
 package runner

@@ -22,7 +22,7 @@ import (
 // the VM's queue.
 
 // ErrNotRunning means that a VM is not running on this host.
-var ErrNotRunning = errors.New("it is not running")
+var ErrNotRunning = errors.New("the VM is not running")
 
 // checkRunning returns an error unless the VM is running on this host.
 func (h *Host) checkRunning(uid string) error {

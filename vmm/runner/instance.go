@@ -251,21 +251,21 @@ func (v *vm) readExit() *vmm.Exit {
 			e.Reason, e.Message = driver.OOMKilled, oomMessage
 		}
 		if v.rec.Incoming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
-			e = &vmm.Exit{Code: 1, Reason: driver.MigrationFailed, Message: "its guest has not arrived: " + e.Message}
+			e = &vmm.Exit{Code: 1, Reason: driver.MigrationFailed, Message: "the guest has not arrived: " + e.Message}
 		}
 		if v.rec.Warming && e.Reason != driver.Killed && e.Reason != driver.Lapsed {
 			e = interruptedExit
 		}
 		return e
 	case v.killed:
-		return &vmm.Exit{Code: 137, Reason: driver.Killed, Message: "it was killed together with its shim, which did not respond"}
+		return &vmm.Exit{Code: 137, Reason: driver.Killed, Message: "the VM was killed together with its shim, which did not respond"}
 	case st.Shim != nil && st.Shim.Page != "" && isPageExpired(st.Shim.Page):
 		return &vmm.Exit{Code: 137, Reason: driver.Lapsed, Message: "the lease of its host expired, so it was ended and can run elsewhere"}
 	}
 	return nil
 }
 
-// exitSession returns a session for an instance that has exited, only to call classifyExit.
+// exitSession returns a session for an instance that has exited, only to call ClassifyExit.
 func (v *vm) exitSession() driver.Session {
 	d, err := v.h.driverOf(v.rec)
 	if err != nil {
@@ -283,7 +283,7 @@ func (v *vm) withShim(ctx context.Context, f func(context.Context, *shims.Shim) 
 				return err
 			}
 			if s == nil {
-				return fmt.Errorf("its shim does not respond (%s)", st.Fate)
+				return fmt.Errorf("the shim does not respond (%s)", st.Fate)
 			}
 			v.shim = s
 		}

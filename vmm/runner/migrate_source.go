@@ -15,7 +15,7 @@ import (
 
 // MigrationStream identifies one stream of a live migration: the guest's memory, or one disk.
 type MigrationStream struct {
-	// Node and Address identify the peer: the target for Config.Passage, the source for Admit.
+	// Node and Address identify the peer: the target for Config.OpenMigration, the source for Admit.
 	Node    uint64
 	Address string
 	// UID is the VM's uid. Migration is the migration's id, which is also the target instance's index.
@@ -57,7 +57,7 @@ func (v *vm) startSend(a vmm.Action) error {
 		return v.handOverDirectory(a)
 	}
 	if !v.alive {
-		return errors.New("it can't be sent, because it is not running")
+		return errors.New("the VM can't be sent, because it is not running")
 	}
 	if err := v.checkInstance(a.Instance); err != nil {
 		return err
@@ -69,13 +69,13 @@ func (v *vm) startSend(a vmm.Action) error {
 	m, ok := v.session.(migrate.Migrator)
 	switch {
 	case order.GetId() == 0 || order.GetPeerAddress() == "":
-		return errors.New("it can't be sent, because its new host is not known")
+		return errors.New("the VM can't be sent, because the target host is not known")
 	case v.sending != nil:
-		return fmt.Errorf("it is already being sent by another migration (%d)", v.sending.migration)
+		return fmt.Errorf("the VM is already being sent by another migration (%d)", v.sending.migration)
 	case v.rec.Incoming:
 		return errNotOwner
 	case !ok || v.rec.Shape == "":
-		return errors.New("it can't be sent: its hypervisor can't move running guests, or an older version of Blixard has started it; stop and start it first")
+		return errors.New("the VM can't be sent, because its hypervisor or its devices don't support live migration")
 	case v.h.cfg.OpenMigration == nil:
 		return errNoMigration
 	}
@@ -215,7 +215,7 @@ func (v *vm) clearOffer() {
 }
 
 // cancelSend cancels an outgoing migration, and returns nil only if the guest certainly stays here.
-// If the hypervisor does not respond within requestTimeout, the outcome is unknown and the result is
+// If the hypervisor does not respond within driver.RequestTimeout, the outcome is unknown and the result is
 // an error.
 func (v *vm) cancelSend(i shim.Instance) error {
 	l := v.sending
@@ -228,16 +228,16 @@ func (v *vm) cancelSend(i shim.Instance) error {
 		case <-l.done:
 			v.finishSend(l)
 		case <-time.After(driver.RequestTimeout):
-			return errors.New("its hypervisor has not reported whether the guest has left")
+			return errors.New("the hypervisor has not reported whether the guest has left")
 		}
 	}
 	switch {
 	case v.rec == nil || v.rec.Instance != i:
 		return nil
 	case v.rec.HandedOver != 0:
-		return fmt.Errorf("it was handed over by migration %d", v.rec.HandedOver)
+		return fmt.Errorf("the VM was handed over by migration %d", v.rec.HandedOver)
 	case v.rec.Offered != 0 && v.alive:
-		return errors.New("its hypervisor has not reported yet whether the guest has left")
+		return errors.New("the hypervisor has not reported yet whether the guest has left")
 	}
 	v.outgoing = vmm.Outgoing{}
 	return nil

@@ -84,7 +84,7 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
 		return v.replaceRecord(r)
 	}
 	if !v.alive {
-		return errors.New("it can't be taken over, because it is not running")
+		return errors.New("the VM can't be taken over, because it is not running")
 	}
 	if err := v.checkInstance(i); err != nil {
 		return err
@@ -94,7 +94,7 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
 	}
 	m, ok := v.session.(migrate.Target)
 	if !ok || v.incoming != vmm.Loaded {
-		return fmt.Errorf("it can't be taken over, because its guest has not arrived yet (%v)", v.incoming)
+		return fmt.Errorf("the VM can't be taken over, because its guest has not arrived yet (%v)", v.incoming)
 	}
 	if err := v.h.volumes.MarkArrived(v.rec.Volumes, v.rec.Instance.Index); err != nil {
 		return err
@@ -184,7 +184,7 @@ func (h *Host) Admit(ctx context.Context, p MigrationStream) (func(context.Conte
 		cancelDial()
 		if err != nil {
 			from.Close()
-			return fmt.Errorf("its hypervisor does not accept the guest or its disks: %w", err)
+			return fmt.Errorf("the hypervisor does not accept the guest or its disks: %w", err)
 		}
 		defer m.RefreshState()
 		return migrate.Relay(ctx, to, from)

@@ -54,7 +54,7 @@ func TestUsableDevicesRequireVFIO(t *testing.T) {
 		t.Errorf("able: %v, want %v", usable, want)
 	}
 	for address, want := range map[string]string{
-		"0000:01:00.1": "in the same IOMMU group (7) as 0000:01:00.0", "0000:02:00.0": "it uses nvidia instead", "0000:03:00.0": "it uses no driver instead",
+		"0000:01:00.1": "in the same IOMMU group (7) as 0000:01:00.0", "0000:02:00.0": "the device uses nvidia instead", "0000:03:00.0": "the device uses no driver instead",
 		"0000:04:00.0": "not in an IOMMU group", "0000:05:00.0": "allow the user of the daemon to open it", "0000:06:00.0": "does not exist",
 	} {
 		if !strings.Contains(why[address], want) {

@@ -51,9 +51,9 @@ type record struct {
 	// Shape describes the machine, which a migration target must match.
 	Shape string `json:"shape,omitempty"`
 	// Disks names the writable disks that the instance was started with, which may differ from the
-	// newest spec. Nil means unknown.
+	// newest spec.
 	Disks []string `json:"disks"`
-	// Own holds the VM's own disks, by name: see own.go.
+	// Own holds the VM's own disks, by name: see disks.go.
 	Own map[string]ownDisk `json:"own,omitempty"`
 	// Copies maps the name of each read-only disk to the digest of its source.
 	Copies map[string]string `json:"copies,omitempty"`
@@ -63,7 +63,7 @@ type record struct {
 	WritableDrives []string `json:"written,omitempty"`
 	// SourceNode is the source node of an Incoming instance.
 	SourceNode uint64 `json:"from,omitempty"`
-	// Machine is the reviver's machineName, if the driver supports snapshots.
+	// Machine is the driver's MachineName, if the driver supports snapshots.
 	Machine string `json:"machine,omitempty"`
 	// BootMiB is the boot memory of a guest with a balloon. MemoryMiB is the guest's size at the last
 	// query, or 0 if unknown.
@@ -74,8 +74,8 @@ type record struct {
 	Restoring uint64 `json:"restoring,omitempty"`
 	// Restored is the index of the newest restore whose guest may have run.
 	Restored uint64 `json:"restored,omitempty"`
-	// ResyncName is the VM's name while the guest needs a resync, and otherwise empty: see inform.go.
-	ResyncName string `json:"untold,omitempty"`
+	// ResyncName is the VM's name while the guest needs a resync, and otherwise empty: see resync.go.
+	ResyncName string `json:"resyncName,omitempty"`
 	// Warm is set if the guest starts from its saved boot. Warming is set until that boot is loaded.
 	Warm    bool `json:"warm,omitempty"`
 	Warming bool `json:"warming,omitempty"`
@@ -83,9 +83,9 @@ type record struct {
 	Exit *vmm.Exit `json:"exit,omitempty"`
 	// Boot is the host's boot id at the start, and is cleared when the exit is recorded.
 	Boot string `json:"boot,omitempty"`
-	// NeverRan is set if no earlier attempt has run on this host. Once Exit is set, Untried covers this
+	// NeverRan is set if no earlier attempt has run on this host. Once Exit is set, NeverRan covers this
 	// attempt too: both are written together, by a daemon that has watched the whole attempt.
-	NeverRan bool `json:"untried,omitempty"`
+	NeverRan bool `json:"neverRan,omitempty"`
 }
 
 // neverRun reports whether a VM that is not alive has never run on this host.

@@ -140,7 +140,7 @@ func (v *vm) resumeFromSnapshot(ctx context.Context, a vmm.Action) error {
 	defer cancel()
 	s, ok := v.session.(driver.Saver)
 	if !ok {
-		return errors.New("its hypervisor can't take snapshots")
+		return errors.New("the hypervisor can't take snapshots")
 	}
 	err := s.LoadMemory(ctx, v.h.snapshots.Dir(a.Restore.Uid))
 	if err == nil && ctx.Err() != nil {

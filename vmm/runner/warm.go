@@ -112,7 +112,7 @@ func (v *vm) bootKey(r driver.Restorer, a vmm.Action, c driver.Command) (string,
 func (v *vm) resumeSavedBoot(ctx context.Context, a vmm.Action) error {
 	load, cancel := v.withCancel(ctx, &v.stopStart)
 	defer cancel()
-	err := errors.New("its hypervisor does not support saved boots")
+	err := errors.New("the hypervisor does not support saved boots")
 	if s, ok := v.session.(driver.Saver); ok {
 		err = s.LoadMemory(load, v.h.boots.Dir(v.uid))
 	}

@@ -252,7 +252,7 @@ func (l *Leftovers) Attach(ctx context.Context, id, volume string) error {
 	}
 	defer done()
 	if o.Format != d.Format || o.SizeMib != d.SizeMib {
-		return fmt.Errorf("%w: it is %v of %d MiB, and the volume should be %v of %d MiB", ErrLeftover, d.Format, d.SizeMib, o.Format, o.SizeMib)
+		return fmt.Errorf("%w: the disk is %v of %d MiB, and the volume should be %v of %d MiB", ErrLeftover, d.Format, d.SizeMib, o.Format, o.SizeMib)
 	}
 	// With a hard link, a crash cannot lose the data. List skips a file with two names.
 	err = l.volumes.install(o, func(path string) error {

@@ -28,7 +28,7 @@ func CheckFreeSpace(dir string, need int64) error {
 	}
 	const spare = 16 << 20
 	if free := int64(st.Bavail) * st.Bsize; free < need+spare {
-		return fmt.Errorf("%w: it may need %d MiB, and %d MiB are free: %w", ErrSnapshotFull, (need+spare)>>20, free>>20, unix.ENOSPC)
+		return fmt.Errorf("%w: the data may need %d MiB, and %d MiB are free: %w", ErrSnapshotFull, (need+spare)>>20, free>>20, unix.ENOSPC)
 	}
 	return nil
 }

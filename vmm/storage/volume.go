@@ -170,9 +170,9 @@ func (v *Volumes) ensure(o *logv1.VolumeOrder) (err error) {
 		}
 		return v.grow(o)
 	case o.Made || v.existed[o.Uid]:
-		return fmt.Errorf("its directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss", v.dirOf(o.Uid))
+		return fmt.Errorf("the directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss", v.dirOf(o.Uid))
 	case o.Written:
-		return errors.New("its data have not arrived yet")
+		return errors.New("the data have not arrived yet")
 	}
 	size := int64(o.SizeMib) << 20
 	if err := v.checkSpace(size); err != nil {
@@ -199,7 +199,7 @@ func (v *Volumes) checkSpace(bytes int64) error {
 		return err
 	}
 	if free := int64(st.Bavail) * st.Bsize; bytes > free {
-		return fmt.Errorf("it needs %d MiB, and %d MiB are free: %w", bytes>>20, free>>20, unix.ENOSPC)
+		return fmt.Errorf("the volume needs %d MiB, and %d MiB are free: %w", bytes>>20, free>>20, unix.ENOSPC)
 	}
 	return nil
 }
@@ -247,7 +247,7 @@ func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 		return err
 	}
 	if current.Format != max(o.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW) {
-		return fmt.Errorf("it should have the format %v, and %s has %v", o.Format, v.dirOf(o.Uid), current.Format)
+		return fmt.Errorf("the volume should have the format %v, and %s has %v", o.Format, v.dirOf(o.Uid), current.Format)
 	}
 	if current.SizeMib >= o.SizeMib {
 		return nil
@@ -326,7 +326,7 @@ func (v *Volumes) readRecord(uid string) (r volumeRecord, err error) {
 		return r, err
 	}
 	if err := json.Unmarshal(b, &r); err != nil || r.UID != uid {
-		return r, fmt.Errorf("%s in %s does not describe this volume: %w", volumeFile, v.dirOf(uid), cmp.Or(err, errors.New("it has another uid")))
+		return r, fmt.Errorf("%s in %s does not describe this volume: %w", volumeFile, v.dirOf(uid), cmp.Or(err, errors.New("the uid differs")))
 	}
 	return r, nil
 }

@@ -39,11 +39,11 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (o *logv1.VolumeOrder
 	defer v.mu.Unlock()
 	switch {
 	case o == nil:
-		return nil, nil, fmt.Errorf("%w: this host does not expect it yet", ErrTransfer)
+		return nil, nil, fmt.Errorf("%w: this host does not expect the volume yet", ErrTransfer)
 	case v.exists(uid), v.busy[uid] != "":
-		return nil, nil, fmt.Errorf("%w: it exists already, or is being written", ErrTransfer)
+		return nil, nil, fmt.Errorf("%w: the volume exists already, or is being written", ErrTransfer)
 	}
-	v.busy[uid] = "it is being written"
+	v.busy[uid] = "the volume is being written"
 	return o, func() {
 		v.mu.Lock()
 		defer v.mu.Unlock()
@@ -113,7 +113,7 @@ func (v *Volumes) CheckReadable(uid string) (format logv1.VolumeFormat, writers 
 	}
 	why := v.busy[uid]
 	if current.GetArriving() {
-		why = "it is being copied to this host"
+		why = "the volume is being copied to this host"
 	}
 	if err != nil || why != "" {
 		return 0, nil, fmt.Errorf("%w: %s: %w", ErrTransfer, why, err)

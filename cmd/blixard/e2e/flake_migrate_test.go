@@ -66,5 +66,5 @@ func TestFlakeVMMovesLive(t *testing.T) {
 	// A runner that cannot wait for an incoming migration does not move live.
 	c.Must("--timeout", "120s", "vm", "create", "old", "--no-wait", "--on-host-loss", "replace", "--memory", "64", "--flake", c.writeFlake("two", sleepingLines...))
 	c.Await("old", 60*time.Second, "runs", runsGeneration(1))
-	c.Fails(failure.ExitConflict, []string{"its build does not support moves while it runs", "--offline"}, "vm", "migrate", "old")
+	c.Fails(failure.ExitConflict, []string{"build does not support live migration", "--offline"}, "vm", "migrate", "old")
 }

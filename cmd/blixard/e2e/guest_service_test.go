@@ -67,7 +67,7 @@ func TestTopShowsUsageFromAnyNode(t *testing.T) {
 	}
 	c.Must("--no-wait", "vm", "stop", "idle")
 	c.Await("idle", 30*time.Second, "is stopped", phaseIs(logv1.Phase_PHASE_STOPPED))
-	c.Fails(failure.ExitNotRun, []string{"it is not running"}, "vm", "exec", "idle", "--", "true")
+	c.Fails(failure.ExitNotRun, []string{"the VM is not running"}, "vm", "exec", "idle", "--", "true")
 	c.Fails(failure.ExitUsage, []string{"one local file and one file in a VM"}, "vm", "copy", "a", "b")
 	c.Fails(failure.ExitUsage, []string{"cannot read a"}, "vm", "copy", "a", "idle:b")
 }

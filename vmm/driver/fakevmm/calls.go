@@ -79,7 +79,7 @@ func loadCalls() (all map[string]map[string]call) {
 func (c call) checkBody(body []byte) error {
 	if c.Body == nil {
 		if len(body) > 0 {
-			return fmt.Errorf("it has a body, and takes none: %.200s", body)
+			return fmt.Errorf("the request has a body, and takes none: %.200s", body)
 		}
 		return nil
 	}

@@ -196,12 +196,12 @@ func (f *fake) checkJail(options map[string][]string) {
 	}
 	names, err := os.ReadDir("/")
 	if err != nil {
-		f.failViolation("its root: %v", err)
+		f.failViolation("the jail's root: %v", err)
 	}
 	for _, n := range names {
 		known := []string{"config.json", "dev", "disks", "firecracker", "firecracker.pid", "initrd", "kernel", "run", "saved", "snapshot", "vmm.log", "volumes"}
 		if !slices.Contains(known, n.Name()) {
-			f.failViolation("its root has %s", n.Name())
+			f.failViolation("the jail's root has %s", n.Name())
 		}
 	}
 }

@@ -162,7 +162,7 @@ func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
 	}
 }
 
-var errNoDiskCounters = errors.New("it does not report what its guest reads and writes")
+var errNoDiskCounters = errors.New("the hypervisor does not report what its guest reads and writes")
 
 func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err error) {
 	counter, ok := s.api.(driver.DiskCounter)

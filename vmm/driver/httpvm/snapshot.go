@@ -20,7 +20,7 @@ import (
 const minLoadRate = 16 << 20
 
 // ErrStalled means that a snapshot has not grown for driver.StallTimeout.
-var ErrStalled = errors.New("it has stopped writing")
+var ErrStalled = errors.New("the hypervisor has stopped writing")
 
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock() // the hypervisor answers no other request during a save

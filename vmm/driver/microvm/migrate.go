@@ -70,7 +70,7 @@ func (d *Driver) addQMPSocket(p driver.Dir, c *driver.Command, runner string, mo
 func (d *Driver) PrepareIncoming(_ driver.Dir, c driver.Command) (driver.Command, error) {
 	i := slices.IndexFunc(c.Env, func(e string) bool { return strings.HasPrefix(e, nix.ArgsEnv+"=") })
 	if i < 0 {
-		return c, errors.New("its runner does not support moves while it runs")
+		return c, errors.New("the VM's runner does not support live migration")
 	}
 	c.Env[i] += incomingArgs
 	return c, nil
@@ -178,7 +178,7 @@ func (s *qmpSession) WritableDrives(ctx context.Context) (drives []string, err e
 		case f == nil, f.ReadOnly && f.File == nix.HostKeyImage, f.ReadOnly && strings.HasPrefix(f.File, filepath.Dir(s.runner)+"/"):
 		case f.ReadOnly && f.File == nix.AgentImage:
 		case f.ReadOnly, strings.ContainsAny(f.File, "/:"):
-			return nil, fmt.Errorf("its disk %s is %s on its host, which can't be moved", d.Device, f.File)
+			return nil, fmt.Errorf("the disk %s is the file %s of the host, which can't be migrated", d.Device, f.File)
 		default:
 			drives = append(drives, d.Device)
 		}
@@ -190,7 +190,7 @@ func (s *qmpSession) WritableDrives(ctx context.Context) (drives []string, err e
 func (s *qmpSession) ExportDisk(ctx context.Context, drive string) error {
 	drives, err := s.WritableDrives(ctx)
 	if err == nil && !slices.Contains(drives, drive) {
-		err = fmt.Errorf("it has no writable disk %.20q", drive)
+		err = fmt.Errorf("the VM has no writable disk %.20q", drive)
 	}
 	if err != nil {
 		return err

@@ -116,7 +116,7 @@ func (s *socketSession) withControl(ctx context.Context, runner string, do func(
 	if err != nil {
 		return false, err
 	}
-	err = errors.New("its hypervisor has no API socket")
+	err = errors.New("the hypervisor has no API socket")
 	for _, e := range list {
 		if e.Type()&os.ModeSocket == 0 || !strings.HasSuffix(e.Name(), ".sock") || shares[e.Name()] {
 			continue
@@ -156,7 +156,7 @@ func (s *socketSession) Resume(ctx context.Context) error { return s.setPaused(c
 func (s *socketSession) setPaused(ctx context.Context, pause bool) error {
 	_, err := s.withControl(ctx, s.bootedRunner(), func(ctx context.Context, c driver.Control) error {
 		if c == nil {
-			return errors.New("its hypervisor does not support this")
+			return errors.New("the hypervisor does not support this")
 		}
 		state, err := c.QueryState(ctx)
 		switch {
@@ -195,7 +195,7 @@ func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	}
 	switch {
 	case e.Signal == int(unix.SIGTERM) && e.Asked == e.Signal:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "it was stopped before its guest had booted"}
+		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "the VM was stopped before its guest had booted"}
 	case e.Signal != 0:
 		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + details}
 	case driver.ShowsPanic(console):

@@ -114,7 +114,7 @@ func (s session) signalAll(sig syscall.Signal) error {
 func (session) ClassifyExit(e shim.Exit, _ bool) *vmm.Exit {
 	switch {
 	case e.Signal != 0:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "it was ended by the signal that asked it to stop"}
+		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "the program was ended by the signal that asked it to stop"}
 	case e.Code == 0:
 		return &vmm.Exit{Reason: driver.Exited, Message: "the program ended with exit code 0"}
 	}

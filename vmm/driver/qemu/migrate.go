@@ -19,7 +19,7 @@ import (
 //
 // resumeIfAllowed rejects the first two. The runner rejects the third.
 
-var errMigrating = errors.New("it is moving to another host, and must not run here")
+var errMigrating = errors.New("the VM is migrating to another host, and must not run here")
 
 // resumeIfAllowed resumes a paused guest, unless the guest is migrating or may have left.
 func (s *Session) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
@@ -34,7 +34,7 @@ func (s *Session) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
 	case status == "running":
 		return nil
 	case status == "finish-migrate", status == "inmigrate":
-		return fmt.Errorf("its guest is being moved (%s)", status)
+		return fmt.Errorf("the guest is migrating (%s)", status)
 	}
 	return control{c}.Resume(ctx)
 }

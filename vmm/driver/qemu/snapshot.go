@@ -147,7 +147,7 @@ func (s *Session) waitForStatus(ctx context.Context, state, transfer string) err
 			return fmt.Errorf("%w: %s", err, s.logTail())
 		}
 		if status == "failed" || status == "cancelled" {
-			return fmt.Errorf("QEMU has cancelled it: %s", why)
+			return fmt.Errorf("QEMU has cancelled the transfer: %s", why)
 		}
 		now := ""
 		err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) (err error) {
@@ -160,7 +160,7 @@ func (s *Session) waitForStatus(ctx context.Context, state, transfer string) err
 		case now == state && status == transfer:
 			return nil
 		case time.Now().After(end):
-			return fmt.Errorf("QEMU does not complete it: the state is %s, %s", now, status)
+			return fmt.Errorf("QEMU does not complete the transfer: the state is %s, %s", now, status)
 		}
 		select {
 		case <-ctx.Done():

@@ -230,7 +230,7 @@ func (l *Links) ensureBridge(p Plug) (netlink.Link, error) {
 	link, err := netlink.LinkByName(p.Bridge)
 	if err == nil {
 		if link.Type() != "bridge" {
-			return nil, fmt.Errorf("it exists, and is not a bridge (%s): use another name for the network's bridge", link.Type())
+			return nil, fmt.Errorf("the interface exists, and is not a bridge (%s): use another name for the network's bridge", link.Type())
 		}
 		if isMarked(link) {
 			if err := addAddress(link, p.Address); err != nil {

@@ -90,7 +90,7 @@ func (s *stepRunner) awaitAfterHelper(argv []string, st shim.Status) shim.Status
 		case end != nil:
 			return *end
 		case ended == nil:
-			return s.reportFailure(argv, "it ended with "+describeStatus(st)+shim.WhileItRan)
+			return s.reportFailure(argv, "the process ended with "+describeStatus(st)+shim.WhileItRan)
 		}
 	}
 }
@@ -109,12 +109,12 @@ func (s *stepRunner) runStep(argv []string) *shim.Status {
 		case end != nil:
 			return end
 		case ended == nil:
-			return s.failureStatus(argv, fmt.Sprintf("it has not ended after %v", s.stepTimeout()))
+			return s.failureStatus(argv, fmt.Sprintf("the process has not ended after %v", s.stepTimeout()))
 		case ended.pid != pid:
 		case ended.status == shim.Status{}:
 			return nil
 		default:
-			return s.failureStatus(argv, "it ended with "+describeStatus(ended.status))
+			return s.failureStatus(argv, "the process ended with "+describeStatus(ended.status))
 		}
 	}
 }
@@ -145,7 +145,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 		case end != nil:
 			return end
 		case ended != nil && s.beside[ended.pid] != nil:
-			return s.failureStatus(s.beside[ended.pid], "it ended with "+describeStatus(ended.status))
+			return s.failureStatus(s.beside[ended.pid], "the process ended with "+describeStatus(ended.status))
 		}
 		missing := ""
 		for _, p := range s.steps.Sockets {

@@ -93,11 +93,11 @@ func TestSteps(t *testing.T) {
 func TestStepsThatFail(t *testing.T) {
 	bothWays(t, func(h *host, namespace bool) {
 		for words, steps := range map[string]shim.Steps{
-			"blixard: false failed: it ended with exit code 1":   {Before: [][]string{{"/bin/true"}, {"/bin/false"}, sh("echo never")}},
+			"blixard: false failed: the process ended with exit code 1":   {Before: [][]string{{"/bin/true"}, {"/bin/false"}, sh("echo never")}},
 			"blixard: nothing failed: no such file":              {Before: [][]string{{"/nowhere/nothing"}}},
-			"failed: it has not ended after 1s":                  {Before: [][]string{sh("sleep 300.0662")}, Seconds: 1},
+			"failed: the process has not ended after 1s":                  {Before: [][]string{sh("sleep 300.0662")}, Seconds: 1},
 			"failed: the socket fs.sock does not exist after 1s": {Beside: [][]string{sh("sleep 300.0662")}, Sockets: []string{"fs.sock"}, Seconds: 1},
-			"failed: it ended with signal 9":                     {Beside: [][]string{sh("kill -9 $$")}, Sockets: []string{"fs.sock"}},
+			"failed: the process ended with signal 9":                     {Beside: [][]string{sh("kill -9 $$")}, Sockets: []string{"fs.sock"}},
 		} {
 			start, console := stepped(h, namespace, steps, "echo never")
 			e := h.wait(h.spawn(start))
@@ -119,8 +119,8 @@ func TestAProgramLeftAlone(t *testing.T) {
 			beside, main, says string
 			code               int
 		}{
-			{"exit 3", "exec sleep 300.0995", "blixard: sh failed: it ended with exit code 3 while the VM ran\n", shim.StepFailed},
-			{"exit 0", "exec sleep 300.0995", "blixard: sh failed: it ended with exit code 0 while the VM ran\n", shim.StepFailed},
+			{"exit 3", "exec sleep 300.0995", "blixard: sh failed: the process ended with exit code 3 while the VM ran\n", shim.StepFailed},
+			{"exit 0", "exec sleep 300.0995", "blixard: sh failed: the process ended with exit code 0 while the VM ran\n", shim.StepFailed},
 			{"exit 0", "sleep 2; exit 5", "", 5},
 		} {
 			start, console := stepped(h, namespace, shim.Steps{

@@ -71,7 +71,7 @@ func Size(f io.ReaderAt) (size int64, err error) {
 	size = int64(be.Uint64(h[24:]))
 	switch {
 	case be.Uint32(h) != magic || be.Uint32(h[4:]) != 3:
-		return 0, errors.New("it is not a qcow2 image of version 3")
+		return 0, errors.New("the file is not a qcow2 image of version 3")
 	case be.Uint64(h[8:]) != 0:
 		return 0, errors.New("the qcow2 image has a backing file")
 	case be.Uint32(h[32:]) != 0:
@@ -100,7 +100,7 @@ func Grow(f *os.File, size int64) error {
 	case be.Uint32(h[60:]) != 0:
 		return errors.New("the qcow2 image has internal snapshots, so it can't grow")
 	case (size+entry-1)/entry > int64(be.Uint32(h[36:])):
-		return errors.New("its L1 table is too small for this size: the image was not created by Blixard")
+		return errors.New("the L1 table is too small for this size: the image was not created by Blixard")
 	}
 	b := make([]byte, 8)
 	be.PutUint64(b, uint64(size))

@@ -121,7 +121,7 @@ func (v *vm) adoptInstance() {
 	case ran && rec.Exit == nil:
 		rec.Exit, rec.Boot = v.readExit(), ""
 	case rec.Exit == nil && rec.HandedOver == 0 && rec.Boot != "" && rec.Boot != v.h.bootID:
-		rec.Exit = &vmm.Exit{Code: 137, Reason: driver.HostRestarted, Message: "its host was restarted, or lost power, while it ran"}
+		rec.Exit = &vmm.Exit{Code: 137, Reason: driver.HostRestarted, Message: "the host was restarted, or lost power, while the VM ran"}
 	}
 	if !v.alive && startErr == nil {
 		v.saveRecord() // save the exit before the start file is removed

@@ -34,11 +34,11 @@ func WhyNotMigratable(runner string) string {
 	case name != "qemu":
 		return "only QEMU can send a running guest to another host"
 	case !TakesArgs(runner):
-		return "its build does not support moves while it runs"
+		return "the VM's build does not support live migration"
 	case len(shares) > 0, scriptContains(runner, "virtio-9p-"):
-		return "it shares directories of its host"
+		return "the VM shares directories of its host"
 	case exists("pci-devices"), exists("usb-devices"):
-		return "it uses devices of its host"
+		return "the VM uses devices of its host"
 	}
 	return ""
 }

@@ -10,8 +10,9 @@ import (
 
 var (
 	// As in Nix, the version begins at the first hyphen before a digit. The name of an output may follow.
-	packageName = regexp.MustCompile(`^[0-9a-z]{32}-(.+?)-([0-9].*?)(-(bin|dev|doc|info|lib|libgcc|man|getent|login|mount|swap|modules|modules-shrunk))?(\.drv)?$`)
-	fileName    = regexp.MustCompile(`\.(tar|tgz|zip|gz|xz|bz2|zst|lz|patch|diff|conf|rules|service|network|link|json|sh)\b`)
+	packageName = regexp.MustCompile(`^[0-9a-z]{32}-(.+?)-([0-9].*?)` +
+		`(-(bin|dev|doc|info|lib|libgcc|man|getent|login|mount|swap|modules|modules-shrunk))?(\.drv)?$`)
+	fileName = regexp.MustCompile(`\.(tar|tgz|zip|gz|xz|bz2|zst|lz|patch|diff|conf|rules|service|network|link|json|sh)\b`)
 )
 
 // Packages returns the packages among paths of a Nix store as "NAME VERSION", sorted. Paths without

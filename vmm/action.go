@@ -87,7 +87,10 @@ const (
 	Balloon
 )
 
-var verbNames = [...]string{"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "Prepare", "Pause", "Resume", "Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon"}
+var verbNames = [...]string{
+	"?", "Build", "Start", "Stop", "Kill", "Rebind", "Remove", "Extend", "Prepare", "Pause", "Resume",
+	"Probe", "Receive", "TakeOver", "Send", "Unsend", "Keep", "Snapshot", "KeepSnapshots", "Balloon",
+}
 
 func (v Verb) String() string {
 	if int(v) < len(verbNames) {

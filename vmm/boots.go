@@ -11,7 +11,7 @@ type Boot struct {
 }
 
 // BootToEvict returns the uid of the least recently used boot other than saved, if there are more
-// than most boots. Otherwise it returns "".
+// than limit boots. Otherwise it returns "".
 func BootToEvict(boots []Boot, saved string, limit int) string {
 	var oldest Boot
 	for _, b := range boots {

@@ -29,16 +29,16 @@ func (u *Unit) Found() *logv1.FoundVM {
 // ShouldAskDisposal reports whether to ask the cluster about unclaimed files. The result is true
 // only once for the same files.
 func (u *Unit) ShouldAskDisposal() bool {
-	asks := u.Unclaimed() && u.Seen.Liveness == Down && u.disposal == nil
-	first := asks && !u.disposalAsked
-	u.disposalAsked = asks
+	asks := u.Unclaimed() && u.Seen.Liveness == Down && u.disks.disposal == nil
+	first := asks && !u.disks.disposalAsked
+	u.disks.disposalAsked = asks
 	return first
 }
 
 // Dispose records the cluster's answer to Found.
 func (u *Unit) Dispose(d *logv1.Disposal) {
 	if u.Unclaimed() && u.hasIncarnation(d.Incarnation) {
-		u.disposal = d
+		u.disks.disposal = d
 	}
 }
 
@@ -52,7 +52,7 @@ func (u *Unit) orderRemove(c Context) *Action {
 // allowedDisposal returns which files may be deleted, or nil if the cluster has not answered yet.
 func (u *Unit) allowedDisposal() *logv1.Disposal {
 	if u.Unclaimed() {
-		return u.disposal
+		return u.disks.disposal
 	}
 	return u.Want.GetDisposal()
 }
@@ -60,7 +60,7 @@ func (u *Unit) allowedDisposal() *logv1.Disposal {
 // withMadeDisks returns w with Made set for each disk that was seen here, so that a lost disk is not
 // recreated empty. The cluster may have sent w before the disk was reported.
 func (u *Unit) withMadeDisks(w *logv1.Assignment) *logv1.Assignment {
-	seen := func(d *logv1.DiskOrder) bool { return !d.Made && slices.Contains(u.seenDisks, d.Uid) }
+	seen := func(d *logv1.DiskOrder) bool { return !d.Made && slices.Contains(u.disks.seen, d.Uid) }
 	if !slices.ContainsFunc(w.Disks, seen) {
 		return w
 	}

@@ -181,8 +181,8 @@ func TestDisturbedProbeIsIgnored(t *testing.T) {
 		"check removed": func(r *rig) { r.Want.Spec.Health = nil },
 		"exited":        func(r *rig) { r.report.Liveness = Down },
 		"not ready":     func(r *rig) { r.report.Ready = false },
-		"sending":       func(r *rig) { r.report.Outgoing.Migration = moveID },
-		"handed over":   func(r *rig) { r.report.HandedOver = moveID },
+		"sending":       func(r *rig) { r.report.Outgoing.Migration = migrationID },
+		"handed over":   func(r *rig) { r.report.HandedOver = migrationID },
 		"paused":        func(r *rig) { r.report.Paused, r.report.DiskFull = true, true; r.wantOrders() },
 		"snapshot":      func(r *rig) { r.requestSnapshots("3-60"); r.wantOrders(Snapshot) },
 	}, func(t *testing.T, disturb func(*rig)) {

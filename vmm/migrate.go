@@ -18,8 +18,8 @@ import (
 // After the handover, the target may be running the guest. So the source starts nothing until its
 // assignment no longer has the migration.
 
-// move is this host's state of a live migration.
-type move struct {
+// migration is this host's state of a live migration.
+type migration struct {
 	failedID    uint64 // the migration that failed here
 	failure     string
 	sentID      uint64 // the migration for which Send was last ordered
@@ -34,7 +34,7 @@ const takeOverTime = 30 * second
 
 func (u *Unit) migrationRole() logv1.MigrationRole { return u.Want.GetMigration().GetRole() }
 
-func (u *Unit) isMoveTarget() bool {
+func (u *Unit) isMigrationTarget() bool {
 	return u.migrationRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 }
 
@@ -45,11 +45,11 @@ func (u *Unit) isHandedOver() bool {
 	return u.migrationRole() == logv1.MigrationRole_MIGRATION_ROLE_SOURCE && u.Seen.HandedOver == m.Id && u.isCurrent()
 }
 
-// failMove records that the assignment's migration has failed on this host. The first reason is
+// failMigration records that the assignment's migration has failed on this host. The first reason is
 // kept.
-func (u *Unit) failMove(why string) {
-	if m := u.Want.GetMigration(); m != nil && u.move.failedID != m.Id {
-		u.move.failedID, u.move.failure = m.Id, sanitizeMessage(cmp.Or(why, "the reason is not known"))
+func (u *Unit) failMigration(why string) {
+	if m := u.Want.GetMigration(); m != nil && u.migration.failedID != m.Id {
+		u.migration.failedID, u.migration.failure = m.Id, sanitizeMessage(cmp.Or(why, "the reason is not known"))
 	}
 }
 
@@ -58,20 +58,20 @@ func (u *Unit) failMove(why string) {
 func (u *Unit) planSend(now int64, c Context) *Action {
 	m, out := u.Want.Migration, u.Seen.Outgoing
 	if out.Migration != 0 && out.Migration != m.GetId() {
-		if u.waitsUntil(now, u.move.retryAt) {
+		if u.waitsUntil(now, u.migration.retryAt) {
 			return nil
 		}
-		u.move.retryAt = now + second
+		u.migration.retryAt = now + second
 		return u.blockingAction(c, Unsend)
 	}
 	switch {
-	case m == nil || m.Offline || u.move.failedID == m.Id:
+	case m == nil || m.Offline || u.migration.failedID == m.Id:
 	case u.Seen.Instance.Attempt != m.Attempt:
-		u.failMove("it was restarted in the meantime")
+		u.failMigration("it was restarted in the meantime")
 	case out.Failed:
-		u.failMove(out.Message)
-	case m.Send && out.Migration == 0 && u.Seen.Ready && !u.Seen.Paused && !u.waitsUntil(now, u.move.sendRetryAt):
-		u.move.sentID, u.move.sendRetryAt = m.Id, now+second
+		u.failMigration(out.Message)
+	case m.Send && out.Migration == 0 && u.Seen.Ready && !u.Seen.Paused && !u.waitsUntil(now, u.migration.sendRetryAt):
+		u.migration.sentID, u.migration.sendRetryAt = m.Id, now+second
 		return u.blockingAction(c, Send)
 	}
 	return nil
@@ -95,23 +95,23 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	switch {
 	case m.Offline:
 		return u.planCopyDisks(c)
-	case u.move.failedID == m.Id || u.waitsUntil(now, u.reportDeadline):
+	case u.migration.failedID == m.Id || u.waitsUntil(now, u.reportDeadline):
 		return nil
 	case u.attempt > 0 && u.incarnation == m.Id:
 		why := "the hypervisor on the new host has ended"
 		if u.lastExit != nil {
 			why = u.lastExit.Message
 		}
-		u.failMove(why)
+		u.failMigration(why)
 		return nil
-	case u.buildSpec == u.assignedSpec() && u.buildID == 0 && u.builtSpec != u.assignedSpec():
-		u.failMove("this host can't build or fetch the VM's files: " + u.message)
+	case u.build.spec == u.assignedSpec() && u.build.id == 0 && u.build.builtSpec != u.assignedSpec():
+		u.failMigration("this host can't build or fetch the VM's files: " + u.status.message)
 		return nil
 	case !u.hasLease(now, c):
 		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "its host has no lease")
 		return nil
-	case u.builtSpec != u.assignedSpec():
-		if u.buildID != 0 && u.buildSpec == u.assignedSpec() {
+	case u.build.builtSpec != u.assignedSpec():
+		if u.build.id != 0 && u.build.spec == u.assignedSpec() {
 			return nil
 		}
 		u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
@@ -121,7 +121,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	u.attempt++
 	u.runGeneration, u.specGeneration, u.incarnation = w.RunGeneration, w.SpecGeneration, w.Incarnation.GetIndex()
 	u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", "it is being copied to this host")
-	u.orderedLease = bound{w.Lease, w.LeaseMs}
+	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Receive)
 	a.Instance = u.instanceFor(u.attempt)
 	return a
@@ -132,41 +132,41 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 func (u *Unit) planIncoming(now int64, c Context) *Action {
 	w := u.Want
 	switch {
-	case u.shouldRemove(), !u.isMoveTarget() && (!w.Run || u.Seen.Incoming == Listening):
+	case u.shouldRemove(), !u.isMigrationTarget() && (!w.Run || u.Seen.Incoming == Listening):
 		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "its move failed")
 		return u.planKill(now, c)
-	case !u.isMoveTarget() && u.Seen.Incoming == Opening:
+	case !u.isMigrationTarget() && u.Seen.Incoming == Opening:
 		// The guest may run here, but a restarted daemon has not yet checked whether it arrived.
 		u.setStatus(logv1.Phase_PHASE_STARTING, "TakingOver", "the host is checking whether its guest has arrived")
 		if !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 			return u.planKill(now, c)
 		}
 		return u.planRebind(now, c)
-	case u.isMoveTarget():
+	case u.isMigrationTarget():
 		u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", fmt.Sprintf("it is being copied to this host: %v", u.Seen.Incoming))
 		if u.Seen.Incoming == Opening && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 			return u.planKill(now, c)
 		}
 		return u.planRebind(now, c)
-	case u.waitsUntil(now, u.move.retryAt):
+	case u.waitsUntil(now, u.migration.retryAt):
 		return nil
-	case u.move.takeOverAt != 0 && now-u.move.takeOverAt >= takeOverTime:
+	case u.migration.takeOverAt != 0 && now-u.migration.takeOverAt >= takeOverTime:
 		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "its guest has arrived but can't resume, so it is restarted")
 		return u.planKill(now, c)
 	}
-	if u.move.takeOverAt == 0 {
-		u.move.takeOverAt = now
+	if u.migration.takeOverAt == 0 {
+		u.migration.takeOverAt = now
 	}
-	u.move.retryAt = now + second
+	u.migration.retryAt = now + second
 	u.setStatus(logv1.Phase_PHASE_STARTING, "TakingOver", "it has arrived, and resumes")
 	return u.blockingAction(c, TakeOver)
 }
 
-// finishMove handles the result of Send, Unsend or TakeOver. A failed Send fails the migration,
+// finishMigration handles the result of Send, Unsend or TakeOver. A failed Send fails the migration,
 // while the others are retried.
-func (u *Unit) finishMove(verb Verb, d Done) {
-	if verb == Send && d.Err != "" && u.move.sentID == u.Want.GetMigration().GetId() {
-		u.failMove(d.Err)
+func (u *Unit) finishMigration(verb Verb, d Done) {
+	if verb == Send && d.Err != "" && u.migration.sentID == u.Want.GetMigration().GetId() {
+		u.failMigration(d.Err)
 	}
 }
 
@@ -182,15 +182,15 @@ func (u *Unit) migrationReport() *logv1.MigrationReport {
 	switch out := u.Seen.Outgoing; {
 	case u.isHandedOver():
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
-	case u.move.failedID == m.Id:
-		r.Step, r.Message = logv1.MigrationStep_MIGRATION_STEP_FAILED, u.move.failure
-	case m.Offline && u.isMoveTarget() && u.hasCopiedDisks():
+	case u.migration.failedID == m.Id:
+		r.Step, r.Message = logv1.MigrationStep_MIGRATION_STEP_FAILED, u.migration.failure
+	case m.Offline && u.isMigrationTarget() && u.hasCopiedDisks():
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_LOADED
-	case m.Offline && u.isMoveTarget() && u.builtSpec == u.assignedSpec():
+	case m.Offline && u.isMigrationTarget() && u.build.builtSpec == u.assignedSpec():
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_LISTENING
-	case alive && u.isMoveTarget() && u.Seen.Incoming == Listening:
+	case alive && u.isMigrationTarget() && u.Seen.Incoming == Listening:
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_LISTENING
-	case alive && u.isMoveTarget() && u.Seen.Incoming == Loaded:
+	case alive && u.isMigrationTarget() && u.Seen.Incoming == Loaded:
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_LOADED
 	case alive && out.Migration == m.Id && !out.Failed:
 		r.Step = logv1.MigrationStep_MIGRATION_STEP_SENDING

@@ -18,13 +18,13 @@ func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
 	m := u.Want.Migration
 	u.setStatus(logv1.Phase_PHASE_PENDING, "Moving", "its disks are being copied to another host")
 	switch {
-	case u.isHandedOver(), u.move.failedID == m.Id, u.waitsUntil(now, u.reportDeadline), u.waitsUntil(now, u.move.sendRetryAt):
+	case u.isHandedOver(), u.migration.failedID == m.Id, u.waitsUntil(now, u.reportDeadline), u.waitsUntil(now, u.migration.sendRetryAt):
 		return nil
 	case u.Seen.Liveness == Absent:
-		u.failMove("its host does not have its disks")
+		u.failMigration("its host does not have its disks")
 		return nil
 	}
-	u.move.sentID, u.move.sendRetryAt = m.Id, now+second
+	u.migration.sentID, u.migration.sendRetryAt = m.Id, now+second
 	return u.blockingAction(c, Send)
 }
 
@@ -32,14 +32,14 @@ func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
 func (u *Unit) planCopyDisks(c Context) *Action {
 	m := u.Want.Migration
 	switch {
-	case u.buildID != 0, u.move.failedID == m.Id, u.hasCopiedDisks():
+	case u.build.id != 0, u.migration.failedID == m.Id, u.hasCopiedDisks():
 		return nil
-	case u.move.copied == m.Id, u.buildSpec == u.assignedSpec() && u.builtSpec != u.assignedSpec():
-		u.failMove(u.message)
+	case u.migration.copied == m.Id, u.build.spec == u.assignedSpec() && u.build.builtSpec != u.assignedSpec():
+		u.failMigration(u.status.message)
 		return nil
 	case m.Send:
-		u.move.copied = m.Id
-	case u.builtSpec == u.assignedSpec():
+		u.migration.copied = m.Id
+	case u.build.builtSpec == u.assignedSpec():
 		return nil
 	}
 	u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
@@ -49,9 +49,9 @@ func (u *Unit) planCopyDisks(c Context) *Action {
 // planTakeOverDisks makes the copied files the VM's disks, so that the source may delete its own.
 func (u *Unit) planTakeOverDisks(now int64, c Context) *Action {
 	u.setStatus(logv1.Phase_PHASE_PENDING, "TakingOver", "its disks have arrived")
-	if u.waitsUntil(now, u.move.retryAt) {
+	if u.waitsUntil(now, u.migration.retryAt) {
 		return nil
 	}
-	u.move.retryAt = now + second
+	u.migration.retryAt = now + second
 	return u.blockingAction(c, TakeOver)
 }

@@ -16,7 +16,7 @@ func TestOfflineSourceHandsOverAfterStop(t *testing.T) {
 	r.finishOrder(Send, "")
 	r.wantOrdersAfter(second, Send)
 	r.finishOrder(Send, "")
-	r.report.HandedOver = moveID
+	r.report.HandedOver = migrationID
 	r.wantNoMoreOrders()
 	r.wantStep(stepHandedOver)
 
@@ -24,7 +24,7 @@ func TestOfflineSourceHandsOverAfterStop(t *testing.T) {
 	r.wantOrders(Send)
 	r.finishOrder(Send, "read-only file system")
 	r.wantNoMoreOrders()
-	r.wantFailedMove("read-only file system")
+	r.wantFailedMigration("read-only file system")
 }
 
 func TestOfflineSourceWithoutFilesFailsMove(t *testing.T) {
@@ -34,7 +34,7 @@ func TestOfflineSourceWithoutFilesFailsMove(t *testing.T) {
 	r.wantNoOrdersFor(firstReportTimeout - 1)
 	r.wantStep(0)
 	r.wantOrdersAfter(1)
-	r.wantFailedMove("does not have its disks")
+	r.wantFailedMigration("does not have its disks")
 }
 
 // copyingRig returns the target of an offline move, whose Build for the disks is pending.
@@ -62,7 +62,7 @@ func TestOfflineTargetTakesOverDisksBeforeStart(t *testing.T) {
 	r.wantStep(0)
 	r.assignSource().Offline = true
 	r.wantStep(0)
-	r.endMove()
+	r.endMigration()
 	r.wantOrders(TakeOver)
 	r.wantStatus(pending, "TakingOver", "disks have arrived")
 	r.finishOrder(TakeOver, "timeout")
@@ -92,7 +92,7 @@ func TestOfflineTargetTriesEachBuildOnce(t *testing.T) {
 	for _, r := range []*rig{fetching, copyingRig(t)} {
 		r.finishOrder(Build, "disk full")
 		r.wantNoMoreOrders()
-		r.wantFailedMove("disk full")
+		r.wantFailedMigration("disk full")
 		r.updateSpec()
 		r.wantNoMoreOrders()
 	}

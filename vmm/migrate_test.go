@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	moveID = 61
+	migrationID = 61
 
 	stepListening  = logv1.MigrationStep_MIGRATION_STEP_LISTENING
 	stepSending    = logv1.MigrationStep_MIGRATION_STEP_SENDING
@@ -19,7 +19,7 @@ const (
 // assignSource orders the reported attempt to be sent.
 func (r *rig) assignSource() *logv1.MigrationOrder {
 	r.Want.Migration = &logv1.MigrationOrder{
-		Id: moveID, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: 14, Attempt: r.report.Instance.Attempt, Send: true,
+		Id: migrationID, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: 14, Attempt: r.report.Instance.Attempt, Send: true,
 	}
 	return r.Want.Migration
 }
@@ -30,8 +30,8 @@ func (r *rig) assignTarget() *logv1.MigrationOrder {
 	return r.Want.Migration
 }
 
-// endMove ends the migration, and lets the VM run on this host.
-func (r *rig) endMove() { r.Want.Migration, r.Want.Run = nil, true }
+// endMigration ends the migration, and lets the VM run on this host.
+func (r *rig) endMigration() { r.Want.Migration, r.Want.Run = nil, true }
 
 // wantStep requires a report of the step, or no report for 0.
 func (r *rig) wantStep(step logv1.MigrationStep) {
@@ -44,7 +44,7 @@ func (r *rig) wantStep(step logv1.MigrationStep) {
 	wantEqual(r.t, r.Observation().Migration, want)
 }
 
-func (r *rig) wantFailedMove(cause string) {
+func (r *rig) wantFailedMigration(cause string) {
 	r.t.Helper()
 	if m := r.Observation().Migration; m.GetStep() != logv1.MigrationStep_MIGRATION_STEP_FAILED || !strings.Contains(m.Message, cause) {
 		r.t.Fatalf("the migration is reported as %v, want a failure with %q", m, cause)
@@ -74,10 +74,10 @@ func TestSourceSendsAndReportsProgress(t *testing.T) {
 	r.wantStep(0)
 	r.wantOrdersAfter(second, Send)
 	r.finishOrder(Send, "")
-	r.report.Outgoing = Outgoing{Migration: moveID, SentBytes: 700, LeftBytes: 300, ExpectedDowntimeMs: 25}
+	r.report.Outgoing = Outgoing{Migration: migrationID, SentBytes: 700, LeftBytes: 300, ExpectedDowntimeMs: 25}
 	r.wantNoMoreOrders()
 	wantEqual(t, r.Observation().Migration, &logv1.MigrationReport{
-		Id: moveID, Step: stepSending, Progress: &logv1.MigrationProgress{SentBytes: 700, LeftBytes: 300, ExpectedDowntimeMs: 25},
+		Id: migrationID, Step: stepSending, Progress: &logv1.MigrationProgress{SentBytes: 700, LeftBytes: 300, ExpectedDowntimeMs: 25},
 	})
 	r.report.Outgoing.Failed = true
 	r.wantStep(0)
@@ -101,9 +101,11 @@ func TestSendNeedsListeningTargetAndRunningGuest(t *testing.T) {
 // An exited source is not restarted either, because the cluster may have recorded a handover.
 func TestSourceReportsFirstFailureAndWaits(t *testing.T) {
 	for cause, fail := range (changes{
-		"refused":      func(r *rig) { r.finishOrder(Send, "refused") },
-		"stream broke": func(r *rig) { r.report.Outgoing = Outgoing{Migration: moveID, Failed: true, Message: "stream broke"} },
-		"not known":    func(r *rig) { r.report.Outgoing = Outgoing{Migration: moveID, Failed: true} },
+		"refused": func(r *rig) { r.finishOrder(Send, "refused") },
+		"stream broke": func(r *rig) {
+			r.report.Outgoing = Outgoing{Migration: migrationID, Failed: true, Message: "stream broke"}
+		},
+		"not known":    func(r *rig) { r.report.Outgoing = Outgoing{Migration: migrationID, Failed: true} },
 		"restarted":    func(r *rig) { r.report.Instance.Attempt++ },
 		"ended during": func(r *rig) { r.endGuest(crash) },
 	}) {
@@ -113,9 +115,9 @@ func TestSourceReportsFirstFailureAndWaits(t *testing.T) {
 		r.wantNoMoreOrders()
 		r.endGuest(crash)
 		r.wantNoMoreOrders()
-		r.wantFailedMove(cause)
+		r.wantFailedMigration(cause)
 		r.wantStatus(pending, "NotMigrated", "ended during its move")
-		r.endMove()
+		r.endMigration()
 		r.wantOrders(Start)
 	}
 }
@@ -125,12 +127,12 @@ func TestSourceThatExitsBeforeSendIsRestarted(t *testing.T) {
 	r.assignSource().Send = false
 	r.endGuest(crash)
 	r.wantBackoff(1, Start)
-	r.wantFailedMove("ended during")
+	r.wantFailedMigration("ended during")
 }
 
 func TestEarlierMigrationIsCancelledBeforeNextOne(t *testing.T) {
 	r := sendingRig(t)
-	r.report.Outgoing.Migration = moveID
+	r.report.Outgoing.Migration = migrationID
 	r.assignSource().Id++
 	r.finishOrder(Send, "refused")
 	r.wantOrders(Unsend)
@@ -148,7 +150,7 @@ func TestHandedOverSourceWaitsForEndOfMigration(t *testing.T) {
 		"next move": func(r *rig) { r.assignSource().Id++; r.wantOrders(Kill); r.wantStep(0) },
 		"new epoch": func(r *rig) { r.host.Epoch++; r.wantOrders(Rebind) },
 		"failed": func(r *rig) {
-			r.endMove()
+			r.endMigration()
 			r.wantOrders(Kill)
 			r.wantStatus(stopping, "NotMigrated", "so it is restarted")
 			r.endGuest(nil)
@@ -159,14 +161,14 @@ func TestHandedOverSourceWaitsForEndOfMigration(t *testing.T) {
 			r.wantNoMoreOrders()
 			r.wantStatus(paused, "HandedOver", "has ended here")
 			r.wantStep(stepHandedOver)
-			r.endMove()
+			r.endMigration()
 			r.wantOrders(Start)
 		},
 	}, func(t *testing.T, check func(*rig)) {
 		r := sendingRig(t)
 		r.Want.Spec.Restart = restartNever
 		r.finishOrder(Send, "")
-		r.report.Ready, r.report.HandedOver = false, moveID
+		r.report.Ready, r.report.HandedOver = false, migrationID
 		r.wantNoMoreOrders()
 		r.wantStatus(paused, "HandedOver", "has stopped here")
 		r.wantStep(stepHandedOver)
@@ -199,7 +201,7 @@ func TestTargetReceivesAndTakesOver(t *testing.T) {
 		r.wantStatus(starting, "Incoming", r.report.Incoming.String())
 		r.wantStep(step)
 	}
-	r.endMove()
+	r.endMigration()
 	r.wantOrders(TakeOver)
 	r.wantStatus(starting, "TakingOver", "has arrived")
 	r.finishOrder(TakeOver, "")
@@ -224,7 +226,7 @@ func TestTargetHasOneAttemptPerMigration(t *testing.T) {
 		r.wantOrders(Build)
 		fail(r)
 		r.wantNoMoreOrders()
-		r.wantFailedMove(cause)
+		r.wantFailedMigration(cause)
 		r.updateSpec()
 		r.wantNoMoreOrders()
 		r.report = Report{}
@@ -240,8 +242,8 @@ func TestTargetThatCannotRunIsKilled(t *testing.T) {
 		change   func(*rig)
 	}{
 		{Loaded, (*rig).deleteVM},
-		{Loaded, func(r *rig) { r.endMove(); r.stopVM() }},
-		{Listening, (*rig).endMove},
+		{Loaded, func(r *rig) { r.endMigration(); r.stopVM() }},
+		{Listening, (*rig).endMigration},
 	} {
 		r := incomingRig(t, c.progress)
 		c.change(r)
@@ -256,7 +258,7 @@ func TestOpeningTargetIsKeptUntilBootTimeout(t *testing.T) {
 	for _, switched := range []bool{false, true} {
 		r := incomingRig(t, Opening)
 		if switched {
-			r.endMove()
+			r.endMigration()
 			r.wantOrders()
 			r.wantStatus(starting, "TakingOver", "checking")
 		}
@@ -271,7 +273,7 @@ func TestOpeningTargetIsKeptUntilBootTimeout(t *testing.T) {
 
 func TestTakeOverIsRetriedForLimitedTime(t *testing.T) {
 	r := incomingRig(t, Loaded)
-	r.endMove()
+	r.endMigration()
 	for range 2 { // each instance has the full time
 		r.wantOrders(TakeOver)
 		for range takeOverTime/second - 1 {
@@ -300,7 +302,7 @@ func TestOnlyLiveAssignedInstanceReportsProgress(t *testing.T) {
 			(*rig).replaceVM,
 			func(r *rig) { r.report.Liveness = Down },
 			func(r *rig) { r.assignSource().Id++ },
-			func(r *rig) { r.report.HandedOver = moveID; r.replaceVM() },
+			func(r *rig) { r.report.HandedOver = migrationID; r.replaceVM() },
 		} {
 			r := adoptedRig(t)
 			progress(r)

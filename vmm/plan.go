@@ -70,7 +70,7 @@ func (u *Unit) End(now int64, c Context) *Action {
 	}
 	u.due, u.starved = never, false
 	u.recordExit(now)
-	if u.buildID != 0 {
+	if u.build.id != 0 {
 		return u.cancelBuild(c)
 	}
 	return nil
@@ -89,10 +89,10 @@ func (u *Unit) recordExit(now int64) {
 	began := u.readyAt
 	ran := u.readyAt != 0 && now-u.readyAt >= stableRun && (!was.mustRestart || was.everPassed)
 	u.health = health{}
-	u.aliveAt, u.readyAt, u.stopDeadline, u.killedAt, u.bootTimedOut, u.rebindFailed = 0, 0, 0, 0, false, false
-	u.pauseReason, u.pauseMessage, u.pauseRetryAt = "", "", 0
+	u.aliveAt, u.readyAt, u.stopDeadline, u.killedAt, u.bootTimedOut, u.lease.rebindFailed = 0, 0, 0, 0, false, false
+	u.pause.reason, u.pause.message, u.pause.retryAt = "", "", 0
 	u.balloon = balloon{}
-	u.move.takeOverAt = 0
+	u.migration.takeOverAt = 0
 	if u.Seen.Liveness != Down || u.exitedAttempt >= u.Seen.Instance.Attempt {
 		return
 	}
@@ -104,12 +104,18 @@ func (u *Unit) recordExit(now int64) {
 		exit = &Exit{Code: 137, Reason: "Killed", Message: "its shim was killed, and the VM with it"}
 	}
 	if hung {
-		exit = &Exit{Code: exit.Code, Reason: "BootTimedOut", Message: "it did not become ready within two minutes of its start, and was killed; its console may show the reason"}
+		exit = &Exit{
+			Code: exit.Code, Reason: "BootTimedOut",
+			Message: "it did not become ready within two minutes of its start, and was killed; its console may show the reason",
+		}
 	}
 	if was.mustRestart && !exit.isBlameless() {
-		exit = &Exit{Code: max(exit.Code, 1), Reason: "Unhealthy", Message: fmt.Sprintf("its health check failed %d times in a row, so it was ended: %s", was.failures, was.message)}
+		exit = &Exit{
+			Code: max(exit.Code, 1), Reason: "Unhealthy",
+			Message: fmt.Sprintf("its health check failed %d times in a row, so it was ended: %s", was.failures, was.message),
+		}
 	}
-	u.exitCode, u.lastExit = exit.Code, exit
+	u.status.exitCode, u.lastExit = exit.Code, exit
 	if ran {
 		u.failures = 0
 	}
@@ -144,11 +150,11 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		return u.planStop(now, c)
 	case u.needsRestart():
 		// The old instance runs until the new spec is built, because a build may be slow or fail.
-		if u.needsRestore() && u.builtSpec == u.assignedSpec() { // no clean shutdown: the restore discards the guest's state
+		if u.needsRestore() && u.build.builtSpec == u.assignedSpec() { // no clean shutdown: the restore discards the guest's state
 			u.setStatus(logv1.Phase_PHASE_STOPPING, "Restoring", "it resumes from the snapshot "+w.Restore.Name)
 			return u.planKill(now, c)
 		}
-		if u.stopDeadline != 0 || u.builtSpec == u.assignedSpec() {
+		if u.stopDeadline != 0 || u.build.builtSpec == u.assignedSpec() {
 			return u.planStop(now, c)
 		}
 	}
@@ -167,9 +173,9 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	case u.Seen.Paused && w.Paused:
 		u.setStatus(logv1.Phase_PHASE_PAUSED, "Paused", "")
 	case u.Seen.Paused:
-		u.setStatus(logv1.Phase_PHASE_PAUSED, cmp.Or(u.pauseReason, "Resuming"), u.pauseMessage)
+		u.setStatus(logv1.Phase_PHASE_PAUSED, cmp.Or(u.pause.reason, "Resuming"), u.pause.message)
 	case w.Paused:
-		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pauseReason, "Running"), u.pauseMessage)
+		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pause.reason, "Running"), u.pause.message)
 	default:
 		u.setStatus(logv1.Phase_PHASE_RUNNING, "Running", "")
 	}
@@ -206,13 +212,13 @@ func (u *Unit) resetFailuresIfStable(now int64) {
 // planPause orders Pause or Resume if the guest's state differs from the assignment.
 func (u *Unit) planPause(now int64, c Context) *Action {
 	if !u.Seen.Ready || u.Want.Paused == (u.Seen.Paused && !u.Seen.DiskFull) {
-		u.pauseReason, u.pauseMessage, u.pauseRetryAt = "", "", 0
+		u.pause.reason, u.pause.message, u.pause.retryAt = "", "", 0
 		return nil
 	}
-	if u.Want.Paused == u.pauseOrdered && u.waitsUntil(now, u.pauseRetryAt) {
+	if u.Want.Paused == u.pause.ordered && u.waitsUntil(now, u.pause.retryAt) {
 		return nil
 	}
-	u.pauseOrdered, u.pauseRetryAt = u.Want.Paused, now+pauseRetry
+	u.pause.ordered, u.pause.retryAt = u.Want.Paused, now+pauseRetry
 	if u.Want.Paused {
 		return u.blockingAction(c, Pause)
 	}
@@ -230,13 +236,13 @@ func (u *Unit) needsRestart() bool {
 func (u *Unit) planBuild(now int64, c Context) *Action {
 	w := u.Want
 	lost := w.Runner == nil && (w.Spec.GetNixos() != nil || w.Spec.GetFlake() != nil)
-	if u.builtSpec == u.assignedSpec() || !u.needsRestart() && !lost && w.SpecGeneration == u.specGeneration {
-		u.failedBuilds.message = ""
+	if u.build.builtSpec == u.assignedSpec() || !u.needsRestart() && !lost && w.SpecGeneration == u.specGeneration {
+		u.build.failed.message = ""
 		return nil
 	}
-	if u.buildSpec != u.assignedSpec() {
-		u.failedBuilds = failedBuilds{}
-	} else if u.buildID != 0 || u.waitsUntil(now, u.failedBuilds.retryAt) {
+	if u.build.spec != u.assignedSpec() {
+		u.build.failed = failedBuilds{}
+	} else if u.build.id != 0 || u.waitsUntil(now, u.build.failed.retryAt) {
 		return nil
 	}
 	return u.orderBuild(c)
@@ -244,17 +250,17 @@ func (u *Unit) planBuild(now int64, c Context) *Action {
 
 func (u *Unit) orderBuild(c Context) *Action {
 	a := u.newAction(c, Build)
-	u.buildID, u.buildSpec, u.buildCancelled = a.ID, u.assignedSpec(), false
+	u.build.id, u.build.spec, u.build.cancelled = a.ID, u.assignedSpec(), false
 	return a
 }
 
 // cancelBuild cancels the pending Build, once. The VM's files may be in use until the Build is
 // answered.
 func (u *Unit) cancelBuild(c Context) *Action {
-	if u.buildCancelled {
+	if u.build.cancelled {
 		return nil
 	}
-	u.buildCancelled = true
+	u.build.cancelled = true
 	return u.newAction(c, Kill)
 }
 
@@ -263,13 +269,13 @@ func (u *Unit) cancelBuild(c Context) *Action {
 func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	w := u.Want
 	wanted := w.GetRun() && !u.shouldRemove() && w.Incarnation.GetIndex() == u.incarnation
-	if u.pendingVerb != Start || u.builtSpec == (spec{u.incarnation, u.specGeneration}) || wanted {
+	if u.pendingVerb != Start || u.build.builtSpec == (spec{u.incarnation, u.specGeneration}) || wanted {
 		return nil
 	}
 	if u.startCancelledAt != 0 && u.waitsUntil(now, u.startCancelledAt+killRetry) {
 		return nil
 	}
-	u.startCancelledAt, u.buildCancelled = now, u.buildID != 0
+	u.startCancelledAt, u.build.cancelled = now, u.build.id != 0
 	return u.newAction(c, Kill)
 }
 
@@ -322,19 +328,20 @@ func (u *Unit) planKill(now int64, c Context) *Action {
 func (u *Unit) planRebind(now int64, c Context) *Action {
 	w := u.Want
 	none := w.Lease == logv1.LeaseClass_LEASE_CLASS_NONE
-	if !u.rebindFailed && u.Seen.PendingLeaseMs == 0 && w.Lease == u.effectiveLease().class && w.Lease == u.Seen.Lease && (none || u.assignedLease() == u.effectiveLease() &&
-		w.LeaseMs == u.Seen.LeaseMs && c.Host.Epoch == u.Seen.Epoch) {
+	if !u.lease.rebindFailed && u.Seen.PendingLeaseMs == 0 && w.Lease == u.effectiveLease().class && w.Lease == u.Seen.Lease &&
+		(none || u.assignedLease() == u.effectiveLease() &&
+			w.LeaseMs == u.Seen.LeaseMs && c.Host.Epoch == u.Seen.Epoch) {
 		return nil
 	}
 	if !u.hasLease(now, c) || u.waitsUntil(now, u.retryAt) {
 		return nil
 	}
 	u.retryAt = now + second
-	u.rebindLease = u.assignedLease()
-	if u.orderedLease.class == 0 {
-		u.orderedLease = u.rebindLease
+	u.lease.rebind = u.assignedLease()
+	if u.lease.ordered.class == 0 {
+		u.lease.ordered = u.lease.rebind
 	}
-	u.orderedLease = loosestBound(u.orderedLease, u.rebindLease)
+	u.lease.ordered = loosestBound(u.lease.ordered, u.lease.rebind)
 	return u.blockingAction(c, Rebind)
 }
 
@@ -355,18 +362,18 @@ func (u *Unit) planDown(now int64, c Context) *Action {
 		return u.planCancelStart(now, c)
 	}
 	if u.Want == nil || u.shouldRemove() || !u.isCurrent() {
-		if u.buildID != 0 {
+		if u.build.id != 0 {
 			return u.cancelBuild(c)
 		}
-		if u.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) || u.allowedDisposal() == nil {
+		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) || u.allowedDisposal() == nil {
 			return nil
 		}
 		return u.orderRemove(c)
 	}
-	if u.isMoveTarget() {
+	if u.isMigrationTarget() {
 		return u.planReceive(now, c)
 	}
-	if u.buildID != 0 && !u.Want.Run && u.Seen.Instance.Attempt == 0 {
+	if u.build.id != 0 && !u.Want.Run && u.Seen.Instance.Attempt == 0 {
 		return u.cancelBuild(c) // it has its files, and was never started
 	}
 	return u.planStart(now, c)
@@ -376,7 +383,7 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 	switch {
 	case u.isBusy():
 		return u.planCancelStart(now, c)
-	case u.buildID != 0 && (u.Want == nil || u.shouldRemove() || !u.Want.Run && !u.isMoveTarget()):
+	case u.build.id != 0 && (u.Want == nil || u.shouldRemove() || !u.Want.Run && !u.isMigrationTarget()):
 		return u.cancelBuild(c)
 	case u.Want == nil:
 		return nil
@@ -385,11 +392,11 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 			u.setStatus(logv1.Phase_PHASE_DELETING, "Removed", "nothing of it is left on this host")
 			return nil
 		}
-		if u.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) {
+		if u.status.reason == "RemoveFailed" && u.waitsUntil(now, u.retryAt) {
 			return nil
 		}
 		return u.orderRemove(c)
-	case u.isMoveTarget():
+	case u.isMigrationTarget():
 		return u.planReceive(now, c)
 	}
 	return u.planStart(now, c)
@@ -416,7 +423,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 			u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "it has ended here, and resumes on another host")
 			return nil
 		}
-		u.failMove("it ended during its move")
+		u.failMigration("it ended during its move")
 		if w.Migration.Send {
 			// The cluster may have recorded a handover that this host has no record of. Wait until the cluster
 			// ends the migration.
@@ -443,10 +450,10 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		u.finished = true
 		return nil
 	}
-	if u.buildSpec != (spec{}) && u.buildSpec != u.assignedSpec() {
+	if u.build.spec != (spec{}) && u.build.spec != u.assignedSpec() {
 		// The failures belong to an older spec, and the new spec may fix them.
 		u.failures, u.retryAt = 0, 0
-		u.failedBuilds = failedBuilds{}
+		u.build.failed = failedBuilds{}
 	}
 	if u.waitsUntil(now, u.retryAt) {
 		return nil
@@ -455,15 +462,15 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "its host has no lease, because it can't reach the cluster's leader")
 		return nil
 	}
-	if u.builtSpec != u.assignedSpec() {
-		if (u.buildID == 0 || u.buildSpec != u.assignedSpec()) && !u.waitsUntil(now, u.failedBuilds.retryAt) {
+	if u.build.builtSpec != u.assignedSpec() {
+		if (u.build.id == 0 || u.build.spec != u.assignedSpec()) && !u.waitsUntil(now, u.build.failed.retryAt) {
 			if u.fallbackSpec() == nil {
 				u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
 			}
 			return u.orderBuild(c)
 		}
 		if u.fallbackSpec() == nil {
-			if u.buildID != 0 {
+			if u.build.id != 0 {
 				u.setStatus(logv1.Phase_PHASE_BUILDING, "Building", buildingMessage)
 			}
 			return nil
@@ -481,7 +488,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	if u.needsRestore() {
 		u.setStatus(logv1.Phase_PHASE_STARTING, "Restoring", fmt.Sprintf("attempt %d, from the snapshot %s", u.attempt, w.Restore.Name))
 	}
-	u.orderedLease = bound{w.Lease, w.LeaseMs}
+	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Start)
 	a.Assignment, a.Instance = u.withMadeDisks(w), u.instanceFor(u.attempt)
 	if u.needsRestore() {
@@ -517,7 +524,8 @@ func (u *Unit) fallbackAssignment() *logv1.Assignment {
 // mayRestart reports whether the VM may start again after its newest exit. If the restart policy
 // forbids that, mayRestart sets the final status.
 func (u *Unit) mayRestart() bool {
-	if u.incarnation != u.Want.GetIncarnation().GetIndex() || u.exitedAttempt == 0 || u.exitedAttempt < u.attempt || u.exitOrdered || u.lastExit.isBlameless() || u.Seen.HandedOver != 0 {
+	if u.incarnation != u.Want.GetIncarnation().GetIndex() || u.exitedAttempt == 0 || u.exitedAttempt < u.attempt ||
+		u.exitOrdered || u.lastExit.isBlameless() || u.Seen.HandedOver != 0 {
 		return true
 	}
 	policy := u.Want.GetSpec().GetRestart()

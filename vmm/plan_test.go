@@ -610,14 +610,14 @@ func TestFullDiskIsNotPauseByUser(t *testing.T) {
 }
 
 func TestRebindReportsLooserLeaseUntilConfirmed(t *testing.T) {
-	shorter := bound{shortLease.class, 4000}
-	for _, c := range []struct{ from, to, meanwhile bound }{
+	shorter := leaseBound{shortLease.class, 4000}
+	for _, c := range []struct{ from, to, meanwhile leaseBound }{
 		{shortLease, longLease, longLease},
 		{longLease, shortLease, longLease},
 		{shortLease, shorter, shortLease},
 		{shorter, shortLease, shortLease},
-		{shortLease, noLease, bound{noLease.class, shortLease.ms}},
-		{noLease, shortLease, bound{noLease.class, shortLease.ms}},
+		{shortLease, noLease, leaseBound{noLease.class, shortLease.ms}},
+		{noLease, shortLease, leaseBound{noLease.class, shortLease.ms}},
 	} {
 		r := adoptedRig(t)
 		r.leases[shorter.ms] = never
@@ -638,7 +638,7 @@ func TestRebindReportsLooserLeaseUntilConfirmed(t *testing.T) {
 // A Rebind may take effect although it has failed, or although no report shows it yet.
 func TestWithdrawnRebindIsUndone(t *testing.T) {
 	for _, err := range []string{"", "timeout"} {
-		for _, looser := range []bound{longLease, {shortLease.class, longLease.ms}, {noLease.class, shortLease.ms}} {
+		for _, looser := range []leaseBound{longLease, {shortLease.class, longLease.ms}, {noLease.class, shortLease.ms}} {
 			r := runningRig(t)
 			r.assignLease(looser)
 			r.wantOrders(Rebind)
@@ -660,7 +660,7 @@ func TestPendingRebindOfEarlierDaemonIsReportedAndUndone(t *testing.T) {
 	r := adoptedRig(t)
 	r.report.PendingLeaseMs = longLease.ms
 	r.wantOrders(Rebind)
-	r.wantLease(bound{shortLease.class, longLease.ms})
+	r.wantLease(leaseBound{shortLease.class, longLease.ms})
 	r.finishOrder(Rebind, "")
 	r.report.PendingLeaseMs = 0
 	r.wantNoMoreOrders()

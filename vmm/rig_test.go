@@ -31,9 +31,9 @@ const (
 )
 
 var (
-	noLease    = bound{logv1.LeaseClass_LEASE_CLASS_NONE, 0}
-	longLease  = bound{logv1.LeaseClass_LEASE_CLASS_LONG, 3_600_000}
-	shortLease = bound{logv1.LeaseClass_LEASE_CLASS_SHORT, 15_000}
+	noLease    = leaseBound{logv1.LeaseClass_LEASE_CLASS_NONE, 0}
+	longLease  = leaseBound{logv1.LeaseClass_LEASE_CLASS_LONG, 3_600_000}
+	shortLease = leaseBound{logv1.LeaseClass_LEASE_CLASS_SHORT, 15_000}
 
 	crash    = &Exit{Code: 139, Reason: "Crashed", Message: "the hypervisor crashed"}
 	powerOff = &Exit{Reason: "Exited", Message: "the guest powered off"}
@@ -129,7 +129,7 @@ func (r *rig) deleteVM()   { r.Want.Remove, r.Want.Disposal = true, &logv1.Dispo
 func (r *rig) restartVM()  { r.Want.Run, r.Want.RunGeneration = true, r.Want.RunGeneration+1 }
 func (r *rig) updateSpec() { r.Want.SpecGeneration++ }
 
-func (r *rig) assignLease(l bound) { r.Want.Lease, r.Want.LeaseMs = l.class, l.ms }
+func (r *rig) assignLease(l leaseBound) { r.Want.Lease, r.Want.LeaseMs = l.class, l.ms }
 
 func (r *rig) deliverReport() {
 	if !reflect.DeepEqual(r.report, r.Seen) {
@@ -219,10 +219,10 @@ func (r *rig) wantStatus(phase logv1.Phase, reason, part string) {
 	}
 }
 
-func (r *rig) wantLease(want bound) {
+func (r *rig) wantLease(want leaseBound) {
 	r.t.Helper()
 	o := r.Observation()
-	wantEqual(r.t, bound{o.Lease, o.LeaseMs}, want)
+	wantEqual(r.t, leaseBound{o.Lease, o.LeaseMs}, want)
 }
 
 func (r *rig) wantFailures(want uint32) {

@@ -28,25 +28,14 @@ type Unit struct {
 	// startCancelledAt is when a Kill was last ordered to cancel the pending Start, or 0.
 	startCancelledAt int64
 
-	// orderedLease is the loosest lease of the newest Start and the Rebinds after it. The instance may
-	// have or still get that lease, regardless of the last report. A successful Rebind replaces the
-	// value, and a report that the instance is gone clears it.
-	orderedLease bound
-	rebindLease  bound // target of the newest Rebind
-	rebindFailed bool  // that Rebind failed, but may still take effect
-
-	// The Build in progress. A Build runs concurrently with other actions, and may be for a newer spec
-	// than the running one.
-	buildID        uint64 // ID of the action, or 0
-	buildSpec      spec   // spec of the newest Build
-	buildCancelled bool   // a Kill was ordered to cancel it
-	builtSpec      spec   // spec of the newest successful Build
-	builtRunner    *logv1.Runner
-	failedBuilds   failedBuilds
-
-	health  health
-	move    move
-	balloon balloon
+	lease     leaseState
+	build     buildState
+	pause     pauseState
+	disks     diskState
+	status    status
+	health    health
+	migration migration
+	balloon   balloon
 
 	pendingSnapshot string                           // uid of the Snapshot in progress
 	snapshots       map[string]*logv1.SnapshotResult // results, by uid
@@ -69,23 +58,51 @@ type Unit struct {
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
 	stopDeadline    int64  // end of the grace period; 0 unless stopping
 	killedAt        int64  // when Kill was last ordered
-	pauseOrdered    bool   // Pause was ordered more recently than Resume
-	pauseRetryAt    int64  // when that action may be repeated
 	failures        uint32
 	retryAt         int64
 	due             int64 // see Due
 	starved         bool  // see Starved
 	finished        bool  // the newest Plan found that the restart policy forbids another attempt
+}
 
-	// Why the newest Pause or Resume failed.
-	pauseReason, pauseMessage string
+// leaseState tracks the leases that were ordered for the instance.
+type leaseState struct {
+	// ordered is the loosest lease of the newest Start and the Rebinds after it. The instance may
+	// have or still get that lease, regardless of the last report. A successful Rebind replaces the
+	// value, and a report that the instance is gone clears it.
+	ordered      leaseBound
+	rebind       leaseBound // target of the newest Rebind
+	rebindFailed bool       // that Rebind failed, but may still take effect
+}
 
-	seenDisks    []string // VMDisk.uid of every disk that was ever seen in the VM's directory
-	missingDisks []string // VMDisk.uid of the disks that the newest failed start did not find
+// buildState tracks the Builds of a VM. A Build runs concurrently with other actions, and may be for a
+// newer spec than the running one.
+type buildState struct {
+	id        uint64        // ID of the Build in progress, or 0
+	spec      spec          // spec of the newest Build
+	cancelled bool          // a Kill was ordered to cancel it
+	builtSpec spec          // spec of the newest successful Build
+	runner    *logv1.Runner // the result of that Build
+	failed    failedBuilds
+}
 
+// pauseState tracks the newest Pause or Resume.
+type pauseState struct {
+	ordered         bool   // Pause was ordered more recently than Resume
+	retryAt         int64  // when that action may be repeated
+	reason, message string // why that action failed
+}
+
+// diskState tracks the VM's own disks on this host.
+type diskState struct {
+	seen          []string        // VMDisk.uid of every disk that was ever seen in the VM's directory
+	missing       []string        // VMDisk.uid of the disks that the newest failed start did not find
 	disposalAsked bool            // ShouldAskDisposal has returned true for the unclaimed files
 	disposal      *logv1.Disposal // which unclaimed files may be deleted; nil until the cluster answers
+}
 
+// status is what Observation reports to the cluster.
+type status struct {
 	phase       logv1.Phase
 	reason      string
 	message     string
@@ -101,19 +118,19 @@ type failedBuilds struct {
 	retryAt int64
 }
 
-// bound is the class and length of the lease that limits how long a VM may run.
-type bound struct {
+// leaseBound is the class and length of the lease that limits how long a VM may run.
+type leaseBound struct {
 	class logv1.LeaseClass
 	ms    uint32
 }
 
 // loosestBound returns a bound that lets a VM run at least as long as both a and b.
-func loosestBound(a, b bound) bound {
-	return bound{min(a.class, b.class), max(a.ms, b.ms)}
+func loosestBound(a, b leaseBound) leaseBound {
+	return leaseBound{min(a.class, b.class), max(a.ms, b.ms)}
 }
 
 // assignedLease returns the lease that the assignment requires.
-func (u *Unit) assignedLease() bound { return bound{u.Want.GetLease(), u.Want.GetLeaseMs()} }
+func (u *Unit) assignedLease() leaseBound { return leaseBound{u.Want.GetLease(), u.Want.GetLeaseMs()} }
 
 // spec identifies the subject of a Build: one spec generation of one incarnation.
 type spec struct {
@@ -164,7 +181,7 @@ func (u *Unit) Observe(now int64, r Report) {
 		}
 	}
 	if r.Liveness != Alive && u.pendingVerb == 0 && u.reportDeadline == 0 {
-		u.orderedLease = bound{}
+		u.lease.ordered = leaseBound{}
 	}
 	// An instance that exits may not be ready for a moment, which must not look like a boot timeout.
 	if r.Liveness == Alive && (u.aliveAt == 0 || u.Seen.Ready || u.Seen.Incoming != 0 && r.Incoming == 0) {
@@ -177,14 +194,14 @@ func (u *Unit) Observe(now int64, r Report) {
 		u.removed = false
 	}
 	if r.Liveness != Absent && r.Instance.Attempt > u.exitedAttempt { // this attempt has found its disks
-		u.missingDisks = nil
+		u.disks.missing = nil
 	}
 	if r.Liveness == Absent || r.Instance.Index != u.Seen.Instance.Index || r.Instance.Generation != u.Seen.Instance.Generation {
-		u.disposal = nil
+		u.disks.disposal = nil
 	}
 	for _, uid := range r.Disks {
-		if !slices.Contains(u.seenDisks, uid) {
-			u.seenDisks = append(u.seenDisks, uid)
+		if !slices.Contains(u.disks.seen, uid) {
+			u.disks.seen = append(u.disks.seen, uid)
 		}
 	}
 	u.Seen = r
@@ -192,7 +209,7 @@ func (u *Unit) Observe(now int64, r Report) {
 
 // Finish records the result of an action. Results that the unit is not waiting for are ignored.
 func (u *Unit) Finish(now int64, d Done) {
-	if u.buildID != 0 && d.Action == u.buildID {
+	if u.build.id != 0 && d.Action == u.build.id {
 		u.finishBuild(now, d)
 		return
 	}
@@ -209,19 +226,19 @@ func (u *Unit) Finish(now int64, d Done) {
 	case verb == Snapshot:
 		u.finishSnapshot(d)
 	case verb == Rebind:
-		if u.rebindFailed = d.Err != ""; !u.rebindFailed {
-			u.orderedLease = u.rebindLease
+		if u.lease.rebindFailed = d.Err != ""; !u.lease.rebindFailed {
+			u.lease.ordered = u.lease.rebind
 		}
 	case verb == Pause || verb == Resume:
-		if u.pauseReason, u.pauseMessage = "", ""; d.Err != "" {
-			u.pauseReason, u.pauseMessage = verb.String()+"Failed", sanitizeMessage(d.Err)
+		if u.pause.reason, u.pause.message = "", ""; d.Err != "" {
+			u.pause.reason, u.pause.message = verb.String()+"Failed", sanitizeMessage(d.Err)
 		}
 	case verb == Balloon:
 		u.balloon.message = sanitizeMessage(d.Err)
 	case d.Err == "" && verb == Remove:
 		u.removed = true
 	case verb == Send, verb == Unsend, verb == TakeOver:
-		u.finishMove(verb, d)
+		u.finishMigration(verb, d)
 	case d.Err == "" && (verb == Start || verb == Receive):
 		if u.Seen.Liveness == Absent || u.Seen.Instance.Attempt < u.attempt {
 			u.reportDeadline = now + firstReportTimeout
@@ -235,7 +252,7 @@ func (u *Unit) Finish(now int64, d Done) {
 		if cancelled {
 			return
 		}
-		if u.missingDisks = d.Missing; len(d.Missing) > 0 {
+		if u.disks.missing = d.Missing; len(d.Missing) > 0 {
 			u.lastExit.Reason = "DiskMissing"
 		}
 		u.recordFailedAttempt(now)
@@ -248,19 +265,19 @@ func (u *Unit) Finish(now int64, d Done) {
 // finishBuild records the result of a Build. A failed build fails the VM only if no older spec is
 // running or can be started.
 func (u *Unit) finishBuild(now int64, d Done) {
-	cancelled := u.buildCancelled
-	u.buildID, u.buildCancelled = 0, false
+	cancelled := u.build.cancelled
+	u.build.id, u.build.cancelled = 0, false
 	switch {
 	case cancelled:
 		if u.Seen.Liveness != Alive {
 			u.setStatus(logv1.Phase_PHASE_PENDING, "Cancelled", "the build or download was cancelled")
 		}
 	case d.Err == "":
-		u.builtSpec, u.builtRunner = u.buildSpec, d.Runner
-		u.failedBuilds = failedBuilds{}
+		u.build.builtSpec, u.build.runner = u.build.spec, d.Runner
+		u.build.failed = failedBuilds{}
 	case u.Seen.Liveness == Alive || u.fallbackSpec() != nil:
-		u.failedBuilds.count++
-		u.failedBuilds.message, u.failedBuilds.retryAt = sanitizeMessage(d.Err), now+backoffDelay(u.UID, u.failedBuilds.count)
+		u.build.failed.count++
+		u.build.failed.message, u.build.failed.retryAt = sanitizeMessage(d.Err), now+backoffDelay(u.UID, u.build.failed.count)
 	default:
 		u.failWithBackoff(now, "BuildFailed", d.Err)
 	}
@@ -268,7 +285,9 @@ func (u *Unit) finishBuild(now int64, d Done) {
 
 // recordFailedAttempt stores the newest exit as the last failure, and begins the backoff.
 func (u *Unit) recordFailedAttempt(now int64) {
-	u.lastFailure = &logv1.Failure{Attempt: u.exitedAttempt, Reason: u.lastExit.Reason, Message: sanitizeMessage(u.lastExit.Message), ExitCode: u.lastExit.Code}
+	u.status.lastFailure = &logv1.Failure{
+		Attempt: u.exitedAttempt, Reason: u.lastExit.Reason, Message: sanitizeMessage(u.lastExit.Message), ExitCode: u.lastExit.Code,
+	}
 	u.failWithBackoff(now, u.lastExit.Reason, u.lastExit.Message)
 }
 
@@ -280,7 +299,7 @@ func (u *Unit) failWithBackoff(now int64, reason, message string) {
 }
 
 func (u *Unit) setStatus(phase logv1.Phase, reason, message string) {
-	u.phase, u.reason, u.message = phase, reason, sanitizeMessage(message)
+	u.status.phase, u.status.reason, u.status.message = phase, reason, sanitizeMessage(message)
 }
 
 // maxMessageLen limits a message in bytes, because messages are replicated.
@@ -324,7 +343,7 @@ func (u *Unit) instanceFor(attempt uint32) shim.Instance {
 
 // Idle reports whether the unit can be dropped: it has no assignment, files or pending action.
 func (u *Unit) Idle() bool {
-	return u.Want == nil && u.Seen.Liveness == Absent && u.pendingVerb == 0 && u.buildID == 0
+	return u.Want == nil && u.Seen.Liveness == Absent && u.pendingVerb == 0 && u.build.id == 0
 }
 
 // neverRun reports whether the VM has never run on this host, has no process and is not being
@@ -342,18 +361,18 @@ func (u *Unit) shouldRemove() bool {
 
 // Removed reports whether the VM was to be removed, and nothing of it is left.
 func (u *Unit) Removed() bool {
-	return u.shouldRemove() && u.Seen.Liveness == Absent && u.pendingVerb == 0 && u.buildID == 0 && u.removed
+	return u.shouldRemove() && u.Seen.Liveness == Absent && u.pendingVerb == 0 && u.build.id == 0 && u.removed
 }
 
 // effectiveLease returns the loosest lease that the VM has or may get, from a pending action or from
 // a start now.
-func (u *Unit) effectiveLease() bound {
+func (u *Unit) effectiveLease() leaseBound {
 	l := u.assignedLease()
 	if u.Seen.Liveness == Alive {
-		l = bound{u.Seen.Lease, max(u.Seen.LeaseMs, u.Seen.PendingLeaseMs)}
+		l = leaseBound{u.Seen.Lease, max(u.Seen.LeaseMs, u.Seen.PendingLeaseMs)}
 	}
-	if u.orderedLease.class != 0 {
-		l = loosestBound(l, u.orderedLease)
+	if u.lease.ordered.class != 0 {
+		l = loosestBound(l, u.lease.ordered)
 	}
 	l.class = max(l.class, logv1.LeaseClass_LEASE_CLASS_NONE)
 	return l
@@ -365,7 +384,8 @@ func (u *Unit) MayUseOtherLease() bool {
 	if u.pendingVerb == Start || u.pendingVerb == Receive || u.pendingVerb == Rebind || u.reportDeadline != 0 {
 		return true
 	}
-	return u.Seen.Liveness == Alive && (u.rebindFailed || u.Seen.PendingLeaseMs != 0 || u.Seen.LeaseMs != u.Want.GetLeaseMs() || u.effectiveLease() != u.assignedLease())
+	return u.Seen.Liveness == Alive && (u.lease.rebindFailed || u.Seen.PendingLeaseMs != 0 || u.Seen.LeaseMs != u.Want.GetLeaseMs() ||
+		u.effectiveLease() != u.assignedLease())
 }
 
 // Observation returns the VM's status for the cluster. The caller sets Sequence.
@@ -373,10 +393,11 @@ func (u *Unit) Observation() *logv1.Observation {
 	lease := u.effectiveLease()
 	o := &logv1.Observation{
 		Uid: u.UID, Incarnation: u.Want.GetIncarnation(), Attempt: u.attempt,
-		Phase: u.phase, Reason: u.reason, Message: u.message, ExitCode: u.exitCode, Failures: u.failures,
+		Phase: u.status.phase, Reason: u.status.reason, Message: u.status.message, ExitCode: u.status.exitCode, Failures: u.failures,
 		Lease: lease.class, LeaseMs: lease.ms, Removed: u.Removed(), AssignmentRevision: u.Want.GetRevision(),
-		BuildMessage: u.failedBuilds.message, Health: u.health.state, HealthMessage: u.health.message, Migration: u.migrationReport(), LastFailure: u.lastFailure,
-		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.missingDisks, NeverRun: u.neverRun(), Finished: u.finished,
+		BuildMessage: u.build.failed.message, Health: u.health.state, HealthMessage: u.health.message,
+		Migration: u.migrationReport(), LastFailure: u.status.lastFailure,
+		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.disks.missing, NeverRun: u.neverRun(), Finished: u.finished,
 	}
 	if u.hasIncarnation(u.Want.GetIncarnation()) { // otherwise the disks still belong to the previous incarnation
 		o.Disks = u.Seen.Disks
@@ -391,8 +412,8 @@ func (u *Unit) Observation() *logv1.Observation {
 		o.Warm = u.Seen.Warm
 	}
 	switch {
-	case u.builtSpec == u.assignedSpec():
-		o.BuiltGeneration, o.Runner = u.builtSpec.generation, u.builtRunner
+	case u.build.builtSpec == u.assignedSpec():
+		o.BuiltGeneration, o.Runner = u.build.builtSpec.generation, u.build.runner
 	case o.SpecGeneration == u.Want.GetSpecGeneration():
 		o.BuiltGeneration = o.SpecGeneration // a spec that has run was built
 	}

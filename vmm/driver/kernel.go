@@ -30,7 +30,8 @@ func (b Boot) CommandLine(args ...string) (string, error) {
 	}
 	line := strings.Join(args, " ")
 	if len(line) > maxCmdline {
-		return "", fmt.Errorf("the kernel command line has %d bytes, including the arguments that Blixard adds, and the limit is %d: shorten boot.cmdline", len(line), maxCmdline)
+		return "", fmt.Errorf("the kernel command line has %d bytes, including the arguments that Blixard adds, and the limit is %d: shorten boot.cmdline",
+			len(line), maxCmdline)
 	}
 	return line, nil
 }

@@ -207,7 +207,8 @@ func (c *Contract) checkDone(d vmm.Done) {
 			c.addViolation("%v of %s is carried out, and %s is alive", a.Verb, a.Instance, h.last.Instance)
 		}
 	case vmm.Start, vmm.Receive:
-		if f, before := h.files, a.Assignment.GetContinues(); f.UID != "" && !placedAs(f, a.Instance.Generation, a.Instance.Index) && !placedAs(f, before.GetGeneration(), before.GetIndex()) {
+		if f, before := h.files, a.Assignment.GetContinues(); f.UID != "" && !placedAs(f, a.Instance.Generation, a.Instance.Index) &&
+			!placedAs(f, before.GetGeneration(), before.GetIndex()) {
 			c.addViolation("%s is started in the files of %s", a.Instance, f)
 		}
 		h.files = a.Instance
@@ -326,7 +327,8 @@ func (c *Contract) checkAlive(h *history, was, r vmm.Report, thisLife bool) {
 	}
 	switch {
 	case was.RunGeneration != r.RunGeneration || was.SpecGeneration != r.SpecGeneration:
-		c.addViolation("%s was started with generation %d, spec %d, and now %d, %d", r.Instance, was.RunGeneration, was.SpecGeneration, r.RunGeneration, r.SpecGeneration)
+		c.addViolation("%s was started with generation %d, spec %d, and now %d, %d",
+			r.Instance, was.RunGeneration, was.SpecGeneration, r.RunGeneration, r.SpecGeneration)
 	case was.Incoming == 0 && r.Incoming != 0, thisLife && r.Incoming != 0 && r.Incoming < was.Incoming:
 		c.addViolation("%s was %q, and is %q", r.Instance, was.Incoming, r.Incoming)
 	case was.BootMiB != 0 && r.BootMiB != was.BootMiB:

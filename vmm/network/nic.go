@@ -33,7 +33,8 @@ var userNet = guestboot.Net{
 func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
 	specs, configs := a.GetSpec().GetNetworks(), a.GetInterfaces()
 	if len(specs) != len(configs) || len(specs) > guestboot.MaxNets {
-		return nil, fmt.Errorf("the spec has %d interfaces, and the cluster has sent the configuration of %d: upgrade blixard on all nodes", len(specs), len(configs))
+		return nil, fmt.Errorf("the spec has %d interfaces, and the cluster has sent the configuration of %d: upgrade blixard on all nodes",
+			len(specs), len(configs))
 	}
 	for i, s := range specs {
 		c := configs[i]

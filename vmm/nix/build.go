@@ -103,7 +103,9 @@ func (b *Builder) cacheRunner(r *runner, j *job, locked string) error {
 
 func roundedSince(t time.Time) time.Duration { return time.Since(t).Round(10 * time.Millisecond) }
 
-var flakeOptions = []string{"--extra-experimental-features", "nix-command flakes", "--log-format", "raw", "--print-build-logs", "--option", "eval-cache", "false"}
+var flakeOptions = []string{
+	"--extra-experimental-features", "nix-command flakes", "--log-format", "raw", "--print-build-logs", "--option", "eval-cache", "false",
+}
 
 func pathRef(dir string) string { return "path:" + (&url.URL{Path: dir}).EscapedPath() }
 

@@ -195,6 +195,8 @@ func (b *Builder) importUpload(ctx context.Context, j *job, l *log) error {
 		return err
 	}
 	// A decoder without concurrency has no goroutines to end, and must not be closed during a read.
-	_, err = b.commandOutput(ctx, command{what: "the import of " + j.wantedPath(), program: b.tools.store, args: []string{"--import"}, stdin: io.NopCloser(r), log: l})
+	_, err = b.commandOutput(ctx, command{
+		what: "the import of " + j.wantedPath(), program: b.tools.store, args: []string{"--import"}, stdin: io.NopCloser(r), log: l,
+	})
 	return err
 }

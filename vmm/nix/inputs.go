@@ -29,8 +29,10 @@ var systemFiles = []string{
 	"/bin", "/sbin", "/lib", "/lib64", "/usr/bin", "/usr/sbin", "/usr/lib", "/usr/lib64", "/usr/libexec", "/usr/share",
 	"/usr/local/bin", "/usr/local/lib", "/usr/local/libexec", "/usr/local/share",
 	"/dev/null", "/dev/zero", "/dev/random", "/dev/urandom", "/dev/ptmx", "/dev/pts",
-	"/etc/ld.so.cache", "/etc/passwd", "/etc/group", "/etc/nsswitch.conf", "/etc/hosts", "/etc/resolv.conf", "/etc/localtime", "/etc/gitconfig", "/etc/gitattributes",
-	"/etc/ssl/certs", "/etc/ssl/openssl.cnf", "/etc/ca-certificates", "/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/pki/tls/openssl.cnf", "/etc/crypto-policies",
+	"/etc/ld.so.cache", "/etc/passwd", "/etc/group", "/etc/nsswitch.conf", "/etc/hosts", "/etc/resolv.conf",
+	"/etc/localtime", "/etc/gitconfig", "/etc/gitattributes",
+	"/etc/ssl/certs", "/etc/ssl/openssl.cnf", "/etc/ca-certificates", "/etc/pki/ca-trust", "/etc/pki/tls/certs",
+	"/etc/pki/tls/openssl.cnf", "/etc/crypto-policies",
 	"/etc/ssh/ssh_config", "/etc/ssh/ssh_config.d", "/etc/ssh/ssh_known_hosts",
 }
 
@@ -76,7 +78,8 @@ func (b *Builder) confinedEnv(work string, proxy *url.URL) ([]string, error) {
 		// Nix can't create its sandbox under Landlock, and must not build without it.
 		"NIX_CONFIG=" + b.lookupEnv("NIX_CONFIG") + "\nsandbox-fallback = false",
 		// ProxyCommand has no %h, because older versions of SSH let the shell interpret the host name.
-		`GIT_SSH_COMMAND=f() { BLIXARD_SSH=$(` + ssh + ` -G "$@") SHELL=/bin/sh ` + ssh + ` -o 'ProxyCommand="$BLIXARD_SELF" ` + tunnelArgument + `' "$@"; }; f`,
+		`GIT_SSH_COMMAND=f() { BLIXARD_SSH=$(` + ssh + ` -G "$@") SHELL=/bin/sh ` + ssh + ` -o 'ProxyCommand="$BLIXARD_SELF" ` + tunnelArgument +
+			`' "$@"; }; f`,
 	}
 	for _, name := range []string{"http_proxy", "https_proxy", "ftp_proxy", "all_proxy"} {
 		env = append(env, name+"="+proxy.String(), strings.ToUpper(name)+"="+proxy.String())

@@ -41,7 +41,8 @@ func confineThread() error {
 		return nil
 	}
 	if version < landlockFiles {
-		return fmt.Errorf("the inputs of flakes can't be limited without Landlock %d: enable it in Linux 5.19 or newer, or use serve --allow-input any", landlockFiles)
+		return fmt.Errorf("the inputs of flakes can't be limited without Landlock %d: enable it in Linux 5.19 or newer, or use serve --allow-input any",
+			landlockFiles)
 	}
 	var c confinement
 	if err := json.Unmarshal([]byte(text), &c); err != nil {

@@ -173,7 +173,8 @@ func (a archive) readLayout(architecture string) (*Image, error) {
 	for depth := 0; ; depth++ {
 		var fit []v1.Descriptor
 		for _, d := range index.Manifests {
-			if p := d.Platform; (d.MediaType.IsImage() || d.MediaType.IsIndex()) && (p == nil || p.OS == "" || p.OS == "linux" && p.Architecture == architecture) {
+			if p := d.Platform; (d.MediaType.IsImage() || d.MediaType.IsIndex()) &&
+				(p == nil || p.OS == "" || p.OS == "linux" && p.Architecture == architecture) {
 				fit = append(fit, d)
 			}
 		}

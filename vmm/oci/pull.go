@@ -139,7 +139,8 @@ func (i *idleTimer) explainError(err error) error {
 		return ErrAddress
 	case i.ctx.Err() != nil:
 		return context.Cause(i.ctx)
-	case errors.As(err, &refused) && (refused.StatusCode == http.StatusNotFound || refused.StatusCode == http.StatusUnauthorized || refused.StatusCode == http.StatusForbidden):
+	case errors.As(err, &refused) && (refused.StatusCode == http.StatusNotFound || refused.StatusCode == http.StatusUnauthorized ||
+		refused.StatusCode == http.StatusForbidden):
 		return ErrNotFound
 	}
 	return err

@@ -50,7 +50,8 @@ func (v *vm) resizeMemory(ctx context.Context, a vmm.Action) error {
 				v.saveRecord()
 			}
 			if late && actual != want {
-				return fmt.Errorf("the guest has %d MiB, and was asked %d s ago to change this to %d: it uses the rest, or has no balloon driver; Blixard asks again", actual, balloonWait/time.Second, want)
+				return fmt.Errorf("the guest has %d MiB, and was asked %d s ago to change this to %d: "+
+					"it uses the rest, or has no balloon driver; Blixard asks again", actual, balloonWait/time.Second, want)
 			}
 			return nil
 		}

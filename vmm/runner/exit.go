@@ -22,7 +22,10 @@ func translateExit(e shim.Exit, s driver.Session, ready bool) *vmm.Exit {
 		return &vmm.Exit{Code: 128 + int32(syscall.SIGKILL), Reason: driver.Killed, Message: "the VM was killed"}
 	case shim.ReasonSignaled:
 		sig := syscall.Signal(e.Signal)
-		return &vmm.Exit{Code: 128 + int32(sig), Reason: driver.Crashed, Message: fmt.Sprintf("the VM's process was ended by signal %d (%v), which Blixard did not send", sig, sig)}
+		return &vmm.Exit{
+			Code: 128 + int32(sig), Reason: driver.Crashed,
+			Message: fmt.Sprintf("the VM's process was ended by signal %d (%v), which Blixard did not send", sig, sig),
+		}
 	case shim.ReasonLapsed:
 		return &vmm.Exit{Code: 1, Reason: driver.Lapsed, Message: "the lease of its host had expired before it was started"}
 	case shim.ReasonExec:

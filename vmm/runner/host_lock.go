@@ -79,7 +79,8 @@ func checkPrivateDir(dir string) error {
 		return fmt.Errorf("run directory %s: %w", dir, err)
 	}
 	if int(st.Uid) != os.Geteuid() || st.Mode&0o022 != 0 {
-		return fmt.Errorf("run directory %s: the directory belongs to user %d and has mode %04o, and only the user of the daemon may write to it: use another", dir, st.Uid, st.Mode&0o7777)
+		return fmt.Errorf("run directory %s: the directory belongs to user %d and has mode %04o, "+
+			"and only the user of the daemon may write to it: use another", dir, st.Uid, st.Mode&0o7777)
 	}
 	return nil
 }

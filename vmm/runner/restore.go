@@ -191,7 +191,8 @@ func checkCompatible(m *storage.Manifest, d driver.Driver, h logv1.Hypervisor, v
 		return fmt.Errorf("the snapshot was taken by %s on %s, and this host has %s on %s", m.Version, m.Machine, version, strings.Join(machines, " or "))
 	}
 	if d, usesTSC := d.(driver.TSCReporter); usesTSC && m.TSC != "" && !migrate.IsSimilarTSC(m.TSC, d.TSCFrequency()) {
-		return fmt.Errorf("the guest uses the time stamp counter of its host, which has %s kHz there and %s kHz on this host: its clock would be wrong", strings.TrimPrefix(m.TSC, "tsc="), strings.TrimPrefix(d.TSCFrequency(), "tsc="))
+		return fmt.Errorf("the guest uses the time stamp counter of its host, which has %s kHz there and %s kHz on this host: its clock would be wrong",
+			strings.TrimPrefix(m.TSC, "tsc="), strings.TrimPrefix(d.TSCFrequency(), "tsc="))
 	}
 	return nil
 }

@@ -37,7 +37,8 @@ func (v *vm) resyncGuest() {
 	v.h.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, resyncTimeout)
 		defer cancel()
-		step, err := v.h.agents.NotifyRestored(ctx, filepath.Join(v.paths.Run, driver.AgentSocket), agent.Restored{Name: name, UID: i.UID, Attempt: uint64(i.Attempt)})
+		step, err := v.h.agents.NotifyRestored(ctx, filepath.Join(v.paths.Run, driver.AgentSocket),
+			agent.Restored{Name: name, UID: i.UID, Attempt: uint64(i.Attempt)})
 		if v.h.ctx.Err() != nil {
 			return // the next daemon repeats the resync
 		}

@@ -23,7 +23,8 @@ func (h *Host) watchSpace(facts *logv1.HostFacts) {
 		facts = proto.CloneOf(facts) // the node owns the reported message
 		facts.DiskShortage = now
 		if now != nil {
-			h.cfg.Log.Warn("the disk is nearly full: no new VMs are placed on this host", "free_mib", now.FreeMib, "needed_mib", now.NeededMib, "dir", h.paths.statesDir())
+			h.cfg.Log.Warn("the disk is nearly full: no new VMs are placed on this host",
+				"free_mib", now.FreeMib, "needed_mib", now.NeededMib, "dir", h.paths.statesDir())
 		} else {
 			h.cfg.Log.Info("the disk has enough free space again: new VMs are placed on this host")
 		}

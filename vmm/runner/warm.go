@@ -150,7 +150,9 @@ func (v *vm) resumeSavedBoot(ctx context.Context, a vmm.Action) error {
 // interruptedExit is the exit of an instance whose daemon ended while loading its saved boot. The
 // guest has not run, so it restarts at once without a failure. The restart is cold, because the
 // saved boot may have crashed the daemon.
-var interruptedExit = &vmm.Exit{Code: 1, Reason: driver.Interrupted, Message: "the daemon ended while it was started from its saved boot, so it is started again, cold"}
+var interruptedExit = &vmm.Exit{
+	Code: 1, Reason: driver.Interrupted, Message: "the daemon ended while it was started from its saved boot, so it is started again, cold",
+}
 
 // abortWarmStart kills an instance that still waits for a saved boot from an earlier daemon.
 func (v *vm) abortWarmStart() {

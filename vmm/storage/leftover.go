@@ -122,7 +122,9 @@ func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
 			r.Reason = err.Error()
 		}
 		data := filepath.Join(dir, leftoverData)
-		d := &logv1.LeftDisk{Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, LeftTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes)}
+		d := &logv1.LeftDisk{
+			Id: e.Name(), Vm: r.VM, VmUid: r.VMUID, Disk: r.Disk, Reason: r.Reason, LeftTime: timestamppb.New(r.Time), Path: data, SizeBytes: uint64(r.Bytes),
+		}
 		st, err := os.Lstat(data)
 		if isHardLinked(st) {
 			continue
@@ -155,8 +157,9 @@ func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
 			continue
 		}
 		list = append(list, &logv1.LeftDisk{
-			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: v.DiskPath(r.Uid), SizeBytes: uint64(hostfs.Usage(v.dirOf(r.Uid))),
-			Format: max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: modTime(v.DiskPath(r.Uid)),
+			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: v.DiskPath(r.Uid),
+			SizeBytes: uint64(hostfs.Usage(v.dirOf(r.Uid))),
+			Format:    max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: modTime(v.DiskPath(r.Uid)),
 		})
 	}
 	return list
@@ -192,7 +195,10 @@ func (s *Snapshots) listUnknown() (list []*logv1.LeftDisk) {
 			continue
 		}
 		dir := s.Dir(e.Name())
-		d := &logv1.LeftDisk{Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored", Path: dir, SizeBytes: uint64(hostfs.Usage(dir)), LeftTime: modTime(dir)}
+		d := &logv1.LeftDisk{
+			Id: e.Name(), Reason: "the snapshot was taken after the backup from which the cluster was restored",
+			Path: dir, SizeBytes: uint64(hostfs.Usage(dir)), LeftTime: modTime(dir),
+		}
 		if m, _, err := ReadManifest(dir); err == nil {
 			d.VmUid = m.Instance.UID
 		}

@@ -170,7 +170,8 @@ func (v *Volumes) ensure(o *logv1.VolumeOrder) (err error) {
 		}
 		return v.grow(o)
 	case o.Made || v.existed[o.Uid]:
-		return fmt.Errorf("the directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss", v.dirOf(o.Uid))
+		return fmt.Errorf("the directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss",
+			v.dirOf(o.Uid))
 	case o.Written:
 		return errors.New("the data have not arrived yet")
 	}
@@ -388,7 +389,9 @@ func (v *Volumes) list() (*logv1.VolumeInventory, error) {
 	}
 	for _, o := range v.orders {
 		if why := v.failed[o.Uid]; why != "" && !present[o.Uid] {
-			inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, Absent: true, Error: strings.ToValidUTF8(why, "?")})
+			inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{
+				Uid: o.Uid, Name: o.Name, Format: o.Format, Absent: true, Error: strings.ToValidUTF8(why, "?"),
+			})
 		}
 	}
 	slices.SortFunc(inv.Volumes, func(a, b *logv1.VolumeReport) int { return strings.Compare(a.Uid, b.Uid) })

@@ -25,7 +25,8 @@ func (v *Volumes) createIncoming(o *logv1.VolumeOrder) error {
 		case err != nil:
 			return err
 		case !r.Arriving:
-			return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: move that directory away, and try again", v.dirOf(o.Uid))
+			return fmt.Errorf("this host already has a volume with this uid in %s, which is not in the cluster's state: "+
+				"move that directory away, and try again", v.dirOf(o.Uid))
 		case v.isOpen(o.Uid):
 			return fmt.Errorf("the copy of migration %d is still open", r.Copy)
 		}

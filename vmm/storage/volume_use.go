@@ -65,7 +65,10 @@ func (v *Volumes) Acquire(vm string, mounts []*logv1.VolumeConfig) (list []Disk,
 		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
 			format = "qcow2"
 		}
-		list = append(list, Disk{Name: m.Disk, Path: v.DiskPath(o.Uid), ReadOnly: m.ReadOnly, Format: format, BytesPerSecond: m.Limit.GetBytesPerSecond(), OpsPerSecond: m.Limit.GetOpsPerSecond()})
+		list = append(list, Disk{
+			Name: m.Disk, Path: v.DiskPath(o.Uid), ReadOnly: m.ReadOnly, Format: format,
+			BytesPerSecond: m.Limit.GetBytesPerSecond(), OpsPerSecond: m.Limit.GetOpsPerSecond(),
+		})
 	}
 	return list, nil
 }

@@ -1,5 +1,5 @@
 # The guest agent, for 'blixard exec', 'blixard cp' and health checks. The host attaches the
-# program as a read-only disk (vmm/runner/nix_guest.go), so a guest never builds it.
+# program as a read-only disk (vmm/driver/microvm), so a guest never builds it.
 # systemd.services.blixard-agent.enable = false turns it off.
 { config, lib, pkgs, ... }:
 {

@@ -29,6 +29,7 @@ const (
 // MachineName ignores the spec, because cloud-hypervisor has only one machine type.
 func (d *Driver) MachineName(*logv1.VMSpec) string { return driver.KVMMachineName("x86") }
 
+// PrepareRestore implements driver.Restorer.
 func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (driver.Command, error) {
 	b, err := b.WithELFKernel()
 	if err != nil {

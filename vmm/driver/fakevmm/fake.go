@@ -121,8 +121,11 @@ func (f *fake) failViolation(format string, args ...any) {
 }
 
 var knownOptions = map[string][]string{
-	CloudHypervisor: {"api-socket", "event-monitor", "log-file", "seccomp", "cpus", "memory", "serial", "console", "pvpanic", "kernel", "cmdline", "initramfs", "disk", "net", "fs", "balloon"},
-	Firecracker:     {"id", "api-sock", "config-file", "log-path", "level", "start-time-us", "start-time-cpu-us", "parent-cpu-time-us"},
+	CloudHypervisor: {
+		"api-socket", "event-monitor", "log-file", "seccomp", "cpus", "memory", "serial", "console",
+		"pvpanic", "kernel", "cmdline", "initramfs", "disk", "net", "fs", "balloon",
+	},
+	Firecracker: {"id", "api-sock", "config-file", "log-path", "level", "start-time-us", "start-time-cpu-us", "parent-cpu-time-us"},
 }
 
 // parseOptions parses a command line. An unknown or repeated option is a violation.
@@ -316,14 +319,17 @@ func (f *fake) setUpCloud(options map[string][]string) {
 		f.failViolation("--pvpanic %v", v)
 	}
 	// The daemon erases the original of the kernel arguments.
-	m := machine{Cmdline: strings.Clone(f.singleValue(options, "cmdline")), Kernel: f.singleValue(options, "kernel"), Taps: map[string]string{}, Balloon: balloon}
+	m := machine{
+		Cmdline: strings.Clone(f.singleValue(options, "cmdline")), Kernel: f.singleValue(options, "kernel"), Taps: map[string]string{}, Balloon: balloon,
+	}
 	fmt.Sscanf(f.singleValue(options, "memory"), "size=%dM", &m.MemoryMiB)
 	if i := options["initramfs"]; len(i) > 0 {
 		m.Initramfs = i[0]
 		m.Files = append(m.Files, i...)
 	}
 	for _, d := range options["disk"] {
-		w := regexp.MustCompile(`\Apath=([^,"]+|"[^"]+"),image_type=(raw|qcow2),serial=([a-z0-9-]{1,20})(,readonly=on)?(?:,bw_size=\d+,bw_refill_time=\d+)?(?:,ops_size=\d+,ops_refill_time=\d+)?\z`).FindStringSubmatch(d)
+		w := regexp.MustCompile(`\Apath=([^,"]+|"[^"]+"),image_type=(raw|qcow2),serial=([a-z0-9-]{1,20})(,readonly=on)?` +
+			`(?:,bw_size=\d+,bw_refill_time=\d+)?(?:,ops_size=\d+,ops_refill_time=\d+)?\z`).FindStringSubmatch(d)
 		if w == nil {
 			f.failViolation("--disk %q", d)
 		}
@@ -565,7 +571,9 @@ func (f *fake) handleRequest(w http.ResponseWriter, r *http.Request) {
 			refused = "The VM is not created"
 			break
 		}
-		json.NewEncoder(w).Encode(map[string]any{"config": map[string]any{"payload": map[string]any{}}, "state": f.state, "memory_actual_size": (f.machine.MemoryMiB - f.machine.TakenMiB) << 20})
+		json.NewEncoder(w).Encode(map[string]any{
+			"config": map[string]any{"payload": map[string]any{}}, "state": f.state, "memory_actual_size": (f.machine.MemoryMiB - f.machine.TakenMiB) << 20,
+		})
 		return
 	case "PATCH /balloon":
 		refused = f.resizeBalloon(body)

@@ -107,7 +107,8 @@ func (d *Driver) buildConfig(b driver.Boot) (config, error) {
 	for i := range c.Drives {
 		for j := range i {
 			if c.Drives[i].ID == c.Drives[j].ID {
-				return c, fmt.Errorf("the disks %s and %s have the same name for Firecracker, which does not support '-': rename one", b.Disks[i].Name, b.Disks[j].Name)
+				return c, fmt.Errorf("the disks %s and %s have the same name for Firecracker, which does not support '-': rename one",
+					b.Disks[i].Name, b.Disks[j].Name)
 			}
 		}
 	}

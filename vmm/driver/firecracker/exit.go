@@ -33,7 +33,9 @@ func ExplainExit(e shim.Exit, ready bool, console, log string) *vmm.Exit {
 	case e.Code == 0:
 		return &vmm.Exit{Reason: driver.Exited, Message: "the guest ended"}
 	case !ready || e.Code == 152 || e.Code == 153:
-		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details)}
+		return &vmm.Exit{
+			Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details),
+		}
 	}
 	return &vmm.Exit{Code: int32(e.Code), Reason: driver.Crashed, Message: fmt.Sprintf("Firecracker ended with exit code %d, %s: %s", e.Code, meaning, details)}
 }

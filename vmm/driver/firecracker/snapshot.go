@@ -50,6 +50,7 @@ func (d *Driver) MachineName(*logv1.VMSpec) string {
 	return driver.KVMMachineName("x86") + ", Linux " + unix.ByteSliceToString(u.Release[:])
 }
 
+// PrepareRestore implements driver.Restorer.
 func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (driver.Command, error) {
 	b, err := b.WithELFKernel()
 	if err != nil {

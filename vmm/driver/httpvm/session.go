@@ -134,10 +134,13 @@ func (s *Session) setPaused(ctx context.Context, pause bool) error {
 	return err
 }
 
+// Pause implements driver.Session.
 func (s *Session) Pause(ctx context.Context) error { return s.setPaused(ctx, true) }
 
+// Resume implements driver.Session.
 func (s *Session) Resume(ctx context.Context) error { return s.setPaused(ctx, false) }
 
+// RequestStop implements driver.Session.
 func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
 	defer cancel()
@@ -164,6 +167,7 @@ func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
 
 var errNoDiskCounters = errors.New("the hypervisor does not report what its guest reads and writes")
 
+// DiskCounters implements driver.DiskCounter.
 func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err error) {
 	counter, ok := s.api.(driver.DiskCounter)
 	if !ok {
@@ -172,6 +176,7 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 	return counter.DiskCounters(ctx)
 }
 
+// ClassifyExit implements driver.Session.
 func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	console := s.dir.ConsoleTail()
 	if end := driver.StepFailure(e, console); end != nil {
@@ -183,15 +188,18 @@ func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	return s.api.ExplainExit(e, ready, console)
 }
 
+// Close implements driver.Session.
 func (s *Session) Close() {
 	s.cancel()
 	<-s.done
 }
 
+// SetGuestMemory implements driver.Ballooner.
 func (s *Session) SetGuestMemory(ctx context.Context, keep, boot uint64) error {
 	return s.api.SetBalloon(ctx, boot-keep)
 }
 
+// GuestMemory implements driver.Ballooner.
 func (s *Session) GuestMemory(ctx context.Context, boot uint64) (uint64, error) {
 	taken, err := s.api.BalloonSize(ctx, boot)
 	return boot - min(taken, boot), err

@@ -22,6 +22,7 @@ const minLoadRate = 16 << 20
 // ErrStalled means that a snapshot has not grown for driver.StallTimeout.
 var ErrStalled = errors.New("the hypervisor has stopped writing")
 
+// SaveMemory implements driver.Saver.
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock() // the hypervisor answers no other request during a save
 	defer s.stateMu.Unlock()
@@ -54,7 +55,7 @@ func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	return nil
 }
 
-// cancelOnStall returns a context that ends when the size of dir is unchanged for stallTimeout.
+// cancelOnStall returns a context that ends when the size of dir is unchanged for StallTimeout.
 func cancelOnStall(ctx context.Context, dir string) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
@@ -76,6 +77,7 @@ func cancelOnStall(ctx context.Context, dir string) (context.Context, func()) {
 	return ctx, func() { cancel(nil) }
 }
 
+// LoadMemory implements driver.Saver.
 func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()

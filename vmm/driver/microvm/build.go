@@ -21,6 +21,7 @@ type Builder interface {
 	Roots() map[string][]string
 }
 
+// RequiredArtifacts implements driver.Builder.
 func (d *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	spec := a.GetSpec()
 	for _, v := range spec.GetNixos().GetVolumes() {
@@ -45,13 +46,16 @@ func (d *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, erro
 	return all, nil
 }
 
+// BuildVM implements driver.Builder.
 func (d *Driver) BuildVM(ctx context.Context, a *logv1.Assignment, log io.Writer) (*logv1.Runner, error) {
 	open := func(digest string) (io.ReadCloser, error) { return d.Store.Open(ctx, digest) }
 	pins := nixflake.Pins{
 		Nixpkgs: a.Pins.GetNixpkgs(), FlakeParts: a.Pins.GetFlakeParts(), Microvm: a.Pins.GetMicrovm(), Modules: a.Pins.GetModules(),
 	}
 	if f := a.Spec.GetFlake(); f.GetClosure() != nil {
-		return d.buildRunner(ctx, nix.Order{UID: a.Uid, Name: a.Name, Open: open, Closure: f.GetClosure().Digest, Want: &logv1.Runner{StorePath: f.StorePath}, Log: log})
+		return d.buildRunner(ctx, nix.Order{
+			UID: a.Uid, Name: a.Name, Open: open, Closure: f.GetClosure().Digest, Want: &logv1.Runner{StorePath: f.StorePath}, Log: log,
+		})
 	}
 	if l := a.Pins.GetLock(); l != nil && a.Spec.GetNixos() != nil {
 		f, err := open(l.Digest)

@@ -30,7 +30,8 @@ const inputPipe = "input"
 // attachAgent copies the agent into a VM's directory, and returns the arguments for QEMU. There are
 // no arguments if the guest or this host does not have the agent.
 func (d *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
-	if err := errors.Join(hostfs.RemoveStale(p.Run, driver.AgentSocket), hostfs.RemoveStale(p.WorkDir(), driver.AgentSocket, nix.AgentImage)); err != nil || !nix.StartsAgent(runner) {
+	if err := errors.Join(hostfs.RemoveStale(p.Run, driver.AgentSocket), hostfs.RemoveStale(p.WorkDir(), driver.AgentSocket, nix.AgentImage)); err != nil ||
+		!nix.StartsAgent(runner) {
 		return nil, err
 	}
 	program, err := os.Open(d.Agent)

@@ -45,7 +45,8 @@ const (
 // guest can also migrate.
 func (d *Driver) addQMPSocket(p driver.Dir, c *driver.Command, runner string, more ...string) error {
 	sockets := []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket}
-	if err := errors.Join(hostfs.RemoveStale(p.Run, append(sockets, driver.WorkLink)...), hostfs.RemoveStale(c.Dir, append(sockets, driver.OutgoingSocket)...)); err != nil {
+	if err := errors.Join(hostfs.RemoveStale(p.Run, append(sockets, driver.WorkLink)...),
+		hostfs.RemoveStale(c.Dir, append(sockets, driver.OutgoingSocket)...)); err != nil {
 		return err
 	}
 	if !nix.TakesArgs(runner) {
@@ -153,7 +154,8 @@ func (s *qmpSession) QueryVersion(ctx context.Context) (string, error) {
 	}
 	major, _, _ := strings.Cut(version, ".")
 	if v, err := strconv.Atoi(major); !accel.Enabled && memory.Base%dirtyBugMultiple == 0 && (err != nil || v < 9) {
-		return "", fmt.Errorf("without KVM, QEMU %s would lose data of a guest with this memory size during a migration: use KVM, or QEMU 9.0 or newer", version)
+		return "", fmt.Errorf("without KVM, QEMU %s would lose data of a guest with this memory size during a migration: "+
+			"use KVM, or QEMU 9.0 or newer", version)
 	}
 	return fmt.Sprintf("%s kvm=%t", version, accel.Enabled), nil
 }
@@ -186,7 +188,7 @@ func (s *qmpSession) WritableDrives(ctx context.Context) (drives []string, err e
 	return drives, err
 }
 
-// ExportDisk lets the source write to a drive, if writableDrives lists it.
+// ExportDisk lets the source write to a drive, if WritableDrives lists it.
 func (s *qmpSession) ExportDisk(ctx context.Context, drive string) error {
 	drives, err := s.WritableDrives(ctx)
 	if err == nil && !slices.Contains(drives, drive) {

@@ -37,6 +37,7 @@ type socketSession struct {
 	paused bool
 }
 
+// OpenSession implements driver.Driver.
 func (d *Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
 	if hostfs.Exists(filepath.Join(p.Run, driver.WorkLink)) {
 		return d.openQMPSession(p, onState)
@@ -197,7 +198,9 @@ func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	case e.Signal == int(unix.SIGTERM) && e.Asked == e.Signal:
 		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Exited, Message: "the VM was stopped before its guest had booted"}
 	case e.Signal != 0:
-		return &vmm.Exit{Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + details}
+		return &vmm.Exit{
+			Code: int32(128 + e.Signal), Reason: driver.Crashed, Message: "the hypervisor was ended by signal " + strconv.Itoa(e.Signal) + ". " + details,
+		}
 	case driver.ShowsPanic(console):
 		return driver.PanicExit(console)
 	case firecracker.IsExitCode(e.Code) && hypervisorOf(s.bootedRunner()) == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
@@ -206,7 +209,8 @@ func (s *socketSession) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: fmt.Sprintf("the runner ended with exit code %d: %s", e.Code, details)}
 	case e.Code != 0:
 		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the hypervisor ended with exit code %d: %s", e.Code, details)}
-	case driver.ShowsReboot(console) && hypervisorOf(s.bootedRunner()) != logv1.Hypervisor_HYPERVISOR_FIRECRACKER: // a Firecracker guest powers off by rebooting
+		// a Firecracker guest powers off by rebooting
+	case driver.ShowsReboot(console) && hypervisorOf(s.bootedRunner()) != logv1.Hypervisor_HYPERVISOR_FIRECRACKER:
 		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}
 	}
 	return &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"}

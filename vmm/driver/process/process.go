@@ -37,6 +37,7 @@ var (
 // Version stands in for a hypervisor's version in the facts of a host.
 const Version = "process: no isolation"
 
+// RequiredArtifacts implements driver.Builder.
 func (Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	p := a.GetSpec().GetProcess()
 	if p == nil {
@@ -53,15 +54,18 @@ func (Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) 
 	return nil, nil
 }
 
+// BuildVM implements driver.Builder.
 func (Driver) BuildVM(context.Context, *logv1.Assignment, io.Writer) (*logv1.Runner, error) {
 	return nil, nil
 }
 
+// PrepareCommand implements driver.Driver.
 func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command, error) {
 	p, a, i := b.Dir, b.Assignment, b.Instance
 	if !d.PIDNamespace && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		// The program's children could survive the lease, while the cluster starts a second copy.
-		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a program; it starts the program as soon as the cluster has recorded this")
+		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a program; " +
+			"it starts the program as soon as the cluster has recorded this")
 	}
 	spec := a.GetSpec().GetProcess()
 	env := map[string]string{
@@ -83,6 +87,7 @@ func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command
 	return driver.Command{Argv: spec.Argv, Env: environ, Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.PIDNamespace}, nil
 }
 
+// OpenSession implements driver.Driver.
 func (Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
 	tree, err := driver.ReadProcessTree(p.Run)
 	if err == nil && tree.IsStopped() {

@@ -70,7 +70,8 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 		"-accel", accel, "-cpu", cpu,
 		"-smp", fmt.Sprint(b.VCPUs), "-m", m.memoryArg(b),
 		"-qmp", "unix:" + socket(driver.QMPSocket),
-		"-chardev", "socket,id=con,path=" + socket(driver.ConsoleSocket) + ",logfile=" + escapeCommas(b.Dir.WithPipe(b.Dir.ConsoleLog()).Pipe) + ",logappend=on",
+		"-chardev", "socket,id=con,path=" + socket(driver.ConsoleSocket) + ",logfile=" + escapeCommas(b.Dir.WithPipe(b.Dir.ConsoleLog()).Pipe) +
+			",logappend=on",
 		"-serial", "chardev:con",
 		"-device", VirtioDevice(b.Q35, "serial") + ",id=vs",
 		"-chardev", "socket,id=ag,path=" + socket(driver.AgentSocket),

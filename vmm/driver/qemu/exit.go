@@ -72,7 +72,9 @@ func programExit(dir driver.Dir) *vmm.Exit {
 		return nil
 	}
 	if exit.Message != "" {
-		return &vmm.Exit{Code: int32(exit.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message))}
+		return &vmm.Exit{
+			Code: int32(exit.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message)),
+		}
 	}
 	return &vmm.Exit{Code: int32(exit.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
 }

@@ -47,7 +47,8 @@ func (s *Session) guardLayer(ctx context.Context, c *qmp.Client) {
 	s.mu.Unlock()
 	if !exempt {
 		err := control{c}.Pause(ctx)
-		s.log.Warn("pausing a VM, because its layer grows and the disk of the host is nearly full", "dir", s.dir.State, "needed_mib", shortage.NeededMib, "err", err)
+		s.log.Warn("pausing a VM, because its layer grows and the disk of the host is nearly full",
+			"dir", s.dir.State, "needed_mib", shortage.NeededMib, "err", err)
 	}
 }
 

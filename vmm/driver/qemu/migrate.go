@@ -82,6 +82,7 @@ func (s *Session) BeginSend() <-chan struct{} {
 	return s.migrationChanged
 }
 
+// SendTo implements migrate.Migrator.
 func (s *Session) SendTo(ctx context.Context, socket string) error {
 	if err := s.dir.GrantSocket(socket); err != nil {
 		return err
@@ -98,7 +99,9 @@ func (s *Session) Progress(ctx context.Context) (migrate.Progress, error) {
 		m, err = c.Migration(ctx)
 		return err
 	})
-	p := migrate.Progress{Status: m.Status + " " + m.Desc, SentBytes: m.RAM.Transferred, RemainingBytes: m.RAM.Remaining, ExpectedDowntimeMs: m.ExpectedDowntime}
+	p := migrate.Progress{
+		Status: m.Status + " " + m.Desc, SentBytes: m.RAM.Transferred, RemainingBytes: m.RAM.Remaining, ExpectedDowntimeMs: m.ExpectedDowntime,
+	}
 	switch {
 	case m.Status == qmp.PreSwitchover:
 		p.Phase = migrate.PreSwitchover
@@ -110,6 +113,7 @@ func (s *Session) Progress(ctx context.Context) (migrate.Progress, error) {
 	return p, err
 }
 
+// ForbidResume implements migrate.Migrator.
 func (s *Session) ForbidResume() { s.setOffered(true) }
 
 func (s *Session) setOffered(now bool) {
@@ -118,14 +122,17 @@ func (s *Session) setOffered(now bool) {
 	s.offered = now
 }
 
+// SwitchOver implements migrate.Migrator.
 func (s *Session) SwitchOver(ctx context.Context) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.HandOver(ctx) })
 }
 
+// CancelMigration implements migrate.Migrator.
 func (s *Session) CancelMigration(ctx context.Context) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.CancelMigration(ctx) })
 }
 
+// EndSend implements migrate.Migrator.
 func (s *Session) EndSend(stays bool) {
 	s.mu.Lock()
 	s.sending = false
@@ -135,6 +142,7 @@ func (s *Session) EndSend(stays bool) {
 	}
 }
 
+// QueryVersion implements migrate.Migrator.
 func (s *Session) QueryVersion(ctx context.Context) (text string, err error) {
 	err = s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		text, err = c.Version(ctx)
@@ -143,14 +151,17 @@ func (s *Session) QueryVersion(ctx context.Context) (text string, err error) {
 	return text, err
 }
 
+// RefreshState implements migrate.Target.
 func (s *Session) RefreshState() { trySignal(s.stateChanged) }
 
+// ExportDisk implements migrate.Target.
 func (s *Session) ExportDisk(ctx context.Context, drive string) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
 		return c.Export(ctx, s.socketArg(s.dir.LiveSocketPath(driver.DiskSocket)), drive)
 	})
 }
 
+// StartMirror implements migrate.Migrator.
 func (s *Session) StartMirror(ctx context.Context, socket, drive string) error {
 	if err := s.dir.GrantSocket(socket); err != nil {
 		return err
@@ -170,6 +181,7 @@ func (s *Session) Mirrors(ctx context.Context) (list []migrate.Mirror, err error
 	return list, err
 }
 
+// CompleteMirrors implements migrate.Migrator.
 func (s *Session) CompleteMirrors(ctx context.Context, drives []string) error {
 	c, err := s.waitForClient(ctx)
 	if err != nil {
@@ -178,6 +190,7 @@ func (s *Session) CompleteMirrors(ctx context.Context, drives []string) error {
 	return c.CompleteMirrors(ctx, drives)
 }
 
+// RemoveMirrors implements migrate.Migrator.
 func (s *Session) RemoveMirrors(ctx context.Context) error {
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.RemoveMirrors(ctx) })
 }

@@ -238,6 +238,7 @@ func (s *Session) waitForClient(ctx context.Context) (*qmp.Client, error) {
 	}
 }
 
+// RequestStop implements driver.Session.
 func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
 	s.mu.Lock()
 	s.stopping = true
@@ -276,6 +277,7 @@ func (s *Session) DiskCounters(ctx context.Context) (read, written uint64, err e
 	return read, written, nil
 }
 
+// Pause implements driver.Session.
 func (s *Session) Pause(ctx context.Context) error {
 	s.setPauseOrdered(true)
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return control{c}.Pause(ctx) })
@@ -287,11 +289,13 @@ func (s *Session) setPauseOrdered(ordered bool) {
 	s.pauseOrdered = ordered
 }
 
+// Resume implements driver.Session.
 func (s *Session) Resume(ctx context.Context) error {
 	s.setPauseOrdered(false)
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return s.resumeIfAllowed(ctx, c) })
 }
 
+// Close implements driver.Session.
 func (s *Session) Close() {
 	s.cancel()
 	<-s.done

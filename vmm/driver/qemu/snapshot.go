@@ -44,6 +44,7 @@ func (d *Driver) TSCFrequency() string {
 	return "tsc=" + fmt.Sprint(d.machine.TSCKHz)
 }
 
+// PrepareRestore implements driver.Restorer.
 func (d *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (driver.Command, error) {
 	c, err := d.PrepareCommand(ctx, b)
 	if err != nil {
@@ -52,6 +53,7 @@ func (d *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (d
 	return d.PrepareIncoming(b.Dir, c)
 }
 
+// SaveMemory implements driver.Saver.
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
 	socket := filepath.Join(s.dir.Run, saveSocket)
 	if err := hostfs.RemoveStale(s.dir.Run, saveSocket); err != nil {
@@ -102,6 +104,7 @@ func (s *Session) cancelSave(ctx context.Context) error {
 	return err
 }
 
+// LoadMemory implements driver.Saver.
 func (s *Session) LoadMemory(ctx context.Context, dir string) error {
 	f, err := os.Open(filepath.Join(dir, storage.MemoryFile))
 	if err != nil {
@@ -179,7 +182,7 @@ func (s *Session) transferStatus(ctx context.Context) (status, why string, err e
 	return m.Status, m.Error, err
 }
 
-// timeoutConn is a connection whose reads and writes each time out after stallTimeout.
+// timeoutConn is a connection whose reads and writes each time out after StallTimeout.
 type timeoutConn struct{ net.Conn }
 
 func (dir timeoutConn) Read(b []byte) (int, error) {

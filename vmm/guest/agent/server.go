@@ -112,7 +112,9 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 			err = w.Flush()
 		}
 	case r.Op == opUnpack:
-		err = archive.Unpack(&streamReader{stream: st}, r.Copy.Path, archive.Options{Directory: r.Copy.Directory, KeepOwners: r.Copy.KeepOwners, KeepSetID: true})
+		err = archive.Unpack(&streamReader{stream: st}, r.Copy.Path, archive.Options{
+			Directory: r.Copy.Directory, KeepOwners: r.Copy.KeepOwners, KeepSetID: true,
+		})
 	case r.Op == opRestored && s.Restored != nil:
 		var step time.Duration
 		step, err = s.Restored(r.Restored)

@@ -150,7 +150,8 @@ func packageOf(root fs.FS) string {
 		}
 	}
 	for _, d := range [][2]string{
-		{"ubuntu", "linux-image-generic"}, {"debian", "linux-image-cloud-amd64"}, {"fedora", "kernel-core"}, {"rhel", "kernel-core"}, {"arch", "linux"}, {"suse", "kernel-default"},
+		{"ubuntu", "linux-image-generic"}, {"debian", "linux-image-cloud-amd64"}, {"fedora", "kernel-core"},
+		{"rhel", "kernel-core"}, {"arch", "linux"}, {"suse", "kernel-default"},
 	} {
 		if slices.Contains(strings.Fields(like), d[0]) || strings.Contains(like, d[0]) && d[0] == "suse" {
 			return d[1]

@@ -229,7 +229,8 @@ func (s system) findBase() (string, error) {
 	if parent != mount && isDelegated(parent) {
 		return parent, nil
 	}
-	return "", fmt.Errorf("the daemon can't create cgroups below its own (%s): set Delegate=yes and DelegateSubgroup=daemon in its systemd unit, or name another cgroup (serve --cgroup)", own)
+	return "", fmt.Errorf("the daemon can't create cgroups below its own (%s): "+
+		"set Delegate=yes and DelegateSubgroup=daemon in its systemd unit, or name another cgroup (serve --cgroup)", own)
 }
 
 // isDelegated reports whether a service manager has marked a cgroup as delegated. Ownership is not
@@ -318,7 +319,8 @@ func (l Limits) applyTo(dir, controller string) error {
 		if l.CPUs > 0 {
 			limit = number(l.CPUs * period / 100)
 		}
-		return errors.Join(writeControl(dir, "cpu.max", limit+" "+strconv.Itoa(period)), writeControl(dir, "cpu.weight", strconv.FormatUint(min(max(l.Weight, 1), 10000), 10)))
+		return errors.Join(writeControl(dir, "cpu.max", limit+" "+strconv.Itoa(period)),
+			writeControl(dir, "cpu.weight", strconv.FormatUint(min(max(l.Weight, 1), 10000), 10)))
 	case "pids":
 		return writeControl(dir, "pids.max", number(l.Processes))
 	}

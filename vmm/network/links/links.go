@@ -286,7 +286,8 @@ func addAddress(link netlink.Link, text string) error {
 			if l, err := netlink.LinkByIndex(other.LinkIndex); err == nil {
 				name = l.Attrs().Name
 			}
-			return fmt.Errorf("this host has %s on %s, which overlaps the network %s: create the network with other addresses, or change those of the host", other.IPNet, name, text)
+			return fmt.Errorf("this host has %s on %s, which overlaps the network %s: create the network with other addresses, or change those of the host",
+				other.IPNet, name, text)
 		}
 	}
 	if err := netlink.AddrAdd(link, a); err != nil && !errors.Is(err, unix.EEXIST) {

@@ -10,7 +10,7 @@ import (
 )
 
 // Traffic to a guest waits in a token bucket (tbf) of its tap. A tap has no queue for the other
-// direction. So traffic from the guest passes an ifb device, the IFB device, which has one:
+// direction. So traffic from the guest passes an ifb device, which has one:
 //
 //	guest ◄── tap ◄── tbf ◄── bridge
 //	guest ──► tap ──► ifb ──► tbf ──► bridge
@@ -26,7 +26,7 @@ const (
 	queueDivisor = 10
 )
 
-// ifbName returns the name of a tap's IFB device.
+// ifbName returns the name of a tap's ifb device.
 func ifbName(tap string) string { return ifbPrefix + strings.TrimPrefix(tap, tapPrefix) }
 
 func tapOf(link netlink.Link) string {
@@ -55,12 +55,12 @@ func limitTap(name, uid string, p Plug) error {
 	if p.Send.BytesPerSecond == 0 {
 		return nil
 	}
-	stepHook("IFB device")
+	stepHook("ifb")
 	ifb := &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: ifbName(name), TxQLen: 1000}}
 	if err := netlink.LinkAdd(ifb); err != nil {
 		return fmt.Errorf("traffic from the VM: create an ifb device, which needs the kernel module ifb: %w", err)
 	}
-	stepHook("IFB device made")
+	stepHook("ifb created")
 	root, in := netlink.MakeHandle(1, 0), netlink.MakeHandle(0xffff, 0)
 	for _, step := range []func() error{
 		func() error { return netlink.LinkSetAlias(ifb, mark+" "+uid) },
@@ -76,7 +76,7 @@ func limitTap(name, uid string, p Plug) error {
 			})
 		},
 	} {
-		stepHook("IFB device step")
+		stepHook("ifb step")
 		if err := step(); err != nil {
 			return errors.Join(fmt.Errorf("traffic from the VM: %w", err), netlink.LinkDel(ifb))
 		}

@@ -93,11 +93,11 @@ func TestSteps(t *testing.T) {
 func TestStepsThatFail(t *testing.T) {
 	bothWays(t, func(h *host, namespace bool) {
 		for words, steps := range map[string]shim.Steps{
-			"blixard: false failed: the process ended with exit code 1":   {Before: [][]string{{"/bin/true"}, {"/bin/false"}, sh("echo never")}},
-			"blixard: nothing failed: no such file":              {Before: [][]string{{"/nowhere/nothing"}}},
-			"failed: the process has not ended after 1s":                  {Before: [][]string{sh("sleep 300.0662")}, Seconds: 1},
-			"failed: the socket fs.sock does not exist after 1s": {Beside: [][]string{sh("sleep 300.0662")}, Sockets: []string{"fs.sock"}, Seconds: 1},
-			"failed: the process ended with signal 9":                     {Beside: [][]string{sh("kill -9 $$")}, Sockets: []string{"fs.sock"}},
+			"blixard: false failed: the process ended with exit code 1": {Before: [][]string{{"/bin/true"}, {"/bin/false"}, sh("echo never")}},
+			"blixard: nothing failed: no such file":                     {Before: [][]string{{"/nowhere/nothing"}}},
+			"failed: the process has not ended after 1s":                {Before: [][]string{sh("sleep 300.0662")}, Seconds: 1},
+			"failed: the socket fs.sock does not exist after 1s":        {Beside: [][]string{sh("sleep 300.0662")}, Sockets: []string{"fs.sock"}, Seconds: 1},
+			"failed: the process ended with signal 9":                   {Beside: [][]string{sh("kill -9 $$")}, Sockets: []string{"fs.sock"}},
 		} {
 			start, console := stepped(h, namespace, steps, "echo never")
 			e := h.wait(h.spawn(start))

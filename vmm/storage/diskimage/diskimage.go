@@ -31,7 +31,8 @@ var refusedFormats = []struct {
 }{
 	{0, "KDMV", "a VMDK image", convertAdvice}, {0, "COWD", "a VMDK image", convertAdvice}, {0, "# Disk DescriptorFile", "a VMDK image", convertAdvice},
 	{0, "vhdxfile", "a VHDX image", convertAdvice}, {0, "conectix", "a VHD image", convertAdvice}, {64, "\x7f\x10\xda\xbe", "a VDI image", convertAdvice},
-	{0, "QED\x00", "a QED image", convertAdvice}, {0, "WithoutFreeSpace", "a Parallels image", convertAdvice}, {0, "WithouFreSpacExt", "a Parallels image", convertAdvice},
+	{0, "QED\x00", "a QED image", convertAdvice}, {0, "WithoutFreeSpace", "a Parallels image", convertAdvice},
+	{0, "WithouFreSpacExt", "a Parallels image", convertAdvice},
 	{0, "\x1f\x8b\x08", "compressed with gzip", "decompress it with gunzip"}, {0, "\xfd7zXZ\x00", "compressed with xz", "decompress it with unxz"},
 	{0, "\x28\xb5\x2f\xfd", "compressed with zstd", "decompress it with unzstd"}, {0, "BZh", "compressed with bzip2", "decompress it with bunzip2"},
 }

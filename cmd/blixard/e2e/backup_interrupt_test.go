@@ -15,6 +15,7 @@ import (
 
 // A backup that ends early, however that happens, leaves its VM running and no file.
 func TestInterruptedBackupResumesVM(t *testing.T) {
+	skipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -113,6 +113,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 }
 
 func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1, ownStores(t))
 	const web = `nixosConfigurations.web = guest { packages = [ "nginx-1.28.0" ]; };`
@@ -157,6 +158,7 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 
 // The runner appends a line to its disk at each start.
 func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	put := func(name, content string) {

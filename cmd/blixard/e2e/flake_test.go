@@ -352,6 +352,7 @@ func (c *nixCluster) builderProcesses() (list []string) {
 }
 
 func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	boot := bootingLines(t)
 	c := startNixCluster(t, 3)
@@ -390,6 +391,7 @@ func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 
 // Recovering ten VMs starts no evaluation.
 func TestTenFlakeVMsRecover(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 3)
 	host := c.Node(c.otherIndex(c.Leader()))
@@ -474,6 +476,7 @@ func (c *nixCluster) pathOnHost(n *Node, path string) string {
 // With separate stores, a build is copied: in advance to the prebuild hosts, and on demand to any
 // other.
 func TestFlakeVMIsCopied(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 3, ownStores(t))
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "64", "--on-host-loss", "replace", "--prebuild", "1", "--flake", c.writeFlake("one", sleepingLines...))

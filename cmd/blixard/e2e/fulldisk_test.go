@@ -41,6 +41,7 @@ func fillDisk(t *testing.T, file string) {
 // On a full disk, the daemon continues with the space that its database has reserved. After that, it
 // exits and logs the cause. The VMs keep running, and no acknowledged change is lost.
 func TestFullDiskKillsNoVM(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := newCluster(t)
 	n := c.Add()

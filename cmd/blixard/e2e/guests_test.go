@@ -45,6 +45,7 @@ func tailOf(s string, n int) string { return s[max(0, len(s)-n):] }
 
 // A real microVM recovers from a restart, a killed daemon, a killed hypervisor and a stopped shim.
 func TestRealVMRecoversFromKills(t *testing.T) {
+	skipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3, restartLease)
@@ -112,6 +113,7 @@ func TestRealVMRecoversFromKills(t *testing.T) {
 }
 
 func TestBadGuestsReportTheirFailure(t *testing.T) {
+	skipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -70,6 +70,7 @@ func queryMonitor(socket string, commands ...string) string {
 }
 
 func TestDumpHypervisorsShowsGuestState(t *testing.T) {
+	skipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -90,8 +90,8 @@ func TestImageCommands(t *testing.T) {
 
 	// Each use of an unused file changes its record, which restarts the hour until its collection.
 	useFile := func() string {
-		c.Must("vm", "create", "dot", "--validate-only", "--kernel", "debian.img", "--initrd", "main.go")
-		return c.Must("image", "inspect", fmt.Sprintf("sha256:%x", sha256.Sum256(orPanic(os.ReadFile("main.go")))), "-o", "yaml")
+		c.Must("vm", "create", "dot", "--validate-only", "--kernel", "debian.img", "--initrd", "doc.go")
+		return c.Must("image", "inspect", fmt.Sprintf("sha256:%x", sha256.Sum256(orPanic(os.ReadFile("doc.go")))), "-o", "yaml")
 	}
 	if first := useFile(); useFile() == first {
 		t.Errorf("a second use has not changed the image:\n%s", first)

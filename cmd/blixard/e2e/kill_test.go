@@ -191,6 +191,7 @@ func TestLoseLeaderWaitsForWindow(t *testing.T) {
 }
 
 func TestLoseHostWaitsForDefaultWindow(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) { o.settings = nil })
 	loseHost(t, c, c.Node(c.otherIndex(c.Leader())), 15*time.Second, 23833*time.Millisecond)

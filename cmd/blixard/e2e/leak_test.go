@@ -32,6 +32,7 @@ const (
 // VMs go through random lifecycles while daemons, shims and hypervisors are killed. After all VMs
 // are deleted, no process, link, socket, cgroup, file, address or reservation remains.
 func TestNothingIsLeft(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	lives := 8
 	if text := os.Getenv(lifecyclesEnv); text != "" {

@@ -15,6 +15,7 @@ import (
 // 'scripts/soak ten' sets BLIXARD_TEN=guests, which uses real microVMs and the default lease. The
 // test logs the duration of each step.
 func TestTenVMs(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	real := os.Getenv("BLIXARD_TEN") == "guests"
 	patience := 60 * time.Second

@@ -332,6 +332,7 @@ func watchRoamer(c *Cluster) *roamer {
 // A process is killed at each step of a migration. In the end exactly one guest runs: the original
 // on either host, or a restarted one.
 func TestKillWhileItMoves(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	guestFiles(t)
 	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 1000} })

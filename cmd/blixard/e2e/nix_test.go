@@ -173,6 +173,7 @@ func onTerminal(t *testing.T, cmd *exec.Cmd) result {
 }
 
 func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	hosts, stores := nixStores(t)
 	c := startCluster(t, 3, stores, func(o *options) { // the third node keeps the quorum when a host is lost

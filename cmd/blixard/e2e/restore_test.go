@@ -101,6 +101,7 @@ func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 // After a restore without --hosts-off, VMs would wait for the long lease of an hour. 'cluster
 // confirm-off' ends the wait, but does not cover a machine that responds.
 func TestConfirmOffEndsRestoreWait(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	n1, n3 := c.Node(1), c.Node(3)
@@ -154,6 +155,7 @@ func (c *Cluster) commandAt(n *Node, args ...string) *exec.Cmd {
 // After a restore, a host in the backup rejoins. A newer host joins as a new node, and the disks of
 // its VMs are left behind instead of deleted.
 func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 2, longLease, func(o *options) {
 		o.flags = func(i int) []string {

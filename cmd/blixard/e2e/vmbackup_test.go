@@ -70,6 +70,7 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 // A backup with memory resumes on another cluster without a boot, and the guest gets its new
 // identity. The temporary snapshots are removed.
 func TestVMBackupWithMemoryResumes(t *testing.T) {
+	skipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim/chance"
-	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -179,7 +179,7 @@ func Contended(c *Config) {
 	c.useImageVMs()
 	c.Servers, c.Hosts, c.Spares = 1, 1, 0
 	c.Mix.Names, c.Mix.Think, c.Mix.Safety, c.Mix.Migrations, c.Mix.Backups = 20, 200*time.Millisecond, time.Minute, 0, 0
-	c.enablePoints(chance.Stream(c.Seed, "contended"), 2, false, world.ActionPoints[vmm.Remove].BothNames()...)
+	c.enablePoints(chance.Stream(c.Seed, "contended"), 2, false, crashpoint.Action[vmm.Remove].Names()...)
 }
 
 // RapidChanges makes clients change a VM again before its host has reported the previous change.
@@ -219,16 +219,16 @@ func Migrations(c *Config) {
 	c.Hosts = max(c.Hosts, 2)
 	c.Mix.Migrations, c.Mix.Snapshots, c.Mix.Think = 0.6, 0, time.Second
 	r := chance.Stream(c.Seed, "moving")
-	points := world.PointsFromHandover
+	points := crashpoint.FromHandover
 	c.Mix.StreamBreaks, c.Mix.StreamEnds, c.Mix.StreamSlow = 0, 0, chance.Pick(r, 0, 0.2)
 	if r.IntN(3) == 0 {
-		points = world.PointsBeforeHandover
+		points = crashpoint.BeforeHandover
 		c.Mix.StreamBreaks, c.Mix.StreamEnds = chance.Pick(r, 0, 0.2), chance.Pick(r, 0, 0.4)
 	}
 	c.enablePoints(r, 2, true, points...)
 	c.Mix.Volumes = r.IntN(2) == 0
 	if r.IntN(2) == 0 { // for one crash
-		c.Mix.Points[chance.Pick(r, world.PointsBeforeHandover...)] = false
+		c.Mix.Points[chance.Pick(r, crashpoint.BeforeHandover...)] = false
 	}
 }
 
@@ -237,7 +237,7 @@ func snapshotFailures(c *Config) {
 	c.useImageVMs()
 	r := chance.Stream(c.Seed, "saving")
 	c.Mix.Snapshots, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.8, 0.4, 0, time.Second
-	c.enablePoints(r, 2, true, chance.Pick(r, world.ActionPoints[vmm.Snapshot], world.PointSnapshotSaved, world.PointSnapshotSaved).BothNames()...)
+	c.enablePoints(r, 2, true, chance.Pick(r, crashpoint.Action[vmm.Snapshot], crashpoint.SnapshotSaved, crashpoint.SnapshotSaved).Names()...)
 }
 
 // Backups downloads and uploads snapshots, with broken transfers and crashes at their end.
@@ -246,8 +246,8 @@ func Backups(c *Config) {
 	r := chance.Stream(c.Seed, "backing up")
 	c.Servers, c.Mix.Clients = max(c.Servers, 3), 4
 	c.Mix.Snapshots, c.Mix.Backups, c.Mix.SnapshotFails, c.Mix.Migrations, c.Mix.Think = 0.9, 0.6, 0.2, 0, time.Second
-	c.enablePoints(r, 2, true, slices.Concat(world.PointUploaded.BothNames(), world.ActionPoints[vmm.Snapshot].BothNames())...)
-	c.Mix.Points[world.PointSnapshotAdded.Before], c.Mix.Points[world.PointSnapshotAdded.After] = true, true // few come that far
+	c.enablePoints(r, 2, true, slices.Concat(crashpoint.Uploaded.Names(), crashpoint.Action[vmm.Snapshot].Names())...)
+	c.Mix.Points[crashpoint.SnapshotAdded.Before], c.Mix.Points[crashpoint.SnapshotAdded.After] = true, true // few come that far
 }
 
 // Intruders has intruders, traitors, and servers that come and go.
@@ -276,7 +276,7 @@ func WarmStarts(c *Config) {
 	c.useImageVMs()
 	c.Mix.Names, c.Mix.Clients, c.Mix.Think, c.Mix.SavedBoots = 8, 4, time.Second, 1
 	c.Mix.WarmStarts, c.Mix.WarmFails, c.Mix.LateExit, c.Mix.Snapshots, c.Mix.Migrations = 1, 0.3, 0.5, 0, 0
-	c.enablePoints(chance.Stream(c.Seed, "warming"), 2, true, slices.Concat(world.PointBootSaved.BothNames(), world.PointExtend.BothNames())...)
+	c.enablePoints(chance.Stream(c.Seed, "warming"), 2, true, slices.Concat(crashpoint.BootSaved.Names(), crashpoint.Extend.Names())...)
 	c.Mix.CrashGap = 15 * time.Second
 }
 
@@ -313,8 +313,8 @@ func Containers(c *Config) {
 func shimCrashes(c *Config) {
 	r := chance.Stream(c.Seed, "shims")
 	var names []string
-	for _, k := range slices.Sorted(maps.Keys(world.ShimPoints)) {
-		names = append(names, world.ShimPoints[k].BothNames()...)
+	for _, k := range slices.Sorted(maps.Keys(crashpoint.Shim)) {
+		names = append(names, crashpoint.Shim[k].Names()...)
 	}
 	c.enablePoints(r, 3, false, names...)
 }
@@ -331,7 +331,7 @@ func orphans(c *Config) {
 func Ballooning(c *Config) {
 	c.useImageVMs()
 	c.Mix.Names, c.Mix.Updates, c.Mix.Snapshots, c.Mix.Migrations, c.Mix.Greedy = 2, 0.6, 0, 0.1, 0.1
-	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, true, world.ActionPoints[vmm.Balloon].BothNames()...)
+	c.enablePoints(chance.Stream(c.Seed, "ballooning"), 1, true, crashpoint.Action[vmm.Balloon].Names()...)
 }
 
 // useImageVMs sets up a few image VMs that start reliably, as the base of a bias.

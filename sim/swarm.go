@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/world"
@@ -130,7 +131,7 @@ func migratingProfile(seed uint64) Config {
 	m, r := c.Mix, chance.Stream(seed, "roaming")
 	m.Names, m.Disaster, m.VolumeFull = 12, 0, 0.05
 	if r.IntN(2) == 0 { // fewer crash points, so that more migrations get far
-		for _, name := range slices.Concat(world.PointsBeforeHandover, world.PointsFromHandover) {
+		for _, name := range slices.Concat(crashpoint.BeforeHandover, crashpoint.FromHandover) {
 			if r.IntN(2) == 0 {
 				delete(m.Points, name)
 			}
@@ -243,7 +244,7 @@ func drawMix(r *rand.Rand) Mix {
 	// Each fault has its own stream, so that adding one doesn't change the others.
 	seed := r.Uint64()
 	if r := chance.Stream(seed, "crash points"); r.IntN(2) == 0 {
-		m.Points, m.CrashGap = world.DrawPoints(r), time.Duration(chance.Uniform(r, time.Second, 20*time.Second))
+		m.Points, m.CrashGap = crashpoint.Draw(r), time.Duration(chance.Uniform(r, time.Second, 20*time.Second))
 	}
 	for _, name := range fault.Names {
 		if r := chance.Stream(seed, name); r.IntN(2) == 0 {

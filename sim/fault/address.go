@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -72,9 +73,9 @@ func (f CopyServer) inject(w *target) bool {
 		case "isolated":
 			Isolate{m.Number(), f.For / 2}.inject(w)
 		case "mute": // the original receives messages while the leader replaces it
-			var links []world.Link
+			var links []network.Link
 			for _, to := range w.Machines {
-				links = append(links, world.Link{From: m.Index, To: to.Index})
+				links = append(links, network.Link{From: m.Index, To: to.Index})
 			}
 			w.cutLinks(f, f.For, links)
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -57,10 +58,10 @@ func (in *Injector) HealQuorum(draw uint64) bool {
 type cutOff struct{ Node world.Number }
 
 func (f cutOff) inject(w *target) bool {
-	var links []world.Link
+	var links []network.Link
 	for _, m := range w.Machines {
 		if !slices.Contains(w.StillBroken, m) {
-			links = append(links, world.Link{From: m.Index, To: int(f.Node)}, world.Link{From: int(f.Node), To: m.Index})
+			links = append(links, network.Link{From: m.Index, To: int(f.Node)}, network.Link{From: int(f.Node), To: m.Index})
 		}
 	}
 	return w.cutLinks(f, untilHealed, links)

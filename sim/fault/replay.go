@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -25,11 +26,11 @@ func (Echo) draw(d drawer) Fault {
 }
 
 func (f Echo) inject(w *target) bool {
-	if w.MachineAt(f.Node) == nil || w.Net.Echo[f.Node] != 0 {
+	if w.MachineAt(f.Node) == nil || w.Net.Echo[int(f.Node)] != 0 {
 		return false
 	}
-	w.Net.Echo[f.Node] = f.After
-	w.undoAfter(f, f.For, func() { delete(w.Net.Echo, f.Node) })
+	w.Net.Echo[int(f.Node)] = f.After
+	w.undoAfter(f, f.For, func() { delete(w.Net.Echo, int(f.Node)) })
 	return true
 }
 
@@ -38,7 +39,7 @@ func (f Echo) inject(w *target) bool {
 // Apply must tolerate the late proposals of a deposed leader.
 type Reproposal struct{ Back int }
 
-func (Reproposal) draw(d drawer) Fault { return Reproposal{d.IntN(world.MaxProposals)} }
+func (Reproposal) draw(d drawer) Fault { return Reproposal{d.IntN(network.MaxProposals)} }
 
 func (f Reproposal) inject(w *target) bool {
 	leader := w.Leader()

@@ -10,9 +10,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/trace"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -29,7 +32,7 @@ func TestTimelineIsGolden(t *testing.T) {
 	f.setState(12, 1, "leader", "leads", "term 2")
 	f.setState(20, 1, "1-7", "boots", "1-7@1.7#1")
 	f.setState(30, 1, "1-7", "ready", "1-7@1.7#1")
-	p := &world.Packet{Encoded: []byte{255}}
+	p := network.NewPacket(core.Sender{}, &core.Message{Envelope: &logv1.Envelope{From: 1}})
 	f.recordSend(40, n1, n2, p, 45, "")
 	f.recordSend(40, n1, n2, p, 47, "")
 	f.recordSend(41, n2, n1, p, 41, "dropped")

@@ -8,7 +8,9 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/network"
 )
 
 // Archive is a client's backup of a VM snapshot, including memory. The archive survives the VM, the
@@ -56,7 +58,7 @@ const errTransferBroke = "it broke off"
 
 // canTransfer reports whether two daemons are running and connected in both directions.
 func (w *World) canTransfer(a, b *Daemon) bool {
-	return a.Machine.Daemon == a && b.Machine.Daemon == b && w.Net.Cut[Link{a.Machine.Index, b.Machine.Index}] == 0 && w.Net.Cut[Link{b.Machine.Index, a.Machine.Index}] == 0
+	return a.Machine.Daemon == a && b.Machine.Daemon == b && w.Net.Cut[network.Link{From: a.Machine.Index, To: b.Machine.Index}] == 0 && w.Net.Cut[network.Link{From: b.Machine.Index, To: a.Machine.Index}] == 0
 }
 
 // anyPaused reports whether any of the daemons is paused or suspended, which stalls a transfer.
@@ -168,7 +170,7 @@ func (u *upload) finishTransfer() {
 		return
 	}
 	here := m.Daemon == u.host
-	if here && m.crashesAt(PointUploaded.Before) {
+	if here && m.crashesAt(crashpoint.Uploaded.Before) {
 		here = false
 	}
 	_, broke := w.DrawFailpoint("UploadBreaks", m.Place(), w.Rates.SnapshotFails, 0, 0)
@@ -195,11 +197,11 @@ func (u *upload) finishTransfer() {
 	Emit(w, SnapshotUploaded{u.record.Uid, &from.Snapshot})
 	w.TraceText(m, "snapshot "+u.record.Uid+" has come")
 	w.CountEvent("Brought")
-	if m.crashesAt(PointUploaded.After) {
+	if m.crashesAt(crashpoint.Uploaded.After) {
 		u.abortUpload("its host cannot be reached")
 		return
 	}
-	if u.server.Machine.crashesAt(PointSnapshotAdded.Before) {
+	if u.server.Machine.crashesAt(crashpoint.SnapshotAdded.Before) {
 		return
 	}
 	u.submitCommand(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: u.record.Name, Uid: u.record.Uid, Image: u.saved.toImage()}}}, func(r *logv1.Response) {
@@ -209,7 +211,7 @@ func (u *upload) finishTransfer() {
 		}
 		u.sendResponse(r)
 	})
-	u.server.Machine.crashesAt(PointSnapshotAdded.After)
+	u.server.Machine.crashesAt(crashpoint.SnapshotAdded.After)
 }
 
 // submitCommand submits a command on the client's behalf. The callback gets nil if the outcome is

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/sim/trace"
 	"github.com/blixard/blixard/vmm"
@@ -181,33 +182,33 @@ func (d *Daemon) stepNode(in core.Input) {
 	}
 	Emit(w, NodeStepped{d, in, out})
 	d.publishState(out.Applied)
-	if out.Write != nil && (m.crashesAt(pointWrite.Before) || !d.writeBatch(*out.Write) || m.crashesAt(pointWrite.After)) {
+	if out.Write != nil && (m.crashesAt(crashpoint.Write.Before) || !d.writeBatch(*out.Write) || m.crashesAt(crashpoint.Write.After)) {
 		return
 	}
 	for i := range out.Messages {
-		if m.crashesAt(pointSend.Before) {
+		if m.crashesAt(crashpoint.Send.Before) {
 			return
 		}
 		w.sendMessage(m, &out.Messages[i])
-		if m.crashesAt(pointSend.After) {
+		if m.crashesAt(crashpoint.Send.After) {
 			return
 		}
 	}
 	for _, a := range out.Actions {
-		if m.crashesAt(pointOrder.Before) {
+		if m.crashesAt(crashpoint.Order.Before) {
 			return
 		}
 		d.dispatchAction(a)
-		if m.crashesAt(pointOrder.After) {
+		if m.crashesAt(crashpoint.Order.After) {
 			return
 		}
 	}
 	for _, r := range out.Replies {
-		if m.crashesAt(pointReply.Before) {
+		if m.crashesAt(crashpoint.Reply.Before) {
 			return
 		}
 		d.sendReply(r)
-		if m.crashesAt(pointReply.After) {
+		if m.crashesAt(crashpoint.Reply.After) {
 			return
 		}
 	}
@@ -263,12 +264,12 @@ func (m *Machine) finishWrite(life uint64) {
 	if m.Daemon == nil || m.Daemon.PID != life || len(m.Disk.Pending) == 0 {
 		return // the writer has crashed, and LosePending has handled the batch
 	}
-	if m.crashesAt(pointDurable.Before) {
+	if m.crashesAt(crashpoint.Durable.Before) {
 		return
 	}
 	seq := m.Disk.CommitOldest()
 	m.Daemon.HasWritten = true
-	if m.crashesAt(pointDurable.After) {
+	if m.crashesAt(crashpoint.Durable.After) {
 		return
 	}
 	if !mutant.On("EarlyAck") {

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/disk"
+	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/trace"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -44,14 +45,14 @@ type (
 	// PacketSent has a message and the time of its arrival. Lost is the reason if the message will not arrive.
 	PacketSent struct {
 		From, To *Machine
-		Packet   *Packet
+		Packet   *network.Packet
 		Due      int64
 		Lost     string
 	}
 	// PacketArrived has a message that is due. Lost is the reason if no daemon receives the message.
 	PacketArrived struct {
 		To     *Machine
-		Packet *Packet
+		Packet *network.Packet
 		Lost   string
 	}
 	// FailpointFired has the failure of a single operation.

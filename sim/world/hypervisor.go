@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -114,10 +115,10 @@ func (d *Daemon) finishAction(uid string, id uint64, err string) {
 // startBuild begins a Build outside the VM's queue, and cancels the previous one.
 func (d *Daemon) startBuild(a vmm.Action) {
 	m, w := d.Machine, d.Machine.w
-	if m.crashesAt(ActionPoints[vmm.Build].Before) {
+	if m.crashesAt(crashpoint.Action[vmm.Build].Before) {
 		return
 	}
-	defer m.crashesAt(ActionPoints[vmm.Build].After)
+	defer m.crashesAt(crashpoint.Action[vmm.Build].After)
 	d.endBuild(a.Instance.UID, "a newer one was ordered")
 	d.builds[a.Instance.UID] = a
 	if nixBuilt(a.Assignment) {
@@ -171,7 +172,7 @@ func (d *Daemon) finishBuild(b buildResult) {
 // runNextAction executes the oldest action of a VM, between its crash points.
 func (d *Daemon) runNextAction(o *actionQueue) {
 	a := o.queue[0]
-	p := ActionPoints[a.Verb]
+	p := crashpoint.Action[a.Verb]
 	if d.Machine.crashesAt(p.Before) {
 		return
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -142,10 +143,10 @@ func PageMs(path string) uint32 {
 // extendLeases writes the lease pages. As in lease.Page, a deadline that has passed is never
 // extended.
 func (d *Daemon) extendLeases(a vmm.Action) {
-	if d.Machine.crashesAt(PointExtend.Before) {
+	if d.Machine.crashesAt(crashpoint.Extend.Before) {
 		return
 	}
-	defer d.Machine.crashesAt(PointExtend.After)
+	defer d.Machine.crashesAt(crashpoint.Extend.After)
 	m, now := d.Machine, uint64(d.Machine.BootTime())
 	for _, ms := range a.Unused {
 		Emit(m.w, PageDeleting{m, pagePath(a.Host, ms)})

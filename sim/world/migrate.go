@@ -8,7 +8,9 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -42,9 +44,6 @@ type Transfer struct {
 
 // The number of pieces in which memory and disks are sent.
 const pieces, diskPieces = 5, 2
-
-// pointHandOver is the crash point at which the adapter records a handover.
-var pointHandOver = daemonPoint("HandOver")
 
 // MayRunCode reports whether a guest is neither incoming, halted for a migration, nor waiting for a
 // saved boot.
@@ -193,7 +192,7 @@ func (g *Guest) transferPiece(s *Transfer) {
 		why = "the daemon that it went through has died"
 	case to == nil:
 		why = "nobody takes it there"
-	case breaks, w.Net.Cut[Link{m.Index, to.Machine.Index}] > 0, w.Net.Cut[Link{to.Machine.Index, m.Index}] > 0:
+	case breaks, w.Net.Cut[network.Link{From: m.Index, To: to.Machine.Index}] > 0, w.Net.Cut[network.Link{From: to.Machine.Index, To: m.Index}] > 0:
 		why = "the stream broke"
 	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, cluster.MoveObject(g.Instance.UID, s.id)):
 		why = "this host has no ticket"
@@ -284,11 +283,11 @@ func (g *Guest) finishSend(s *Transfer) {
 		m.w.RunLater(int64(100*time.Millisecond), func() { g.finishSend(s) })
 		return
 	}
-	if m.crashesAt(pointHandOver.Before) {
+	if m.crashesAt(crashpoint.HandOver.Before) {
 		return
 	}
 	g.handOver(s)
-	if m.crashesAt(pointHandOver.After) {
+	if m.crashesAt(crashpoint.HandOver.After) {
 		return
 	}
 	m.NotifyChange(g.Dir)
@@ -364,16 +363,13 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 		return
 	}
 	g.recordTakeover()
-	if m.crashesAt(pointTakenOver) {
+	if m.crashesAt(crashpoint.InTakeOver) {
 		return
 	}
 	g.Paused = false
 	m.NotifyChange(dir)
 	d.finishAction(a.Instance.UID, a.ID, m.maybeLoseReply())
 }
-
-// pointTakenOver is the crash point between recording a takeover and resuming the guest.
-const pointTakenOver = "CrashInTakeOver"
 
 func (g *Guest) recordTakeover() {
 	w := g.Machine.w

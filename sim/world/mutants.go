@@ -82,7 +82,7 @@ func replyKind(r core.Reply) int {
 
 func (w *World) mutateMessage(from, to *Machine, msg *core.Message) {
 	if s := msg.Envelope.GetSync(); s != nil {
-		w.Net.nonces[s.NodeId] = s.Nonce
+		w.nonces[s.NodeId] = s.Nonce
 	}
 	if msg.Raft != nil && mutant.On("Misheard") && to.Index == 3 {
 		corruptEntries(msg.Raft)
@@ -92,7 +92,7 @@ func (w *World) mutateMessage(from, to *Machine, msg *core.Message) {
 // mutateArrival changes a message at its recipient.
 func (w *World) mutateArrival(env *logv1.Envelope) {
 	if g := env.GetGrant(); mutant.On("LateGrant") && g.GetNonce() != 0 {
-		g.Nonce = w.Net.nonces[g.NodeId]
+		g.Nonce = w.nonces[g.NodeId]
 	}
 }
 

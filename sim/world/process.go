@@ -7,6 +7,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -203,7 +204,7 @@ func (s *Shim) stepMachine() {
 	s.Inbox = s.Inbox[1:]
 	s.Machine.w.trace.AddString(string(in.Kind))
 	for _, out := range s.Logic.Step(uint64(s.Machine.BootTime()), in) {
-		p := ShimPoints[out.Kind]
+		p := crashpoint.Shim[out.Kind]
 		if s.crashesAt(p.Before) {
 			return
 		}

@@ -10,13 +10,16 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/network"
 )
 
 // BenchmarkRaftAlone measures the upper bound for BenchmarkBareRaft. Three RawNodes run on the
 // simulator's queue as in core: one write at a time, and the leader sends before its own write. A
 // tick is 10 ms, and the leader proposes 100 entries of 100 bytes per second. There is no state,
-// client, encoding, hash or checker.
+// client, encoding or checker.
 func BenchmarkRaftAlone(b *testing.B) {
 	w := newTestWorld(b) // for Raft's entropy
 	l := &lab{rand: w.Stream("lab")}
@@ -133,8 +136,7 @@ func (l *lab) finishReady(n *labNode, rd *raft.Ready) {
 // sendMessages sends copies, because Raft changes its input.
 func (l *lab) sendMessages(messages *[]*raftpb.Message) {
 	for _, m := range *messages {
-		c := &raftpb.Message{}
-		copyInto(c, m)
+		c := network.NewPacket(core.Sender{}, &core.Message{Envelope: &logv1.Envelope{}, Raft: m}).Input().Raft
 		l.queue.push(queued{at: l.now + chance.Uniform(l.rand, 500*time.Microsecond, time.Millisecond), kind: evReceive, n: m.GetTo(), ref: c})
 	}
 	*messages = nil

@@ -1,43 +1,8 @@
 package world
 
 import (
-	"time"
-
-	"go.etcd.io/raft/v3/raftpb"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
-
-// echoDelay returns the delay after which a packet is repeated, or 0.
-func (n *Network) echoDelay(from, to *Machine, p *Packet) time.Duration {
-	if p.msg != nil || len(n.Echo) == 0 {
-		return 0
-	}
-	return max(n.Echo[Number(from.Index)], n.Echo[Number(to.Index)])
-}
-
-const MaxProposals = 64
-
-type Proposal struct {
-	Term uint64
-	Data []byte
-}
-
-// recordProposals keeps the newest replicated entries, for Reproposal.
-func (n *Network) recordProposals(m *raftpb.Message) {
-	if m.GetType() != raftpb.MsgApp {
-		return
-	}
-	for _, e := range m.Entries {
-		if e.GetIndex() > n.recordedIndex && e.GetType() == raftpb.EntryNormal && len(e.Data) > 0 {
-			n.recordedIndex = e.GetIndex()
-			n.Proposals = append(n.Proposals, Proposal{e.GetTerm(), e.Data})
-		}
-	}
-	if extra := len(n.Proposals) - 8*MaxProposals; extra > 0 {
-		n.Proposals = n.Proposals[extra:]
-	}
-}
 
 // StaleMessageNames are the counters for messages of an earlier boot, epoch or term. Echo, Late,
 // Clog and Pause cause such messages, and a soak must see each kind.

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -115,11 +116,11 @@ const errCanceled = "it is not wanted any more"
 func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
 	m, w := d.Machine, d.Machine.w
 	uid := s.action.Instance.UID
-	if d.snapshotSaves[uid] != s || err == "" && m.crashesAt(PointSnapshotSaved.Before) {
+	if d.snapshotSaves[uid] != s || err == "" && m.crashesAt(crashpoint.SnapshotSaved.Before) {
 		return
 	}
 	delete(d.snapshotSaves, uid)
-	defer m.crashesAt(PointSnapshotSaved.After)
+	defer m.crashesAt(crashpoint.SnapshotSaved.After)
 	g := s.guest
 	gone := g.Dir.Guest != g || g.Dying
 	switch {
@@ -164,10 +165,10 @@ func (d *Daemon) keepSnapshots(a vmm.Action) {
 
 func (d *Daemon) pruneSnapshots(a vmm.Action) {
 	m, w := d.Machine, d.Machine.w
-	if m.crashesAt(ActionPoints[vmm.KeepSnapshots].Before) {
+	if m.crashesAt(crashpoint.Action[vmm.KeepSnapshots].Before) {
 		return
 	}
-	defer m.crashesAt(ActionPoints[vmm.KeepSnapshots].After)
+	defer m.crashesAt(crashpoint.Action[vmm.KeepSnapshots].After)
 	if d.keepList == nil || a.Keep.Revision >= d.keepList.Revision {
 		d.keepList = a.Keep
 	}

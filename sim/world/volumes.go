@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 )
@@ -96,7 +97,7 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 	}
 	failed, again := map[string]string{}, false
 	for _, o := range d.volumeOrders.Volumes {
-		if d.Machine.crashesAt(pointVolume.Before) {
+		if d.Machine.crashesAt(crashpoint.Volume.Before) {
 			return
 		}
 		if o.Written && !o.Made && !o.Remove && d.Machine.Volumes[o.Uid] == nil {
@@ -106,7 +107,7 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 		}
 		v := d.Machine.Volumes[o.Uid]
 		again = again || v != nil && v.MiB < o.SizeMib // an open volume can't grow
-		if d.Machine.crashesAt(pointVolume.After) {
+		if d.Machine.crashesAt(crashpoint.Volume.After) {
 			return
 		}
 	}

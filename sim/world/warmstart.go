@@ -9,6 +9,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/vmm"
 )
@@ -132,10 +133,10 @@ func (d *Daemon) finishBootSave(f *bootSave, err string) {
 		w.RunLater(int64(time.Second), func() { d.finishBootSave(f, err) })
 		return
 	}
-	if err == "" && m.crashesAt(PointBootSaved.Before) {
+	if err == "" && m.crashesAt(crashpoint.BootSaved.Before) {
 		return
 	}
-	defer m.crashesAt(PointBootSaved.After)
+	defer m.crashesAt(crashpoint.BootSaved.After)
 	delete(d.bootSaves, uid)
 	f.actions.busy = false
 	if g.bootSaveEnd = w.Now; g.Dir.Guest == g && !g.Dying {

@@ -17,6 +17,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/trace"
 )
@@ -48,15 +49,15 @@ type World struct {
 	trace     trace.Trace
 	observers map[reflect.Type]any // []func(E), by the type E
 
-	entropy       *rand.Rand
-	failpointRand *rand.Rand // failpoints
-	stepping      *Machine
+	streams
+	stepping *Machine
 
 	Machines      []*Machine
 	RunningGuests map[string][]*Guest // the guests of all machines that may run code, by uid
 	byAddress     map[string]*Machine
 	machinesByID  map[uint64][]*Machine // all machines that ever had a node id, in index order
-	Net           *Network
+	Net           *network.Network
+	nonces        map[uint64]uint64    // of the last Sync of each host, for a planted bug
 	ServersMoved  bool                 // a server was moved or copied
 	Members       []Member             // all that there ever were
 	admissions    map[string]admission // by key
@@ -84,6 +85,11 @@ type World struct {
 	stopped bool // the last event has run, so the remaining steps of a drill or story are not traced
 }
 
+// streams are the random sources of a world that belong to no machine.
+type streams struct {
+	entropy, failpointRand, networkRand *rand.Rand
+}
+
 // ClusterID is the id of each simulated cluster.
 const ClusterID = "11111111-2222-4333-8444-555555555555"
 
@@ -93,10 +99,11 @@ func New(cfg Config) *World {
 		Config: cfg, Settings: cfg.Settings, Rates: cfg.Rates, Generation: 1, observers: map[reflect.Type]any{},
 		RunningGuests: map[string][]*Guest{}, byAddress: map[string]*Machine{}, machinesByID: map[uint64][]*Machine{}, admissions: map[string]admission{},
 		activeFaults: map[*activeFault]uint64{}, unpaused: map[int]int64{}, importedVolumes: map[string]bool{}, VanishedVolumes: map[string]*Volume{},
-		Counts: map[string]int{}, SlowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond,
+		Counts: map[string]int{}, nonces: map[uint64]uint64{}, SlowestKill: time.Duration(cfg.Settings.KillMs) * time.Millisecond,
 	}
 	w.trace.Output = cfg.Log
-	w.entropy, w.failpointRand, w.Net = w.Stream("entropy"), w.Stream("luck"), newNetwork(w.Stream("network"))
+	w.streams = streams{entropy: w.Stream("entropy"), failpointRand: w.Stream("luck"), networkRand: w.Stream("network")}
+	w.Net = network.New()
 	for i := 1; i <= cfg.Servers+cfg.Hosts+cfg.Spares; i++ {
 		spare := i - cfg.Servers - cfg.Hosts
 		m := w.newMachine(i, i <= cfg.Servers || spare > 0 && (spare+cfg.Hosts)%2 == 0, true)

@@ -20,9 +20,11 @@ type bias struct {
 
 var biases = []bias{
 	{1, Crashes}, {1, SlowDisksAndCrashes}, {1, ShortLog}, {1, busy}, {1, BusyAndCrashes}, {1, LossyNetwork}, {3, SlowNetwork}, {1, VeryLossyNetwork},
-	{1, GuestExits}, {1, QuickConvergence}, {1, QuorumOnly}, {1, BootHangs}, {1, IgnoredShutdowns}, {1, Crowded}, {1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateCopies}, {2, LargeSpecs}, {3, Contended},
+	{1, GuestExits}, {1, QuickConvergence}, {1, QuorumOnly}, {1, BootHangs}, {1, IgnoredShutdowns}, {1, Crowded},
+	{1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateCopies}, {2, LargeSpecs}, {3, Contended},
 	// These have many steps at which something may go wrong, each of which a soak must see.
-	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {11, Migrations}, {10, snapshotFailures}, {7, Backups}, {3, WarmStarts}, {5, Exploring}, {3, Relocating},
+	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {11, Migrations},
+	{10, snapshotFailures}, {7, Backups}, {3, WarmStarts}, {5, Exploring}, {3, Relocating},
 }
 
 // drawBias gives three of four seeds a bias.

@@ -33,7 +33,8 @@ func FindDivergence(a, b []world.Mark) (event uint64, text string) {
 		if i > 0 {
 			before = a[i-1].String()
 		}
-		text = fmt.Sprintf("the first %d events are the same. The last of them is\n  %s\nand what came of it differs; then came\n  %s\n  %s", i, before, at(a), at(b))
+		text = fmt.Sprintf("the first %d events are the same. The last of them is\n  %s\nand what came of it differs; then came\n  %s\n  %s",
+			i, before, at(a), at(b))
 		if i < len(a) && i < len(b) && sameEvent(a[i], b[i]) {
 			text += "\nwhich looks the same"
 		}

@@ -48,8 +48,8 @@ func sameProcess(a, b string) bool {
 	return strings.HasPrefix(a, "Shim") == strings.HasPrefix(b, "Shim")
 }
 
-// Enumerate switches the collection of crash points on or off.
-func (s *Story) Enumerate(on bool) {
+// enumerate switches the collection of crash points on or off.
+func (s *Story) enumerate(on bool) {
 	if s.points != nil {
 		s.points.on = on
 	}
@@ -75,10 +75,10 @@ func RunStoryWithCrash(cfg Config, at fault.Step, tell func(*Story)) Result {
 var SmallStories = map[string]func(*Story){
 	// A VM is created, and runs.
 	"create": func(s *Story) {
-		s.Enumerate(true)
+		s.enumerate(true)
 		s.MustDo(client.Create, "a", ReplaceVM())
 		s.AwaitRunning("a")
-		s.Enumerate(false)
+		s.enumerate(false)
 		s.healAndCheck()
 	},
 	// The leader is cut off, another is elected and acknowledges a write; then the
@@ -86,11 +86,11 @@ var SmallStories = map[string]func(*Story){
 	"leader": func(s *Story) {
 		s.MustDo(client.Create, "a", ReplaceVM())
 		s.AwaitRunning("a")
-		s.Enumerate(true)
+		s.enumerate(true)
 		s.Inject(fault.Isolate{Node: s.Leader().Number(), For: 3 * time.Second})
 		s.MustDo(client.Stop, "a", nil)
 		s.Wait(3 * time.Second)
-		s.Enumerate(false)
+		s.enumerate(false)
 		s.healAndCheck()
 	},
 	// A host is cut off, its epoch is fenced, and its VM runs elsewhere.
@@ -99,12 +99,12 @@ var SmallStories = map[string]func(*Story){
 		_, host := s.AwaitRunning("a")
 		s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
 		s.Wait(10 * time.Second)
-		s.Enumerate(true)
+		s.enumerate(true)
 		s.Until("a runs elsewhere", 2*time.Minute, func() bool {
 			_, other := s.Running("a")
 			return other != nil && other != host
 		})
-		s.Enumerate(false)
+		s.enumerate(false)
 		s.healAndCheck()
 	},
 	// A live migration succeeds or fails, and the VM runs afterwards.
@@ -118,10 +118,10 @@ var SmallStories = map[string]func(*Story){
 	"leave": func(s *Story) {
 		gone := s.Another(s.Leader())
 		s.removeServer(gone)
-		s.Enumerate(true)
+		s.enumerate(true)
 		s.removeServer(s.Another(s.Leader(), gone))
 		s.Wait(time.Second)
-		s.Enumerate(false)
+		s.enumerate(false)
 		s.healAndCheck()
 	},
 }
@@ -133,7 +133,7 @@ func (s *Story) runMigration(spec *logv1.VMSpec) {
 	if len(spec.Volumes) > 0 {
 		s.AwaitVolume()
 	}
-	s.Enumerate(true)
+	s.enumerate(true)
 	from := s.StartMigration("a")
 	s.Until("the move has ended", 3*time.Minute, func() bool {
 		v := s.View()
@@ -144,7 +144,7 @@ func (s *Story) runMigration(spec *logv1.VMSpec) {
 		return state == logv1.MigrationState_MIGRATION_STATE_DONE || state == logv1.MigrationState_MIGRATION_STATE_FAILED
 	})
 	_, to := s.AwaitRunning("a")
-	s.Enumerate(false)
+	s.enumerate(false)
 	if moved := s.View().VM("a").Migration.State == logv1.MigrationState_MIGRATION_STATE_DONE; moved != (to != from) {
 		s.Fail("a story continues", "it moved: %t, and runs on %s, and before on %s", moved, to.Name, from.Name)
 	}

@@ -23,9 +23,10 @@ var (
 	oneSeed = flag.Uint64("seed", 0, "run this seed only, and with -v print its trace hash")
 	seeds   = flag.Uint64("seeds", 60, "how many seeds TestSeeds runs")
 	first   = flag.Uint64("first", 1, "first seed")
-	profile = flag.String("profile", "", "the kind of world: swarm, base, calm, exploring, or one with some faults only, as base:Isolate,Drop; empty: swarm, base and exploring")
-	until   = flag.String("until", "", "stop a seed after so many events (1234) or at a simulated time (12.5s), before any judgement of the end")
-	words   = flag.Bool("words", false, "print each event")
+	profile = flag.String("profile", "",
+		"the kind of world: swarm, base, calm, exploring, or one with some faults only, as base:Isolate,Drop; empty: swarm, base and exploring")
+	until   = flag.String("until", "", "stop a seed after so many events (1234) or at a simulated time (12.5s), without the final checks")
+	events  = flag.Bool("events", false, "print each event")
 	planted = flag.String("mutant", "", "plant a bug for FuzzChoices, with -tags mutants")
 )
 
@@ -54,7 +55,7 @@ func configOf(t *testing.T, profile string, seed uint64) sim.Config {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if *words {
+	if *events {
 		cfg.Log = os.Stdout
 	}
 	return cfg
@@ -104,7 +105,7 @@ func TestSeeds(t *testing.T) {
 	if *oneSeed != 0 {
 		r := runSeed(t, cmp.Or(*profile, "swarm"), *oneSeed)
 		t.Logf("trace hash: %016x", r.Hash)
-		t.Logf("%v simulated, %d events, faults %v, judged %v", r.Simulated, r.Events, r.Faults, r.Checks)
+		t.Logf("%v simulated, %d events, faults %v, checks %v", r.Simulated, r.Events, r.Faults, r.Checks)
 		return
 	}
 	n := *seeds
@@ -168,7 +169,7 @@ func TestTranscripts(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if *words {
+			if *events {
 				story.Config.Log = os.Stdout
 			}
 			if r := sim.Run(story.Config); r.Failure != nil {

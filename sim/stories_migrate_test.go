@@ -53,7 +53,7 @@ func TestLiveMigrationKeepsMemory(t *testing.T) {
 
 // After any failure before the handover, the guest continues on the source.
 func TestFailedMigrationKeepsGuestRunning(t *testing.T) {
-	for name, strike := range map[string]func(*story, *world.Machine){
+	for name, disturb := range map[string]func(*story, *world.Machine){
 		"the stream breaks": func(s *story, from *world.Machine) { s.Inject(fault.Failpoint{Name: "StreamBreaks", At: from.Place()}) },
 		"at its end": func(s *story, from *world.Machine) {
 			s.Inject(fault.Failpoint{Name: "LastPieceLost", At: from.Place()})
@@ -67,7 +67,7 @@ func TestFailedMigrationKeepsGuestRunning(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, memory, from := migrationStory(t)
 			s.awaitMigration("a", sendingState)
-			strike(s, from)
+			disturb(s, from)
 			s.awaitMigration("a", failedState)
 			if _, host := s.AwaitRunning("a"); s.Memory("a") != memory || host != from {
 				t.Errorf("it runs on %s with memory %d; before on %s with %d", host.Name, s.Memory("a"), from.Name, memory)

@@ -84,7 +84,8 @@ func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 				_, host := s.AwaitRunning("a")
 				vm := s.View().VM("a")
 				moved := vm.Migration.State == doneState
-				if moved != (host == to) || vm.Disks[0].Uid != disk || !moved && (name == "nothing" || state == switched) || moved && name == "cancel" && state == sendingState {
+				if moved != (host == to) || vm.Disks[0].Uid != disk || !moved && (name == "nothing" || state == switched) ||
+					moved && name == "cancel" && state == sendingState {
 					t.Errorf("the VM runs on %s with %v after %v", host.Name, vm.Disks, vm.Migration)
 				}
 				s.Heal()

@@ -53,9 +53,11 @@ func TestUnrecognisedHostNeedsConfirmation(t *testing.T) {
 	}
 	explained, _ := v.Explain("db")
 	for where, said := range map[string]string{
-		"vm explain": explained.Summary, "vm get": v.Shown(v.VM("db")).Status.Message, "node get": v.Unready(n), "cluster status": host.Daemon.Node.Status().Refusal,
+		"vm explain": explained.Summary, "vm get": v.Shown(v.VM("db")).Status.Message,
+		"node get": v.Unready(n), "cluster status": host.Daemon.Node.Status().Refusal,
 	} {
-		if said = text.Sentence(said); !strings.Contains(said, "confirm-off "+host.Name) || strings.Contains(said, "not responded") || strings.Contains(said, "lost") {
+		if said = text.Sentence(said); !strings.Contains(said, "confirm-off "+host.Name) ||
+			strings.Contains(said, "not responded") || strings.Contains(said, "lost") {
 			t.Errorf("%s: %s", where, said)
 		}
 	}

@@ -12,7 +12,10 @@ import (
 // A VM has a lease of its own that is longer than the long lease. No setting is raised after the
 // backup, so the operator of the restore confirms nothing false. The VM's host is alive and does not rejoin.
 func TestRestoreWaitsForOwnLeaseOfVM(t *testing.T) {
-	for _, name := range []string{"unplaced in the backup", "failed over since the backup", "lease raised since the backup", "limit lowered after the restore", "placed there in the backup"} {
+	for _, name := range []string{
+		"unplaced in the backup", "failed over since the backup", "lease raised since the backup",
+		"limit lowered after the restore", "placed there in the backup",
+	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStory(t, Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 60_000}})
 			home, first, last := s.Machines[0], s.Machines[1], s.Machines[2]

@@ -65,7 +65,7 @@ func TestVolumeMigratesWithVM(t *testing.T) {
 // deleted.
 func TestFailedMigrationKeepsVolume(t *testing.T) {
 	target := func(s *story) *world.Machine { return s.ByID(s.View().VM("a").Migration.Other.NodeId) }
-	for name, strike := range map[string]func(*story, *world.Machine){
+	for name, disturb := range map[string]func(*story, *world.Machine){
 		"the stream breaks": func(s *story, from *world.Machine) { s.Inject(fault.Failpoint{Name: "StreamBreaks", At: from.Place()}) },
 		"at its end": func(s *story, from *world.Machine) {
 			s.Inject(fault.Failpoint{Name: "LastPieceLost", At: from.Place()})
@@ -81,7 +81,7 @@ func TestFailedMigrationKeepsVolume(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, memory, from := volumeMigrationStory(t)
 			s.awaitMigration("a", sendingState)
-			strike(s, from)
+			disturb(s, from)
 			s.awaitMigration("a", failedState)
 			if _, host := s.AwaitRunning("a"); s.Memory("a") != memory || host != from {
 				t.Errorf("it runs on %s with memory %d; before on %s with %d", host.Name, s.Memory("a"), from.Name, memory)
@@ -101,7 +101,8 @@ func TestMigratedVolumeSurvivesPowerLoss(t *testing.T) {
 	s, _, from := volumeMigrationStory(t)
 	s.Until("it is there", 3*time.Minute, func() bool {
 		v := s.View()
-		return v != nil && v.VM("a").GetMigration().GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED && v.Volume(client.VolumeNames[0]).NodeId != from.ID
+		return v != nil && v.VM("a").GetMigration().GetState() >= logv1.MigrationState_MIGRATION_STATE_SWITCHED &&
+			v.Volume(client.VolumeNames[0]).NodeId != from.ID
 	})
 	to := s.ByID(s.View().Volume(client.VolumeNames[0]).NodeId)
 	to.PowerOff()

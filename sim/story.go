@@ -40,7 +40,7 @@ func (s *Simulation) runStory(points *crashPoints, tell func(*Story)) (r Result)
 	return r
 }
 
-// Begin founds the cluster; from then on faults may strike.
+// Begin founds the cluster; from then on faults may be injected.
 func (s *Story) Begin() {
 	s.Found()
 	s.Phase = world.Safety

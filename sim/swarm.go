@@ -18,7 +18,10 @@ import (
 )
 
 // profiles has the functions that derive a Config from a seed, by name.
-var profiles = map[string]func(seed uint64) Config{"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile, "moving": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile}
+var profiles = map[string]func(seed uint64) Config{
+	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
+	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
+}
 
 const standardProfile = "swarm"
 
@@ -96,7 +99,9 @@ func baseProfile(seed uint64) Config {
 			BuildFails: 0.05, BuildSlow: 0.05, NixCollects: 0.1, VolumeFull: 0.1, VolumeGone: 0.1, SnapshotFails: 0.1,
 			Disconnect: 0.02, CopyLate: 0.05, RevisionAhead: 0.01,
 		},
-		Workload: client.Workload{Clients: 4, Names: 8, Think: time.Second, Files: 2, Repeats: 0.1, Snapshots: 0.1, Backups: 0.2, Sessions: true, Conditional: 20},
+		Workload: client.Workload{
+			Clients: 4, Names: 8, Think: time.Second, Files: 2, Repeats: 0.1, Snapshots: 0.1, Backups: 0.2, Sessions: true, Conditional: 20,
+		},
 		Schedule: fault.Schedule{Every: 6 * time.Second, Longest: 30 * time.Second, Weights: map[string]int{}},
 		Safety:   time.Minute,
 	}
@@ -126,7 +131,7 @@ func largeProfile(seed uint64) Config {
 // migratingProfile is a swarm with constant live migrations. Two of three seeds add crashes and partitions.
 func migratingProfile(seed uint64) Config {
 	c := Swarm(seed)
-	c.Profile = "moving"
+	c.Profile = "migrating"
 	Migrations(&c)
 	m, r := c.Mix, chance.Stream(seed, "roaming")
 	m.Names, m.Disaster, m.VolumeFull = 12, 0, 0.05

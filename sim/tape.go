@@ -47,7 +47,9 @@ func FromBytes(b []byte) Config {
 		KeepEntries: chance.Pick[uint64](r, 0, 20, 100), Mix: &m, Script: []fault.Step{},
 	}
 	lease := uint32(6+r.IntN(10)) * 1000
-	c.Settings = &logv1.Settings{LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)), LongLeaseMs: 60_000, MaxVmLeaseMs: client.LongOwnLeaseMs, DedupeWindowMs: 300_000}
+	c.Settings = &logv1.Settings{
+		LeaseMs: lease, RenewMs: lease / uint32(3+r.IntN(4)), LongLeaseMs: 60_000, MaxVmLeaseMs: client.LongOwnLeaseMs, DedupeWindowMs: 300_000,
+	}
 	machines := c.Servers + c.Hosts + c.Spares
 	at := 3 * time.Second
 	for len(t.left) > 0 && len(c.Script) < maxTapeSteps {

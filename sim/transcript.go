@@ -59,6 +59,7 @@ func (t Transcript) String() string {
 	return b.String()
 }
 
+// StandardSettings returns the defaults of production.
 func StandardSettings() *logv1.Settings {
 	s, err := cluster.CompleteSettings(nil)
 	if err != nil {

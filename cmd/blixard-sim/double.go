@@ -140,7 +140,7 @@ func findDivergence(w worldSelector, r sim.Result, program string) string {
 	// Show the last log lines of both runs, up to that event.
 	w.until = fmt.Sprint(event + 1)
 	for i, y := range ways {
-		lines := bytes.Split(bytes.TrimSpace(run(y, "run", "-words")), []byte("\n"))
+		lines := bytes.Split(bytes.TrimSpace(run(y, "run", "-events")), []byte("\n"))
 		text += fmt.Sprintf("\n\nrun %d, in words:\n%s", i+1, bytes.Join(lines[max(0, len(lines)-12):], []byte("\n")))
 	}
 	return text

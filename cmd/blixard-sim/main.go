@@ -1,7 +1,7 @@
 // Command blixard-sim runs simulated clusters: one seed, or many in parallel processes until a check
 // fails. The command can shrink a failure to a few lines. `blixard sim` executes it.
 //
-//	blixard-sim run    WORLD [-words] [-until STEP]
+//	blixard-sim run    WORLD [-events] [-until STEP]
 //	blixard-sim soak   -seeds K [-first N] [-jobs J] [-out DIR]
 //	blixard-sim soak   -hours H [-report FILE]
 //	blixard-sim double -seeds K [-against PROGRAM]
@@ -65,7 +65,7 @@ func dispatchCommand(args []string) int {
 
 func printUsage() int {
 	fmt.Fprint(os.Stderr, `usage:
-  blixard-sim run WORLD [-words] [-until STEP]        run one world
+  blixard-sim run WORLD [-events] [-until STEP]       run one world
   blixard-sim soak -seeds K [-first N] [-jobs J]      run many seeds, with a process per core, until one fails
   blixard-sim soak -hours H [-report FILE]            run as many seeds as possible
   blixard-sim double -seeds K [-against PROGRAM]      run each seed in two processes
@@ -96,7 +96,7 @@ func parseFlags(f *flag.FlagSet, args []string) (rest []string, err error) {
 func runCommand(args []string) int {
 	f := flag.NewFlagSet("run", flag.ContinueOnError)
 	which := worldFlags(f)
-	words := f.Bool("words", false, "print what happens, without ticks, disk writes and Raft messages")
+	events := f.Bool("events", false, "print what happens, without ticks, disk writes and Raft messages")
 	patience := f.Duration("patience", 0, "maximum time until the healed world is at rest (0: the guaranteed time)")
 	asJSON := f.Bool("json", false, "print the result as JSON")
 	files, err := parseFlags(f, args)
@@ -107,7 +107,7 @@ func runCommand(args []string) int {
 	if err != nil {
 		return reportError(err)
 	}
-	if *words {
+	if *events {
 		cfg.Log = os.Stdout
 	}
 	cfg.Patience = *patience
@@ -120,7 +120,7 @@ func runCommand(args []string) int {
 		return 0
 	}
 	fmt.Printf("seed %d: %v simulated in %v, %d events, %d steps\n", r.Seed, r.Simulated, time.Since(start).Round(time.Millisecond), r.Events, r.Steps)
-	fmt.Printf("faults: %v\njudged: %v\ntrace hash: %016x\n", r.Faults, r.Checks, r.Hash)
+	fmt.Printf("faults: %v\nchecks: %v\ntrace hash: %016x\n", r.Faults, r.Checks, r.Hash)
 	if r.Failure != nil {
 		report.WriteFailure(r, os.Stdout, gitCommit())
 		return 1

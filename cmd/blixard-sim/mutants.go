@@ -39,7 +39,7 @@ func searchMutants(args []string) int {
 		}
 	}
 	if len(list) < f.NArg() || len(list) == 0 {
-		fmt.Fprintln(os.Stderr, "blixard-sim: unknown planted bug; sim/mutants/table.go has the names")
+		fmt.Fprintln(os.Stderr, "blixard-sim: unknown planted bug; sim/mutants/table_*.go have the names")
 		return 2
 	}
 	flags := []string{fmt.Sprint("-seeds=", *seeds), fmt.Sprint("-first=", *first), fmt.Sprint("-plain=", *plain)}

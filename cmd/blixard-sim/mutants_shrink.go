@@ -49,7 +49,8 @@ func shrinkMutants(list []mutants.Mutant, jobs int, flags []string) int {
 		if t.Faults() <= smallFaults {
 			small++
 		}
-		fmt.Printf("%-22s %-38s %7d %6d %6d %6d %8.0fs %6.0fs\n", m.Name, failed.Failure.Promise, s.initialFaults, t.Faults(), len(t.Config.Script), s.tried, s.cpuUsed.Seconds(), time.Since(s.start).Seconds())
+		fmt.Printf("%-22s %-38s %7d %6d %6d %6d %8.0fs %6.0fs\n",
+			m.Name, failed.Failure.Promise, s.initialFaults, t.Faults(), len(t.Config.Script), s.tried, s.cpuUsed.Seconds(), time.Since(s.start).Seconds())
 	}
 	fmt.Printf("%d of %d have at most %d faults; %.0f s\n", small, len(list), smallFaults, time.Since(start).Seconds())
 	if small*10 < len(list)*8 {

@@ -23,14 +23,14 @@ type soakTotals struct {
 	simulated   time.Duration
 	events      uint64
 	// These maps count by name: first the occurrences, then the runs with at least one.
-	faults, judged       map[string]int
-	faultsRuns, judgedIn map[string]int
-	used                 coverage.Fields
-	failed               []sim.Result
+	faults, checks         map[string]int
+	faultsRuns, checksRuns map[string]int
+	used                   coverage.Fields
+	failed                 []sim.Result
 }
 
 func newTotal() soakTotals {
-	return soakTotals{faults: map[string]int{}, judged: map[string]int{}, faultsRuns: map[string]int{}, judgedIn: map[string]int{}, used: coverage.Fields{}}
+	return soakTotals{faults: map[string]int{}, checks: map[string]int{}, faultsRuns: map[string]int{}, checksRuns: map[string]int{}, used: coverage.Fields{}}
 }
 
 func (t *soakTotals) addResult(r sim.Result) {
@@ -42,8 +42,8 @@ func (t *soakTotals) addResult(r sim.Result) {
 		t.faultsRuns[k] += min(n, 1)
 	}
 	for k, n := range r.Checks {
-		t.judged[k] += n
-		t.judgedIn[k] += min(n, 1)
+		t.checks[k] += n
+		t.checksRuns[k] += min(n, 1)
 	}
 	maps.Copy(t.used, r.Used)
 	if r.Failure != nil {
@@ -57,17 +57,17 @@ const enoughSeeds = 500
 // coverageGaps lists the faults and checkers that were never active. With enoughSeeds, it also lists
 // those active in less than 1% of the seeds, and unused fields.
 //
-// The profile "moving" instead requires each of sim.MigrationProbes and moveJudges once.
+// The profile "migrating" instead requires each of check.MigrationProbes and migrationCheckers once.
 func (t *soakTotals) coverageGaps() (missing []string) {
-	if t.profile == "moving" {
+	if t.profile == "migrating" {
 		for _, name := range check.MigrationProbes {
 			if t.faultsRuns[name] == 0 {
 				missing = append(missing, name+" was never met")
 			}
 		}
-		for _, name := range moveJudges {
-			if t.judgedIn[name] == 0 {
-				missing = append(missing, "the judge of "+name+" was never active")
+		for _, name := range migrationCheckers {
+			if t.checksRuns[name] == 0 {
+				missing = append(missing, "the checker "+name+" was never active")
 			}
 		}
 		return missing
@@ -83,7 +83,7 @@ func (t *soakTotals) coverageGaps() (missing []string) {
 		}
 	}
 	look("fault", fault.Required(), t.faultsRuns)
-	look("judge of", check.Names, t.judgedIn)
+	look("checker", check.Names, t.checksRuns)
 	if t.runs >= enoughSeeds {
 		for _, name := range t.used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()) {
 			missing = append(missing, fmt.Sprintf("no client, host or leader has set %s", name))
@@ -92,8 +92,8 @@ func (t *soakTotals) coverageGaps() (missing []string) {
 	return missing
 }
 
-// moveJudges are the checkers that a soak of migrations must exercise.
-var moveJudges = []string{"migrations", "copies", "placed", "capacity", "states", "witness", "volumes", "addresses"}
+// migrationCheckers are the checkers that a soak of migrations must exercise.
+var migrationCheckers = []string{"migrations", "copies", "placed", "capacity", "states", "witness", "volumes", "addresses"}
 
 func (t *soakTotals) percentOfRuns(runs int) string {
 	return fmt.Sprintf("%.1f%%", 100*float64(runs)/float64(max(t.runs, 1)))
@@ -111,7 +111,7 @@ func (t *soakTotals) printCoverage(out io.Writer) {
 	}
 	list("fault", fault.Required(), t.faults, t.faultsRuns)
 	list("situation", t.probeNames(), t.faults, t.faultsRuns)
-	list("checker", slices.Clone(check.Names), t.judged, t.judgedIn)
+	list("checker", slices.Clone(check.Names), t.checks, t.checksRuns)
 }
 
 // probeNames returns the entries of t.faults that are not faults. They mark rare code paths that
@@ -139,7 +139,7 @@ func (t *soakTotals) writeMarkdown(out io.Writer, commit string, wall time.Durat
 	}
 	t.writeTable(out, "Faults", fault.Required(), t.faults, t.faultsRuns)
 	t.writeTable(out, "Rare situations that were reached", t.probeNames(), t.faults, t.faultsRuns)
-	t.writeTable(out, "Judges: what each had before it", check.Names, t.judged, t.judgedIn)
+	t.writeTable(out, "Checks of each checker", check.Names, t.checks, t.checksRuns)
 }
 
 func (t *soakTotals) writeTable(out io.Writer, title string, names []string, count, runs map[string]int) {

@@ -23,7 +23,8 @@ func TestSoakReportsCoverageGaps(t *testing.T) {
 		full.Checks[name] = 3
 	}
 	full.Used = coverage.Fields{}
-	for unused := full.Used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()); len(unused) > 0; unused = full.Used.Missing((&logv1.Command{}).ProtoReflect().Descriptor()) {
+	command := (&logv1.Command{}).ProtoReflect().Descriptor()
+	for unused := full.Used.Missing(command); len(unused) > 0; unused = full.Used.Missing(command) {
 		for _, name := range unused {
 			full.Used[name] = true
 		}
@@ -66,17 +67,17 @@ func TestSoakReportsCoverageGaps(t *testing.T) {
 		}
 	}
 
-	moving := newTotal()
-	moving.profile = "moving"
+	migrating := newTotal()
+	migrating.profile = "migrating"
 	for _, name := range check.MigrationProbes {
 		full.Faults[name] = 1
 	}
-	moving.addResult(without(check.MigrationProbes[0], "volumes"))
-	if missing := moving.coverageGaps(); len(missing) != 2 {
-		t.Errorf("a soak of moves lacks %q, want a probe and a judge", missing)
+	migrating.addResult(without(check.MigrationProbes[0], "volumes"))
+	if missing := migrating.coverageGaps(); len(missing) != 2 {
+		t.Errorf("a soak of migrations lacks %q, want a probe and a checker", missing)
 	}
-	moving.addResult(full)
-	if missing := moving.coverageGaps(); len(missing) != 0 {
+	migrating.addResult(full)
+	if missing := migrating.coverageGaps(); len(missing) != 0 {
 		t.Errorf("a soak of moves lacks %q", missing)
 	}
 }

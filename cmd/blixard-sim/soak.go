@@ -48,11 +48,13 @@ func soakCommand(args []string) int {
 		}
 		if time.Since(shown) > 10*time.Second {
 			shown = time.Now()
-			fmt.Printf("%d seeds, %v simulated in %v, %d failures\n", t.runs, t.simulated.Round(time.Second), time.Since(start).Round(time.Second), len(t.failed))
+			fmt.Printf("%d seeds, %v simulated in %v, %d failures\n",
+				t.runs, t.simulated.Round(time.Second), time.Since(start).Round(time.Second), len(t.failed))
 		}
 		return len(t.failed) < most
 	})
-	fmt.Printf("%d seeds, %v simulated, %d events in %v; %d of them twice\n", t.runs, t.simulated.Round(time.Second), t.events, time.Since(start).Round(time.Second), t.twice)
+	fmt.Printf("%d seeds, %v simulated, %d events in %v; %d of them twice\n",
+		t.runs, t.simulated.Round(time.Second), t.events, time.Since(start).Round(time.Second), t.twice)
 	if len(t.failed) == 0 {
 		t.printCoverage(os.Stdout)
 	}

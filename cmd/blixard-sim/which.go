@@ -23,7 +23,8 @@ type worldSelector struct {
 func worldFlags(f *flag.FlagSet) *worldSelector {
 	w := &worldSelector{}
 	f.Uint64Var(&w.seed, "seed", 1, "seed")
-	f.StringVar(&w.profile, "profile", "", "kind of world: "+sim.ProfileNames()+"; base:Isolate,Drop has only these faults (default: base for each fourth seed, swarm for the others)")
+	f.StringVar(&w.profile, "profile", "",
+		"kind of world: "+sim.ProfileNames()+"; base:Isolate,Drop has only these faults (default: base for each fourth seed, swarm for the others)")
 	f.StringVar(&w.mutant, "mutant", "", "name of a planted bug to activate")
 	f.StringVar(&w.until, "until", "", "stop after this number of events (1234) or at this simulated time (12.5s), without the final checks")
 	return w
@@ -74,7 +75,7 @@ func (w worldSelector) seedConfig() (sim.Config, error) {
 	m, ok := mutants.Lookup(w.mutant)
 	switch {
 	case !ok:
-		return cfg, fmt.Errorf("unknown planted bug %q: sim/mutants/table.go has the names", w.mutant)
+		return cfg, fmt.Errorf("unknown planted bug %q: sim/mutants/table_*.go have the names", w.mutant)
 	case w.profile == "":
 		return m.World(w.seed, true), nil
 	}

@@ -1,3 +1,7 @@
+// Package chance derives random streams from a seed, and draws delays and choices from them.
+//
+// Each part of a simulation has a stream with its own name. So an extra draw in one part doesn't change
+// the others, and most seeds keep their runs when the simulator changes.
 package chance
 
 import (

@@ -12,8 +12,8 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// A request is executed only with the role that it needs, and an invitation admits one key. A
-// forged message has no effect.
+// accessChecker checks that a request is executed only with the role that it needs. An invitation admits
+// one key, and a forged message has no effect.
 //
 // The checker has its own model of users and tokens, which follows the executed commands.
 type accessChecker struct {

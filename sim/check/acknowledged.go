@@ -54,7 +54,8 @@ func checkSnapshotsKept(w *env, v *cluster.State) {
 	}
 	for _, op := range w.clients.History {
 		p := op.Snapshot
-		if op.Verb != client.CreateSnapshot && op.Verb != client.UploadArchive || op.Error != nil || op.Return == 0 || p == nil || drops[op.Name] >= op.Call || v.Node(p.NodeId).GetHost() == nil {
+		if op.Verb != client.CreateSnapshot && op.Verb != client.UploadArchive || op.Error != nil || op.Return == 0 ||
+			p == nil || drops[op.Name] >= op.Call || v.Node(p.NodeId).GetHost() == nil {
 			continue
 		}
 		w.checks["acknowledged"]++

@@ -125,7 +125,8 @@ func checkAttachments(w *env, n *newest.State, vm *logv1.VM) {
 		if i < len(vm.Attachments) {
 			a = vm.Attachments[i]
 		}
-		if a == nil || a.Network != want.GetNetwork() || want.Address != "" && a.Address != want.Address || want.Mac != "" && !strings.EqualFold(a.Mac, want.Mac) {
+		if a == nil || a.Network != want.GetNetwork() || want.Address != "" && a.Address != want.Address ||
+			want.Mac != "" && !strings.EqualFold(a.Mac, want.Mac) {
 			w.FailRun("an interface has the addresses of its spec", "index %d: interface %d of %s is {%v}, and has {%v}", n.Index, i, vm.Name, want, a)
 		}
 	}
@@ -178,10 +179,11 @@ func (ck *addressesChecker) checkUsage(w *env, v *cluster.State) {
 // checkGuest checks that a guest's addresses still belong to its VM.
 func (ck *addressesChecker) checkGuest(w *env, g *world.Guest) {
 	n := &w.Newest
-	if n.VMs == nil || n.Meta.GetUnsettled() || g.Orphan || w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE {
-		return // the same exceptions as in placedChecker
+	if w.mayBeMisplaced(g) {
+		return
 	}
-	if w.Generation > 1 && g.Dir.SpecGeneration > ck.backupSpecs[g.Instance.UID] && g.Dir.SpecGeneration < w.Backup.VMByUID(g.Instance.UID).GetSpecGeneration() {
+	if w.Generation > 1 && g.Dir.SpecGeneration > ck.backupSpecs[g.Instance.UID] &&
+		g.Dir.SpecGeneration < w.Backup.VMByUID(g.Instance.UID).GetSpecGeneration() {
 		return // the backup lacks the guest's spec, and its host is about to restart it: see docs/backup.md
 	}
 	for _, i := range g.Nets {

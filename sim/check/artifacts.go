@@ -75,7 +75,8 @@ func (ck *artifactsChecker) checkReferences(w *env, v *cluster.State) {
 	deletes := slices.ContainsFunc(w.clients.History, func(op *client.Operation) bool { return op.Command.GetDeleteImage() != nil })
 	for _, a := range world.SortedValues(kept) {
 		if a.References != needed[a.Digest] {
-			w.FailRun("what VMs need is known", "index %d: artifact %.8s counts %d needs, and there are %d", v.Revision(), a.Digest, a.References, needed[a.Digest])
+			w.FailRun("what VMs need is known", "index %d: artifact %.8s counts %d needs, and there are %d",
+				v.Revision(), a.Digest, a.References, needed[a.Digest])
 		}
 	}
 	for _, a := range world.SortedValues(ck.kept) {

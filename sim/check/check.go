@@ -39,11 +39,11 @@ type checker interface{ subscribe(*env) }
 
 // Names lists all checkers.
 var Names = []string{
-	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "copies", "delays", "devices", "disks",
-	"drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images", "layers", "leaders", "leases", "levels",
-	"logs", "memory", "migrations", "placed", "policy", "queries", "quiet", "quorum", "requests", "rest", "roots", "shares",
-	"snapshots", "specs", "spread", "starts", "states", "status", "undisturbed", "updates", "volumes", "warm", "watch", "witness",
-	"words",
+	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "convergence", "copies",
+	"delays", "devices", "disks", "drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images",
+	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
+	"quorum", "requests", "roots", "shares", "snapshots", "specs", "spread", "starts", "states", "status", "texts",
+	"undisturbed", "updates", "volumes", "warmstarts", "watch", "witness",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may

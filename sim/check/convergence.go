@@ -49,7 +49,7 @@ const placementLimit = time.Minute
 //   - Every server has applied every entry, and every node has the list of servers.
 //   - The cluster has the highest level that all members support.
 func checkConvergence(w *env) {
-	w.checks["rest"]++
+	w.checks["convergence"]++
 	if w.checkWrite("healed") {
 		w.awaitConvergence("desired equals observed", "healing")
 	}
@@ -158,14 +158,15 @@ func (w *env) listMismatches() (why []string) {
 	why = append(why, w.volumeMismatches(v)...)
 	why = append(why, w.sessionsLeft(v)...)
 	if w.clients.Tasks > 0 && len(w.StillBroken) == 0 {
-		why = append(why, fmt.Sprintf("%d keepers are not done", w.clients.Tasks))
+		why = append(why, fmt.Sprintf("%d operators are not done", w.clients.Tasks))
 	}
 	least := ^uint32(0)
 	v.Nodes(func(n *logv1.Node) bool {
 		if n.Lost && len(w.StillBroken) == 0 {
 			why = append(why, fmt.Sprintf("%s is lost, and %d VMs are still placed there", n.Name, n.GetHost().GetInstances()))
 		}
-		if w.Generation > 1 && len(w.StillBroken) == 0 && n.Host != nil && (v.Meta().Unsettled || n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE) {
+		if w.Generation > 1 && len(w.StillBroken) == 0 && n.Host != nil &&
+			(v.Meta().Unsettled || n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE) {
 			why = append(why, fmt.Sprintf("%s can't start the VMs of the backup yet", n.Name))
 		}
 		if n.Drain != nil && !n.Drain.Done && n.Host.GetInstances() == 0 {
@@ -212,7 +213,7 @@ func (w *env) listMismatches() (why []string) {
 	return why
 }
 
-// awaitsTarget reports whether a machine keeps the disks of a VM after a live move. The source
+// awaitsTarget reports whether a machine keeps the disks of a VM after a live migration. The source
 // keeps them until the target has reported that it has them. Here the target stays broken.
 func (w *env) awaitsTarget(vm *logv1.VM, m *world.Machine) bool {
 	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && vm.Migration.Other.GetNodeId() == m.ID &&
@@ -253,7 +254,8 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 	case n == 0 && vm.Restore.GetClone() && st.GetPhase() == logv1.Phase_PHASE_FAILED &&
 		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // the snapshot was deleted
 	case vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_ALWAYS && n == 0:
-		if p := st.GetPhase(); p != logv1.Phase_PHASE_STOPPED && p != logv1.Phase_PHASE_FAILED || st.GetReason() == world.ReasonInterrupted || st.GetReason() == vmm.Rebooted {
+		if p := st.GetPhase(); p != logv1.Phase_PHASE_STOPPED && p != logv1.Phase_PHASE_FAILED ||
+			st.GetReason() == world.ReasonInterrupted || st.GetReason() == vmm.Rebooted {
 			return at("has ended")
 		}
 		if !newest.ForbidsRestart(vm.Spec.Restart, st.ExitCode == 0 && st.Reason == "Exited") || st.Reason == "Lapsed" || st.Reason == "HostRestarted" {
@@ -279,7 +281,8 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 			return fmt.Sprintf("is in its run %d, and run %d was requested", d.RunGeneration, requestedRuns(vm))
 		}
 		if st.BuiltGeneration != vm.SpecGeneration || vm.RestartWhenBuilt && st.SpecGeneration != vm.SpecGeneration {
-			return fmt.Sprintf("its spec %d is not what was built (%d: %s) and runs (%d)", vm.SpecGeneration, st.BuiltGeneration, st.BuildMessage, st.SpecGeneration)
+			return fmt.Sprintf("its spec %d is not what was built (%d: %s) and runs (%d)",
+				vm.SpecGeneration, st.BuiltGeneration, st.BuildMessage, st.SpecGeneration)
 		}
 		if why := balloonMismatch(vm, d.Guest); why != "" {
 			return why

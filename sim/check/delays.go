@@ -8,8 +8,8 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 )
 
-// A VM that fails repeatedly on its host is started again after growing delays. The delays are reset when it has run
-// for a while, or its user asks for another start or another spec.
+// delaysChecker checks that a VM that fails repeatedly on its host is started again after growing delays.
+// The delays are reset when it has run for a while, or its user asks for another start or another spec.
 //
 // The checker counts at most as many failures as the daemon does: only those of a program that
 // has ended by itself. A build that fails beside a running guest is repeated with the same delays.
@@ -71,18 +71,23 @@ func (ck *delaysChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
 		return
 	}
 	was, known := ck.newest[key]
-	is := attempt{daemon: d.PID, instance: a.Instance, run: a.Assignment.GetRunGeneration(), spec: a.Assignment.GetSpecGeneration(), begun: w.Now, at: m.BootTime()}
+	is := attempt{
+		daemon: d.PID, instance: a.Instance, run: a.Assignment.GetRunGeneration(),
+		spec: a.Assignment.GetSpecGeneration(), begun: w.Now, at: m.BootTime(),
+	}
 	dir, _ := m.Dirs.Get(a.Instance.UID)
 	// An earlier spec that stands in for an unbuilt one has its old run, also after a start by its user.
 	restarted := requestedRuns(w.Newest.VMByUID(a.Instance.UID)) > is.run
-	if known && !restarted && was.daemon == is.daemon && was.instance.Index == is.instance.Index && was.run == is.run && was.spec == is.spec && dir != nil && hasFailed(dir, was.instance) {
+	if known && !restarted && was.daemon == is.daemon && was.instance.Index == is.instance.Index &&
+		was.run == is.run && was.spec == is.spec && dir != nil && hasFailed(dir, was.instance) {
 		is.failures = was.failures + 1
 		if time.Duration(dir.EndedAt-was.at) >= StableRun || w.PausedSince(m, was.begun) {
 			is.failures = 1
 		}
 		w.checks["delays"]++
 		if after, least := time.Duration(is.at-dir.EndedAt), leastDelay(is.failures); after < least {
-			w.FailRun("a VM that fails is started later each time", "%s: %s is started %v after its end, and has failed %d times in a row: the delay is at least %v",
+			w.FailRun("a VM that fails is started later each time",
+				"%s: %s is started %v after its end, and has failed %d times in a row: the delay is at least %v",
 				m.Name, a.Instance, after, is.failures, least)
 		}
 	}
@@ -119,6 +124,7 @@ func (ck *delaysChecker) onBuildFailure(d *world.Daemon, a vmm.Action) {
 func (ck *delaysChecker) checkBuild(w *env, d *world.Daemon, a vmm.Action) {
 	b, _ := ck.failedBuilds(d, a)
 	if after := time.Duration(d.Machine.BootTime() - b.at); b.failures > 0 && after < leastDelay(b.failures) {
-		w.FailRun("a VM that fails is started later each time", "%s: spec %d of %s is built %v after its failure number %d", d.Machine.Name, b.spec, a.Instance, after, b.failures)
+		w.FailRun("a VM that fails is started later each time", "%s: spec %d of %s is built %v after its failure number %d",
+			d.Machine.Name, b.spec, a.Instance, after, b.failures)
 	}
 }

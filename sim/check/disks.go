@@ -52,7 +52,7 @@ const (
 )
 
 func (ck *disksChecker) subscribe(w *env) {
-	*ck = newJudgeDisks()
+	*ck = newDisksChecker()
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.DisksWritten) { ck.recordWrites(e.Machine, e.Dir) })
@@ -66,7 +66,7 @@ func (ck *disksChecker) subscribe(w *env) {
 	})
 }
 
-func newJudgeDisks() disksChecker {
+func newDisksChecker() disksChecker {
 	return disksChecker{
 		wrote: map[string]wroteDisk{}, gaveUp: map[string]bool{}, deleted: map[string]bool{}, revived: map[string]bool{},
 		replaced: map[string]*replacedDisk{}, destroyed: map[string]bool{},
@@ -89,17 +89,19 @@ func (ck *disksChecker) onGuestStart(w *env, g *world.Guest) {
 		key := g.Dir.UID + "/" + disk.Name
 		was, ok := ck.wrote[key]
 		if uid := g.Dir.Ordered[disk.Name]; uid != "" && uid != disk.UID {
-			w.FailRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; its disk is %s", g.Instance, g.Machine.Name, disk.Name, disk.UID, disk.Data, uid)
+			w.FailRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; its disk is %s",
+				g.Instance, g.Machine.Name, disk.Name, disk.UID, disk.Data, uid)
 		}
 		if ok && was.data != disk.Data && (was.uid == disk.UID || !ck.gaveUp[was.uid]) && !ck.isUntraceable(w, was) {
-			w.FailRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; %x had been written on %s", g.Instance, g.Machine.Name, disk.Name, disk.UID, disk.Data, was.data, was.machine.Name)
+			w.FailRun(newestBytes, "%s runs on %s with disk %s (%s), which holds %x; %x had been written on %s",
+				g.Instance, g.Machine.Name, disk.Name, disk.UID, disk.Data, was.data, was.machine.Name)
 		}
 		if r := ck.replaced[was.uid]; r != nil && was.uid != disk.UID {
 			r.superseded = true
 		}
 		delete(ck.replaced, disk.UID) // a restored cluster may use it again
 		if ok && was.data == disk.Data && was.machine == g.Machine {
-			w.CountEvent("FoundItsDisk")
+			w.CountEvent("DiskReused")
 		}
 		ck.wrote[key] = wroteDisk{disk.UID, disk.Data, g.Machine, g.Machine.ID, g.Machine.Generation}
 	}
@@ -169,7 +171,8 @@ func (ck *disksChecker) isLostSinceBackup(w *env, vm *logv1.VM, d *logv1.VMDisk)
 		return false
 	}
 	was := ck.wrote[vm.Uid+"/"+d.Name]
-	return ck.revived[vm.Uid] || ck.gaveUp[d.Uid] || ck.gaveUp[was.uid] || ck.destroyed[was.uid] || ck.found[was.uid] == 0 || w.LiveHost(ck.found[was.uid]) == nil
+	return ck.revived[vm.Uid] || ck.gaveUp[d.Uid] || ck.gaveUp[was.uid] || ck.destroyed[was.uid] ||
+		ck.found[was.uid] == 0 || w.LiveHost(ck.found[was.uid]) == nil
 }
 
 // onLoss is called before a fault destroys some disks in a directory. If the target of a move had the

@@ -25,7 +25,8 @@ func (ck *drainsChecker) subscribe(w *env) {
 
 func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 	for _, id := range n.ChangedNodes {
-		if d := n.Nodes[id].GetDrain(); d.GetDone() && !n.Meta.DrainMore && slices.ContainsFunc(n.VMsOn(id), func(name string) bool { return n.VMs[name].Placement.Leaving && n.VMs[name].Migration == nil }) {
+		if d := n.Nodes[id].GetDrain(); d.GetDone() && !n.Meta.DrainMore &&
+			slices.ContainsFunc(n.VMsOn(id), func(name string) bool { return n.VMs[name].Placement.Leaving && n.VMs[name].Migration == nil }) {
 			w.FailRun("a drain empties its host", "index %d: the drain of %s is reported as done, and a VM is still leaving", n.Index, n.Nodes[id].Name)
 		}
 	}
@@ -48,7 +49,7 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 		}
 		switch bound := int(node.GetDrain().GetParallel()); {
 		case c.New.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING:
-			w.CountEvent("LeavesOffline")
+			w.CountEvent("OfflineMigrationBegun")
 			if staysOnHost(c.New) && (world.HasWritableDisks(c.New.Spec) || len(c.New.Spec.Volumes) > 0) {
 				w.FailRun("a drain moves what it may", "index %d: %s leaves %s, where its disks are, and for which it waits", n.Index, c.Name, is.Node)
 			}

@@ -118,7 +118,8 @@ func (ck *eventsChecker) onEntry(w *env, n *newest.State, entry []cluster.Change
 		case *logv1.VM:
 			is, _ := c.Record.(*logv1.VM)
 			name, missing = was.Name, missingEvent(vmEventRules, was, is, events, func(e *logv1.Event) bool {
-				return e.Vm == was.Name && e.VmUid == was.Uid && (e.Type != "VMDeleted" || was.Spec.DeleteAfterEnd || e.Principal != "" && e.Principal == was.DeletedBy)
+				return e.Vm == was.Name && e.VmUid == was.Uid &&
+					(e.Type != "VMDeleted" || was.Spec.DeleteAfterEnd || e.Principal != "" && e.Principal == was.DeletedBy)
 			})
 		case *logv1.Node:
 			is, _ := c.Record.(*logv1.Node)

@@ -19,7 +19,7 @@ import (
 // appear to take effect at one instant between its call and its return. An operation with an unknown
 // outcome may take effect at any later time, or never.
 //
-// The search skips the names that judgeWitness has proven, except in every sixteenth seed.
+// The search skips the names that the witness checker has proven, except in every sixteenth seed.
 func checkHistories(w *env) {
 	checkRealTimeOrder(w)
 	checkConditions(w)
@@ -52,7 +52,8 @@ func Histories(history []*client.Operation) map[string][]porcupine.Operation {
 	}
 	names := map[string]bool{}
 	for _, op := range history {
-		if op.Verb < client.AddNode && op.Verb != client.List && op.Verb != client.StaleGet && !client.IsExplored(op.Name) { // an operator may delete the VMs of explorers
+		// An operator may delete the VMs of explorers.
+		if op.Verb < client.AddNode && op.Verb != client.List && op.Verb != client.StaleGet && !client.IsExplored(op.Name) {
 			names[op.Name] = true
 		}
 	}
@@ -105,7 +106,9 @@ var Model = (&porcupine.NondeterministicModel{
 			return []any{s}
 		}
 		if op.Verb == client.Restored {
-			return []any{modelVM{exists: true, deleting: vm.Deleting, uid: vm.Uid, run: vm.Run, paused: userPaused(vm), gen: vm.RunGeneration, spec: vm.SpecGeneration}}
+			return []any{modelVM{
+				exists: true, deleting: vm.Deleting, uid: vm.Uid, run: vm.Run, paused: userPaused(vm), gen: vm.RunGeneration, spec: vm.SpecGeneration,
+			}}
 		}
 		if op.Verb == client.Get || op.Verb == client.List {
 			return statesIf(s.stepRead(vm))
@@ -132,7 +135,8 @@ var Model = (&porcupine.NondeterministicModel{
 			if op.Verb == client.MigrateVM || op.Verb == client.CancelMigration || op.Verb == client.MigrateOffline {
 				return []any{s}
 			}
-			if op.Verb == client.Update || op.Verb == client.Rollback || op.Verb == client.PauseVM || op.Verb == client.ResumeVM { // the host may be full, or the VM migrating
+			// The host may be full, or the VM migrating.
+			if op.Verb == client.Update || op.Verb == client.Rollback || op.Verb == client.PauseVM || op.Verb == client.ResumeVM {
 				return []any{s, s.applyOp(op)}
 			}
 			if op.Condition.UID != "" { // the condition may have failed
@@ -210,7 +214,9 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 		if op.Verb == client.Start && op.Error.Reason == "DiskNotMissing" { // the disk was found, or given up already
 			return s.exists, s
 		}
-		if (op.Verb == client.Update || op.Verb == client.Rollback) && (op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) { // another client has added a disk
+		// Another client has added a disk.
+		if (op.Verb == client.Update || op.Verb == client.Rollback) &&
+			(op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) {
 			return s.exists, s
 		}
 		outside := op.Error.Reason == "LeaseTooShort" || op.Error.Reason == "LeaseTooLong"
@@ -232,7 +238,8 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 		if op.Verb == client.Create && len(op.Spec.GetVolumes()) > 0 { // another VM uses one of the volumes
 			return !s.exists || s.deleting, modelVM{}
 		}
-		return s.deleting || s.exists && (op.Verb == client.Update || op.Verb == client.Rollback || (op.Verb == client.PauseVM || op.Verb == client.ResumeVM) && !s.run), s
+		return s.deleting ||
+			s.exists && (op.Verb == client.Update || op.Verb == client.Rollback || (op.Verb == client.PauseVM || op.Verb == client.ResumeVM) && !s.run), s
 	default:
 		return false, s
 	}

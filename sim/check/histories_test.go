@@ -56,12 +56,16 @@ func TestHistoriesMustBeLinearizable(t *testing.T) {
 		{"stopped", true, []*client.Operation{create("1"), {Verb: client.Stop, VM: vmOf("1", false, 1, false)}, get(vmOf("1", false, 1, false))}},
 		{"a stop is lost", false, []*client.Operation{create("1"), {Verb: client.Stop, VM: vmOf("1", false, 1, false)}, get(vmOf("1", true, 1, false))}},
 		{"restarted once", true, []*client.Operation{create("1"), {Verb: client.Restart, VM: vmOf("1", true, 2, false)}}},
-		{"restarted twice for one request", false, []*client.Operation{create("1"), {Verb: client.Restart, VM: vmOf("1", true, 2, false)}, get(vmOf("1", true, 3, false))}},
+		{"restarted twice for one request", false, []*client.Operation{create("1"), {
+			Verb: client.Restart, VM: vmOf("1", true, 2, false),
+		}, get(vmOf("1", true, 3, false))}},
 		{"deleted, seen, gone, made again", true, []*client.Operation{
 			create("1"), {Verb: client.Delete, VM: vmOf("1", false, 1, true)}, get(vmOf("1", false, 1, true)),
 			{Verb: client.Create, Error: errorWithCode(taken)}, get(nil), create("2"), get(vmOf("2", true, 1, false)),
 		}},
-		{"gone and back", false, []*client.Operation{create("1"), {Verb: client.Delete, VM: vmOf("1", false, 1, true)}, get(nil), get(vmOf("1", false, 1, true))}},
+		{"gone and back", false, []*client.Operation{create("1"), {
+			Verb: client.Delete, VM: vmOf("1", false, 1, true),
+		}, get(nil), get(vmOf("1", false, 1, true))}},
 		{"an unknown create that happened late", true, []*client.Operation{{Verb: client.Create, Unknown: true}, get(nil), get(vmOf("1", true, 1, false))}},
 		{"an unknown create that never happened", true, []*client.Operation{{Verb: client.Create, Unknown: true}, get(nil), create("2")}},
 		{"an unknown create that happened twice", false, []*client.Operation{
@@ -71,11 +75,19 @@ func TestHistoriesMustBeLinearizable(t *testing.T) {
 		{"an unknown create while the old one goes", true, []*client.Operation{
 			create("1"), {Verb: client.Delete, VM: vmOf("1", false, 1, true)}, {Verb: client.Create, Unknown: true}, get(vmOf("2", true, 1, false)),
 		}},
-		{"updated", true, []*client.Operation{create("1"), {Verb: client.Update, VM: withNextSpec(vmOf("1", true, 1, false))}, get(withNextSpec(vmOf("1", true, 1, false)))}},
-		{"an update is lost", false, []*client.Operation{create("1"), {Verb: client.Update, VM: withNextSpec(vmOf("1", true, 1, false))}, get(vmOf("1", true, 1, false))}},
-		{"an update that nobody heard of", true, []*client.Operation{create("1"), {Verb: client.Update, Unknown: true}, get(withNextSpec(vmOf("1", true, 1, false)))}},
+		{"updated", true, []*client.Operation{create("1"), {
+			Verb: client.Update, VM: withNextSpec(vmOf("1", true, 1, false)),
+		}, get(withNextSpec(vmOf("1", true, 1, false)))}},
+		{"an update is lost", false, []*client.Operation{create("1"), {
+			Verb: client.Update, VM: withNextSpec(vmOf("1", true, 1, false)),
+		}, get(vmOf("1", true, 1, false))}},
+		{"an update that nobody heard of", true, []*client.Operation{
+			create("1"), {Verb: client.Update, Unknown: true}, get(withNextSpec(vmOf("1", true, 1, false))),
+		}},
 		{"an update that there was no room for", true, []*client.Operation{create("1"), {Verb: client.Update, Unknown: true}, get(vmOf("1", true, 1, false))}},
-		{"an update counted twice", false, []*client.Operation{create("1"), {Verb: client.Update, Unknown: true}, get(withNextSpec(withNextSpec(vmOf("1", true, 1, false))))}},
+		{"an update counted twice", false, []*client.Operation{
+			create("1"), {Verb: client.Update, Unknown: true}, get(withNextSpec(withNextSpec(vmOf("1", true, 1, false)))),
+		}},
 		{"not found, and there", false, []*client.Operation{create("1"), {Verb: client.Stop, Error: errorWithCode(none)}}},
 		{"at the same time, either order", true, []*client.Operation{
 			{Verb: client.Create, VM: vmOf("1", true, 1, false), Call: 10, Return: 30}, {Verb: client.Get, Call: 10, Return: 30},

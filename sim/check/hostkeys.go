@@ -10,8 +10,8 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// The SSH host key of a VM changes only if a user has asked to replace that key. The key is deleted
-// with its VM, and at no other time.
+// hostKeysChecker checks that the SSH host key of a VM changes only if a user has asked to replace that key.
+// The key is deleted with its VM, and at no other time.
 type hostKeysChecker struct {
 	public map[string]string // by the name of the VM; since the last gap in the entries
 	index  uint64

@@ -12,8 +12,10 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// A tag names one container image. Only a complete pull moves the tag, and only a user removes it. A
-// VM gets the image that its tag names at its creation, and keeps that image and its kernel.
+// imagesChecker checks that a tag names one container image. Only a complete pull moves the tag, and only a
+// user removes it.
+//
+// A VM gets the image that its tag names at its creation, and keeps that image and its kernel.
 type imagesChecker struct {
 	images map[string]*logv1.ArtifactRecord // container images, by digest
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
-// The writable layer of a VM reserves its size divided by the overcommit factor, and each VOLUME path
-// of its image has a volume. The layer is a disk of the VM, so disksChecker checks its bytes.
+// layersChecker checks that the writable layer of a VM reserves its size divided by the overcommit factor.
+// Each VOLUME path of its image has a volume. The layer is a disk of the VM, so disksChecker checks its bytes.
 type layersChecker struct{}
 
 const (

@@ -43,7 +43,8 @@ func (ck *leasesChecker) onStep(w *env, d *world.Daemon, in core.Input, out *cor
 	for _, a := range out.Actions {
 		for _, l := range a.Leases {
 			if late := time.Duration(l.Deadline-sent) - time.Duration(l.Length)*time.Millisecond; !known || late > 0 {
-				w.FailRun("a lease begins with its Sync", "%s: the lease of %d ms begins %v after its Sync (sent by this daemon: %t)", d.Machine.Name, l.Length, late, known)
+				w.FailRun("a lease begins with its Sync", "%s: the lease of %d ms begins %v after its Sync (sent by this daemon: %t)",
+					d.Machine.Name, l.Length, late, known)
 			}
 		}
 	}

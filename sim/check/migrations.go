@@ -46,17 +46,18 @@ func (ck *migrationsChecker) wasHandedOver(g *world.Guest) bool {
 const everyWrite = "the running copy has every acknowledged write"
 
 // MigrationProbes are the migration steps and crashes that a soak of migrations must reach.
-// MoveEndedWhileHandedOver and TargetDiedWhileHandedOver are also counted, but are too rare to
+// MigrationEndedWhileHandedOver and TargetDiedWhileHandedOver are also counted, but are too rare to
 // require.
 var MigrationProbes = []string{
-	"MoveBegun", "MoveSending", "MoveHandedOver", "MoveSwitched", "MoveDone", "MoveFailed", "MirrorReady", "MovedWithDisks", "NixMoved", "VolumeMirrored", "MovedWithVolume", "LeftBehindRemoved",
-	"LeavesOffline", "LeftOffline", "DisksCopied", "MoveEndedWhilePreparing", "MoveEndedWhileSending",
-	"SourceDiedWhilePreparing", "SourceDiedWhileSending", "SourceDiedWhileHandedOver", "SourceDiedWhileSwitched",
-	"TargetDiedWhilePreparing", "TargetDiedWhileSending", "TargetDiedWhileSwitched",
+	"MigrationBegun", "MigrationSending", "MigrationHandedOver", "MigrationSwitched", "MigrationDone", "MigrationFailed",
+	"MirrorReady", "MigratedWithDisks", "NixMigrated", "VolumeMirrored", "MigratedWithVolume", "LeftoverRemoved",
+	"OfflineMigrationBegun", "OfflineMigrationDone", "DisksCopied", "MigrationEndedWhilePreparing",
+	"MigrationEndedWhileSending", "SourceDiedWhilePreparing", "SourceDiedWhileSending", "SourceDiedWhileHandedOver",
+	"SourceDiedWhileSwitched", "TargetDiedWhilePreparing", "TargetDiedWhileSending", "TargetDiedWhileSwitched",
 	"LeaderDiedWhilePreparing", "LeaderDiedWhileSending", "LeaderDiedWhileHandedOver", "LeaderDiedWhileSwitched",
 }
 
-// StepNames are the states of a live move, as MigrationProbes have them.
+// StepNames are the states of a live migration, as MigrationProbes have them.
 var StepNames = map[logv1.MigrationState]string{
 	logv1.MigrationState_MIGRATION_STATE_PREPARING: "Preparing", logv1.MigrationState_MIGRATION_STATE_SENDING: "Sending",
 	logv1.MigrationState_MIGRATION_STATE_HANDED_OVER: "HandedOver", logv1.MigrationState_MIGRATION_STATE_SWITCHED: "Switched",
@@ -68,15 +69,15 @@ func (ck *migrationsChecker) countTransition(w *env, c newest.VMChange) {
 	was, is := c.Old.GetMigration(), c.New.GetMigration()
 	switch {
 	case is.GetOffline() && is.State != was.GetState() && is.State == logv1.MigrationState_MIGRATION_STATE_DONE:
-		w.CountEvent("LeftOffline")
+		w.CountEvent("OfflineMigrationDone")
 	case is.GetOffline() || is == nil:
 	case is.Id != was.GetId():
-		w.CountEvent("MoveBegun")
+		w.CountEvent("MigrationBegun")
 	case is.State == was.State:
 	case is.State == logv1.MigrationState_MIGRATION_STATE_CANCELLING:
-		w.CountEvent("MoveEndedWhile" + StepNames[was.State])
+		w.CountEvent("MigrationEndedWhile" + StepNames[was.State])
 	default:
-		w.CountEvent("Move" + StepNames[is.State])
+		w.CountEvent("Migration" + StepNames[is.State])
 	}
 }
 
@@ -118,7 +119,8 @@ func (ck *migrationsChecker) onEntry(w *env, n *newest.State) {
 		w.checks["migrations"]++
 		w.EachGuest(func(g *world.Guest) {
 			if g.Instance.UID == c.Old.Uid && !g.MayRunCode() && !ck.hasReservation(g, c.New) && !w.clients.RemovedAsLost[g.Machine.ID] {
-				w.FailRun("what is left of a VM is held", "index %d: %s is alive on %s, and nothing of %s is held there", n.Index, g.Instance, g.Machine.Name, c.Name)
+				w.FailRun("what is left of a VM is held", "index %d: %s is alive on %s, and nothing of %s is held there",
+					n.Index, g.Instance, g.Machine.Name, c.Name)
 			}
 		})
 	}
@@ -153,13 +155,14 @@ func (ck *migrationsChecker) onTakeover(w *env, g *world.Guest) {
 	w.CountEvent("TakenOver")
 	target := incarnation{g.Instance.UID, g.Instance.Index}
 	if memory, ok := ck.memory[target]; !ok || memory != g.Memory {
-		w.FailRun("a guest continues with its memory", "%s: %s has memory %d, and what was handed over had %d (%t)", g.Machine.Name, g.Instance, g.Memory, memory, ok)
+		w.FailRun("a guest continues with its memory", "%s: %s has memory %d, and what was handed over had %d (%t)",
+			g.Machine.Name, g.Instance, g.Memory, memory, ok)
 	}
 	if runner := ck.runner[target]; runner != g.Runner {
 		w.FailRun("a guest continues with what was built for it", "%s: %s has %q, and was handed over with %q", g.Machine.Name, g.Instance, g.Runner, runner)
 	}
 	if g.Runner != "" {
-		w.CountEvent("NixMoved")
+		w.CountEvent("NixMigrated")
 		checkRoots(w, g.Machine)
 	}
 }
@@ -169,9 +172,10 @@ func (ck *migrationsChecker) onGuestStart(w *env, g *world.Guest) {
 	target := incarnation{g.Instance.UID, g.Instance.Index}
 	if wrote, ok := ck.disks[target]; ok && g.Dir.Restored == 0 && g.Dir.Restoring == 0 {
 		w.checks["migrations"]++
-		w.CountEvent("MovedWithDisks")
+		w.CountEvent("MigratedWithDisks")
 		if g.Dir.Data != wrote {
-			w.FailRun(everyWrite, "%s: %s runs with disks that hold %x; %x had been written when it was handed over", g.Machine.Name, g.Instance, g.Dir.Data, wrote)
+			w.FailRun(everyWrite, "%s: %s runs with disks that hold %x; %x had been written when it was handed over",
+				g.Machine.Name, g.Instance, g.Dir.Data, wrote)
 		}
 		delete(ck.disks, target)
 	}
@@ -187,7 +191,7 @@ func (ck *migrationsChecker) onGuestStart(w *env, g *world.Guest) {
 	}
 }
 
-// checkTarget checks that a live move of an image begins only between equal versions of QEMU.
+// checkTarget checks that a live migration of an image begins only between equal versions of QEMU.
 func (ck *migrationsChecker) checkTarget(w *env, n *newest.State, vm *logv1.VM) {
 	m := vm.GetMigration()
 	if m.GetId() != n.Index || m.Offline || vm.Spec.GetImage() == nil {

@@ -107,11 +107,8 @@ func (ck *placedChecker) checkAllGuests(w *env) {
 
 func (ck *placedChecker) checkGuest(w *env, g *world.Guest, what string) {
 	n := &w.Newest
-	if n.VMs == nil || n.Meta.GetUnsettled() { // after a restore, placements may be outdated
+	if w.mayBeMisplaced(g) {
 		return
-	}
-	if g.Orphan || w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE {
-		return // an orphan, or an operator has wrongly confirmed that the machine is off
 	}
 	w.checks["placed"]++
 	i := g.Instance
@@ -131,3 +128,12 @@ func (ck *placedChecker) checkGuest(w *env, g *world.Guest, what string) {
 
 // requestedRuns returns how many runs of a VM were requested, by its user or on behalf of its host.
 func requestedRuns(vm *logv1.VM) uint32 { return vm.GetRunGeneration() + vm.GetPlacement().GetStarts() }
+
+// mayBeMisplaced reports whether the newest state may differ from where a guest runs, and from what it holds:
+//   - No state is known, or a restored one is not settled yet.
+//   - The guest has survived its shim.
+//   - The guest has no lease, and an operator has wrongly confirmed that its machine is off.
+func (w *env) mayBeMisplaced(g *world.Guest) bool {
+	return w.Newest.VMs == nil || w.Newest.Meta.GetUnsettled() || g.Orphan ||
+		w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE
+}

@@ -50,13 +50,15 @@ func (ck *policyChecker) checkFinished(w *env, n *newest.State, vm *logv1.VM) {
 	switch was := ck.finished[vm.Uid]; {
 	case was == nil:
 		reported := (st.Reason == "Exited" || st.Reason == "Crashed") && st.AssignmentRevision == vm.AssignmentRevision && st.Attempt == exit.instance.Attempt
-		if reported && vm.Run && !p.GetLeaving() && vm.Migration.GetOther() == nil && exit.run == requestedRuns(vm) && newest.ForbidsRestart(vm.Spec.Restart, st.Phase == logv1.Phase_PHASE_STOPPED) {
+		if reported && vm.Run && !p.GetLeaving() && vm.Migration.GetOther() == nil && exit.run == requestedRuns(vm) &&
+			newest.ForbidsRestart(vm.Spec.Restart, st.Phase == logv1.Phase_PHASE_STOPPED) {
 			ck.finished[vm.Uid] = vm
 		}
 	case was.RunGeneration != vm.RunGeneration || was.Spec.Restart != vm.Spec.Restart:
 		delete(ck.finished, vm.Uid)
 	case p != nil && !samePlacement(was, vm):
-		w.FailRun("restarts follow the policy", "index %d: %s is placed on %s, though it has ended on %s and its policy is %s", n.Index, vm.Name, p.Node, was.Placement.Node, vm.Spec.Restart)
+		w.FailRun("restarts follow the policy", "index %d: %s is placed on %s, though it has ended on %s and its policy is %s",
+			n.Index, vm.Name, p.Node, was.Placement.Node, vm.Spec.Restart)
 	}
 }
 
@@ -140,7 +142,8 @@ func (ck *policyChecker) onGuestStart(w *env, g *world.Guest) {
 	}
 	w.checks["policy"]++
 	// The host may not have the newest spec yet, so all three policies must forbid the restart.
-	if newest.ForbidsRestart(g.Dir.Policy, o.exitedCleanly) && newest.ForbidsRestart(o.policy, o.exitedCleanly) && newest.ForbidsRestart(vm.GetSpec().GetRestart(), o.exitedCleanly) {
+	if newest.ForbidsRestart(g.Dir.Policy, o.exitedCleanly) && newest.ForbidsRestart(o.policy, o.exitedCleanly) &&
+		newest.ForbidsRestart(vm.GetSpec().GetRestart(), o.exitedCleanly) {
 		w.FailRun("restarts follow the policy", "%s: %s is started, though run %d of it ended as %s (good: %t) and its policy is %s",
 			g.Machine.Name, g.Instance, o.run, o.instance, o.exitedCleanly, o.policy)
 	}

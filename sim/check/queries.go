@@ -60,7 +60,8 @@ func (w *env) runQueries(v *cluster.State) (answers []proto.Message) {
 		waits := (reason == "NoHostFits" || reason == cluster.NoHostCan) && !v.Meta().PlaceMore && vm.Migration.GetOther() == nil
 		for _, verdict := range e.Verdicts {
 			if verdict.Chosen != (verdict.NodeId == vm.Placement.GetNodeId()) || verdict.Fits && waits {
-				w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v", v.Revision(), vm.Name, vm.Status, vm.Placement, verdict)
+				w.FailRun(explained, "index %d: %s has the status %v and the placement %v, and the verdict is %v",
+					v.Revision(), vm.Name, vm.Status, vm.Placement, verdict)
 			}
 		}
 		answers = append(answers, e)

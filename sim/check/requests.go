@@ -10,8 +10,8 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// A request is executed at most once. A request that was refused because its id had
-// expired is never executed, nor is one from before a restore.
+// requestsChecker checks that a request is executed at most once. A request that was refused because
+// its id had expired is never executed, nor is one from before a restore.
 type requestsChecker struct {
 	executed map[string]uint64 // by principal and id: the index of the execution
 	expired  map[string]uint64 // by the same: the index of the first refusal

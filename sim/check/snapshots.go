@@ -98,7 +98,7 @@ func (ck *snapshotsChecker) onRemoval(w *env, m *world.Machine, s *world.Snapsho
 // onResume checks a VM that is about to run from a snapshot.
 func (ck *snapshotsChecker) onResume(w *env, m *world.Machine, d *world.Dir) {
 	w.checks["snapshots"]++
-	w.CountEvent("WentOn")
+	w.CountEvent("SnapshotRestored")
 	key := fmt.Sprintf("%s/%d", d.UID, d.Restoring)
 	if ck.done[key] {
 		w.FailRun("a restore is done once", "%s: VM %s is restored again by the restore of entry %d", m.Name, d.UID, d.Restoring)

@@ -29,13 +29,13 @@ type specOf struct {
 }
 
 func (ck *specsChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = newJudgeSpecs() })
+	eachGeneration(w, func() { *ck = newSpecsChecker() })
 	onEntry(w, ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	onGap(w, func(*cluster.State) { ck.loadState(w, &w.Newest) })
 }
 
-func newJudgeSpecs() specsChecker {
+func newSpecsChecker() specsChecker {
 	return specsChecker{map[specOf]*logv1.VMSpec{}, map[string]uint32{}, map[string]uint32{}}
 }
 
@@ -52,7 +52,7 @@ func (ck *specsChecker) onEntry(w *env, n *newest.State) {
 
 // loadState resets the checker to a whole state.
 func (ck *specsChecker) loadState(w *env, n *newest.State) {
-	*ck = newJudgeSpecs()
+	*ck = newSpecsChecker()
 	for _, vm := range world.SortedValues(n.VMs) {
 		ck.checkVM(w, n, vm)
 		ck.restart[vm.Uid] = vm.SpecGeneration
@@ -70,7 +70,8 @@ func (ck *specsChecker) forgetVM(uid string) {
 func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
 	for _, d := range vm.Spec.GetImage().GetDisks() {
 		if d.Source != nil && d.SizeMib < client.ImageMiB && d != bootspec.RootOf(vm.Spec.GetImage()) { // the root of a container is not a disk image
-			w.FailRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d", n.Index, d.Name, vm.Name, d.SizeMib, client.ImageMiB)
+			w.FailRun("a disk is as large as its image", "index %d: %s of %s has %d MiB, and its image holds %d",
+				n.Index, d.Name, vm.Name, d.SizeMib, client.ImageMiB)
 		}
 	}
 	at := specOf{vm.Uid, vm.SpecGeneration}

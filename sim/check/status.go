@@ -29,11 +29,13 @@ func (w *env) statusMismatch(v *cluster.State, vm *logv1.VM) string {
 	case d == nil:
 		return ""
 	case d.Guest == nil:
-		if e := d.Exit; e != nil && st.Reason == "Exited" && (st.Attempt != e.Instance.Attempt || st.ExitCode != world.ExitReport(*e).Code || st.Message != world.ExitReport(*e).Message) {
+		if e := d.Exit; e != nil && st.Reason == "Exited" &&
+			(st.Attempt != e.Instance.Attempt || st.ExitCode != world.ExitReport(*e).Code || st.Message != world.ExitReport(*e).Message) {
 			return fmt.Sprintf("has ended with %+v, and the status is %v", *e, st)
 		}
 		return ""
-	case st.Attempt != d.Guest.Instance.Attempt || st.SpecGeneration != d.SpecGeneration || st.AssignmentRevision != vm.AssignmentRevision || st.BuildMessage != "":
+	case st.Attempt != d.Guest.Instance.Attempt || st.SpecGeneration != d.SpecGeneration ||
+		st.AssignmentRevision != vm.AssignmentRevision || st.BuildMessage != "":
 		return fmt.Sprintf("runs spec %d as %s with the assignment %d, and the status is %v", d.SpecGeneration, d.Guest.Instance, vm.AssignmentRevision, st)
 	case d.Shim == nil: // the lease of an orphan can't change
 		return ""

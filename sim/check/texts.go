@@ -8,8 +8,8 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// The texts of the cluster name their subjects. An event about a VM has the name of that VM. The
-// reason in a status is one word. After the words "the volume", the name of a volume
+// textsChecker checks that the texts of the cluster name their subjects. An event about a VM has the name
+// of that VM. The reason in a status is one word. After the words "the volume", the name of a volume
 // follows.
 type textsChecker struct{ names texttest.Names }
 
@@ -53,7 +53,7 @@ func (ck *textsChecker) onError(w *env, err *logv1.Error) {
 }
 
 func (ck *textsChecker) failIf(w *env, why string) {
-	w.checks["words"]++
+	w.checks["texts"]++
 	if why != "" {
 		w.FailRun("a sentence is about what it names", "index %d: %s", w.Newest.Index, why)
 	}

@@ -104,7 +104,8 @@ func needsTicket(state *cluster.State, host uint64, u cluster.Use) (needs bool) 
 // showTicketLate checks that a host rejects a ticket after its life, whatever leaders there were since.
 func (w *env) showTicketLate(ticket *logv1.Ticket, u cluster.Use, host *world.Machine, generation uint64) {
 	w.RunLater(int64(ticketLimit), func() {
-		if d := host.Daemon; d != nil && !w.PausedSince(host, w.Now-int64(time.Second)) && host.Generation == generation && cluster.CheckTicket(ticket, u, d.Node.Status().LeaderTime) == nil {
+		if d := host.Daemon; d != nil && !w.PausedSince(host, w.Now-int64(time.Second)) && host.Generation == generation &&
+			cluster.CheckTicket(ticket, u, d.Node.Status().LeaderTime) == nil {
 			w.FailRun(ticketExpires, "%s accepts a ticket after %v", host.Name, ticketLimit)
 		}
 	})

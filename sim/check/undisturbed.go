@@ -33,7 +33,8 @@ func (ck *undisturbedChecker) onAction(w *env, m *world.Machine, a vmm.Action) {
 		return
 	}
 	if g.FailedProbes == 0 || g.FailedProbes < g.FailureThreshold {
-		w.FailRun("no VM is ended that should run", "%s orders %s for the VM %s (%s), which should run there at index %d. No restart is due, and it is not unhealthy (%d failed probes in a row).",
+		w.FailRun("no VM is ended that should run",
+			"%s orders %s for the VM %s (%s), which should run there at index %d. No restart is due, and it is not unhealthy (%d failed probes in a row).",
 			m.Name, a.Verb, w.Newest.Names[d.UID], g.Instance, w.Newest.Index, g.FailedProbes)
 	}
 }
@@ -41,7 +42,8 @@ func (ck *undisturbedChecker) onAction(w *env, m *world.Machine, a vmm.Action) {
 // onTimer checks that a shim whose timer expires has not ignored an extension.
 func (ck *undisturbedChecker) onTimer(w *env, s *world.Shim) {
 	if s.SawExtension && len(s.Inbox) == 0 && s.Logic.Phase == shim.Running && s.Logic.Change == nil {
-		w.FailRun("no VM is ended that should run", "%s: the timer of %s rings, though its shim has read that the lease was extended", s.Machine.Name, s.Dir.UID)
+		w.FailRun("no VM is ended that should run", "%s: the timer of %s rings, though its shim has read that the lease was extended",
+			s.Machine.Name, s.Dir.UID)
 	}
 }
 
@@ -54,6 +56,7 @@ func shouldKeepRunning(w *env, m *world.Machine, d *world.Dir) bool {
 	if w.Newest.Nodes[p.GetNodeId()].GetLost() {
 		return false // a host that was removed as lost stops its VMs when it returns
 	}
-	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && !cluster.StoppedForMove(vm) && requestedRuns(vm) == d.RunGeneration && !w.specs.mayRestartForSpec(vm, d) && w.ByID(p.NodeId) == m &&
+	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && !cluster.StoppedForMove(vm) &&
+		requestedRuns(vm) == d.RunGeneration && !w.specs.mayRestartForSpec(vm, d) && w.ByID(p.NodeId) == m &&
 		p.Incarnation.GetIndex() == i.Index && p.Incarnation.GetGeneration() == i.Generation
 }

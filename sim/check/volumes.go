@@ -37,7 +37,7 @@ type volumesChecker struct {
 }
 
 func (ck *volumesChecker) subscribe(w *env) {
-	*ck = newJudgeVolumes()
+	*ck = newVolumesChecker()
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, w.access.acceptedCommand(e.Changes)) })
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
 	on(w, func(e world.GuestHandedOver) { ck.onHandover(e.Guest) })
@@ -48,7 +48,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 	on(w, func(world.ClusterRestored) { ck.onRestore(w) })
 }
 
-func newJudgeVolumes() volumesChecker {
+func newVolumesChecker() volumesChecker {
 	return volumesChecker{
 		wrote: map[string]uint64{}, completeCopy: map[string]uint64{}, deleted: map[string]bool{}, withVolumes: map[string]bool{},
 		ran: map[shim.Instance]bool{}, untraceable: map[string]bool{}, survivors: map[string]uint64{},
@@ -90,7 +90,8 @@ func (ck *volumesChecker) onGuestStart(w *env, g *world.Guest) {
 					continue
 				}
 				if o != g && other.Volume.Uid == c.Volume.Uid && !(other.ReadOnly && c.ReadOnly) {
-					w.FailRun(oneWriter, "%s (read-only: %t) and %s (read-only: %t) have volume %s open", g.Instance, c.ReadOnly, o.Instance, other.ReadOnly, c.Volume.Name)
+					w.FailRun(oneWriter, "%s (read-only: %t) and %s (read-only: %t) have volume %s open",
+						g.Instance, c.ReadOnly, o.Instance, other.ReadOnly, c.Volume.Name)
 				}
 			}
 		})
@@ -101,10 +102,11 @@ func (ck *volumesChecker) onGuestStart(w *env, g *world.Guest) {
 // checkContent checks that a guest's volume is complete and has the newest data.
 func (ck *volumesChecker) checkContent(w *env, g *world.Guest, v *world.Volume) {
 	if v.Arriving {
-		w.FailRun(noVolume, "%s runs on %s with what has come of volume %s by migration %d, and may be less than all", g.Instance, g.Machine.Name, v.Name, v.Copy)
+		w.FailRun(noVolume, "%s runs on %s with what has come of volume %s by migration %d, and may be less than all",
+			g.Instance, g.Machine.Name, v.Name, v.Copy)
 	}
 	if v.Copy == g.Instance.Index {
-		w.CountEvent("MovedWithVolume")
+		w.CountEvent("MigratedWithVolume")
 	}
 	if wrote, ok := ck.wrote[v.UID]; ok && wrote != v.Data {
 		if !ck.untraceable[v.UID] {
@@ -166,8 +168,8 @@ func (ck *volumesChecker) onArrival(v *world.Volume) {
 // checkGuest checks that a guest's VM holds its open volumes in the newest state.
 func (ck *volumesChecker) checkGuest(w *env, g *world.Guest) {
 	n := &w.Newest
-	if n.VMs == nil || n.Meta.GetUnsettled() || g.Orphan || w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE {
-		return // the same exceptions as in placedChecker
+	if w.mayBeMisplaced(g) {
+		return
 	}
 	if g.Dir.HandedOver != 0 && g.Instance.Generation < w.Generation {
 		return // the guest never runs again, and a restored cluster may have set its copy aside
@@ -175,7 +177,8 @@ func (ck *volumesChecker) checkGuest(w *env, g *world.Guest) {
 	vm := n.VMByUID(g.Instance.UID)
 	for _, c := range g.Mounts {
 		if !slices.ContainsFunc(vm.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == c.Volume.Uid && (!h.ReadOnly || c.ReadOnly) }) {
-			w.FailRun(stillHolds, "index %d: %s lives on %s with volume %s (read-only: %t), which its VM does not have", n.Index, g.Instance, g.Machine.Name, c.Volume.Name, c.ReadOnly)
+			w.FailRun(stillHolds, "index %d: %s lives on %s with volume %s (read-only: %t), which its VM does not have",
+				n.Index, g.Instance, g.Machine.Name, c.Volume.Name, c.ReadOnly)
 		}
 	}
 }
@@ -186,7 +189,7 @@ func (ck *volumesChecker) onRemoval(w *env, m *world.Machine, v *world.Volume) {
 	switch {
 	case v.Arriving: // only an incomplete copy
 	case ck.completeCopy[v.UID] > v.Copy:
-		w.CountEvent("LeftBehindRemoved")
+		w.CountEvent("LeftoverRemoved")
 	case !ck.deleted[v.UID]:
 		w.FailRun(goneByName, "%s: volume %s (%s) is removed without a request", m.Name, v.Name, v.UID)
 	}
@@ -233,7 +236,8 @@ func (ck *volumesChecker) checkHolds(w *env, n *newest.State) {
 			}
 			by, held := holders[h.Uid]
 			if held && by.vm != vm.Name && !(h.ReadOnly && by.readOnly) {
-				w.FailRun(oneWriter, "index %d: %s (read-only: %t) and %s (read-only: %t) hold volume %s", n.Index, by.vm, by.readOnly, vm.Name, h.ReadOnly, h.Volume)
+				w.FailRun(oneWriter, "index %d: %s (read-only: %t) and %s (read-only: %t) hold volume %s",
+					n.Index, by.vm, by.readOnly, vm.Name, h.ReadOnly, h.Volume)
 			}
 			if !held || !h.ReadOnly {
 				holders[h.Uid] = holder{vm.Name, h.ReadOnly}
@@ -349,7 +353,8 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 			continue
 		}
 		for _, is := range world.SortedValues(m.Volumes) {
-			if vol := v.VolumeByUID(is.UID); vol == nil || vol.NodeId != m.ID && !slices.ContainsFunc(vol.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == m.ID }) {
+			if vol := v.VolumeByUID(is.UID); vol == nil ||
+				vol.NodeId != m.ID && !slices.ContainsFunc(vol.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == m.ID }) {
 				why = append(why, fmt.Sprintf("%s has volume %s (%s), which the cluster does not know", m.Name, is.Name, is.UID))
 			}
 		}

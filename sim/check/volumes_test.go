@@ -20,7 +20,7 @@ func TestVolumeMayGoOnlyWithItsOwnDeletedVM(t *testing.T) {
 		{temporary: true},
 	} {
 		vm := &logv1.VM{Uid: "1-5", Spec: &logv1.VMSpec{DeleteAfterEnd: c.temporary}, Volumes: []*logv1.VolumeHold{{Uid: "1-5.0", ReadOnly: c.reads}}}
-		ck, n := newJudgeVolumes(), &newest.State{ChangedVMs: []newest.VMChange{{Name: "a", Old: vm, New: vm}}}
+		ck, n := newVolumesChecker(), &newest.State{ChangedVMs: []newest.VMChange{{Name: "a", Old: vm, New: vm}}}
 		if c.gone {
 			n.ChangedVMs[0].New = nil
 		}

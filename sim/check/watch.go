@@ -42,7 +42,7 @@ func shownOf(vm *logv1.VM) watchedVM { return watchedVM{vm.Revision, vm.GetStatu
 const watchTimeout = 4 * time.Second
 
 func startWatcher(w *env) {
-	x := &watcher{w: w, rand: rand.New(&rand.PCG{})}
+	x := &watcher{w: w, rand: rand.New(&rand.PCG{})} // the same stream in each seed
 	x.resetCopy()
 	x.schedulePoll(0)
 }
@@ -92,7 +92,8 @@ func (x *watcher) handlePoll(server *world.Machine, o world.Response) {
 	}
 	v := o.Reply.View
 	if x.needsQuorum && v.Revision() < x.watchedRevision {
-		x.w.FailRun("a watcher knows what is there", "%s is at %d, as a quorum has it, and the watcher has received %d before", server.Name, v.Revision(), x.watchedRevision)
+		x.w.FailRun("a watcher knows what is there", "%s is at %d, as a quorum has it, and the watcher has received %d before",
+			server.Name, v.Revision(), x.watchedRevision)
 		return
 	}
 	// If nothing has changed, check next that the server still has a quorum.

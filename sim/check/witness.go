@@ -15,7 +15,7 @@ import (
 // older than one that arrived before its request. In log order, the history of each name must fit
 // the sequential model.
 //
-// Names without such a proof need the search in judge_histories.go.
+// Names without such a proof need the search in histories.go.
 
 // checkRealTimeOrder checks that no response has an older revision than one that preceded its
 // request.

@@ -24,7 +24,9 @@ func accessOperation(cmd *logv1.Command) *Operation {
 
 // invite creates an invitation for the operator's machine.
 func (o *Operator) invite(then func(hash string)) {
-	token := &logv1.CreateTokenOp{Hash: o.w.UniqueName("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000}
+	token := &logv1.CreateTokenOp{
+		Hash: o.w.UniqueName("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000,
+	}
 	if o.m.Server {
 		token.NodeRole = logv1.NodeRole_NODE_ROLE_SERVER
 	}
@@ -37,6 +39,7 @@ func (o *Operator) invite(then func(hash string)) {
 	})
 }
 
+// UserNames are the users that are invited, changed and removed.
 var UserNames = []string{"ann", "bob"}
 
 // recent returns one of the last few of a list, or the zero value.
@@ -67,7 +70,9 @@ func (c *client) manageUsers() {
 		case x < 19:
 			cmd.Op = &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: name, Role: role}}
 		default:
-			cmd.Op = &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: &logv1.Authority{Certificate: []byte("ca"), PrivateKey: []byte("key")}}}
+			cmd.Op = &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: &logv1.Authority{
+				Certificate: []byte("ca"), PrivateKey: []byte("key"),
+			}}}
 		}
 		c.beginOp(accessOperation(cmd), func(op *Operation) {
 			token.Id = op.Revision

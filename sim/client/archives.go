@@ -80,7 +80,7 @@ func (p *Pool) UploadArchives() {
 	for _, vm := range slices.Sorted(maps.Keys(p.known.archives)) {
 		op := p.Do(&Operation{Verb: UploadArchive, Name: "old-" + vm, archive: p.known.archives[vm]})
 		if !w.IsOver() && !op.Unknown && op.Error == nil {
-			w.CountEvent("BroughtAfterDisaster")
+			w.CountEvent("UploadedAfterDisaster")
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// A call is an operation as a step of a transcript.
+// A Call is an operation as a step of a transcript.
 type Call struct {
 	Client int
 	Verb   Verb

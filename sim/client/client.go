@@ -15,14 +15,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// Clients simulate users and scripts. A client runs one operation at a time, through any server.
-// Without a response, it retries at another server with the same request id. After a few attempts it
-// gives up, and the outcome stays unknown. The history records the start, end and result of each
-// operation.
-//
-// Two clients share one principal. Request ids contain the last revision that the client received,
-// and never depend on its clock.
-
+// client is one simulated user.
 type client struct {
 	index         int
 	w             *world.World
@@ -34,7 +27,7 @@ type client struct {
 	warmStartRand *rand.Rand           // of warm starts
 	backupRand    *rand.Rand           // of backups
 	source        rand.PCG             // reseeded for each operation, so that removing one doesn't change the others
-	rand          *rand.Rand           // draws from luck
+	rand          *rand.Rand           // draws from source
 	touched       string               // the VM that the client changed last
 	queued        []Call               // scripted operations that wait for the current one
 	lastRead      map[string]*logv1.VM // the VMs of the latest responses, by name
@@ -146,7 +139,7 @@ func (c *client) checkExpired() {
 // renewRequestID gives a request a new id. The first had expired when it reached the cluster,
 // so the request was not executed.
 func (c *client) renewRequestID() {
-	c.w.CountEvent("Renewed")
+	c.w.CountEvent("RequestIDRenewed")
 	world.Emit(c.w, RequestExpired{Key: c.op.Key, Revision: c.revision})
 	cmd := proto.CloneOf(c.request.Command)
 	cmd.RequestId = c.requestID(c.revision)

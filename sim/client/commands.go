@@ -6,9 +6,9 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
+// buildRequest returns the request of an operation. A command gets its condition and its request id.
 func (c *client) buildRequest(op *Operation) core.Request {
 	in := core.Request{Timeout: int64(world.AttemptTimeout)}
-	cmd := &logv1.Command{}
 	switch op.Verb {
 	case StaleGet:
 		in.Stale, in.VM = true, op.Name
@@ -18,6 +18,28 @@ func (c *client) buildRequest(op *Operation) core.Request {
 		return in
 	case List, DownloadArchive:
 		return in
+	}
+	cmd := c.buildCommand(op)
+	if c.revision == 0 {
+		c.readRevision()
+	}
+	revision := c.revision
+	if c.random {
+		if _, ok := c.w.DrawFailpoint("RevisionAhead", c.w.Machines[0].Place(), c.w.Rates.RevisionAhead, 0, 0); ok {
+			revision += 1 + c.rand.Uint64N(300)
+			c.pool.ahead[c.userName()] = true
+		}
+	}
+	c.addCondition(op, cmd)
+	c.stampRequest(cmd, revision)
+	in.Command = cmd
+	op.Key = cmd.Principal + "\x00" + cmd.RequestId
+	return in
+}
+
+func (c *client) buildCommand(op *Operation) *logv1.Command {
+	cmd := &logv1.Command{}
+	switch op.Verb {
 	case Create:
 		cmd.Op = &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: op.Name, Spec: op.Spec}}
 	case Delete:
@@ -58,6 +80,31 @@ func (c *client) buildRequest(op *Operation) core.Request {
 		cmd.Op, cmd.Tags = op.Command.Op, op.Command.Tags
 	case Access:
 		cmd.Op, cmd.Credential = op.Command.Op, op.Command.Credential
+	case Announce:
+		f := File(op.Name)
+		cmd.Op = &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: f.Digest, Size: f.Size, NodeId: 1, DiskBytes: ImageMiB << 20}}
+	case CreateNetwork:
+		cmd.Op = &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16"}}}
+	case CreateVolume:
+		name, mib := parseVolumeName(op.Name)
+		cmd.Op = &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{
+			Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}, Written: mib == importedMiB,
+		}}
+	case GrowVolume:
+		name, mib := parseVolumeName(op.Name)
+		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: name, SizeMib: mib}}
+	case DeleteVolume:
+		cmd.Op = &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: op.Name}}
+	default:
+		return c.buildNodeCommand(op)
+	}
+	return cmd
+}
+
+// buildNodeCommand returns the command of an operation on a node, or on the whole cluster.
+func (c *client) buildNodeCommand(op *Operation) *logv1.Command {
+	cmd := &logv1.Command{}
+	switch op.Verb {
 	case Cordon, Uncordon:
 		cmd.Op = &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: op.Name, Cordoned: op.Verb == Cordon}}
 	case Drain:
@@ -65,7 +112,9 @@ func (c *client) buildRequest(op *Operation) core.Request {
 	case RestoreNode:
 		cmd.Op = &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: op.Name}}
 	case RemoveNode, RemoveLostNode:
-		cmd.Op = &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: op.Name, Lost: op.Verb == RemoveLostNode, Off: op.Off, Evict: op.Evict, NodeId: op.node}}
+		cmd.Op = &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{
+			Name: op.Name, Lost: op.Verb == RemoveLostNode, Off: op.Off, Evict: op.Evict, NodeId: op.node,
+		}}
 	case ConfirmOff:
 		cmd.Op = &logv1.Command_ConfirmOff{ConfirmOff: &logv1.ConfirmOffOp{Name: op.Name, Epoch: op.Epoch}}
 	case ConfirmOldOff:
@@ -77,19 +126,6 @@ func (c *client) buildRequest(op *Operation) core.Request {
 		cmd.Op = &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{NodeId: m.ID, Generation: c.w.Generation - 1, Node: &logv1.AddNodeOp{
 			Name: m.NodeName, Address: m.Address(), Server: m.Server, Host: m.Host, Level: m.Level,
 		}}}
-	case Announce:
-		f := File(op.Name)
-		cmd.Op = &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: f.Digest, Size: f.Size, NodeId: 1, DiskBytes: ImageMiB << 20}}
-	case CreateNetwork:
-		cmd.Op = &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: op.Name, Spec: &logv1.NetworkSpec{Cidr: "10.0.0.0/16"}}}
-	case CreateVolume:
-		name, mib := parseVolumeName(op.Name)
-		cmd.Op = &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: mib}, Written: mib == importedMiB}}
-	case GrowVolume:
-		name, mib := parseVolumeName(op.Name)
-		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: name, SizeMib: mib}}
-	case DeleteVolume:
-		cmd.Op = &logv1.Command_DeleteVolume{DeleteVolume: &logv1.DeleteVolumeOp{Name: op.Name}}
 	case AddNode:
 		m := op.Machine
 		if m == nil {
@@ -102,19 +138,5 @@ func (c *client) buildRequest(op *Operation) core.Request {
 			cmd.Credential = &logv1.Credential{Key: cmd.GetAddNode().Key, Token: op.invitation}
 		}
 	}
-	if c.revision == 0 {
-		c.readRevision()
-	}
-	revision := c.revision
-	if c.random {
-		if _, ok := c.w.DrawFailpoint("RevisionAhead", c.w.Machines[0].Place(), c.w.Rates.RevisionAhead, 0, 0); ok {
-			revision += 1 + c.rand.Uint64N(300)
-			c.pool.ahead[c.userName()] = true
-		}
-	}
-	c.addCondition(op, cmd)
-	c.stampRequest(cmd, revision)
-	in.Command = cmd
-	op.Key = cmd.Principal + "\x00" + cmd.RequestId
-	return in
+	return cmd
 }

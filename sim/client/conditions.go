@@ -19,6 +19,7 @@ type Condition struct {
 	Label    string
 }
 
+// The labels that a conditional change sets.
 const (
 	ConditionLabel = "careful"
 	OddLabel       = "odd"

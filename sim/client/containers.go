@@ -26,7 +26,9 @@ func (c *client) useContainers() {
 		cmd.Op = c.beginPull(tag)
 	case n < 8:
 		file := File(FileName(r.IntN(max(c.workload.Files, 1))))
-		cmd.Op = &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: fmt.Sprint("6.", r.IntN(20)), Kernel: file, Initrd: file}}}
+		cmd.Op = &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{
+			Version: fmt.Sprint("6.", r.IntN(20)), Kernel: file, Initrd: file,
+		}}}
 	case n < 10:
 		cmd.Op = &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: chance.Pick(r, "app:2", "sha256:"+imageFile(0).Digest)}}
 	case vm == nil:
@@ -34,7 +36,9 @@ func (c *client) useContainers() {
 	case n < 12:
 		cmd.Op = &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}}
 	case n < 16:
-		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: name, Merge: true, Fields: []string{"vcpus"}, Spec: &logv1.VMSpec{Vcpus: uint32(1 + r.IntN(2))}}}
+		cmd.Op = &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
+			Name: name, Merge: true, Fields: []string{"vcpus"}, Spec: &logv1.VMSpec{Vcpus: uint32(1 + r.IntN(2))},
+		}}
 	case n < 22:
 		cmd.Op = &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}}
 	default:

@@ -24,13 +24,13 @@ import (
 
 // excludedOps lists the operations that explorers leave to others, with the reason.
 var excludedOps = map[protoreflect.Name]string{
-	"add_node":       "keepers add machines, and start their daemons",
-	"remove_node":    "keepers remove machines that can be spared",
-	"readmit":        "keepers do, after a restore of the cluster",
-	"confirm_off":    "keepers do, of machines that are off",
-	"cordon":         "keepers undo it before the end",
-	"drain":          "keepers undo it before the end",
-	"restore_node":   "keepers do, after a drain",
+	"add_node":       "operators add machines, and start their daemons",
+	"remove_node":    "operators remove machines that can be spared",
+	"readmit":        "operators do, after a restore of the cluster",
+	"confirm_off":    "operators do, of machines that are off",
+	"cordon":         "operators undo it before the end",
+	"drain":          "operators undo it before the end",
+	"restore_node":   "operators do, after a drain",
 	"set_settings":   "the fault Settle does, and extends the limits of the checkers",
 	"add_snapshot":   "clients bring backups, with their files",
 	"create_token":   "intruders and their admin do",

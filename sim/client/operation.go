@@ -29,9 +29,9 @@ const (
 	Rollback
 	PauseVM
 	ResumeVM
-	MigrateVM       // live migration to any suitable host
-	CancelMigration // cancels a migration
-	MigrateOffline  // offline migration
+	MigrateVM // live migration to any suitable host
+	CancelMigration
+	MigrateOffline
 	RestoreSnapshot // restores the VM's snapshot
 	CloneVM         // from the snapshot of another VM
 	Restored        // not a request: marks a VM that a restored backup contains
@@ -41,7 +41,7 @@ const (
 	Drain
 	RestoreNode
 	RemoveNode
-	RemoveLostNode // removes a node as lost
+	RemoveLostNode
 	ConfirmOff
 	ConfirmOldOff // after a restore
 	SetSettings
@@ -66,13 +66,17 @@ const (
 )
 
 var verbNames = [...]string{
-	"?", "Create", "Get", "List", "StaleGet", "Start", "Stop", "Restart", "Delete", "Update", "Rollback", "PauseVM", "ResumeVM", "MigrateVM", "CancelMigration", "MigrateOffline", "RestoreSnapshot", "CloneVM", "Restored", "AddNode", "Cordon", "Uncordon",
-	"Drain", "RestoreNode", "RemoveNode", "RemoveLostNode", "ConfirmOff", "ConfirmOldOff", "SetSettings", "Readmit", "Announce", "CreateNetwork", "CreateVolume", "GrowVolume", "DeleteVolume", "CreateSnapshot", "DeleteSnapshot", "DownloadArchive", "UploadArchive",
-	"BeginSession", "RenewSession", "EndSession", "SessionPause", "SessionSnapshot", "SessionVolume", "Explore", "Access",
+	"?", "Create", "Get", "List", "StaleGet", "Start", "Stop", "Restart", "Delete", "Update", "Rollback", "PauseVM",
+	"ResumeVM", "MigrateVM", "CancelMigration", "MigrateOffline", "RestoreSnapshot", "CloneVM", "Restored", "AddNode",
+	"Cordon", "Uncordon", "Drain", "RestoreNode", "RemoveNode", "RemoveLostNode", "ConfirmOff", "ConfirmOldOff",
+	"SetSettings", "Readmit", "Announce", "CreateNetwork", "CreateVolume", "GrowVolume", "DeleteVolume", "CreateSnapshot",
+	"DeleteSnapshot", "DownloadArchive", "UploadArchive", "BeginSession", "RenewSession", "EndSession", "SessionPause",
+	"SessionSnapshot", "SessionVolume", "Explore", "Access",
 }
 
 func (v Verb) String() string { return verbNames[v] }
 
+// IsRead reports whether the operation only reads VMs.
 func (v Verb) IsRead() bool { return v == Get || v == List || v == StaleGet }
 
 // Operation is one line of a client's history.
@@ -126,7 +130,8 @@ func (o *Operation) String() string {
 	case o.Verb == List:
 		return s + fmt.Sprintf(" -> %d VMs at %d", len(o.VMs), o.Revision)
 	case o.VM != nil:
-		return s + fmt.Sprintf(" -> uid %s run %t/%d paused %t spec %d deleting %t at %d", o.VM.Uid, o.VM.Run, o.VM.RunGeneration, o.VM.Paused, o.VM.SpecGeneration, o.VM.Deleting, o.Revision)
+		return s + fmt.Sprintf(" -> uid %s run %t/%d paused %t spec %d deleting %t at %d",
+			o.VM.Uid, o.VM.Run, o.VM.RunGeneration, o.VM.Paused, o.VM.SpecGeneration, o.VM.Deleting, o.Revision)
 	}
 	return s + fmt.Sprintf(" -> none at %d", o.Revision)
 }

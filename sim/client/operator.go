@@ -35,15 +35,18 @@ func (o *Operator) StartTask(begin func()) bool {
 	return true
 }
 
+// EndTask makes the operator available again.
 func (o *Operator) EndTask() {
 	o.m.Busy, o.RemovesServer = false, false
 	o.pool.Tasks--
 }
 
+// RunAfter calls f after d.
 func (o *Operator) RunAfter(d time.Duration, f func()) {
 	o.m.RunLater(int64(d), f)
 }
 
+// RunOp runs an operation, and calls then some time after its end.
 func (o *Operator) RunOp(op *Operation, then func(*Operation)) {
 	o.beginOp(op, func(op *Operation) {
 		o.RunAfter(time.Duration(chance.Uniform(o.rand, 10*time.Millisecond, 2*time.Second)), func() { then(op) })
@@ -119,6 +122,7 @@ func (o *Operator) confirmEpoch(node, epoch uint64, then func()) {
 	})
 }
 
+// RemoveBy repeats a removal at most tries times, and calls then with the result.
 func (o *Operator) RemoveBy(how *Operation, tries int, then func(removed bool)) {
 	op := *how // each try is an operation of its own
 	name := how.Name

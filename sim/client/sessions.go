@@ -18,7 +18,7 @@ type session struct {
 	steps int
 }
 
-// runSessions lets a client do one session after the other, while faults strike.
+// runSessions makes a client use one session after the other, until the world is healed.
 func (c *client) runSessions() {
 	c.afterThinking(func() {
 		e := &session{client: c, steps: 1 + c.choice.IntN(6)}
@@ -36,7 +36,7 @@ func (e *session) nextSessionStep() {
 	e.afterThinking(func() {
 		if e.steps--; e.steps < 0 {
 			if e.choice.IntN(2) == 0 {
-				e.w.CountEvent("GaveUp")
+				e.w.CountEvent("SessionAbandoned")
 				e.runSessions()
 				return
 			}
@@ -47,7 +47,7 @@ func (e *session) nextSessionStep() {
 		op := &Operation{Verb: chance.Pick(e.choice, RenewSession, SessionPause, SessionPause, SessionSnapshot, SessionVolume), Name: vm, session: e.id}
 		e.beginOp(op, func(op *Operation) {
 			if op.Verb == SessionPause && op.VM.GetPauseSession() == e.id {
-				e.w.CountEvent("PausedFor")
+				e.w.CountEvent("PausedInSession")
 			}
 			e.nextSessionStep()
 		})

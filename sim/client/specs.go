@@ -143,8 +143,10 @@ func File(holds string) *logv1.Artifact {
 // ImageMiB is the size of the disk that each uploaded file holds, as a qcow2 image would.
 const ImageMiB = 64
 
+// FileName returns the content of the i-th uploaded file, which is also its name in an operation.
 func FileName(i int) string { return fmt.Sprintf("{ file = %d; }", i) }
 
+// FileModule returns the i-th uploaded file as a NixOS module.
 func FileModule(i int) *logv1.NixosModule {
 	return &logv1.NixosModule{Source: &logv1.NixosModule_File{File: File(FileName(i))}}
 }

@@ -85,7 +85,8 @@ func (c *client) useVMs() {
 		op.Name = fmt.Sprintf("vm%d", 1+4*c.choice.IntN(2))
 	}
 	if isImage(name, m.Files) && chance.Occurs(c.snapshotRand, m.Snapshots) {
-		op.Verb = chance.Pick(c.snapshotRand, CreateSnapshot, CreateSnapshot, CreateSnapshot, DeleteSnapshot, DeleteSnapshot, RestoreSnapshot, RestoreSnapshot, CloneVM)
+		op.Verb = chance.Pick(c.snapshotRand, CreateSnapshot, CreateSnapshot, CreateSnapshot,
+			DeleteSnapshot, DeleteSnapshot, RestoreSnapshot, RestoreSnapshot, CloneVM)
 		if chance.Occurs(c.backupRand, m.Backups) {
 			op.Verb = chance.Pick(c.backupRand, DownloadArchive, UploadArchive, UploadArchive, CloneVM)
 		}
@@ -130,12 +131,16 @@ func (c *client) useVMs() {
 	c.beginOp(op, nil)
 }
 
+// DrawVerb returns a random operation on a VM. Three of four are changes.
 func DrawVerb(r *rand.Rand) Verb {
 	x := r.IntN(100)
 	for _, v := range []struct {
 		verb   Verb
 		weight int
-	}{{Create, 24}, {Get, 14}, {MigrateVM, 3}, {CancelMigration, 1}, {PauseVM, 3}, {ResumeVM, 3}, {List, 3}, {StaleGet, 5}, {Start, 8}, {Stop, 8}, {Restart, 5}, {Delete, 11}, {Update, 9}, {Rollback, 3}} {
+	}{
+		{Create, 24}, {Get, 14}, {MigrateVM, 3}, {CancelMigration, 1}, {PauseVM, 3}, {ResumeVM, 3}, {List, 3},
+		{StaleGet, 5}, {Start, 8}, {Stop, 8}, {Restart, 5}, {Delete, 11}, {Update, 9}, {Rollback, 3},
+	} {
 		if x -= v.weight; x < 0 {
 			return v.verb
 		}

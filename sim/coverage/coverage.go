@@ -1,3 +1,7 @@
+// Package coverage records which fields of the log's commands a run has set.
+//
+// A field that no seed sets is not simulated. So a long soak lists each such field, unless this package
+// has a reason for it.
 package coverage
 
 import (
@@ -20,6 +24,7 @@ func (u Fields) AddEntry(encoded []byte) {
 	}
 }
 
+// AddMessage adds the fields that are set in m, and in its nested messages.
 func (u Fields) AddMessage(m protoreflect.Message) {
 	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		u[f.FullName()] = true

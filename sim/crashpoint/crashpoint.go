@@ -1,24 +1,25 @@
-package crashpoint
-
-import (
-	"math/rand/v2"
-	"slices"
-
-	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/shim"
-)
-
+// Package crashpoint lists the points at which a simulated daemon or shim can crash.
+//
 // A crash point kills a process just before or just after one of its external effects. So the effect
 // is either missing, or done without the process having recorded it.
 //
 // A swarm enables a quarter of the points, or only rare ones. An enabled point crashes its process
 // with probability 1/4. Rare points are enabled with probability 3/4, and crash with probability 1/2
 // until their first crash. Such a crash is an ordinary failpoint: (CrashBeforeWrite n1 2s). An
-// enumeration tries every point, one per run: see enumerate.go.
+// enumeration tries every point, one per run: see sim.CrashPoints.
+package crashpoint
+
+import (
+	"math/rand/v2"
+
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/shim"
+)
 
 // Point is an effect, with the names of the crashes before and after it.
 type Point struct{ Before, After string }
 
+// Names returns the names of both crashes.
 func (p Point) Names() []string { return []string{p.Before, p.After} }
 
 func daemonPoint(effect string) Point {
@@ -28,6 +29,7 @@ func shimPoint(effect string) Point {
 	return Point{"ShimCrashBefore" + effect, "ShimCrashAfter" + effect}
 }
 
+// The points of a daemon.
 var (
 	Write         = daemonPoint("Write")   // a batch goes to the disk
 	Durable       = daemonPoint("Durable") // the disk has finished one
@@ -45,6 +47,7 @@ var (
 	Action = map[vmm.Verb]Point{}
 	Shim   = map[shim.OutputKind]Point{}
 
+	// Names lists all crashes, in the order in which seeds draw them.
 	Names                        []string
 	Busy                         = map[string]bool{} // those that every tick passes
 	Rare                         = map[string]bool{} // those that few runs pass
@@ -105,9 +108,6 @@ func init() {
 	FromHandover = []string{HandOver.Before, HandOver.After, InTakeOver}
 	for _, v := range []vmm.Verb{vmm.TakeOver, vmm.Unsend} {
 		FromHandover = append(FromHandover, Action[v].Before, Action[v].After)
-	}
-	if names := slices.Sorted(slices.Values(Names)); len(slices.Compact(names)) != len(Names) {
-		panic("sim: two crash points have one name")
 	}
 }
 

@@ -1,3 +1,11 @@
+// Package disk simulates core.Disk, the store of a node.
+//
+// The only guarantees are those of core/env.go: batches are atomic, become durable in order, and are
+// reported once durable. After a power loss or a kill, any prefix of the pending batches may have
+// survived.
+//
+// The disk may be slow, stall, or fail a write. A failed write stores nothing of its batch, and
+// stops the daemon.
 package disk
 
 import (
@@ -11,14 +19,7 @@ import (
 	"github.com/blixard/blixard/sim/chance"
 )
 
-// Disk simulates core.Disk for one machine.
-//
-// The only guarantees are those of core/env.go: batches are atomic, become durable in order, and are
-// reported once durable. After a power loss or a kill, any prefix of the pending batches may have
-// survived.
-//
-// The disk may be slow, stall, or fail a write. A failed write stores nothing of its batch, and
-// stops the daemon.
+// A Disk has the durable tables of one machine, and the batches that are not durable yet.
 type Disk struct {
 	Starts []uint64 // the numbers of all daemons that have opened it, for startsChecker
 
@@ -37,6 +38,7 @@ type Disk struct {
 	last         int64   // when the latest batch becomes durable
 }
 
+// New returns an empty disk, which draws its latencies and losses from r.
 func New(r *rand.Rand) *Disk {
 	d := &Disk{Rand: r}
 	for t := range d.tables {
@@ -86,6 +88,7 @@ func (d *Disk) LosePending() {
 	d.Pending, d.last = nil, 0
 }
 
+// Apply makes a batch durable at once.
 func (d *Disk) Apply(b core.Batch) {
 	for i := range b.Ops {
 		op := &b.Ops[i]
@@ -136,6 +139,7 @@ func (d *Disk) searchLog(key []byte) (at int, found bool) {
 	return slices.BinarySearchFunc(d.log, key, func(kv core.KV, key []byte) int { return bytes.Compare(kv.Key, key) })
 }
 
+// Get returns the durable value of a key, or nil.
 func (d *Disk) Get(t core.Table, key []byte) []byte {
 	if t != core.Log {
 		return d.tables[t][string(key)]

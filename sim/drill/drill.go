@@ -1,3 +1,8 @@
+// Package drill disturbs a converged cluster once, and expects an exact result.
+//
+// While faults overlap, almost any delay or expired lease is legitimate. So a run ends with a drill,
+// which can check the documented times. Unlike a story, a drill begins in the state that the random run
+// has left. docs/simulation.md lists the drills.
 package drill
 
 import (
@@ -20,10 +25,6 @@ import (
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/shim"
 )
-
-// While faults overlap, almost any delay or expired lease is legitimate. So a run ends with a
-// drill: one disturbance of the converged cluster, with an exact expectation. Unlike a story, a drill
-// begins in the state that the random run has left.
 
 // drills has the drills by name.
 var drills = map[string]func(*env, *rand.Rand){
@@ -176,7 +177,9 @@ func drillFailover(w *env, r *rand.Rand) {
 	m.PowerOff()
 	others := w.awaitLeader(w.steadyGuests())
 	end := w.Now + int64(limit)
-	w.expect(failsOver, w.realDuration(3*n.Meta.Settings.RenewMs)+roundTrips, m.Name+" is off, and not suspect", func() bool { return n.Nodes[m.ID].Host.Suspect })
+	w.expect(failsOver, w.realDuration(3*n.Meta.Settings.RenewMs)+roundTrips, m.Name+" is off, and not suspect", func() bool {
+		return n.Nodes[m.ID].Host.Suspect
+	})
 	w.expect(failsOver, time.Duration(end-w.Now), m.Name+" is suspect, and still has VMs with short leases", func() bool {
 		return !slices.ContainsFunc(n.VMsOn(m.ID), func(name string) bool { return n.VMs[name].Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT })
 	})
@@ -232,7 +235,9 @@ func drillSettings(w *env, r *rand.Rand) {
 func drillOrders(w *env, r *rand.Rand) {
 	n := &w.Newest
 	for range min(len(n.VMs), 8) {
-		op := w.clients.Do(&client.Operation{Verb: chance.Pick(r, client.Stop, client.Start, client.Restart), Name: chance.Pick(r, world.SortedValues(n.VMs)...).Name})
+		op := w.clients.Do(&client.Operation{
+			Verb: chance.Pick(r, client.Stop, client.Start, client.Restart), Name: chance.Pick(r, world.SortedValues(n.VMs)...).Name,
+		})
 		w.expect(ordersArrive, roundTrips, fmt.Sprint("the host has not confirmed ", op), func() bool {
 			vm := n.VMs[op.Name]
 			return vm.GetPlacement() == nil || vm.Status.AssignmentRevision >= op.VM.GetAssignmentRevision()

@@ -44,7 +44,10 @@ type CopyServer struct {
 }
 
 func (CopyServer) draw(d drawer) Fault {
-	return CopyServer{d.drawNode(), d.drawNode(), chance.Pick(d.Rand, "runs", "restarts", "stops", "isolated", "mute", "mute"), d.drawDuration() / 4, d.drawDuration()}
+	return CopyServer{
+		d.drawNode(), d.drawNode(), chance.Pick(d.Rand, "runs", "restarts", "stops", "isolated", "mute", "mute"),
+		d.drawDuration() / 4, d.drawDuration(),
+	}
 }
 
 func (f CopyServer) inject(w *target) bool {

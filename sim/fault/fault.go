@@ -37,7 +37,7 @@ var kinds = []drawable{
 // Names has the names of kinds, in the same order.
 var Names = func() (names []string) {
 	for _, k := range kinds {
-		names = append(names, NameOf(k))
+		names = append(names, nameOf(k))
 	}
 	return names
 }()
@@ -121,12 +121,14 @@ func Required() []string {
 	return slices.Concat(world.FailpointNames, []string{"Behind", "Lapse", "QuorumOnly", "WriteError"}, world.StaleMessageNames, movedServerNames, Names)
 }
 
-func NameOf(f Fault) string { return reflect.TypeOf(f).Name() }
+// nameOf returns the name of a fault's type, such as Isolate.
+func nameOf(f Fault) string { return reflect.TypeOf(f).Name() }
 
+// KindOf is like nameOf, but returns "" for failpoints and calls.
 func KindOf(f Fault) string {
 	switch f.(type) {
 	case Failpoint, Call:
 		return ""
 	}
-	return NameOf(f)
+	return nameOf(f)
 }

@@ -25,20 +25,25 @@ func TestFaultsPrintAndParse(t *testing.T) {
 		if err != nil || back != f {
 			t.Fatalf("%s parses to %v: %v", String(f), back, err)
 		}
-		seen[NameOf(f)] = true
+		seen[nameOf(f)] = true
 	}
 	if len(seen) != len(kinds) {
 		t.Errorf("of %d faults %d are drawn", len(kinds), len(seen))
 	}
 	for _, f := range []Failpoint{
 		{Name: "Drop", At: world.Place{From: 1, To: 2}}, {Name: "Late", At: world.Place{From: 1, To: 12}, For: 1500 * time.Millisecond},
-		{Name: "Deaf", At: world.Place{From: 3}}, {Name: "Duplicate", At: world.Place{From: 2, To: 1}, Skip: 2}, {Name: "SlowKill", At: world.Place{From: 1}, For: 1},
+		{Name: "Deaf", At: world.Place{From: 3}}, {
+			Name: "Duplicate", At: world.Place{From: 2, To: 1}, Skip: 2,
+		}, {Name: "SlowKill", At: world.Place{From: 1}, For: 1},
 	} {
 		if back, err := Parse(f.String()); err != nil || back != f {
 			t.Errorf("%s parses to %v: %v", f, back, err)
 		}
 	}
-	for _, bad := range []string{"", "(Nothing n1)", "(Crash n1)", "(Crash x 1s)", "(Isolate n1 soon)", "(Drop)", "(Drop x)", "(Drop n1>n2>n3)", "(Late n1>n2 soon)", "(Late n1>n2 1s +x)"} {
+	for _, bad := range []string{
+		"", "(Nothing n1)", "(Crash n1)", "(Crash x 1s)", "(Isolate n1 soon)", "(Drop)",
+		"(Drop x)", "(Drop n1>n2>n3)", "(Late n1>n2 soon)", "(Late n1>n2 1s +x)",
+	} {
 		if _, err := Parse(bad); err == nil {
 			t.Errorf("%q parses", bad)
 		}
@@ -50,7 +55,9 @@ func TestCallPrintsAndParses(t *testing.T) {
 	rich.Vcpus, rich.Restart, rich.LeaseMs, rich.Priority = 2, logv1.RestartPolicy_RESTART_POLICY_NEVER, 7000, -3
 	rich.Labels = map[string]string{"a": "1", "b.c/d": "x y)=\u00e4"}
 	image := client.PlainVM()
-	image.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Cmdline: "a b=c", Kernel: &logv1.Artifact{Digest: "sha256:00"}, Disks: []*logv1.Disk{{Name: "d", SizeMib: 4}}}}
+	image.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
+		Cmdline: "a b=c", Kernel: &logv1.Artifact{Digest: "sha256:00"}, Disks: []*logv1.Disk{{Name: "d", SizeMib: 4}},
+	}}
 	image.MemoryMib = 0
 	process := client.PlainVM()
 	process.GetProcess().Argv = []string{"/bin/sh", "-c", "exit 1"}

@@ -10,7 +10,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// Step is a fault and when it struck.
+// Step is a fault and the time of its injection.
 type Step struct {
 	At    time.Duration
 	Fault Fault
@@ -59,7 +59,7 @@ func (in *Injector) record(f Fault) {
 	in.Steps = append(in.Steps, Step{time.Duration(in.w.Now), f})
 }
 
-// Start schedules the script, or else random faults. They strike until the world is healed.
+// Start schedules the script, or else random faults. They occur until the world is healed.
 func (in *Injector) Start() {
 	if in.script == nil {
 		in.scheduleRandom()
@@ -102,7 +102,7 @@ func (in *Injector) Inject(f Fault) {
 	if in.Apply(f) {
 		in.record(f)
 		in.w.TraceText(nil, String(f))
-		in.w.CountEvent(NameOf(f))
+		in.w.CountEvent(nameOf(f))
 	}
 }
 

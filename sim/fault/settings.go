@@ -27,7 +27,10 @@ type Settle struct {
 
 func (Settle) draw(d drawer) Fault {
 	lease := time.Duration(chance.Uniform(d.Rand, 4, 20)) * time.Second
-	f := Settle{Lease: lease, Renew: (lease / time.Duration(3+d.IntN(4))).Truncate(time.Millisecond), Long: time.Duration(chance.Uniform(d.Rand, 25, 90)) * time.Second}
+	f := Settle{
+		Lease: lease, Renew: (lease / time.Duration(3+d.IntN(4))).Truncate(time.Millisecond),
+		Long: time.Duration(chance.Uniform(d.Rand, 25, 90)) * time.Second,
+	}
 	switch d.IntN(4) {
 	case 0:
 		f.Kill = time.Duration(chance.Uniform(d.Rand, 5, 20)) * time.Second

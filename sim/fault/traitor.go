@@ -15,7 +15,7 @@ import (
 // Traitor sends forged messages of every kind to all nodes. The traitor has the key of a host, of a removed
 // server, or of a stranger with a certificate. Key counts through all keys that there ever were.
 // The traitor knows the whole state, and claims to be itself, each other node and a new server.
-// The traitor also requests tickets: see judge_tickets.go.
+// The traitor also requests tickets: see sim/check/tickets.go.
 type Traitor struct{ Key int }
 
 func (Traitor) draw(d drawer) Fault { return Traitor{d.IntN(100)} }
@@ -32,7 +32,8 @@ func (f Traitor) inject(w *target) bool {
 	world.Emit(w.World, world.TicketsRequested{Leader: leader})
 	// With its own key, the traitor can endorse another one.
 	future := state.Revision() + 1<<21
-	accomplice := core.Sender{Key: "accomplice", Endorsements: append([]core.Endorsement{{Node: future, Since: future, Signer: traitor.Sender.Key}}, traitor.Sender.Endorsements...)}
+	endorsement := core.Endorsement{Node: future, Since: future, Signer: traitor.Sender.Key}
+	accomplice := core.Sender{Key: "accomplice", Endorsements: append([]core.Endorsement{endorsement}, traitor.Sender.Endorsements...)}
 	few := w.Machines[:min(len(w.Machines), 10)]
 	for _, to := range few {
 		if to.Daemon == nil || to.Generation != w.Generation || traitor.Server && !hasRemoved(to, traitor.ID) {
@@ -63,12 +64,17 @@ func (w *target) forge(state *cluster.State, sender core.Sender, from uint64, to
 		w.InjectMessage(to, sender, &core.Message{Envelope: e, Raft: m})
 	}
 	for _, kind := range []raftpb.MessageType{raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgVote, raftpb.MsgTimeoutNow} {
-		send(&logv1.Envelope{ToStart: state.Node(to.ID).GetStart()}, &raftpb.Message{Type: &kind, From: &from, To: proto.Uint64(to.ID), Term: proto.Uint64(world.ForgedTerm)})
+		send(&logv1.Envelope{ToStart: state.Node(to.ID).GetStart()}, &raftpb.Message{
+			Type: &kind, From: &from, To: proto.Uint64(to.ID), Term: proto.Uint64(world.ForgedTerm),
+		})
 	}
 	send(&logv1.Envelope{Body: &logv1.Envelope_Forward{Forward: &logv1.Forward{Commands: []*logv1.Command{{
-		Principal: world.Forged, RequestId: fmt.Sprintf("%d-%032x", state.Revision(), from), Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}},
+		Principal: world.Forged, RequestId: fmt.Sprintf("%d-%032x", state.Revision(), from),
+		Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "vm0"}},
 	}}}}}, nil)
-	send(&logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: &logv1.Hello{Address: world.Forged, Starts: []uint64{state.Node(from).GetStart(), world.ForgedTerm}}}}, nil)
+	send(&logv1.Envelope{Body: &logv1.Envelope_Hello{Hello: &logv1.Hello{
+		Address: world.Forged, Starts: []uint64{state.Node(from).GetStart(), world.ForgedTerm},
+	}}}, nil)
 	send(&logv1.Envelope{Body: &logv1.Envelope_Directory{Directory: &logv1.Directory{Revision: world.ForgedTerm, Start: world.ForgedTerm}}}, nil)
 	if h := state.Node(from).GetHost(); h != nil && report {
 		sync := &logv1.Sync{NodeId: from, BootId: h.BootId, Epoch: h.Epoch, News: true, Facts: &logv1.HostFacts{Version: world.Forged}}

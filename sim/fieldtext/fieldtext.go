@@ -1,3 +1,11 @@
+// Package fieldtext writes protobuf messages and structs as pairs of the form name=value, and reads them
+// back. Transcripts use that form.
+//
+// Only differences from a base value are written, so that the relevant fields stand out:
+//
+//	vcpus=2 labels.rack=a image.disks.0.name=data -health
+//
+// A leading minus clears a field of the base.
 package fieldtext
 
 import (
@@ -12,9 +20,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
-
-// Transcripts store messages and structs as words of the form name=value. Only differences from a
-// base value are written, so that the relevant fields stand out.
 
 // FromMessage returns the fields in which m differs from base. Protobuf's text format is
 // unsuitable, because it deliberately differs between processes.

@@ -123,7 +123,7 @@ func TestTableMatchesPlantedBugs(t *testing.T) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(asked)) {
 		if !listed[name] {
-			t.Errorf("%s is planted, and nobody looks for it: put it into table.go", name)
+			t.Errorf("%s is planted, but not listed: add it to one of table_*.go", name)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(listed)) {

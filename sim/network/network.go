@@ -1,3 +1,9 @@
+// Package network has the packets and the links of a simulated network. Package world schedules their
+// delivery.
+//
+// A message may be lost, delayed, duplicated or reordered, but is never changed or delivered to another
+// address. The recipient gets a copy, because Raft keeps and changes its input. Only the data of entries
+// is shared, and a checksum verifies that it stays unchanged.
 package network
 
 import (
@@ -6,29 +12,34 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Network carries messages between machines, by address. A message may be lost, delayed, duplicated
-// or reordered, but is never changed or delivered to another address.
-//
-// The recipient gets a copy, because Raft keeps and changes its input. Only the data of entries is
-// shared, and a checksum verifies that it stays unchanged.
+// Network has the faults that are in effect on the links between machines.
 type Network struct {
 	Cut  map[Link]int   // directed: >0 means that nothing passes
 	Clog map[Link]int64 // nothing arrives before this time
 	// Throttled has the bandwidth limits, by machine index.
 	Throttled map[int]*Pipe
-	// State of the faults in fault_old.go.
-	Echo          map[int]time.Duration
+	// Echo has the delay after which the messages of a machine are repeated, by its index.
+	Echo map[int]time.Duration
+	// Proposals are the newest replicated entries.
 	Proposals     []Proposal
 	recordedIndex uint64
 	// LastArrival is when the last of the messages in transit arrives.
 	LastArrival int64
 }
 
+// Link is the way from one machine to another, by their indexes.
 type Link struct{ From, To int }
 
+// New returns a network without faults.
 func New() *Network {
 	return &Network{Cut: map[Link]int{}, Clog: map[Link]int64{}, Throttled: map[int]*Pipe{}, Echo: map[int]time.Duration{}}
 }
+
+// IsCut reports whether nothing passes from one machine to another.
+func (n *Network) IsCut(from, to int) bool { return n.Cut[Link{from, to}] > 0 }
+
+// IsConnected reports whether two machines reach each other.
+func (n *Network) IsConnected(a, b int) bool { return !n.IsCut(a, b) && !n.IsCut(b, a) }
 
 // Pipe is a link with limited bandwidth, which is busy until free.
 type Pipe struct{ PerSecond, free int64 }
@@ -53,8 +64,10 @@ func (n *Network) EchoDelay(l Link, p *Packet) time.Duration {
 	return max(n.Echo[l.From], n.Echo[l.To])
 }
 
+// MaxProposals is how many proposals a fault can go back.
 const MaxProposals = 64
 
+// Proposal is the data of a log entry, and the term of its leader.
 type Proposal struct {
 	Term uint64
 	Data []byte

@@ -33,6 +33,7 @@ func (p *Packet) Size() int64 {
 	return int64(n)
 }
 
+// NewPacket returns a message as it leaves its sender.
 func NewPacket(sender core.Sender, msg *core.Message) *Packet {
 	if msg.Raft != nil {
 		return &Packet{Msg: msg, Sum: SumOf(msg), Sender: sender, Key: msg.Key}

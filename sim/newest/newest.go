@@ -1,3 +1,8 @@
+// Package newest keeps a copy of the newest state that any server of a simulated cluster has reached.
+//
+// The copy follows each log entry on the first server that applies it, and lists what that entry has
+// changed. So a checker sees each change once, with the record before and after it. The checker states
+// verifies that all other servers agree.
 package newest
 
 import (
@@ -7,9 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// State is the checkers' copy of the newest state that any node has reached. The copy follows each
-// entry on the first node that applies it, and statesChecker checks that the others agree. The whole
-// state is reloaded periodically, and after missed entries.
+// State has the VMs, nodes, volumes and snapshots at one log index. The zero value is empty.
 type State struct {
 	Index uint64
 	VMs   map[string]*logv1.VM // by name; nil: nothing is known yet
@@ -30,8 +33,10 @@ type State struct {
 	Snapshots map[string]*logv1.VMSnapshot // by name
 }
 
+// SnapshotChange is a snapshot before and after an entry. Nil means that it doesn't exist.
 type SnapshotChange struct{ Old, New *logv1.VMSnapshot }
 
+// VMChange is a VM before and after an entry. Nil means that it doesn't exist.
 type VMChange struct {
 	Name     string
 	Old, New *logv1.VM
@@ -194,6 +199,7 @@ func (n *State) Load(v *cluster.State) (same bool) {
 // Level returns the level of the cluster, or 0 if no state is known.
 func (n *State) Level() uint32 { return n.Meta.GetSettings().GetLevel() }
 
+// ForbidsRestart reports whether a policy leaves a VM stopped after an exit. good means the exit code 0.
 func ForbidsRestart(policy logv1.RestartPolicy, good bool) bool {
 	return policy == logv1.RestartPolicy_RESTART_POLICY_NEVER || policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good
 }

@@ -1,3 +1,8 @@
+// Package report shows a simulated run to people.
+//
+// [WriteFailure] prints a failure with the command that repeats it. [Record] runs a simulation again, and
+// collects its events as a [Timeline]. [Timeline.WritePage] writes that as one HTML page, with a lane for
+// each machine.
 package report
 
 import (
@@ -27,7 +32,7 @@ func WriteFailure(r sim.Result, out io.Writer, commit string) {
 		fmt.Fprintf(out, "the check is at %s\n\n", f.Source)
 	}
 	faults := r.Injected[max(0, len(r.Injected)-30):]
-	list(fmt.Sprintf("the last %d of %d faults, without lost messages and other mishaps", len(faults), len(r.Injected)), faults)
+	list(fmt.Sprintf("the last %d of %d faults, without lost messages and other failpoints", len(faults), len(r.Injected)), faults)
 	list(fmt.Sprintf("the last %d inputs", len(f.Last)), f.Last)
 	fmt.Fprintf(out, "seed %d, profile %s, commit %s, at %v, event %d, trace hash %016x\n", r.Seed, cmp.Or(r.Profile, "none"), commit, f.At, f.Event, r.Hash)
 	if again := r.Command(); again != "" {

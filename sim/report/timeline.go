@@ -16,7 +16,7 @@ import (
 	"github.com/blixard/blixard/sim/world"
 )
 
-// A Film is the timeline of a run, for the HTML page: states, messages, faults and trace lines.
+// A Timeline has the course of a run, for the HTML page: states, messages, faults and trace lines.
 // Recording a timeline doesn't change the trace hash.
 type Timeline struct {
 	Result     sim.Result      `json:"result"`

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -32,7 +30,7 @@ func TestTimelineIsGolden(t *testing.T) {
 	f.setState(12, 1, "leader", "leads", "term 2")
 	f.setState(20, 1, "1-7", "boots", "1-7@1.7#1")
 	f.setState(30, 1, "1-7", "ready", "1-7@1.7#1")
-	p := network.NewPacket(core.Sender{}, &core.Message{Envelope: &logv1.Envelope{From: 1}})
+	p := &network.Packet{Encoded: []byte{255}}
 	f.recordSend(40, n1, n2, p, 45, "")
 	f.recordSend(40, n1, n2, p, 47, "")
 	f.recordSend(41, n2, n1, p, 41, "dropped")
@@ -42,11 +40,16 @@ func TestTimelineIsGolden(t *testing.T) {
 	f.setState(50, 1, "1-7", "", "")
 	f.recordLine(trace.Line{At: 50, Machine: "n1", Item: "daemon dies"})
 	for _, s := range []fault.Step{
-		{At: 20, Fault: fault.Isolate{Node: 2, For: 40}}, {At: 21, Fault: fault.Split{Side: 3, For: 5}}, {At: 22, Fault: fault.Failpoint{Name: "Drop", At: world.Place{From: 2, To: 1}}}, {At: 23, Fault: fault.ShimKill{Node: 1, VM: 7}},
+		{At: 20, Fault: fault.Isolate{Node: 2, For: 40}}, {At: 21, Fault: fault.Split{Side: 3, For: 5}}, {
+			At: 22, Fault: fault.Failpoint{Name: "Drop", At: world.Place{From: 2, To: 1}},
+		}, {At: 23, Fault: fault.ShimKill{Node: 1, VM: 7}},
 	} {
 		f.Faults = append(f.Faults, newFaultSpan(s))
 	}
-	f.Operations = append(f.Operations, newOperation(&client.Operation{Client: 1, Verb: client.Get, Name: "a", Call: 3}), newOperation(&client.Operation{Client: 1, Verb: client.Get, Name: "a", Call: 4, Return: 9}))
+	f.Operations = append(f.Operations, newOperation(&client.Operation{Client: 1, Verb: client.Get, Name: "a", Call: 3}), newOperation(&client.Operation{
+		Client: 1, Verb: client.Get,
+		Name: "a", Call: 4, Return: 9,
+	}))
 	var got []byte
 	for _, list := range []any{f.Spans, f.Faults, f.Operations, f.Messages, f.Lines} {
 		b, err := json.Marshal(list)
@@ -70,7 +73,7 @@ func TestTimelineIsGolden(t *testing.T) {
 	}
 }
 
-// A timeline shows what happened, and filming changes nothing.
+// A timeline shows what happened, and recording changes nothing.
 func TestRecordDoesNotChangeRun(t *testing.T) {
 	told, err := sim.ParseTranscript(`
 		world seed=1
@@ -86,7 +89,7 @@ func TestRecordDoesNotChangeRun(t *testing.T) {
 	plain := sim.Run(told.Config)
 	f := Record(told.Config)
 	if plain.Failure != nil || f.Result.Hash != plain.Hash {
-		t.Fatalf("trace hash %016x, filmed %016x; %v", plain.Hash, f.Result.Hash, plain.Failure)
+		t.Fatalf("trace hash %016x, recorded %016x; %v", plain.Hash, f.Result.Hash, plain.Failure)
 	}
 	span := func(node int, row, state string, from, to time.Duration) bool {
 		for _, s := range f.Spans {

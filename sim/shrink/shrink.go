@@ -1,3 +1,10 @@
+// Package shrink removes everything from a transcript that its failure doesn't need. [Reduce] first removes
+// whole kinds of faults and VMs, then steps by delta debugging, then machines and settings. Finally
+// it shortens and rounds the times. A candidate that breaks the same promise replaces the current
+// transcript.
+//
+// Removing a step changes the random delays after it. So candidates with large removals are also
+// tried with other seeds.
 package shrink
 
 import (
@@ -18,14 +25,6 @@ import (
 	"github.com/blixard/blixard/sim/fieldtext"
 	"github.com/blixard/blixard/sim/world"
 )
-
-// The shrinker removes everything from a transcript that its failure doesn't need. First it removes
-// whole kinds of faults and VMs, then steps by delta debugging, then machines and settings. Finally
-// it shortens and rounds the times. A candidate that breaks the same promise replaces the current
-// transcript.
-//
-// Removing a step changes the random delays after it. So candidates with large removals are also
-// tried with other seeds.
 
 // Trial runs candidates, possibly in parallel, and returns the index and result of one that breaks
 // the same promise. The index is -1 if none does, or the time is up.

@@ -50,7 +50,9 @@ func TestShrinkKeepsOnlyNecessarySteps(t *testing.T) {
 		needed = slices.Compact(needed)
 		trials := 0
 		try := trialNeeding(needed)
-		small, r := Reduce(story, sim.Result{Failure: &world.Failure{Promise: "p", Phase: "healed", At: time.Hour}}, 2, 0, func(list []sim.Transcript) (int, sim.Result) {
+		small, r := Reduce(story, sim.Result{
+			Failure: &world.Failure{Promise: "p", Phase: "healed", At: time.Hour},
+		}, 2, 0, func(list []sim.Transcript) (int, sim.Result) {
 			trials += len(list)
 			return try(list)
 		})
@@ -70,7 +72,9 @@ func TestShrinkKeepsOnlyNecessarySteps(t *testing.T) {
 }
 
 func TestShrinkKeepsUntriedSteps(t *testing.T) {
-	story := sim.Transcript{Config: sim.Config{Script: []fault.Step{{At: time.Second, Fault: fault.Crash{Node: 1, After: time.Second}}, {At: time.Second, Fault: fault.Crash{Node: 2, After: time.Second}}}}}
+	story := sim.Transcript{Config: sim.Config{Script: []fault.Step{{
+		At: time.Second, Fault: fault.Crash{Node: 1, After: time.Second},
+	}, {At: time.Second, Fault: fault.Crash{Node: 2, After: time.Second}}}}}
 	mix := sim.CalmMix()
 	story.Config.Mix = &mix
 	small, _ := Reduce(story, sim.Result{Failure: &world.Failure{At: time.Minute}}, 1, 0, func([]sim.Transcript) (int, sim.Result) { return -1, sim.Result{} })

@@ -40,6 +40,7 @@ func Describe(what any) string {
 	return strings.TrimPrefix(reflect.TypeOf(what).String(), "core.")
 }
 
+// DescribeEnvelope formats a message between nodes.
 func DescribeEnvelope(env *logv1.Envelope) string {
 	switch b := env.GetBody().(type) {
 	case *logv1.Envelope_Sync:

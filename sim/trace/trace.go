@@ -1,3 +1,8 @@
+// Package trace identifies a simulated run by a hash, and keeps its latest lines for the report of a
+// failure.
+//
+// The same seed must give the same hash in each process. So nothing may enter the hash or a line that
+// differs between processes, such as an address, the order of a map or protobuf's text format.
 package trace
 
 import (
@@ -26,10 +31,12 @@ type Line struct {
 	Item    any // a value for Describe
 }
 
+// AddUint adds a number to the hash.
 func (t *Trace) AddUint(x uint64) {
 	t.Hash = bits.RotateLeft64((t.Hash^x)*0x9e3779b97f4a7c15, 29)
 }
 
+// AddBytes adds b and its length to the hash.
 func (t *Trace) AddBytes(b []byte) {
 	t.AddUint(uint64(len(b)))
 	for len(b) >= 8 {
@@ -41,6 +48,7 @@ func (t *Trace) AddBytes(b []byte) {
 	t.AddUint(binary.LittleEndian.Uint64(last[:]))
 }
 
+// AddString adds s and its length to the hash.
 func (t *Trace) AddString(s string) {
 	t.AddUint(uint64(len(s)))
 	for i := range len(s) {
@@ -55,6 +63,7 @@ func HashBytes(b []byte) uint64 {
 	return t.Hash
 }
 
+// AddLine keeps a line, and prints it if Output is set. Lines don't enter the hash.
 func (t *Trace) AddLine(l Line) {
 	t.last[t.n%lastKept] = l
 	t.n++

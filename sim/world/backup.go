@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
-	"github.com/blixard/blixard/sim/network"
 )
 
 // Archive is a client's backup of a VM snapshot, including memory. The archive survives the VM, the
@@ -58,7 +57,7 @@ const errTransferBroke = "it broke off"
 
 // canTransfer reports whether two daemons are running and connected in both directions.
 func (w *World) canTransfer(a, b *Daemon) bool {
-	return a.Machine.Daemon == a && b.Machine.Daemon == b && w.Net.Cut[network.Link{From: a.Machine.Index, To: b.Machine.Index}] == 0 && w.Net.Cut[network.Link{From: b.Machine.Index, To: a.Machine.Index}] == 0
+	return a.Machine.Daemon == a && b.Machine.Daemon == b && w.Net.IsConnected(a.Machine.Index, b.Machine.Index)
 }
 
 // anyPaused reports whether any of the daemons is paused or suspended, which stalls a transfer.
@@ -94,7 +93,7 @@ func (w *World) DownloadArchive(server *Machine, p *logv1.VMSnapshot, r *rand.Ra
 			return
 		}
 		w.TraceText(host, "an archive of snapshot "+p.Uid+" is made")
-		w.CountEvent("BackedUp")
+		w.CountEvent("SnapshotDownloaded")
 		Emit(w, SnapshotDownloaded{host, s})
 		done(&Archive{*s, p.Spec, p.Hypervisor, p.Image.GetVersion()}, "")
 	}
@@ -111,7 +110,7 @@ func (d *Daemon) startUpload(a *Request, p *logv1.VMSnapshot) {
 	to, ready := d.Node.View().UploadTarget(p)
 	switch {
 	case ready != nil:
-		d.Machine.w.CountEvent("BroughtBefore")
+		d.Machine.w.CountEvent("UploadRepeated")
 		u.sendResponse(&logv1.Response{Revision: ready.Revision, Result: &logv1.Response_Snapshot{Snapshot: ready}})
 	case to == nil:
 		u.sendRefusal("nobody waits for it any more")
@@ -196,7 +195,7 @@ func (u *upload) finishTransfer() {
 	}
 	Emit(w, SnapshotUploaded{u.record.Uid, &from.Snapshot})
 	w.TraceText(m, "snapshot "+u.record.Uid+" has come")
-	w.CountEvent("Brought")
+	w.CountEvent("SnapshotUploaded")
 	if m.crashesAt(crashpoint.Uploaded.After) {
 		u.abortUpload("its host cannot be reached")
 		return
@@ -204,7 +203,8 @@ func (u *upload) finishTransfer() {
 	if u.server.Machine.crashesAt(crashpoint.SnapshotAdded.Before) {
 		return
 	}
-	u.submitCommand(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: u.record.Name, Uid: u.record.Uid, Image: u.saved.toImage()}}}, func(r *logv1.Response) {
+	op := &logv1.SnapshotAddedOp{Name: u.record.Name, Uid: u.record.Uid, Image: u.saved.toImage()}
+	u.submitCommand(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: op}}, func(r *logv1.Response) {
 		if r.GetSnapshot() == nil {
 			u.abortUpload("nobody knows whether it is ready")
 			return
@@ -234,7 +234,8 @@ func (u *upload) submitCommand(cmd *logv1.Command, then func(*logv1.Response)) {
 
 // abortUpload deletes the record and fails the request, unless the snapshot is ready after all.
 func (u *upload) abortUpload(why string) {
-	u.submitCommand(&logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: &logv1.DeleteSnapshotOp{Name: u.record.Name, Uid: u.record.Uid}}}, func(r *logv1.Response) {
+	op := &logv1.DeleteSnapshotOp{Name: u.record.Name, Uid: u.record.Uid}
+	u.submitCommand(&logv1.Command{Op: &logv1.Command_DeleteSnapshot{DeleteSnapshot: op}}, func(r *logv1.Response) {
 		if r.GetSnapshot().GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY {
 			u.sendResponse(r)
 			return

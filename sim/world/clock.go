@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A clock is one machine's CLOCK_BOOTTIME and wall clock. BOOTTIME never goes
+// A Clock is one machine's CLOCK_BOOTTIME and wall clock. BOOTTIME never goes
 // back within a boot, and its rate, drawn once a boot, is within the drift bound
 // of the settings, the bound included. The wall clock may be wrong by years and
 // may jump either way; nothing may depend on it.

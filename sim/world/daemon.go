@@ -127,6 +127,7 @@ func (m *Machine) RestartDaemon(after int64) {
 	m.w.push(queued{at: m.w.Now + after, kind: evBoot, m: m, owner: m.Boots})
 }
 
+// Pause simulates SIGSTOP: the daemon's events are held until Resume.
 func (d *Daemon) Pause() { d.Paused = true }
 
 // Resume continues a paused daemon, and delivers the held events in order.

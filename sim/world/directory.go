@@ -5,7 +5,6 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -33,7 +32,7 @@ func (d *Daemon) copyDirectory(dir *Dir, a *logv1.Assignment) (err string) {
 		return ""
 	}
 	peer := w.ByID(a.Migration.PeerNodeId)
-	if peer == nil || peer.Daemon == nil || peer.Daemon.Paused || w.Net.Cut[network.Link{From: peer.Index, To: m.Index}]+w.Net.Cut[network.Link{From: m.Index, To: peer.Index}] > 0 {
+	if peer == nil || peer.Daemon == nil || peer.Daemon.Paused || !w.Net.IsConnected(peer.Index, m.Index) {
 		return "the VM's host does not respond"
 	}
 	if !d.mayRequest(peer, logv1.Purpose_PURPOSE_DIRECTORY, cluster.MoveObject(a.Uid, a.Migration.Id)) {

@@ -64,7 +64,7 @@ func (m *Machine) prepareDisks(dir *Dir, a *logv1.Assignment) (missing []string)
 		}
 		if disk != nil && disk.UID != o.Uid && !mutant.On("DiskOfThatName") {
 			m.Leftovers = append(m.Leftovers, LeftoverDisk{dir.UID, *disk})
-			m.w.CountEvent("DiskLeft")
+			m.w.CountEvent("LeftoverDisk")
 			delete(dir.Disks, o.Name)
 			disk = nil
 		}
@@ -94,7 +94,7 @@ func (m *Machine) disposeDisks(dir *Dir, d *logv1.Disposal) {
 			Emit(m.w, DiskDeleting{m, dir, disk})
 			continue
 		}
-		m.w.CountEvent("DiskLeft")
+		m.w.CountEvent("LeftoverDisk")
 		m.Leftovers = append(m.Leftovers, LeftoverDisk{dir.UID, *disk})
 	}
 }

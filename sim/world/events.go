@@ -14,7 +14,7 @@ import (
 )
 
 // An Event is a notable step of the world. Checkers and reports subscribe to events with [Observe].
-// An observer may fail the run, but must not change the world.
+// An observer may fail the run or schedule a later check, but must not change a machine.
 type Event interface{ isEvent() }
 
 // External makes a struct of another package an [Event], if it is embedded.

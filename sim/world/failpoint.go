@@ -26,6 +26,7 @@ type Failpoint struct {
 // Place is where a failpoint happens: a machine, or the link from one to another.
 type Place struct{ From, To Number }
 
+// Place returns the machine as the place of a failpoint.
 func (m *Machine) Place() Place { return Place{From: Number(m.Index)} }
 
 func (p Place) String() string {
@@ -128,7 +129,7 @@ func (w *World) DrawFailpoint(name string, at Place, p float64, lo, hi time.Dura
 		return 0, false
 	}
 	if !slices.Contains(FailpointNames, name) {
-		panic("sim: " + name + " is not among mishapNames: it would print and not parse")
+		panic("sim: " + name + " is not in FailpointNames, so a transcript with it would not parse")
 	}
 	w.CountEvent(name)
 	d := time.Duration(chance.Uniform(w.failpointRand, lo, hi))

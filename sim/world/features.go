@@ -5,7 +5,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// missingFeature returns what a machine lacks in a world with Mix.Uneven, or "". The first machine has
+// missingFeature returns what a machine lacks in a world with MixedFeatures, or "". The first machine has
 // everything.
 func (m *Machine) missingFeature() string {
 	if !m.w.Config.MixedFeatures || m.softwareIndex() == 1 {

@@ -14,6 +14,7 @@ const (
 	ForgedTerm = 1 << 63
 )
 
+// Member is the identity of a node, and what its connections prove.
 type Member struct {
 	core.Identity
 	Sender core.Sender
@@ -31,6 +32,7 @@ func (w *World) UniqueName(prefix string) string {
 	return fmt.Sprint(prefix, "-", w.names)
 }
 
+// NewKey returns a key that no node has had.
 func (m *Machine) NewKey() string { return m.w.UniqueName("key-" + m.Name) }
 
 // endorse does what the API does when a server answers a node that joins.

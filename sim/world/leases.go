@@ -131,6 +131,7 @@ func (d *Dir) resolveLease(st shim.State) {
 	}
 }
 
+// PageMs returns the length of the lease in the path of a page, in milliseconds.
 func PageMs(path string) uint32 {
 	name := strings.TrimSuffix(path, "ns.lease")
 	ns, err := strconv.ParseUint(name[strings.LastIndexByte(name, '-')+1:], 10, 64)

@@ -65,7 +65,7 @@ type Machine struct {
 
 	Sender core.Sender // what its connections prove
 
-	IsServerCopy bool // of CopyServer, and not in World.machines
+	IsServerCopy bool // of CopyServer, and not in World.Machines
 }
 
 // location has the address of a machine, and the flags that its daemon gets after a change of it.
@@ -114,6 +114,7 @@ func (m *Machine) setDisk(d *disk.Disk) {
 	d.OnEntry = func(key, value []byte) { Emit(m.w, EntryStored{m, d, key, value}) }
 }
 
+// Address returns the address at which the machine's daemon listens.
 func (m *Machine) Address() string { return m.listenAddress }
 
 // PowerOn boots the machine with a new boot id and a new BOOTTIME clock.
@@ -163,6 +164,7 @@ func (m *Machine) PowerOff() {
 	m.On, m.AsleepUntil = false, 0
 }
 
+// BootTime returns the machine's CLOCK_BOOTTIME.
 func (m *Machine) BootTime() int64 { return m.Clock.bootTime(m.w.Now) }
 
 func (m *Machine) coreTime() core.Time {
@@ -182,7 +184,8 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 			{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Version: "sim"},
 		},
 		Labels: m.Labels, Version: "sim", MachineIds: m.hardwareIDs(), HoldsForks: m.HoldsForks(),
-		Nix: true, Subnets: []string{"192.168.7.0/24"}, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(), AllowPaths: m.AllowedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
+		Nix: true, Subnets: []string{"192.168.7.0/24"}, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(),
+		AllowPaths: m.AllowedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
 		DiskShortage: m.diskShortage(),
 	})
 }

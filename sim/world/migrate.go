@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
-	"github.com/blixard/blixard/sim/network"
 	"github.com/blixard/blixard/vmm"
 )
 
@@ -177,7 +176,8 @@ func (g *Guest) transferPiece(s *Transfer) {
 		return
 	}
 	to := s.findReceiver(g.Instance.UID)
-	if d := m.Daemon; d != nil && d.PID == s.daemonPID && to != nil && (d.Paused || to.Machine.Daemon.Paused || m.AsleepUntil > w.Now || to.Machine.AsleepUntil > w.Now) {
+	if d := m.Daemon; d != nil && d.PID == s.daemonPID && to != nil &&
+		(d.Paused || to.Machine.Daemon.Paused || m.AsleepUntil > w.Now || to.Machine.AsleepUntil > w.Now) {
 		w.RunLater(int64(time.Second), func() { g.transferPiece(s) }) // a paused daemon relays nothing
 		return
 	}
@@ -192,7 +192,7 @@ func (g *Guest) transferPiece(s *Transfer) {
 		why = "the daemon that it went through has died"
 	case to == nil:
 		why = "nobody takes it there"
-	case breaks, w.Net.Cut[network.Link{From: m.Index, To: to.Machine.Index}] > 0, w.Net.Cut[network.Link{From: to.Machine.Index, To: m.Index}] > 0:
+	case breaks, !w.Net.IsConnected(m.Index, to.Machine.Index):
 		why = "the stream broke"
 	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, cluster.MoveObject(g.Instance.UID, s.id)):
 		why = "this host has no ticket"

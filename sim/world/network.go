@@ -98,7 +98,7 @@ func (w *World) deliverPacket(to *Machine, from int, p *network.Packet) {
 	if p.Msg != nil && network.SumOf(p.Msg) != p.Sum {
 		w.FailRun("a message arrives as it was sent", "from n%d to %s: a message of Raft was changed under way", from, to.Name)
 	}
-	if w.Net.Cut[network.Link{From: from, To: to.Index}] > 0 || to.Daemon == nil || to.AsleepUntil > w.Now || p.Key != "" && p.Key != to.Sender.Key {
+	if w.Net.IsCut(from, to.Index) || to.Daemon == nil || to.AsleepUntil > w.Now || p.Key != "" && p.Key != to.Sender.Key {
 		Emit(w, PacketArrived{to, p, "nobody there"})
 		return
 	}
@@ -111,7 +111,7 @@ func snapshotOf(s *cluster.State) *logv1.Snapshot { return s.Encode() }
 // hangUp delivers PeerLost to the reachable peers of a crashed daemon.
 func (w *World) hangUp(m *Machine) {
 	for _, p := range mutateOrder(w.Machines) {
-		if p == m || p.Daemon == nil || m.ID == 0 || w.Net.Cut[network.Link{From: m.Index, To: p.Index}] > 0 {
+		if p == m || p.Daemon == nil || m.ID == 0 || w.Net.IsCut(m.Index, p.Index) {
 			continue
 		}
 		after := chance.Uniform(w.networkRand, w.Rates.Latency/2, 2*w.Rates.Latency)

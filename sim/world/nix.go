@@ -73,6 +73,7 @@ func (s *NixStore) unrootedPaths() (list []string) {
 	return list
 }
 
+// NixCollect deletes the store paths without a root.
 func (m *Machine) NixCollect() {
 	for _, p := range m.Nix.unrootedPaths() {
 		delete(m.Nix.Paths, p)

@@ -110,7 +110,10 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		case g != nil:
 			r.Incoming = g.Incoming
 			if s := g.Outgoing; s != nil {
-				r.Outgoing = vmm.Outgoing{Migration: s.id, Failed: s.failed != "", Message: s.failed, SentBytes: uint64(pieces - s.left), LeftBytes: uint64(s.left), ExpectedDowntimeMs: 7}
+				r.Outgoing = vmm.Outgoing{
+					Migration: s.id, Failed: s.failed != "", Message: s.failed,
+					SentBytes: uint64(pieces - s.left), LeftBytes: uint64(s.left), ExpectedDowntimeMs: 7,
+				}
 			}
 		}
 		r.Paused = r.Ready && dir.Guest.Paused

@@ -73,8 +73,8 @@ type Dir struct {
 
 // dirDisks has the disks of a VM, and the state of their restore from a snapshot.
 type dirDisks struct {
-	// Data is the content of the disks, and before their content before an unfinished restore. restoring
-	// is the log index of that restore, and restored that of the last finished one.
+	// Data is the content of the disks, and before their content before an unfinished restore. Restoring
+	// is the log index of that restore, and Restored that of the last finished one.
 	Data, before        uint64
 	Disks               map[string]*VMDisk // by name
 	Vanished            map[string]*VMDisk // by name: files that were moved away
@@ -96,8 +96,10 @@ func (d *Dir) hasIncarnation(i shim.Instance) bool {
 	return at.Generation == i.Generation && at.Index == i.Index
 }
 
+// HasProcess reports whether a shim, a guest or a zombie of the VM exists.
 func (d *Dir) HasProcess() bool { return d.Shim != nil || d.Guest != nil || d.zombie != nil }
 
+// Shim is the process that supervises a guest, and enforces its lease.
 type Shim struct {
 	Dir          *Dir
 	Machine      *Machine
@@ -118,6 +120,7 @@ type Shim struct {
 	starting  uint64
 }
 
+// Guest is the process of a hypervisor, with the guest in it.
 type Guest struct {
 	Dir             *Dir
 	Machine         *Machine
@@ -344,7 +347,10 @@ func (s *Shim) forkGuest() {
 		s.queueInput(shim.Input{Kind: shim.Forked, Err: "exec format error"})
 		return
 	}
-	g := &Guest{Dir: s.Dir, Machine: m, pid: m.nextPID(), Instance: s.Dir.start.Instance, Runner: s.Dir.Nix.Booted, Nets: s.Dir.nets, Devices: s.Dir.devices, Mounts: s.Dir.mounts, BootMiB: s.Dir.bootMiB, MemoryMiB: s.Dir.bootMiB, Shares: s.Dir.shares, ForkedAt: w.Now}
+	g := &Guest{
+		Dir: s.Dir, Machine: m, pid: m.nextPID(), Instance: s.Dir.start.Instance, Runner: s.Dir.Nix.Booted, Nets: s.Dir.nets,
+		Devices: s.Dir.devices, Mounts: s.Dir.mounts, BootMiB: s.Dir.bootMiB, MemoryMiB: s.Dir.bootMiB, Shares: s.Dir.shares, ForkedAt: w.Now,
+	}
 	s.Dir.Guest, s.Dir.Unhealthy, s.Dir.Ran = g, false, true
 	m.Guests = append(m.Guests, g)
 	if s.Dir.WarmStart.loading != nil {
@@ -428,6 +434,7 @@ func (s *Shim) Kill() {
 	s.Machine.NotifyChange(s.Dir)
 }
 
+// Resume continues a paused shim.
 func (s *Shim) Resume() {
 	if !s.Paused {
 		return
@@ -461,6 +468,7 @@ func (g *Guest) Pause() {
 	}
 }
 
+// Resume continues a paused guest.
 func (g *Guest) Resume() {
 	if !g.Paused {
 		return

@@ -1,10 +1,8 @@
 package world
 
-import (
-	"slices"
-)
+import "slices"
 
-// eventKind is the type of an event.
+// eventKind is the type of a queued event. The numbers enter the trace hash.
 type eventKind uint8
 
 const (
@@ -46,7 +44,7 @@ const (
 	evArrive    // a message reaches its recipient's machine
 	evPower     // a machine gets power
 	evFaultEnd  // a fault ends
-	evFault     // a fault strikes
+	evFault     // a fault is injected
 	evOperation // a client begins its next operation
 	evDeliver   // a client's request arrives
 	evResponse  // a client's answer arrives
@@ -58,9 +56,10 @@ const (
 )
 
 var kindNames = [evLastKind]string{
-	"?", "tick", "receive", "peer lost", "snapshot sent", "wrote", "request", "request end", "observe",
-	"observed", "action", "built", "probed", "prepare", "keep", "extend", "saved", "kept", "silent", "work", "durable", "boot", "shim", "look", "timer", "ready", "loaded", "exit",
-	"dead", "reap", "arrive", "power", "fault ends", "fault", "client", "ask", "answer", "give up", "joined", "wake", "chore",
+	"?", "tick", "receive", "peer lost", "snapshot sent", "wrote", "request", "request end", "observe", "observed",
+	"action", "built", "probed", "prepare", "reconcile", "extend", "saved", "prune", "timeout", "adapter call",
+	"durable", "boot", "shim", "poll", "timer", "ready", "loaded", "exit", "dead", "reap",
+	"arrive", "power", "fault end", "fault", "operation", "deliver", "response", "retry", "joined", "wake", "call",
 }
 
 func (k eventKind) String() string { return kindNames[k] }

@@ -33,7 +33,8 @@ func BenchmarkRaftAlone(b *testing.B) {
 		}
 		n.raft, err = raft.NewRawNode(&raft.Config{
 			ID: id, ElectionTick: 10, HeartbeatTick: 1, Storage: n.log, Applied: 1, MaxSizePerMsg: 1 << 20,
-			MaxInflightMsgs: 256, CheckQuorum: true, PreVote: true, DisableProposalForwarding: true, Logger: &raft.DefaultLogger{Logger: log.New(io.Discard, "", 0)},
+			MaxInflightMsgs: 256, CheckQuorum: true, PreVote: true, DisableProposalForwarding: true,
+			Logger: &raft.DefaultLogger{Logger: log.New(io.Discard, "", 0)},
 		})
 		if err != nil {
 			b.Fatal(err)

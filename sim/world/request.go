@@ -11,7 +11,7 @@ import (
 	"github.com/blixard/blixard/sim/trace"
 )
 
-// An ask is one attempt of a client at one server.
+// A Request is one attempt of a client at one server.
 type Request struct {
 	Server *Machine
 	Input  core.Request

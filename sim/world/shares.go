@@ -39,8 +39,10 @@ func (m *Machine) AllowedPaths() []string {
 	return []string{"/srv"}
 }
 
+// HasVirtiofsd reports whether the program that serves shares is installed.
 func (m *Machine) HasVirtiofsd() bool { return !m.w.Config.LimitedShares || m.softwareIndex()%3 != 2 }
 
+// QemuShares reports whether the machine's QEMU supports shares.
 func (m *Machine) QemuShares() bool { return !m.w.Config.LimitedShares || m.softwareIndex()%4 != 0 }
 
 // softwareIndex returns the index that determines the machine's software. A clone has that of its

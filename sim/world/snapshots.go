@@ -182,7 +182,7 @@ func (d *Daemon) pruneSnapshots(a vmm.Action) {
 	}
 	for _, s := range SortedValues(m.Snapshots) {
 		if s.Complete && a.Keep.Unknown(s.UID) {
-			w.CountEvent("SnapshotLeft")
+			w.CountEvent("LeftoverSnapshot")
 		}
 		switch {
 		case a.Keep.Wants(s.UID) || mutant.On("SnapshotStays"):

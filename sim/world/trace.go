@@ -32,8 +32,10 @@ func (m Mark) String() string {
 	return fmt.Sprintf("%s, %s of %s (%d)", trace.FormatTime(m.At), eventKind(m.Kind), who, m.N)
 }
 
+// CountEvent counts a fault or a notable situation in [World.Counts].
 func (w *World) CountEvent(name string) { w.Counts[name]++ }
 
+// LogEvent adds a line to the trace, but not to its hash. m is nil for the whole world.
 func (w *World) LogEvent(m *Machine, what any) {
 	if w.stopped {
 		return
@@ -46,6 +48,7 @@ func (w *World) LogEvent(m *Machine, what any) {
 	Emit(w, LineLogged{trace.Line{At: w.Now, Machine: who, Item: what}})
 }
 
+// TraceText adds a line to the trace and to its hash.
 func (w *World) TraceText(m *Machine, what string) {
 	w.trace.AddString(what)
 	w.LogEvent(m, what)

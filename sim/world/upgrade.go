@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/chance"
 )
 
+// NextLevel is the level of the simulated next release.
 const NextLevel = cluster.Level + 1
 
 // InstallBinary installs a binary, and restarts the daemon if there is one.

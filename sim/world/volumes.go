@@ -26,7 +26,6 @@ import (
 //   - creates a volume a second time;
 //   - changes an open volume;
 //   - gives a volume to two VMs if one of them writes.
-
 type Volume struct {
 	UID, Name string
 	MiB       uint64
@@ -63,11 +62,14 @@ func (m *Machine) createMirrorTarget(o *logv1.VolumeOrder) string {
 	if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
 		return "no space for a disk of the VM"
 	}
-	m.Volumes[o.Uid] = &Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, format: o.Format, createdAt: m.w.Now, Copy: o.Copy, Arriving: !mutant.On("CopyUnmarked")}
+	m.Volumes[o.Uid] = &Volume{
+		UID: o.Uid, Name: o.Name, MiB: o.SizeMib, format: o.Format, createdAt: m.w.Now, Copy: o.Copy, Arriving: !mutant.On("CopyUnmarked"),
+	}
 	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", o.Name, o.Uid, o.Copy))
 	return ""
 }
 
+// WritableVolumes returns the volumes that the guest has open for writing.
 func (g *Guest) WritableVolumes() (list []*Volume) {
 	for _, c := range g.Mounts {
 		if v := g.Machine.Volumes[c.Volume.Uid]; v != nil && !c.ReadOnly {
@@ -171,7 +173,9 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 	inv := &logv1.VolumeInventory{Revision: a.Revision}
 	for _, v := range SortedValues(m.Volumes) {
 		d.seenVolumes[v.UID] = !v.Arriving
-		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{Uid: v.UID, Name: v.Name, Format: v.format, SizeMib: v.MiB, Error: failed[v.UID], Copy: v.Copy, Arriving: v.Arriving})
+		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{
+			Uid: v.UID, Name: v.Name, Format: v.format, SizeMib: v.MiB, Error: failed[v.UID], Copy: v.Copy, Arriving: v.Arriving,
+		})
 	}
 	for _, o := range a.Volumes {
 		if m.Volumes[o.Uid] == nil && failed[o.Uid] != "" {

@@ -52,6 +52,7 @@ type WarmStart struct {
 	retrying bool          // the saved boot was rejected, and a cold boot follows
 }
 
+// ReasonInterrupted is the exit reason of a warm start whose daemon has crashed.
 const ReasonInterrupted = "Interrupted"
 
 // bootKey returns a key that is equal for starts that can share a saved boot.
@@ -163,7 +164,7 @@ func (m *Machine) storeBoot(g *Guest, b *SavedBoot) {
 	if oldest := vmm.BootToEvict(list, g.Dir.UID, w.MaxSavedBoots()); oldest != "" {
 		delete(m.SavedBoots, oldest)
 		w.TraceText(m, "the saved boot of VM "+oldest+" goes")
-		w.CountEvent("BootSpared")
+		w.CountEvent("BootEvicted")
 	}
 	Emit(w, BootSaved{m, g.Dir.UID})
 }

@@ -25,9 +25,10 @@ import (
 // Phase is a stage of a run.
 type Phase uint8
 
+// The phases, in their order.
 const (
 	Founding Phase = iota // the cluster grows; no fault is drawn
-	Safety                // clients work, faults strike
+	Safety                // clients work, faults occur
 	Healed                // all faults have ended, and the world must converge
 )
 
@@ -77,7 +78,7 @@ type World struct {
 	// Counts has how often each fault and each notable situation has occurred.
 	Counts   map[string]int
 	Steps    uint64 // of all nodes
-	memories uint64 // counts guest boots, for guest.memory
+	memories uint64 // counts guest boots, for Guest.Memory
 	attempts uint64 // counts requests, for NextAttempt
 	names    int    // counts the results of UniqueName
 
@@ -126,6 +127,7 @@ func (w *World) Close() {
 	}
 }
 
+// NameOf returns the name of a machine, or "the world" for nil.
 func NameOf(m *Machine) string {
 	if m == nil {
 		return "the world"
@@ -147,6 +149,7 @@ func (w *World) ServerList() []*logv1.Node {
 	return out
 }
 
+// ServerMachines returns the members that are servers.
 func (w *World) ServerMachines() []*Machine {
 	var out []*Machine
 	for _, m := range w.Machines {
@@ -157,6 +160,7 @@ func (w *World) ServerMachines() []*Machine {
 	return out
 }
 
+// ByName returns the machine with a name, which must exist.
 func (w *World) ByName(name string) *Machine {
 	i := slices.IndexFunc(w.Machines, func(m *Machine) bool { return m.Name == name })
 	return w.Machines[i]
@@ -183,6 +187,7 @@ func (m *Machine) setNodeID(id uint64) {
 	}
 }
 
+// ByID returns the member with a node id, or nil.
 func (w *World) ByID(id uint64) *Machine {
 	var found *Machine
 	for _, m := range w.machinesByID[id] {
@@ -250,6 +255,7 @@ func (w *World) Bootstrap() error {
 	return err
 }
 
+// DescribeNodes returns a line with the status of each machine, for a failure.
 func (w *World) DescribeNodes() string {
 	var s string
 	for _, m := range w.Machines {
@@ -273,6 +279,7 @@ func SortedValues[K cmp.Ordered, V any](m map[K]V) []V {
 	return out
 }
 
+// MachineAt returns the machine with a number, or nil.
 func (w *World) MachineAt(n Number) *Machine {
 	if n < 1 || int(n) > len(w.Machines) {
 		return nil
@@ -344,6 +351,7 @@ func (w *World) LiveHost(id uint64) *Machine {
 	return w.ByID(id)
 }
 
+// NamesOf returns the sorted names of machines, separated by commas.
 func NamesOf(list []*Machine) string {
 	var s []string
 	for _, m := range list {

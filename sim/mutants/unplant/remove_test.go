@@ -53,7 +53,10 @@ func TestRemoveBugs(t *testing.T) {
 		{"body", "func f() {\n\tif !mutant.On(\"X\") {\n\t\ta()\n\t}\n}\n", "func f() {\n\ta()\n}\n"},
 		{"else", "func f() {\n\tif mutant.On(\"X\") {\n\t\ta()\n\t} else {\n\t\tb()\n\t}\n}\n", "func f() {\n\tb()\n}\n"},
 		{"switch", "func f() {\n\tswitch {\n\tcase mutant.On(\"X\"):\n\t\ta()\n\tcase mutant.On(\"Y\"):\n\t\tb()\n\t}\n}\n", "func f() {\n}\n"},
-		{"default", "func f() {\n\tswitch {\n\tcase a:\n\tcase !mutant.On(\"X\"):\n\t\tb()\n\t}\n}\n", "func f() {\n\tswitch {\n\tcase a:\n\tdefault:\n\t\tb()\n\t}\n}\n"},
+		{
+			"default", "func f() {\n\tswitch {\n\tcase a:\n\tcase !mutant.On(\"X\"):\n\t\tb()\n\t}\n}\n",
+			"func f() {\n\tswitch {\n\tcase a:\n\tdefault:\n\t\tb()\n\t}\n}\n",
+		},
 		{"field", "var a = t{\n\tb: mutant.On(\"X\"),\n\tc: d,\n}\n", "var a = t{\n\tc: d,\n}\n"},
 		{"value", "var a = mutant.On(\"X\")\n", "var a = false\n"},
 	} {

@@ -78,7 +78,7 @@ timeline.operations.forEach(a => { // one that heard nothing gave up before it a
   if (a.to < 0 && next) a.gaveUp = next.from
 })
 
-// Mishaps are many; a few are shown like other faults.
+// Failpoints are many; a few are shown like other faults.
 if (timeline.faults.filter(f => f.failpoint).length <= 30) timeline.faults.forEach(f => { f.failpoint = false })
 
 const left = 128
@@ -118,7 +118,7 @@ function layout () {
       if (items.length > 0 && (!shown.vm || shown.vm === vm.uid)) rows.push({ h: 11, name: `${vm.name || '?'} ${vm.uid}`, items, hot: about(vm) })
     }
     const small = timeline.faults.filter(f => f.failpoint && (f.nodes || []).includes(node) && f.nodes.length === 1)
-    if (small.length > 0) rows.push({ h: 8, name: 'mishaps', items: small, mishap: true })
+    if (small.length > 0) rows.push({ h: 8, name: 'failpoints', items: small, failpoint: true })
     lane(n.name, rows, node)
     middle[node] = lanes[lanes.length - 1].rows[0].y + 6
   })
@@ -221,7 +221,7 @@ function rowsOf (l) {
       if (to < shown.from || s.from > shown.to) continue
       const a = x(s.from)
       const b = Math.max(x(to), a + (row.fault || row.ask ? 3 : 1))
-      if (row.mishap) {
+      if (row.failpoint) {
         g.fillStyle = '#bf3989'
         g.fillRect(a - 1, row.y, 3, row.h)
         continue

@@ -30,10 +30,13 @@ func (ck *warmStartChecker) onBootSaved(w *env, m *world.Machine, uid string) {
 }
 
 func (ck *warmStartChecker) onWarmStart(w *env, g *world.Guest, b *world.SavedBoot) {
-	w.checks["warm"]++
+	w.checks["warmstarts"]++
 	same := func(a, b *logv1.VMSpec) bool {
 		machine := func(s *logv1.VMSpec) *logv1.VMSpec {
-			return &logv1.VMSpec{Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Machine: s.Machine, Source: s.Source, Networks: s.Networks, Volumes: s.Volumes, Shares: s.Shares, Devices: s.Devices, Warm: s.Warm}
+			return &logv1.VMSpec{
+				Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Machine: s.Machine, Source: s.Source,
+				Networks: s.Networks, Volumes: s.Volumes, Shares: s.Shares, Devices: s.Devices, Warm: s.Warm,
+			}
 		}
 		return proto.Equal(machine(a), machine(b))
 	}
@@ -42,7 +45,8 @@ func (ck *warmStartChecker) onWarmStart(w *env, g *world.Guest, b *world.SavedBo
 		ok = ok && proto.Equal(b.Nets[i], g.Nets[i])
 	}
 	if !ok {
-		w.FailRun(ownBoot, "%s: %s continues from a boot with %d vcpus, %d MiB and %d interfaces, and was to start with %d, %d and %d", g.Machine.Name, g.Instance,
+		w.FailRun(ownBoot, "%s: %s continues from a boot with %d vcpus, %d MiB and %d interfaces, and was to start with %d, %d and %d",
+			g.Machine.Name, g.Instance,
 			b.Spec.Vcpus, b.Spec.MemoryMib, len(b.Nets), g.Dir.WarmStart.Spec.Vcpus, g.Dir.WarmStart.Spec.MemoryMib, len(g.Nets))
 	}
 }

@@ -1,0 +1,19 @@
+// Package check compares a simulated run with Blixard's guarantees. docs/simulation.md lists the checkers,
+// and docs/promises.md the promises that each of them guards.
+//
+// Each checker has a file with its name. Most checkers subscribe to events of the world, and fail the run
+// at the first event that breaks a promise:
+//
+//	func (ck *devicesChecker) subscribe(w *env) {
+//		on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
+//	}
+//
+// The others need a whole history or a healed world, and run when a method of [Checkers] is called.
+//
+// A checker has its own model, and reads the real state of the machines, never what a daemon reports.
+// Each checker counts its checks, so that a soak can tell whether it was active.
+//
+// # Adding a checker
+//
+// Write its file, and add it to [New] and to [Names].
+package check

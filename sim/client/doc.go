@@ -1,0 +1,21 @@
+// Package client simulates the users and operators of a cluster. A [Pool] has all those of one world.
+//
+// A client runs one [Operation] at a time, through any server. Without a response, the client retries at
+// another server with the same request id. After a few attempts it gives up, and the outcome stays
+// unknown. [Pool.History] records the start, end and result of each operation, for checkers.
+//
+// Two clients share one principal. Request ids contain the last revision that the client received,
+// and never depend on its clock.
+//
+// # Kinds of clients
+//
+// A [Workload] selects among these:
+//
+//	workload.go     share a few VMs and volumes, and draw their specs (specs.go)
+//	explorer.go     use each operation and field of the log's schema
+//	containers.go   pull and run container images
+//	sessions.go     use sessions, and abandon some
+//	access.go       manage users, and try what they may not
+//
+// Each machine also has an [Operator], who adds, removes or replaces it when a fault asks for that.
+package client

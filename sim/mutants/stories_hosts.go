@@ -1,0 +1,455 @@
+package mutants
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// A daemon is restarted beside a VM that runs.
+func restartDaemon(s *sim.Story) {
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
+	_, host := s.AwaitRunning("a")
+	s.Inject(fault.Crash{Node: host.Number(), After: 2 * time.Second})
+	s.Wait(time.Minute)
+	if uid, _ := s.Running("a"); uid == "" {
+		s.Fail(adopted, "a minute after the restart of %s, a is %v", host.Name, s.View().VM("a").GetStatus().GetPhase())
+	}
+}
+
+// A VM that ignores its power button is stopped.
+func stopDeaf(s *sim.Story) {
+	vm := sim.ReplaceVM()
+	vm.StopGraceMs = 5000
+	s.MustDo(client.Create, "a", vm)
+	uid, _ := s.AwaitRunning("a")
+	s.MustDo(client.Stop, "a", nil)
+	s.Wait(30 * time.Second)
+	if n, _ := s.Live(uid); n != 0 || s.View().VM("a").GetStatus().GetPhase() != logv1.Phase_PHASE_STOPPED {
+		s.Fail(stopped, "after half a minute %d of it live, and it is %v", n, s.View().VM("a").GetStatus().GetPhase())
+	}
+}
+
+var deafVMs = sim.Config{Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, Deaf: 1}}}
+
+// A host is partitioned for longer than its lease, and its daemon restarts. Only the lease page
+// shows that the lease has expired.
+func restartAfterLapse(s *sim.Story) {
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
+	_, host := s.AwaitRunning("a")
+	s.Inject(fault.Isolate{Node: host.Number(), For: 18 * time.Second})
+	s.Wait(10 * time.Second)
+	s.Inject(fault.Crash{Node: host.Number(), After: time.Second})
+	s.Wait(30 * time.Second)
+}
+
+// A host is partitioned repeatedly, and its killed guests exit slowly.
+func slowKills(s *sim.Story) {
+	host := s.Machines[1]
+	vm := sim.ReplaceVM()
+	vm.Require = map[string]string{"name": host.Name}
+	s.MustDo(client.Create, "a", vm)
+	for range 15 {
+		s.AwaitRunning("a")
+		s.Inject(fault.Isolate{Node: host.Number(), For: 30 * time.Second})
+		s.Wait(32 * time.Second)
+	}
+}
+
+// Like slowKills, after the kill time was raised.
+func slowerKills(s *sim.Story) {
+	s.Inject(fault.Settle{Kill: 20 * time.Second})
+	s.Wait(5 * time.Second)
+	slowKills(s)
+}
+
+// Like slowKills, but both machines reboot until the host's clock is slow and the leader's is fast.
+func clocksDiffer(s *sim.Story) {
+	leader, host := s.Machines[0], s.Machines[1]
+	for leader.Rate() < 1.08 {
+		s.Inject(fault.PowerLoss{Node: leader.Number(), For: time.Second})
+		s.Until("a leader", 20*time.Second, func() bool { return s.Leader() != nil })
+	}
+	for host.Rate() > 0.92 {
+		s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
+		s.Wait(time.Second)
+	}
+	slowKills(s)
+}
+
+var oneServerSlowDeaths = sim.Config{
+	Servers: 1, Hosts: 2, Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond, SlowKill: 1}},
+	Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000},
+}
+
+// A VM with a long lease keeps running on its partitioned host.
+func isolateLongLease(s *sim.Story) {
+	s.MustDo(client.Create, "a", sim.WaitVM())
+	_, host := s.AwaitRunning("a")
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Wait(90 * time.Second)
+}
+
+// A host is copied to another machine, with its identity and the files of its VMs.
+func clonedHost(s *sim.Story) { cloneHost(s, 0) }
+
+// Like clonedHost, but the copy receives the original's messages.
+func clonedInPlace(s *sim.Story) { cloneHost(s, 1) }
+
+func cloneHost(s *sim.Story, steal int) {
+	host, copy := s.Machines[3], s.Machines[4]
+	vm := sim.ReplaceVM()
+	vm.Require = map[string]string{"name": host.Name}
+	s.MustDo(client.Create, "a", vm)
+	s.AwaitRunning("a")
+	s.Inject(fault.Clone{Node: host.Number(), To: copy.Number(), Steal: steal, For: time.Minute})
+	s.Wait(time.Minute)
+}
+
+var spareHost = sim.Config{Servers: 3, Hosts: 1, Spares: 2}
+
+// probedVM returns a spec that is probed every second, and unhealthy after one failure.
+func probedVM() *logv1.VMSpec {
+	s := sim.ReplaceVM()
+	s.Health = &logv1.Health{
+		Probe:         &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: "10.0.0.1", Port: 80}},
+		StartPeriodMs: 1, IntervalMs: 1000, TimeoutMs: 500, HealthyThreshold: 1, UnhealthyThreshold: 1,
+	}
+	return s
+}
+
+func healthOf(s *sim.Story, name string) logv1.HealthState {
+	return s.View().VM(name).GetStatus().GetHealth()
+}
+
+// A guest fails all probes, and must be restarted.
+func unhealthyGuest(s *sim.Story) {
+	s.MustDo(client.Create, "a", probedVM())
+	_, host := s.AwaitRunning("a")
+	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
+	attempt := s.View().VM("a").Status.Attempt
+	s.Inject(fault.GuestSick{Node: host.Number()})
+	s.Wait(time.Minute)
+	if vm := s.View().VM("a"); vm.Status.Attempt == attempt || healthOf(s, "a") != logv1.HealthState_HEALTH_STATE_HEALTHY {
+		s.Fail(unwell, "attempt %d continues, and is %s", vm.Status.Attempt, vm.Status.Health)
+	}
+}
+
+// A daemon is paused repeatedly, for less than its lease. The VM must not be restarted.
+func stalledHost(s *sim.Story) {
+	s.MustDo(client.Create, "a", probedVM())
+	_, host := s.AwaitRunning("a")
+	s.Until("a is well", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_HEALTHY })
+	attempt := s.View().VM("a").Status.Attempt
+	for i := range 60 { // some pauses coincide with a probe
+		s.Inject(fault.Pause{Node: host.Number(), For: 3 * time.Second})
+		s.Wait(6*time.Second + time.Duration(i)*70*time.Millisecond)
+	}
+	if vm := s.View().VM("a"); vm.Status.Attempt != attempt {
+		s.Fail(unwell, "it was restarted: %s", vm.Status)
+	}
+}
+
+// A host is lost, and the others can take only its VMs with the highest priorities.
+func hostLossWithPriorities(s *sim.Story) {
+	host := s.Another(s.Leader())
+	for _, m := range s.Machines {
+		if m != host {
+			s.MustDo(client.Cordon, m.Name, nil)
+		}
+	}
+	for i, name := range []string{"low", "mid", "high"} {
+		spec := sim.ReplaceVM()
+		spec.MemoryMib, spec.Priority = 2048, int32(i)
+		s.MustDo(client.Create, name, spec)
+		s.AwaitRunning(name)
+	}
+	for _, m := range s.Machines {
+		if m != host {
+			s.MustDo(client.Uncordon, m.Name, nil)
+		}
+	}
+	for _, m := range s.Machines { // one VM fits each of the others
+		if m == host {
+			continue
+		}
+		spec := sim.ReplaceVM()
+		spec.MemoryMib, spec.Priority = 5120, 1000
+		s.MustDo(client.Create, "full"+m.Name, spec)
+	}
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: 3 * time.Minute})
+	s.AwaitRunning("high")
+	s.Wait(4 * time.Minute)
+}
+
+// A host with more VMs than the parallel limit is drained, and restored.
+func drainAndRestore(s *sim.Story) {
+	n1 := s.Machines[0]
+	for _, m := range s.Machines[1:] {
+		s.MustDo(client.Cordon, m.Name, nil)
+	}
+	for _, name := range []string{"a", "b", "c", "d"} {
+		s.MustDo(client.Create, name, sim.ReplaceVM())
+	}
+	s.MustDo(client.Create, "keep", sim.WaitVM())
+	for _, name := range []string{"a", "b", "c", "d", "keep"} {
+		s.AwaitRunning(name)
+	}
+	for _, m := range s.Machines[1:] {
+		s.MustDo(client.Uncordon, m.Name, nil)
+	}
+	s.Inject(fault.Drained{Node: n1.Number(), Parallel: 2, Local: 1, For: 2 * time.Minute})
+	s.Wait(100 * time.Second)
+	for _, name := range []string{"a", "b", "c", "d"} {
+		if _, host := s.Running(name); host == nil || host == n1 {
+			s.Fail(emptied, "%s does not run elsewhere", name)
+		}
+	}
+	if n, where := s.Live(s.View().VM("keep").GetUid()); n != 0 {
+		s.Fail(emptied, "keep runs on %v", where)
+	}
+	s.Wait(time.Minute)
+	if _, host := s.Running("keep"); host != n1 {
+		s.Fail(emptied, "keep does not run again")
+	}
+}
+
+// VMs are created while the emptiest hosts are cordoned.
+func cordonedHosts(s *sim.Story) {
+	s.MustDo(client.Cordon, s.Machines[1].Name, nil)
+	s.MustDo(client.Cordon, s.Machines[2].Name, nil)
+	for _, name := range []string{"a", "b", "c"} {
+		s.MustDo(client.Create, name, sim.ReplaceVM())
+	}
+	s.MustDo(client.Uncordon, s.Machines[2].Name, nil)
+	for _, name := range []string{"d", "e", "f"} {
+		s.MustDo(client.Create, name, sim.ReplaceVM())
+		s.AwaitRunning(name)
+	}
+}
+
+// VMs require the label of one host, although the others are emptier.
+func requiredLabels(s *sim.Story) {
+	for _, name := range []string{"a", "b", "c"} {
+		vm := sim.ReplaceVM()
+		vm.Require = map[string]string{"name": s.Machines[1].Name}
+		s.MustDo(client.Create, name, vm)
+		s.AwaitRunning(name)
+	}
+}
+
+// Two of five servers are being removed. They are partitioned together with a third before the
+// configuration change is committed.
+func twoServersLeave(s *sim.Story) {
+	leader := s.Leader()
+	stays := s.Another(leader)
+	side, leave := 0, []*world.Machine{}
+	for _, m := range s.Machines {
+		if m != leader && m != stays {
+			side |= 1 << m.Index
+			leave = append(leave, m)
+		}
+	}
+	leave = leave[1:]
+	s.Wait(time.Second) // let the last join complete
+	for _, m := range leave {
+		s.Submit(client.RemoveNode, m.Name, nil)
+	}
+	s.Until("all know that both are to leave", 5*time.Second, func() bool {
+		last := uint64(0)
+		for _, m := range leave {
+			n := s.View().NodeByName(m.Name)
+			if s.Leader() != leader || n.GetServer() != logv1.ServerState_SERVER_STATE_LEAVING {
+				return false
+			}
+			last = max(last, n.Revision)
+		}
+		return !slices.ContainsFunc(s.Machines, func(m *world.Machine) bool { return m.Applied() < last })
+	})
+	s.Wait(5 * time.Millisecond) // let their acknowledgements arrive
+	s.Inject(fault.Split{Side: side, For: 10 * time.Second})
+	for i := range 20 {
+		s.Submit(client.Create, fmt.Sprintf("vm%d", i), sim.ReplaceVM())
+	}
+	s.Wait(time.Minute)
+}
+
+var fiveServers = sim.Config{Servers: 5}
+
+var quickConvergence = sim.Config{Settings: &logv1.Settings{LongLeaseMs: 20_000}}
+
+// A paused VM crashes, and must be paused again after its restart.
+func pausedCrashes(s *sim.Story) {
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
+	_, host := s.AwaitRunning("a")
+	s.MustDo(client.PauseVM, "a", nil)
+	s.Until("a is paused", time.Minute, func() bool {
+		v := s.View()
+		return v != nil && v.VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_PAUSED
+	})
+	s.Inject(fault.GuestCrash{Node: host.Number()})
+	s.Wait(10 * time.Second)
+	s.Heal()
+	s.CheckEnd()
+}
+
+// A guest with the restart policy never reboots.
+func rebootsOnce(s *sim.Story) {
+	vm := sim.ReplaceVM()
+	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
+	s.MustDo(client.Create, "a", vm)
+	_, host := s.AwaitRunning("a")
+	s.Inject(fault.GuestReboot{Node: host.Number()})
+	s.Wait(10 * time.Second)
+	s.Heal()
+	s.CheckEnd()
+}
+
+// A VM with the restart policy never has ended, and then its host is lost.
+func loseHostOfFinishedVM(s *sim.Story) {
+	vm := sim.ReplaceVM()
+	vm.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
+	s.MustDo(client.Create, "a", vm)
+	_, host := s.AwaitRunning("a")
+	s.Inject(fault.GuestCrash{Node: host.Number()})
+	s.Wait(5 * time.Second)
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	s.Wait(time.Minute)
+}
+
+// runOnFourthNode runs a VM on n4, which is not a server.
+func runOnFourthNode(s *sim.Story, vm *logv1.VMSpec) *world.Machine {
+	host := s.Machines[3]
+	vm.Require = map[string]string{"name": host.Name}
+	s.MustDo(client.Create, "a", vm)
+	s.AwaitRunning("a")
+	return host
+}
+
+// A partitioned host is removed as lost while its VM still runs.
+func lostAtOnce(s *sim.Story) {
+	host := runOnFourthNode(s, sim.ReplaceVM())
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	awaitSuspect(s, host)
+	s.Submit(client.RemoveLostNode, host.Name, nil)
+	s.Wait(time.Minute)
+}
+
+// awaitSuspect waits until the leader marks a host as suspect.
+func awaitSuspect(s *sim.Story, host *world.Machine) {
+	s.Until("its silence is noticed", time.Minute, func() bool {
+		v := s.View()
+		return v != nil && v.NodeByName(host.Name).GetHost().GetSuspect()
+	})
+}
+
+// A lost host responds again, before its VM has ended.
+func lostReturns(s *sim.Story) {
+	host := runOnFourthNode(s, sim.ReplaceVM())
+	s.Inject(fault.Isolate{Node: host.Number(), For: time.Minute})
+	awaitSuspect(s, host)
+	s.MustDo(client.RemoveLostNode, host.Name, nil)
+	s.Heal()
+	s.Wait(time.Minute)
+	s.CheckEnd()
+}
+
+// The disk of a partitioned host with a running VM is cloned to the second spare host, which has
+// hardware ids.
+func clonedWhileCutOff(s *sim.Story) {
+	host := runOnFourthNode(s, sim.WaitVM())
+	s.Inject(fault.Isolate{Node: host.Number(), For: 3 * time.Minute})
+	s.Inject(fault.Clone{To: 1, Steal: 1, For: 3 * time.Minute})
+	s.Wait(2 * time.Minute)
+}
+
+// A VM fails twice on its host, and starts before the host receives the order to let another one try.
+func startsBeforeItLeaves(s *sim.Story) {
+	host := s.Another(s.Leader())
+	others := func(f func(*world.Machine)) {
+		for _, m := range s.Machines {
+			if m != host {
+				f(m)
+			}
+		}
+	}
+	others(func(m *world.Machine) { s.MustDo(client.Cordon, m.Name, nil) })
+	s.ArmFailpoint(host, "ForkFails")
+	s.ArmFailpoint(host, "ForkFails")
+	s.Submit(client.Create, "a", sim.ReplaceVM())
+	s.Until("its host has reported it", 10*time.Second, func() bool {
+		v := s.View()
+		return v != nil && v.VM("a").GetStatus().GetSequence() != 0
+	})
+	others(func(m *world.Machine) { s.MustDo(client.Uncordon, m.Name, nil) })
+	others(func(m *world.Machine) {
+		s.Inject(fault.OneWay{From: m.Number(), To: host.Number(), For: 8 * time.Second})
+	})
+	s.Until("it is to leave", 10*time.Second, func() bool { return s.View() != nil && s.View().VM("a").GetPlacement().GetLeaving() })
+	s.Until("it runs", 8*time.Second, func() bool { return s.Memory("a") != 0 })
+	memory := s.Memory("a")
+	s.Wait(30 * time.Second)
+	if s.Memory("a") != memory {
+		s.Fail(undisturbed, "a was taken from %s after it had started", host.Name)
+	}
+}
+
+// The emptiest host has a nearly full disk.
+func emptiestIsFull(s *sim.Story) {
+	s.Inject(fault.HostFull{Node: 2, For: 2 * time.Minute})
+	s.Wait(5 * time.Second)
+	for _, name := range []string{"a", "b", "c"} {
+		s.MustDo(client.Create, name, sim.ReplaceVM())
+	}
+	s.Wait(20 * time.Second)
+}
+
+// An operator confirms that a responding host is off.
+func offByMistake(s *sim.Story) {
+	host := runOnFourthNode(s, sim.ReplaceVM())
+	s.Submit(client.ConfirmOff, host.Name, nil)
+	s.Wait(time.Minute)
+}
+
+// A fenced host is removed as lost while its VM still runs under the long lease.
+func lostWhenFenced(s *sim.Story) {
+	host := runOnFourthNode(s, sim.WaitVM())
+	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
+	s.Until("its epoch is fenced", time.Minute, func() bool {
+		v := s.View()
+		return v != nil && v.NodeByName(host.Name).GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_FENCED
+	})
+	s.Submit(client.RemoveLostNode, host.Name, nil)
+	s.Wait(time.Minute)
+}
+
+// A host with a WaitVM is off permanently, and is removed as lost.
+func lostPermanently(s *sim.Story) {
+	host := runOnFourthNode(s, sim.WaitVM())
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Hour})
+	for range 30 {
+		if op := s.Do(&client.Operation{Verb: client.RemoveLostNode, Name: host.Name}); op.Ended() && !op.Unknown && op.Error == nil {
+			s.Wait(time.Minute)
+			return
+		}
+		s.Wait(5 * time.Second)
+	}
+	s.Fail("a story continues", "%s is not given up", host.Name)
+}
+
+var soonLost = sim.Config{Servers: 3, Hosts: 1, Settings: &logv1.Settings{RenewMs: 1000, LeaseMs: 6000, LongLeaseMs: 20_000}}
+
+// A VM uses a file for longer than unused files are kept.
+func twoHours(s *sim.Story) {
+	s.MustDo(client.Create, "a", sim.NixVM())
+	s.AwaitRunning("a")
+	s.Wait(2 * time.Hour)
+}
+
+var oneFile = sim.Config{Servers: 1, Mix: &sim.Mix{Rates: world.Rates{Latency: time.Millisecond}, Workload: client.Workload{Names: 1, Files: 1}}}

@@ -1,0 +1,288 @@
+package mutants
+
+import "github.com/blixard/blixard/sim"
+
+// consensusBugs are the bugs of Raft, its disk, requests and access.
+var consensusBugs = []Mutant{
+	// Watches.
+	{
+		Name: "WatchSkips", What: "a watch begins one revision too late",
+		Caught: []string{watched},
+	},
+	{
+		Name: "WatchForgets", What: "what was removed is not remembered for those who watch",
+		Caught: []string{watched},
+	},
+	// The disk, and Raft's use of it.
+	{
+		Name: "AnswersBeforeSync", What: "what claims that entries are durable leaves before they are",
+		Caught: []string{panics, lost, states, leaders, logs, histories, opens}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "EarlyAck", What: "the disk says durable before it is",
+		Caught: []string{panics, lost, states, leaders, logs, histories, opens, stops}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "VoteForgotten", What: "the vote of a server is not stored",
+		Caught: []string{leaders}, Story: votesTwice,
+	},
+	{
+		Name: "ConfChangeEarly", What: "changes of the configuration are used before they are committed, several at a time",
+		Caught: []string{states, leaders, histories, lost, panics}, Story: twoServersLeave, Config: fiveServers,
+	},
+	{
+		Name: "HardStateFirst", What: "the hard state is durable before the entries that it speaks of",
+		Caught: []string{panics, opens}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "AppliedBeyondCommit", What: "the state on disk is ahead of the commit index beside it, and is not repaired",
+		Caught: []string{panics, opens}, Harder: sim.Crashes,
+	},
+	{
+		Name: "BatchOutOfOrder", What: "the operations of a batch take effect in the wrong order",
+		Caught: []string{opens, panics, states, logs, lost}, Harder: sim.Crashes,
+	},
+	{
+		Name: "AppliedApart", What: "the applied index is in another transaction than what was applied",
+		Caught: []string{states, panics, opens}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "CutBeyondDurable", What: "the log is cut beyond the durable state",
+		Caught: []string{opens, panics, stops}, Harder: sim.ShortLog,
+	},
+	// Snapshots.
+	{
+		Name: "NewerSnapshot", What: "a snapshot carries newer records than its index says",
+		Caught: []string{states}, Harder: sim.ShortLog,
+	},
+	{
+		Name: "SnapshotMissesTable", What: "a snapshot leaves out the answers to requests",
+		Caught: []string{states}, Harder: sim.ShortLog,
+	},
+	{
+		Name: "RestoreMerges", What: "a snapshot is added to the old state instead of replacing it",
+		Caught: []string{states, opens, panics}, Harder: sim.ShortLog,
+	},
+	// Clients.
+	{
+		Name: "NoDedupe", What: "every attempt of a client has a request id of its own",
+		Caught: []string{histories, rollback}, Harder: sim.BusyAndCrashes, Few: true,
+	},
+	{
+		Name: "ConflictUnseen", What: "a change is made to a VM that another user has changed since it was read",
+		Caught: []string{conditions},
+	},
+	{
+		Name: "ReportsConflict", What: "a change is refused because a host has reported since the VM was read",
+		Caught: []string{conditions},
+	},
+	{
+		Name: "LabelsForgotten", What: "an update of a spec forgets the labels in the same request",
+		Caught: []string{"a request has its effect", lost},
+	},
+	{
+		Name: "ClockInRequestID", What: "request ids begin with the time by the client's clock",
+		Caught: []string{firstAnswer},
+	},
+	{
+		Name: "FloorIsRevision", What: "forgetting an answer raises the floor to the revision of its request, not to its index",
+		Caught: []string{requestOnce}, Harder: sim.LateCopies,
+	},
+	{
+		Name: "RefusalNotRemembered", What: "the refusal of an expired request is not remembered",
+		Caught: []string{requestOnce}, Harder: sim.LateCopies,
+	},
+	{
+		Name: "RestoreWithoutFloor", What: "a restored cluster executes requests from before the restore",
+		Caught: []string{requestOnce}, Harder: sim.Disasters,
+	},
+	{
+		Name: "LoggedTimeIsWallTime", What: "what was answered is forgotten by a wall clock",
+		Caught: []string{firstAnswer},
+	},
+	{
+		Name: "AnswersByOrder", What: "an answer goes to the oldest request",
+		Caught: []string{histories, "a request is answered in time", panics}, Harder: sim.Lagging,
+	},
+	{
+		Name: "StaleRead", What: "linearizable reads are answered from the server's own copy",
+		Caught: []string{histories}, Harder: sim.Lagging,
+	},
+	{
+		Name: "LeaderReadsLocally", What: "who believes to lead answers reads at once",
+		Caught: []string{histories}, Story: oldLeaderReads,
+	},
+	{
+		Name: "LeaseRead", What: "a leader reads for as long as no other server can have been elected, by its own clock",
+		Caught: []string{histories}, Story: oldLeaderReads,
+	},
+	{
+		Name: "AloneReadsAtOnce", What: "a server that votes alone answers reads before it has applied the entries from before its restart",
+		Caught: []string{histories}, Story: singleServerRestarts, Config: sim.Config{Servers: 1},
+	},
+	{
+		Name: "ReadBeforeApplied", What: "a read is answered before the state is as new as was promised",
+		Caught: []string{histories}, Harder: sim.LossyNetwork,
+	},
+	{
+		Name: "UidByName", What: "a VM's uid is made from its name",
+		Caught: []string{histories, once, placed, twoCopies},
+	},
+	{
+		Name: "AnswersOnlyTheKnown", What: "a server answers only servers that are in its state",
+		Caught: []string{atRest}, Story: unknownLeader, Config: aSpareServer,
+	},
+	// Upgrades.
+	{
+		Name: "ChangeWithoutLevel", What: "a newer binary applies entries in its own way before the cluster is at its level",
+		Caught: []string{states}, Harder: sim.Upgrades,
+	},
+	{
+		Name: "BehindGoesOn", What: "a binary that is older than its cluster applies what it does not know",
+		Caught: []string{beyond}, Harder: sim.Upgrades,
+	},
+	{
+		Name: "ServersRaise", What: "the cluster is raised when its servers are upgraded, whatever its hosts are",
+		Caught: []string{raised}, Harder: sim.Upgrades,
+	},
+	// The state.
+	{
+		Name: "Misheard", What: "one server gets other log entries than the rest",
+		Caught: []string{logs, states}, Few: true,
+	},
+	{
+		Name: "BigFacts", What: "hosts claim twice the memory that they have",
+		Caught: []string{capacity}, Few: true, Harder: sim.Crowded,
+	},
+	{
+		Name: "MemoryIgnored", What: "placement does not look at memory",
+		Caught: []string{capacity}, Harder: sim.Crowded,
+	},
+	{
+		Name: "PriorityIgnored", What: "what waits for a host is placed oldest first, whatever its priority",
+		Caught: []string{inTurn}, Story: hostLossWithPriorities,
+	},
+	// Requests, events and explanations.
+	{
+		Name: "DryRunCreates", What: "a creation with validate_only creates the VM",
+		Caught: []string{"a refusal or a dry run changes nothing"}, Harder: sim.Exploring,
+	},
+	{
+		Name: "AnonymousDeletion", What: "the event of a deletion names no user",
+		Caught: []string{"an important change has an event"},
+	},
+	{
+		Name: "ExplainIgnoresLoad", What: "an explanation treats each host as empty",
+		Caught: []string{"an explanation agrees with the scheduler"}, Story: drainWithoutRoom, Config: sim.Config{Servers: 1},
+	},
+	{
+		Name: "GraceShortened", What: "a guest is killed half a second before the end of its grace period",
+		Caught: []string{"a guest gets its grace period"},
+	},
+	{
+		Name: "AssignmentsRepeated", What: "each Grant has all assignments of its host",
+		Caught: []string{"a converged cluster is quiet"},
+	},
+	{
+		Name: "LargeEntryCut", What: "an entry that changes more than one batch holds loses a record on the disk",
+		Caught: []string{states, opens}, Harder: sim.LargeSpecs,
+	},
+	// Access.
+	{
+		Name: "SenderUnchecked", What: "a node does not compare a sender's id with its key",
+		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruders,
+	},
+	{
+		Name: "HostSpeaksAsServer", What: "a host may send the messages of servers",
+		Caught: []string{notForged, twoCopies, placed}, Harder: sim.Intruders,
+	},
+	{
+		Name: "GrantFromHost", What: "a host accepts assignments from another host",
+		Caught: []string{twoCopies, placed}, Harder: sim.Intruders,
+	},
+	{
+		Name: "RemovedServerEndorsed", What: "the endorsement of a server counts after its removal",
+		Caught: []string{notForged}, Harder: sim.Intruders,
+	},
+	{
+		Name: "EditorReachesHost", What: "an editor may create a VM that is a program",
+		Caught: []string{withinRights}, Harder: sim.Intruders,
+	},
+	{
+		Name: "InvitationNotSpent", What: "an invitation stays valid after its use",
+		Caught: []string{spentOnce}, Harder: sim.Intruders,
+	},
+	{
+		Name: "RemovedUserStays", What: "the key of a removed user stays valid",
+		Caught: []string{onlyMembers, "an important change has an event"}, Harder: sim.Intruders,
+	},
+	{
+		Name: "TicketForAnyImage", What: "a host with a VM may read all images",
+		Caught: []string{ticketNeeded}, Harder: sim.Intruders,
+	},
+	{
+		Name: "TicketForAnyHost", What: "a host gets the tickets that the other host needs",
+		Caught: []string{ticketNeeded}, Harder: sim.Intruders,
+	},
+	{
+		Name: "TicketOutlivesTerm", What: "the ticket of an earlier leader stays valid",
+		Caught: []string{ticketExpires}, Harder: sim.Intruders,
+	},
+	{
+		Name: "NoTicketForMove", What: "the source of a live move gets no ticket",
+		Caught: []string{ticketGiven},
+	},
+	{
+		Name: "NoTicketForDisks", What: "the target of an offline move gets no ticket",
+		Caught: []string{ticketGiven}, Story: offlineMoveToHost, Config: sim.Config{Servers: 1, Hosts: 2},
+	},
+	{
+		Name: "NoTicketForPrebuild", What: "a host gets no ticket for a runner that it must keep ready",
+		Caught: []string{ticketGiven},
+	},
+	{
+		Name: "NoTicketForImage", What: "a host gets no ticket for the image of its VM",
+		Caught: []string{ticketGiven},
+	},
+	{
+		Name: "TicketTimeUnknown", What: "a host doesn't store the leader's term, and rejects all tickets",
+		Caught: []string{ticketGiven},
+	},
+	// Moved and copied servers.
+	{
+		Name: "MovedServerDoesNotWait", What: "a server at a new address takes part in Raft at once",
+		Caught: []string{waitsForMove}, Harder: sim.Relocating,
+	},
+	{
+		Name: "OldStartIsAccepted", What: "the leader records the start of an outdated copy",
+		Caught: []string{oneDisk}, Harder: sim.Relocating,
+	},
+	{
+		Name: "OriginalCountsUntilApplied", What: "the original gets the entry that replaces it",
+		Caught: []string{oneDisk}, Harder: sim.Relocating,
+	},
+	{
+		Name: "AnyDiskAnswers", What: "a server accepts messages for another copy of its disk",
+		Caught: []string{oneDisk}, Harder: sim.Relocating,
+	},
+	{
+		Name: "AdmittedWithoutSnapshot", What: "a copy continues the log from what the original has acknowledged",
+		Caught: []string{panics, waitsForMove}, Harder: sim.Relocating,
+	},
+	{
+		Name: "ForgetsUnansweredStarts", What: "a server drops start numbers that it has not seen recorded",
+		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "StartAnnouncedBeforeWrite", What: "a server announces a start number that is not durable",
+		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "LaggingServerRefusesStart", What: "a server takes an old state as proof that it was replaced",
+		Caught: []string{keepsServer}, Harder: sim.SlowDisksAndCrashes,
+	},
+	{
+		Name: "HostsAreNotCalled", What: "hosts do not learn the addresses of servers that have all moved",
+		Caught: []string{atRest, quorum}, Harder: sim.Relocating,
+	},
+}

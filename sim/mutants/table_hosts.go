@@ -1,0 +1,502 @@
+package mutants
+
+import (
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+)
+
+// hostBugs are the bugs of leases, hosts, shims and placements.
+var hostBugs = []Mutant{
+	// Health.
+	{
+		Name: "HealthIgnored", What: "a VM that is not well is not restarted",
+		Caught: []string{unwell}, Story: unhealthyGuest,
+	},
+	{
+		Name: "StalledIsSick", What: "a probe during which the host was paused counts against the VM",
+		Caught: []string{unwell}, Story: stalledHost,
+	},
+	// Drains.
+	{
+		Name: "DrainWithoutRoom", What: "a drain stops a VM that fits on no other host",
+		Caught: []string{drainsMay}, Story: drainWithoutRoom, Config: sim.Config{Servers: 1},
+	},
+	{
+		Name: "DrainReleasesEarly", What: "a VM that leaves a drained host is placed elsewhere before the host has acknowledged",
+		Caught: []string{twoCopies, placed}, Story: drainAndRestore,
+	},
+	{
+		Name: "DrainForgets", What: "a drain does not continue when something has become free",
+		Caught: []string{emptied}, Story: drainAndRestore,
+	},
+	{
+		Name: "DrainUnbounded", What: "a drain moves all VMs at once",
+		Caught: []string{drains}, Story: drainAndRestore,
+	},
+	{
+		Name: "DrainMovesLocal", What: "a drain moves VMs that wait for their host",
+		Caught: []string{drainsMay, volumes}, Story: drainAndRestore,
+	},
+	{
+		Name: "HeldForEver", What: "what a drain has stopped does not start when its host is restored",
+		Caught: []string{emptied}, Story: drainAndRestore,
+	},
+	// Networks.
+	{
+		Name: "AddressTwice", What: "an address is assigned although it is in use",
+		Caught: []string{addressed},
+	},
+	{
+		Name: "AddressLeaked", What: "the addresses of a VM that is gone are not given back",
+		Caught: []string{inUse},
+	},
+	{
+		Name: "AddressFreedEarly", What: "the addresses of a VM are given back when it is to be deleted, while it lives",
+		Caught: []string{hasAddress},
+	},
+	{
+		Name: "PortsIgnored", What: "placement does not look whose a port is",
+		Caught: []string{ports}, Harder: sim.Crowded,
+	},
+	{
+		Name: "PortSpaceIgnored", What: "placement does not look whose a port is on the other node of a machine",
+		Caught: []string{ports}, Harder: sim.Crowded,
+	},
+	{
+		Name: "MoveWithinOneMachine", What: "a VM is moved live to a node whose ports it needs where it is",
+		Caught: []string{ports}, Harder: func(c *sim.Config) { sim.Migrations(c); c.Mix.SharedPorts = true },
+	},
+	{
+		Name: "DeviceTwice", What: "placement does not look whose a device is",
+		Caught: []string{device},
+	},
+	{
+		Name: "DeviceFreedEarly", What: "an update gives away the devices that the spec before may still run with",
+		Caught: []string{device}, Story: releaseDevice,
+	},
+	{
+		Name: "CordonIgnored", What: "placement does not look whether a node is cordoned",
+		Caught: []string{mayBe}, Story: cordonedHosts,
+	},
+	{
+		Name: "LabelsIgnored", What: "placement does not look at labels",
+		Caught: []string{mayBe}, Story: requiredLabels,
+	},
+	{
+		Name: "CreditTwice", What: "what a stopped VM held is given back twice",
+		Caught: []string{ledger},
+	},
+	{
+		Name: "NotFreed", What: "VMs that wait are not looked at when something is freed",
+		Caught: []string{atRest, quorum}, Harder: sim.Crowded,
+	},
+	{
+		Name: "MapOrder", What: "peers hear of a death in the order of a map",
+		Caught: []string{repeatable}, Harder: sim.Crashes, Twice: true, Few: true,
+	},
+	// Leases, fences and what they release.
+	{
+		Name: "FencesWhomItHeard", What: "a leader fences only hosts that it has heard of itself",
+		Caught: []string{quorum}, Harder: sim.QuorumOnly,
+	},
+	{
+		Name: "NoTimer", What: "the kernel's timer does not ring, so a stopped shim outlives its deadline",
+		Caught: []string{twoCopies, placed}, Story: frozenHost, Few: true,
+	},
+	{
+		Name: "WallTimer", What: "the kernel's timer goes by the wall clock",
+		Caught: []string{twoCopies, placed}, Story: wallClockBack,
+	},
+	{
+		Name: "LateGrant", What: "a Grant counts for the newest Sync, whatever Sync it answers",
+		Caught: []string{twoCopies, placed}, Story: lateGrant, Config: quickRenewal,
+	},
+	{
+		Name: "LeaseFromAnswer", What: "a lease begins when the Grant arrives, not when the Sync was sent",
+		Caught: []string{"a lease begins with its Sync"},
+	},
+	{
+		Name: "LocalLease", What: "a host chooses the length of its lease",
+		Caught: []string{tooLong},
+	},
+	{
+		Name: "ReviveLease", What: "a lease page that has passed is extended",
+		Caught: []string{revived}, Story: restartAfterLapse,
+	},
+	{
+		Name: "GrantAcrossReboot", What: "a Grant to the boot before is taken, and nonces begin again",
+		Caught: []string{twoCopies, placed}, Story: grantAcrossReboot, Config: oneServer,
+	},
+	{
+		Name: "RebootAtOnce", What: "another boot of a host gets an epoch at once, while the one before may be alive",
+		Caught: []string{placed, twoCopies}, Story: clonedHost, Config: spareHost,
+	},
+	{
+		Name: "GrantWhileFencing", What: "an epoch is granted between the proposal of its fence and the fence",
+		Caught: []string{twoCopies, placed}, Story: grantWhileFencing, Config: shortLeases,
+	},
+	{
+		Name: "GrantByBelief", What: "who believes to lead grants without asking a quorum",
+		Caught: []string{twoCopies, placed}, Story: deposedLeaderGrants, Config: oneMoreHost,
+	},
+	{
+		Name: "RestoreStartsAtOnce", What: "a restored cluster does not wait for what the backup does not know",
+		Caught: []string{twoCopies, placed}, Harder: sim.Disasters,
+	},
+	{
+		Name: "StraysForgotten", What: "an operator's confirmation after a restore covers hosts that respond, whatever runs there",
+		Caught: []string{twoCopies, placed}, Harder: sim.Disasters,
+	},
+	{
+		Name: "OwnLeaseForgotten", What: "the wait after a restore covers only those leases of VMs that are placed in the backup",
+		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
+	},
+	{
+		Name: "SettingsShortenRestore", What: "the wait after a restore follows the present settings",
+		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
+	},
+	{
+		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
+		Caught: []string{twoCopies, placed}, Harder: sim.Disasters,
+	},
+	{
+		Name: "FenceBeforeWindow", What: "a fence counts however long its proposer has waited",
+		Caught: []string{twoCopies, placed}, Story: hastyFence,
+	},
+	{
+		Name: "ShorterAtOnce", What: "a shorter lease takes effect before its host has received it",
+		Caught: []string{twoCopies, placed, tooLong}, Story: shortenLease,
+	},
+	{
+		Name: "FenceOfOldTerm", What: "a fence counts in whatever term it was appended",
+		Caught: []string{twoCopies, placed}, Story: oldFence,
+	},
+	{
+		Name: "NewLeaderFencesAtOnce", What: "a new leader fences hosts that it has not heard of yet",
+		Caught: []string{twoCopies, placed},
+	},
+	{
+		Name: "DriftForgotten", What: "the window is too short for clocks that differ",
+		Caught: []string{twoCopies, placed}, Story: clocksDiffer, Config: oneServerSlowDeaths,
+	},
+	{
+		Name: "RaisedKillTimeIgnored", What: "the window leaves the default time for a kill, whatever the setting is",
+		Caught: []string{twoCopies, placed}, Story: slowerKills, Config: oneServerSlowDeaths,
+	},
+	{
+		Name: "KillTimeForgotten", What: "the window leaves no time for what was killed to die",
+		Caught: []string{twoCopies, placed}, Story: slowKills, Config: oneServerSlowDeaths,
+	},
+	{
+		Name: "FenceReleasesLong", What: "the short window's fence releases what lives under the long lease",
+		Caught: []string{twoCopies, placed}, Story: isolateLongLease,
+	},
+	{
+		Name: "ConsentSkipsWindow", What: "a VM that waits is gone when its owner deletes it, the long window notwithstanding",
+		Caught: []string{twoCopies, placed}, Story: deleteUnreachableVM,
+	},
+	{
+		Name: "FreedUnreported", What: "a deletion frees the name of a VM whose host has not reported it yet",
+		Caught: []string{placed, atRest}, Harder: sim.RapidChanges,
+	},
+	{
+		Name: "ExitReleases", What: "the report that a VM has ended releases its placement",
+		Caught: []string{placed, twoCopies}, Harder: sim.GuestExits,
+	},
+	{
+		Name: "CloneGranted", What: "a copy of a host is granted the epoch of the original",
+		Caught: []string{twoCopies, placed}, Story: clonedInPlace, Config: spareHost,
+	},
+	{
+		Name: "LostAtOnce", What: "a host is given up as lost while what runs there has a lease",
+		Caught: []string{placed, twoCopies, volumes}, Story: lostAtOnce, Config: oneMoreHost,
+	},
+	{
+		Name: "LostUnderLongLease", What: "a host is given up as lost while what runs there has a long lease",
+		Caught: []string{placed, twoCopies, volumes}, Story: lostWhenFenced, Config: oneMoreHost,
+	},
+	{
+		Name: "LostStartsAnew", What: "a VM that waited for a lost host starts without its volumes, its owner not asked",
+		Caught: []string{volumes}, Story: lostPermanently, Config: soonLost,
+	},
+	{
+		Name: "CloneRecognised", What: "a copy of a host on another machine is taken for the original",
+		Caught: []string{twoCopies, placed}, Story: clonedWhileCutOff, Config: sim.Config{Servers: 3, Hosts: 1, Spares: 4},
+	},
+	{
+		Name: "LostIsGranted", What: "a host that was removed as lost, and responds again, gets leases",
+		Caught: []string{atRest}, Story: lostReturns, Config: oneMoreHost,
+	},
+	{
+		Name: "OffThoughHeard", What: "the VMs of a host start elsewhere because an operator confirms that it is off, while it responds",
+		Caught: []string{placed, twoCopies}, Story: offByMistake, Config: oneMoreHost,
+	},
+	{
+		Name: "FullHostTaken", What: "a host whose disk is nearly full gets new VMs",
+		Caught: []string{mayBe}, Story: emptiestIsFull, Config: sim.Config{Servers: 3},
+	},
+	{
+		Name: "RemovedThoughItRuns", What: "a VM that did not start at first is taken from its host after it has started",
+		Caught: []string{undisturbed}, Story: startsBeforeItLeaves, Config: sim.Config{Servers: 3},
+	},
+	// Hosts.
+	{
+		Name: "OldDelta", What: "old changes of the assignments are taken after newer ones",
+		Caught: []string{placed, atRest, undisturbed, once}, Harder: sim.SlowNetwork,
+	},
+	{
+		Name: "ToldOnce", What: "a host reports what it sees once, whether it was heard or not",
+		Caught: []string{atRest}, Harder: sim.VeryLossyNetwork,
+	},
+	{
+		Name: "EndsUntold", What: "a host acts before it has been told all that is placed on it",
+		Caught: []string{undisturbed}, Harder: sim.Crashes,
+	},
+	{
+		Name: "BlindInventory", What: "a daemon that starts does not find the VMs that run",
+		Caught: []string{adopted}, Story: restartDaemon,
+	},
+	{
+		Name: "StaleView", What: "what the host sees of a VM arrives late, and out of order",
+		Caught: []string{keeps, atRest, undisturbed, once},
+	},
+	{
+		Name: "StoppedRestarts", What: "a VM that its user has stopped is started again",
+		Caught: []string{stopped}, Story: stopDeaf, Config: deafVMs,
+	},
+	{
+		Name: "PolicyIgnored", What: "a VM that has ended is started again, whatever its restart policy",
+		Caught: []string{policy}, Harder: sim.GuestExits,
+	},
+	{
+		Name: "AttemptReused", What: "a restarted daemon counts attempts from the beginning",
+		Caught: []string{keeps, once}, Harder: sim.Crashes,
+	},
+	{
+		Name: "NeverKills", What: "a VM that ignores its power button is never killed",
+		Caught: []string{stopped}, Story: stopDeaf, Config: deafVMs,
+	},
+	{
+		Name: "PauseForgotten", What: "a paused VM that was restarted is not paused again",
+		Caught: []string{atRest}, Story: pausedCrashes, Config: quickConvergence,
+	},
+	{
+		Name: "HungForEver", What: "a VM that never becomes ready is left hanging",
+		Caught: []string{atRest, quorum}, Harder: sim.BootHangs,
+	},
+	{
+		Name: "KillLies", What: "a kill is reported as done while the VM lives",
+		Caught: []string{atRest, twoCopies, keeps}, Harder: sim.IgnoredShutdowns,
+	},
+	{
+		Name: "UnknownIsDeleted", What: "a VM that the backup of a restored cluster does not know is deleted",
+		Caught: []string{keepsBytes}, Harder: sim.Disasters,
+	},
+	{
+		Name: "BackupIsBelieved", What: "a restored cluster starts VMs where the backup has them, and asks no host for newer disks",
+		Caught: []string{newestBytes, keepsBytes, atRest}, Story: moveAfterBackup,
+		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
+	},
+	{
+		Name: "HandedOverDiskCounts", What: "a restored cluster uses the disk on the source of a move, if all hosts in the backup have reported",
+		Caught: []string{newestBytes}, Story: diskOnUnknownHost,
+		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
+	},
+	{
+		Name: "HandedOverVolumeCounts", What: "a restored cluster uses the volume on the source of a move, if all hosts in the backup have reported",
+		Caught: []string{hasWrites}, Story: volumeOnUnknownHost,
+		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
+	},
+	{
+		Name: "DeleteKeepsDisks", What: "a host keeps the disks of a deleted VM as left-behind files",
+		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Migrations,
+	},
+	{
+		Name: "LeftDisksAreDeleted", What: "a host deletes the disks that a VM leaves behind in an offline move",
+		Caught: []string{keepsBytes}, Story: leavesDiskBehind,
+	},
+	{
+		Name: "FailedStartDeletesDisk", What: "a returning host deletes a replaced disk, although the VM has failed to start with the new one",
+		Caught: []string{keepsBytes}, Story: failoverWithoutStart, Config: sim.Config{Servers: 1, Hosts: 1},
+	},
+	{
+		Name: "UpdateReplacesDisks", What: "an update gives new disks to a VM with on_host_loss replace",
+		Caught: []string{newestBytes}, Story: rollsBack,
+	},
+	{
+		Name: "WithdrawalIsNotSent", What: "a host keeps the assignment of a VM whose newer disks a restored cluster has found elsewhere",
+		Caught: []string{atRest}, Story: targetReportsLate,
+		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
+	},
+	{
+		Name: "OnlyImagesKeepData", What: "what a NixOS system or a process has written does not keep it on its host",
+		Caught: []string{newestBytes, volumes}, Harder: sim.Migrations,
+	},
+	{
+		Name: "RollbackHidesDisk", What: "a rollback takes the disks that were added since",
+		Caught: []string{keepsBytes}, Story: rollsBack,
+	},
+	{
+		Name: "DiskOfThatName", What: "a host takes any file of a disk's name for the disk",
+		Caught: []string{newestBytes}, Story: diskReturnsLate,
+	},
+	{
+		Name: "DiskMadeAgain", What: "a disk that is missing is created again, empty",
+		Caught: []string{newestBytes}, Story: diskReturns,
+	},
+	{
+		Name: "DefaultSticks", What: "a default of on_host_loss replace stays when a VM gets a disk",
+		Caught: []string{newestBytes}, Story: addDiskThenLoseHost,
+	},
+	{
+		Name: "RemoveDeletesAll", What: "a host deletes every file of a VM that it is to remove",
+		Caught: []string{keepsBytes}, Harder: sim.Migrations,
+	},
+	{
+		Name: "DeletedBeforeItRan", What: "a host deletes a VM's disks before the VM has others",
+		Caught: []string{keepsBytes, newestBytes}, Story: stoppedVMOfFencedHost,
+	},
+	{
+		Name: "RemoveLies", What: "a VM's files are reported as removed while they are there",
+		Caught: []string{keeps, atRest}, Harder: sim.QuickConvergence,
+	},
+	{
+		Name: "RemoveUnanswered", What: "a removal that was done is waited for when its answer is lost",
+		Caught: []string{atRest, quorum},
+	},
+	{
+		Name: "AwaitedForever", What: "a word that a hypervisor does not answer is waited for without end",
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.QuickConvergence(c); c.Mix.APIHangs = 0.5 },
+	},
+	{
+		Name: "DeadIsAlive", What: "a dead VM is reported as alive",
+		Caught: []string{keeps, atRest}, Harder: sim.QuickConvergence,
+	},
+	// Faults of hosts.
+	{
+		Name: "LostVolumeCreated", What: "an order doesn't state that its volume has existed",
+		Caught: []string{notEmpty}, Story: volumeVanishes,
+	},
+	{
+		Name: "UploadNotAwaited", What: "an order doesn't state that its volume is uploaded",
+		Caught: []string{notEmpty},
+	},
+	{
+		Name: "VolumeLossUnreported", What: "a vanished volume is not shown as lost",
+		Caught: []string{atRest, quorum},
+	},
+	{
+		Name: "StaysAtTakenPort", What: "a VM that can't start is not tried on another host",
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.Contended(c); c.Hosts, c.Mix.PortTaken = 6, 0.2 },
+	},
+	{
+		Name: "KillNotRepeated", What: "a Kill that has failed is not repeated",
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.IgnoredShutdowns(c); c.Mix.EndFails = 0.5 },
+	},
+	{
+		Name: "RemoveNotRepeated", What: "a Remove that has left the files is not repeated",
+		Caught: []string{atRest, quorum}, Harder: func(c *sim.Config) { sim.QuickConvergence(c); c.Mix.EndFails = 0.5 },
+	},
+	{
+		Name: "StartNotCancelled", What: "a stop waits for the build of a fallback spec",
+		Caught: []string{stopped}, Story: stopDuringFallbackBuild,
+	},
+	// Drills, placement and updates.
+	{
+		Name: "FenceIsLate", What: "a host is fenced after twice its window",
+		Caught: []string{"a failover takes one lease"}, Harder: drilled("failover"),
+	},
+	{
+		Name: "ChangesNotPushed", What: "a host gets new orders only with its next renewal",
+		Caught: []string{"an order reaches its host at once"}, Harder: drilled("orders"),
+	},
+	{
+		Name: "OldEpochIsKept", What: "a guest with a long lease stays in the previous epoch of its host",
+		Caught: []string{"a short disturbance ends no VM"}, Harder: drilled("outage"),
+	},
+	{
+		Name: "ProbesNeverFail", What: "each failed probe counts as a stall of the host",
+		Caught: []string{"a failure of a guest is handled in time"}, Harder: drilled("health"),
+	},
+	{
+		Name: "HistoryIsKept", What: "the earlier specs of a deleted VM stay in the state",
+		Caught: []string{"deleted resources leave nothing behind", needs, rollback}, Harder: drilled("teardown"),
+	},
+	{
+		Name: "FinishedIsRepeated", What: "a VM that has ended runs again when its host is lost",
+		Caught: []string{policy}, Story: loseHostOfFinishedVM,
+	},
+	{
+		Name: "LoadIsIgnored", What: "a VM goes to the host with the fewest VMs",
+		Caught: []string{"a VM goes to the emptiest host"},
+	},
+	{
+		Name: "KVMIsAssumed", What: "a VM that needs KVM is placed on a host without it",
+		Caught: []string{mayBe}, Harder: func(c *sim.Config) { c.Mix.MixedFeatures = true },
+	},
+	{
+		Name: "BuildsAtOnce", What: "a failed build is repeated without a delay",
+		Caught: []string{"a VM that fails is started later each time"}, Harder: func(c *sim.Config) { sim.Updates(c); c.Mix.BuildFails = 0.1 },
+	},
+	{
+		Name: "EqualSpecIsNew", What: "an update without a change gets a new number",
+		Caught: []string{"a VM has the spec that was written"}, Harder: sim.Exploring,
+	},
+	{
+		Name: "OldLeaseIsKept", What: "a host still depends on a lease length that the settings have replaced",
+		Caught: []string{atRest, quorum, "a short disturbance ends no VM"}, Harder: drilled("settings"),
+	},
+	{
+		Name: "UsedPageIsDeleted", What: "a lease page is deleted before its VMs have the new one",
+		Caught: []string{undisturbed}, Harder: drilled("settings"),
+	},
+	{
+		Name: "FailuresAddUp", What: "a passed probe does not reset the count of failed ones",
+		Caught: []string{undisturbed}, Harder: drilled("health"),
+	},
+	{
+		Name: "UploadKeepsHour", What: "a repeated upload does not restart the hour of an unused file",
+		Caught: []string{"a request has its effect"}, Harder: sim.Exploring,
+	},
+	{
+		Name: "LastUserIsIgnored", What: "a network is deleted while one VM uses it",
+		Caught: []string{hasAddress, inUse}, Harder: func(c *sim.Config) { c.Mix.Files, c.Mix.Drill = 1, "teardown" },
+	},
+	{
+		Name: "RestartEndsEpoch", What: "a restarted daemon treats its unexpired leases as expired",
+		Caught: []string{"a short disturbance ends no VM"}, Harder: drilled("restart"),
+	},
+	{
+		Name: "DryRunStopsLocal", What: "the dry run of a drain always shows that VMs with local data are stopped",
+		Caught: []string{"a drain does what its dry run shows"}, Harder: drilled("drain"),
+	},
+	{
+		Name: "DiskShrinks", What: "an update makes a disk smaller",
+		Caught: []string{keepsBytes}, Story: shrinkDisk,
+	},
+	{
+		Name: "NewVMsWait", What: "after a restore, new VMs also wait for the old leases",
+		Caught: []string{atRest}, Harder: sim.Disasters,
+	},
+	{
+		Name: "OldAddressIsKept", What: "an update to another fixed IP address keeps the old one",
+		Caught: []string{"an interface has the addresses of its spec"}, Harder: sim.Exploring,
+	},
+	{
+		Name: "RestartKeepsBackoff", What: "a restart by a user does not end the delay after a failure",
+		Caught: []string{"an order reaches its host at once"}, Harder: drilled("crash"),
+	},
+	// Shims.
+	{
+		Name: "CheckBeforeArm", What: "the shim looks at the page, forks, and then arms its timer",
+		Caught: []string{timer, twoCopies},
+	},
+	{
+		Name: "TimerNotMoved", What: "the shim does not move its timer when the page grows",
+		Caught: []string{undisturbed},
+	},
+	{
+		Name: "OutlivesItsShim", What: "a VM outlives its shim",
+		Caught: []string{twoCopies, placed, atRest},
+	},
+}

@@ -1,0 +1,248 @@
+package mutants
+
+import "github.com/blixard/blixard/sim"
+
+// vmBugs are the bugs of migrations, volumes, builds, snapshots and images.
+var vmBugs = []Mutant{
+	// Live migrations.
+	{
+		Name: "TargetRunsEarly", What: "a target is told that it may run before the switch",
+		Caught: []string{twoCopies, noRight, placed, memory}, Story: liveMigration,
+	},
+	{
+		Name: "SwitchUnchecked", What: "a switch is applied whatever has become of its migration",
+		Caught: []string{twoCopies, placed, memory}, Story: lastPieceLost,
+	},
+	{
+		Name: "HandedOverStarts", What: "a source starts a VM again that it has handed over, while the switch may be on its way",
+		Caught: []string{twoCopies, placed}, Story: sourceDiesHandedOver,
+	},
+	{
+		Name: "HandedOverGoesOn", What: "a source resumes a guest that it has handed over, when the move has ended",
+		Caught: []string{handed, twoCopies}, Story: targetDiesLoaded,
+	},
+	{
+		Name: "CancelledTooLate", What: "a move is called off after its hand-over, and its VM is restarted needlessly",
+		Caught: []string{stays}, Story: cancelAfterHandover,
+	},
+	{
+		Name: "TargetFreedEarly", What: "what a target holds is free before it has removed the VM",
+		Caught: []string{held, atRest}, Story: cancelMigration,
+	},
+	{
+		Name: "MirrorUnsettled", What: "a guest is handed over when its disks' mirrors are in step, and not once they have come to their end",
+		Caught: []string{wrote, newestBytes}, Story: liveMigration,
+	},
+	{
+		Name: "VolumeBeforeSwitch", What: "a volume is its target's when its VM is handed over, before the switch",
+		Caught: []string{withVolume}, Story: volumeMigration,
+	},
+	{
+		Name: "CopyUnmarked", What: "what comes of a volume bears no mark, and stays when its move has ended",
+		Caught: []string{atRest, noVolume}, Story: volumeStays, Config: sim.Config{Patience: storyPatience},
+	},
+	{
+		Name: "LeftBehindEarly", What: "what a source had of a volume goes with the switch, before the target has said that it has all of it",
+		Caught: []string{byName}, Story: volumeTargetLags,
+	},
+	{
+		Name: "MirrorUnsynced", What: "a target says that it has a guest before what has come of its volume is on the disk",
+		Caught: []string{hasWrites}, Story: volumeLosesPower,
+	},
+	{
+		Name: "RootLeftEarly", What: "a source releases what Nix built once a guest was handed over, and not when it is removed",
+		Caught: []string{roots}, Story: nixMigration,
+	},
+	{
+		Name: "WaitsWithoutClosure", What: "a target is told to wait for a guest before it has what Nix built for it",
+		Caught: []string{roots}, Story: nixMigration,
+	},
+	// Shares.
+	{
+		Name: "SharesIgnored", What: "placement does not look at who can serve a folder",
+		Caught: []string{hasShares}, Harder: sim.Shares,
+	},
+	{
+		Name: "FolderIgnored", What: "placement does not look at which folders a host allows",
+		Caught: []string{hasShares}, Harder: sim.Shares,
+	},
+	{
+		Name: "ShareLossUnseen", What: "a guest lives on whose folders nothing serves any more",
+		Caught: []string{served}, Story: losesShares,
+	},
+	// Warm starts.
+	{
+		Name: "BootOfAnotherSpec", What: "a guest continues from a boot that was saved with another spec",
+		Caught: []string{ownBoot}, Harder: sim.WarmStarts,
+	},
+	{
+		Name: "InterruptedIsFault", What: "a VM whose warm start its daemon's end has interrupted counts as failed",
+		Caught: []string{resumed}, Story: crashInWarmStart,
+	},
+	{
+		Name: "RebootIsFailure", What: "a guest's reboot counts as a failure of its VM",
+		Caught: []string{atRest}, Story: rebootsOnce, Config: sim.Config{Patience: storyPatience},
+	},
+	{
+		Name: "WarmUntold", What: "a guest keeps its old identity when the daemon ends during a warm start",
+		Caught: []string{atRest}, Story: crashAfterWarmStart, Config: sim.Config{Patience: storyPatience},
+	},
+	{
+		Name: "BootsUnbounded", What: "a host keeps every boot that it has saved",
+		Caught: []string{fewBoots}, Harder: sim.WarmStarts,
+	},
+	// Volumes.
+	{
+		Name: "VolumeDeletedWithVM", What: "a VM's volumes are deleted with it, without a request",
+		Caught: []string{byName, holds},
+	},
+	{
+		Name: "VolumeFreedEarly", What: "a volume that was taken out of a spec is free while the VM runs with the spec before",
+		Caught: []string{holds, oneWriter},
+	},
+	{
+		Name: "VolumeFreedByDelete", What: "a VM that is being deleted has its volumes no more, while it lives",
+		Caught: []string{holds, oneWriter},
+	},
+	{
+		Name: "VolumeSharedForWriting", What: "a volume that a VM writes is given to another one, too",
+		Caught: []string{oneWriter}, Harder: func(c *sim.Config) { sim.Contended(c); c.Mix.Volumes = true },
+	},
+	{
+		Name: "PlacedAwayFromVolume", What: "a VM is placed where its volume is not",
+		Caught: []string{withVolume}, Story: volumeOnCordonedHost,
+	},
+	{
+		Name: "VolumeUnaccounted", What: "a volume takes no room of its host",
+		Caught: []string{ledger, capacity},
+	},
+	// Specs, and what Nix builds of them.
+	{
+		Name: "RootDropped", What: "what a VM runs with may be collected as soon as something newer is built",
+		Caught: []string{roots}, Harder: sim.Updates,
+	},
+	{
+		Name: "StaleBuild", What: "what was built for a spec is taken for a newer one",
+		Caught: []string{builds}, Harder: sim.Updates,
+	},
+	{
+		Name: "RunnerKept", What: "an update keeps what was built of the spec before",
+		Caught: []string{builds}, Harder: sim.Updates,
+	},
+	{
+		Name: "OldBuildCounts", What: "what a host has built of an older spec is recorded as built of the newest",
+		Caught: []string{builds}, Harder: sim.Updates,
+	},
+	{
+		Name: "UnaskedRestart", What: "an update restarts a VM that should run until its next start",
+		Caught: []string{undisturbed}, Harder: sim.Updates,
+	},
+	{
+		Name: "StoppedUnbuilt", What: "a VM is stopped for a newer spec that is not built yet",
+		Caught: []string{undisturbed}, Harder: sim.Updates,
+	},
+	{
+		Name: "RollbackTooFar", What: "a rollback gives back the oldest spec that is kept",
+		Caught: []string{rollback},
+	},
+	{
+		Name: "NeedUncounted", What: "only the first VM that needs a file is counted",
+		Caught: []string{needs},
+	},
+	{
+		Name: "CollectedEarly", What: "a file that nothing needs is collected before its hour has passed",
+		Caught: []string{needs, histories},
+	},
+	{
+		Name: "CollectedInUse", What: "a file is collected though a VM needs it",
+		Caught: []string{needs}, Story: twoHours, Config: oneFile,
+	},
+	// Snapshots.
+	{
+		Name: "SnapshotWhileRunning", What: "a snapshot is taken of a guest that runs on",
+		Caught: []string{oneMoment}, Harder: sim.Snapshots,
+	},
+	{
+		Name: "RestoreKeepsDisks", What: "a guest continues from a snapshot's memory with the disks that it has",
+		Caught: []string{oneMoment}, Harder: sim.Snapshots,
+	},
+	{
+		Name: "RestoredAgain", What: "what was restored, and has crashed since, is restored once more",
+		Caught: []string{restoreOnce}, Story: crashAfterRevert,
+	},
+	{
+		Name: "EpochWithoutList", What: "with a new epoch comes a list of snapshots to keep that has none",
+		Caught: []string{isThere}, Harder: sim.Snapshots,
+	},
+	{
+		Name: "SnapshotStays", What: "a host reports that a snapshot is removed, and keeps its bytes",
+		Caught: []string{isGone, atRest}, Harder: sim.Snapshots,
+	},
+	{
+		Name: "SnapshotNotSetAside", What: "a snapshot that the backup of a restored cluster does not know is deleted",
+		Caught: []string{setAside}, Harder: func(c *sim.Config) { sim.Snapshots(c); sim.Disasters(c) },
+	},
+	{
+		Name: "SessionStays", What: "the session of a client that is gone does not end",
+		Caught: []string{atRest}, Harder: func(c *sim.Config) { c.Mix.Sessions = true },
+	},
+	// Backups.
+	{
+		Name: "UploadCutShort", What: "an archive that breaks off is taken as whole",
+		Caught: []string{backedUp}, Harder: sim.Backups,
+	},
+	{
+		Name: "UploadStays", What: "what has come of an archive that broke off is not collected",
+		Caught: []string{isGone, atRest}, Harder: sim.Backups,
+	},
+	{
+		Name: "RetryRefused", What: "the retry of a successful upload of an archive is refused",
+		Caught: []string{firstAnswer}, Harder: sim.Backups,
+	},
+	{
+		Name: "GivenUpByName", What: "with an archive that does not come another snapshot is given up that has its name by then",
+		Caught: []string{lost}, Story: uploadNameReused,
+	},
+	// Balloons.
+	{
+		Name: "BalloonCredited", What: "what a guest's balloon has taken is given to other VMs",
+		Caught: []string{accounted, asked}, Harder: sim.Ballooning,
+	},
+	{
+		Name: "BalloonKept", What: "a guest is never given back what its balloon has taken",
+		Caught: []string{atRest}, Story: resizeMemory, Config: quickConvergence,
+	},
+	// Container images.
+	{
+		Name: "TagOnBothImages", What: "a pull leaves the tag on the older image, too",
+		Caught: []string{oneImage}, Harder: sim.Containers,
+	},
+	{
+		Name: "FailedPullDropsTag", What: "a pull takes the tag from the older image before it checks its own file",
+		Caught: []string{keepsTag, "a refusal or a dry run changes nothing"}, Harder: sim.Containers,
+	},
+	{
+		Name: "UpdateChangesKernel", What: "an update gives a VM the newest kernel",
+		Caught: []string{keepsImage}, Harder: sim.Containers,
+	},
+	{
+		Name: "UsedImageDeleted", What: "an image is deleted while a VM uses it",
+		Caught: []string{needs}, Harder: sim.Containers,
+	},
+	{
+		Name: "LayerCountedInFull", What: "a writable layer reserves its whole size",
+		Caught: []string{layerCounts, atRest}, Harder: sim.Containers,
+	},
+	{
+		Name: "LayerRecounted", What: "a placed VM reserves more space after the overcommit of layers was lowered",
+		Caught: []string{capacity}, Harder: sim.Containers,
+	},
+	{
+		Name: "LayerDoesNotWait", What: "a VM with a writable layer is replaced when its host is lost",
+		Caught: []string{volumes, newestBytes}, Harder: sim.Containers,
+	},
+	{
+		Name: "UpdateDropsImageVolumes", What: "an update detaches the volumes of the image",
+		Caught: []string{pathVolume}, Harder: sim.Containers,
+	},
+}

@@ -1,0 +1,38 @@
+// Package world simulates the environment of a cluster: machines, disks, networks, clocks and guests,
+// with their failure rates. The package imports no client, fault or checker.
+//
+// # The model
+//
+// A [World] is a queue, ordered by time and sequence number. The world pops the next item, adds it to
+// the trace hash and handles it, which may push further items. There are no goroutines and no real
+// clock. Times are nanoseconds of real time: the world's time, as opposed to the [Clock] of a machine.
+//
+//	queue ──► World ──► Machine ──► Daemon ──► core.Node       the same code
+//	  ▲          │         ├──────► Dir ──► Shim ──► shim.Machine   as production
+//	  └──────────┤         │         └────► Guest
+//	             │         └──────► Disk, Clock, lease pages, volumes, snapshots
+//	             └──► events ──► checkers, reports
+//
+// A [Daemon] executes the outputs of its node as vmm/runner would. The files call that part the adapter.
+//
+// # Who may do what
+//
+//   - Clients send a [Request], and schedule their own steps.
+//   - Faults call methods such as [Machine.PowerOff], and set exported fields.
+//   - Checkers subscribe to an [Event] with [Observe], and read exported fields. These fields show the
+//     truth of the machines, not what the daemons report.
+//
+// # Failures
+//
+// A [Failpoint] makes a single operation fail, with a probability from [Rates] or at a scripted time.
+// Each file describes how its part can and can't fail: see process.go, hypervisor.go, migrate.go and
+// volumes.go. The unchecked assumptions are in docs/simulation.md.
+//
+// # Determinism
+//
+// Each choice comes from a named stream of the seed ([World.Stream]). The names of streams and the texts
+// of [World.TraceText] enter the trace hash, so a change to one changes the run of each seed.
+//
+// etcd's Raft draws its election timeouts from the global crypto/rand.Reader. A World replaces that
+// reader, so a process can have only one at a time.
+package world

@@ -138,7 +138,7 @@ var consensusBugs = []Mutant{
 		Caught: []string{states}, Harder: sim.Upgrades,
 	},
 	{
-		Name: "BehindGoesOn", What: "a binary that is older than its cluster applies what it does not know",
+		Name: "OldBinaryContinues", What: "a binary that is older than its cluster applies what it does not know",
 		Caught: []string{beyond}, Harder: sim.Upgrades,
 	},
 	{
@@ -147,7 +147,7 @@ var consensusBugs = []Mutant{
 	},
 	// The state.
 	{
-		Name: "Misheard", What: "one server gets other log entries than the rest",
+		Name: "EntriesCorrupted", What: "one server gets other log entries than the rest",
 		Caught: []string{logs, states}, Few: true,
 	},
 	{

@@ -13,7 +13,7 @@ var hostBugs = []Mutant{
 		Caught: []string{unwell}, Story: unhealthyGuest,
 	},
 	{
-		Name: "StalledIsSick", What: "a probe during which the host was paused counts against the VM",
+		Name: "StalledIsUnhealthy", What: "a probe during which the host was paused counts against the VM",
 		Caught: []string{unwell}, Story: stalledHost,
 	},
 	// Drains.
@@ -38,7 +38,7 @@ var hostBugs = []Mutant{
 		Caught: []string{drainsMay, volumes}, Story: drainAndRestore,
 	},
 	{
-		Name: "HeldForEver", What: "what a drain has stopped does not start when its host is restored",
+		Name: "HeldPermanently", What: "what a drain has stopped does not start when its host is restored",
 		Caught: []string{emptied}, Story: drainAndRestore,
 	},
 	// Networks.
@@ -96,7 +96,7 @@ var hostBugs = []Mutant{
 	},
 	// Leases, fences and what they release.
 	{
-		Name: "FencesWhomItHeard", What: "a leader fences only hosts that it has heard of itself",
+		Name: "FencesRespondingHost", What: "a leader fences only hosts that it has heard of itself",
 		Caught: []string{quorum}, Harder: sim.QuorumOnly,
 	},
 	{
@@ -216,7 +216,7 @@ var hostBugs = []Mutant{
 		Caught: []string{placed, twoCopies, volumes}, Story: lostWhenFenced, Config: oneMoreHost,
 	},
 	{
-		Name: "LostStartsAnew", What: "a VM that waited for a lost host starts without its volumes, its owner not asked",
+		Name: "LostStartsAgain", What: "a VM that waited for a lost host starts without its volumes, its owner not asked",
 		Caught: []string{volumes}, Story: lostPermanently, Config: soonLost,
 	},
 	{
@@ -228,7 +228,7 @@ var hostBugs = []Mutant{
 		Caught: []string{atRest}, Story: lostReturns, Config: oneMoreHost,
 	},
 	{
-		Name: "OffThoughHeard", What: "the VMs of a host start elsewhere because an operator confirms that it is off, while it responds",
+		Name: "OffThoughResponding", What: "the VMs of a host start elsewhere because an operator confirms that it is off, while it responds",
 		Caught: []string{placed, twoCopies}, Story: offByMistake, Config: oneMoreHost,
 	},
 	{
@@ -245,11 +245,11 @@ var hostBugs = []Mutant{
 		Caught: []string{placed, atRest, undisturbed, once}, Harder: sim.SlowNetwork,
 	},
 	{
-		Name: "ToldOnce", What: "a host reports what it sees once, whether it was heard or not",
+		Name: "AssignmentsSentOnce", What: "a host reports what it sees once, whether it was heard or not",
 		Caught: []string{atRest}, Harder: sim.VeryLossyNetwork,
 	},
 	{
-		Name: "EndsUntold", What: "a host acts before it has been told all that is placed on it",
+		Name: "ActsBeforeAssignments", What: "a host acts before it has been told all that is placed on it",
 		Caught: []string{undisturbed}, Harder: sim.Crashes,
 	},
 	{
@@ -281,7 +281,7 @@ var hostBugs = []Mutant{
 		Caught: []string{atRest}, Story: pausedCrashes, Config: quickConvergence,
 	},
 	{
-		Name: "HungForEver", What: "a VM that never becomes ready is left hanging",
+		Name: "HungPermanently", What: "a VM that never becomes ready is left hanging",
 		Caught: []string{atRest, quorum}, Harder: sim.BootHangs,
 	},
 	{

@@ -18,7 +18,7 @@ var vmBugs = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: sourceDiesHandedOver,
 	},
 	{
-		Name: "HandedOverGoesOn", What: "a source resumes a guest that it has handed over, when the move has ended",
+		Name: "HandedOverContinues", What: "a source resumes a guest that it has handed over, when the move has ended",
 		Caught: []string{handed, twoCopies}, Story: targetDiesLoaded,
 	},
 	{
@@ -63,7 +63,7 @@ var vmBugs = []Mutant{
 		Caught: []string{hasShares}, Harder: sim.Shares,
 	},
 	{
-		Name: "FolderIgnored", What: "placement does not look at which folders a host allows",
+		Name: "AllowedPathsIgnored", What: "placement does not look at which folders a host allows",
 		Caught: []string{hasShares}, Harder: sim.Shares,
 	},
 	{
@@ -84,7 +84,7 @@ var vmBugs = []Mutant{
 		Caught: []string{atRest}, Story: rebootsOnce, Config: sim.Config{Patience: storyPatience},
 	},
 	{
-		Name: "WarmUntold", What: "a guest keeps its old identity when the daemon ends during a warm start",
+		Name: "WarmIdentityNotSent", What: "a guest keeps its old identity when the daemon ends during a warm start",
 		Caught: []string{atRest}, Story: crashAfterWarmStart, Config: sim.Config{Patience: storyPatience},
 	},
 	{

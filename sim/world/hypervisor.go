@@ -359,7 +359,7 @@ func (d *Daemon) pauseVM(a vmm.Action, dir *Dir) {
 	if d.apiHangs(a) {
 		return
 	}
-	if dir.HandedOver != 0 && mutant.On("HandedOverGoesOn") {
+	if dir.HandedOver != 0 && mutant.On("HandedOverContinues") {
 		dir.HandedOver = 0
 		dir.Guest.resumeHalted()
 		m.NotifyChange(dir)

@@ -84,7 +84,7 @@ func (w *World) mutateMessage(from, to *Machine, msg *core.Message) {
 	if s := msg.Envelope.GetSync(); s != nil {
 		w.nonces[s.NodeId] = s.Nonce
 	}
-	if msg.Raft != nil && mutant.On("Misheard") && to.Index == 3 {
+	if msg.Raft != nil && mutant.On("EntriesCorrupted") && to.Index == 3 {
 		corruptEntries(msg.Raft)
 	}
 }

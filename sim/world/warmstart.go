@@ -275,7 +275,7 @@ func (d *Daemon) adoptWarmStart(dir *Dir) {
 		dir.Reason = ReasonInterrupted
 		delete(d.Machine.SavedBoots, dir.UID)
 		dir.KillProcesses()
-	case g.NeedsIdentity && !mutant.On("WarmUntold"):
+	case g.NeedsIdentity && !mutant.On("WarmIdentityNotSent"):
 		d.sendIdentity(g)
 	}
 }

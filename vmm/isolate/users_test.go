@@ -8,11 +8,11 @@ import (
 
 func TestEachVMGetsOwnUser(t *testing.T) {
 	for _, bad := range []string{"0-5", "9-3", "root", "no-such-user-here", "1-4294967295", "5-"} {
-		if u, err := parseUsers(bad); err == nil {
+		if u, err := NewUsers(bad, t.TempDir()); err == nil {
 			t.Errorf("%s: %+v", bad, u)
 		}
 	}
-	u, err := parseUsers("200-202")
+	u, err := NewUsers("200-202", t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -62,7 +62,7 @@ func TestTopShowsUsageFromAnyNode(t *testing.T) {
 	// A process VM has neither an agent nor console input.
 	c.Fails(failure.ExitNotRun, []string{"the VM idle: the guest agent does not respond", "process runs a program, which has no agent"}, "vm", "exec", "idle", "--", "true")
 	r := c.RunInput("x", "vm", "console", "idle")
-	if r.code != failure.ExitConflict || !strings.Contains(r.err, "its console does not support input") {
+	if r.code != failure.ExitConflict || !strings.Contains(r.err, "the console does not support input") {
 		t.Errorf("console: %v", r)
 	}
 	c.Must("--no-wait", "vm", "stop", "idle")

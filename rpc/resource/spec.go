@@ -37,10 +37,12 @@ var (
 	recordSpec = (&logv1.VMSpec{}).ProtoReflect().Descriptor()
 	publicSpec = (&blixardv1.VMSpec{}).ProtoReflect().Descriptor()
 	// twins has the field of a record for each field of the public spec.
-	twins = pairFields(map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor{}, recordSpec, publicSpec)
+	twins = pairFields(fieldPairs{}, recordSpec, publicSpec)
 )
 
-func pairFields(twins map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor, record, public protoreflect.MessageDescriptor) map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor {
+type fieldPairs map[protoreflect.FieldDescriptor]protoreflect.FieldDescriptor
+
+func pairFields(twins fieldPairs, record, public protoreflect.MessageDescriptor) fieldPairs {
 	for i := range record.Fields().Len() {
 		r := record.Fields().Get(i)
 		p := public.Fields().ByName(publicName(r))
@@ -125,7 +127,8 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 			network.Kind = &logv1.Network_User{User: &logv1.UserNetwork{Mac: p.Mac}}
 		}
 		if !proto.Equal(nixosInterface(network), p) {
-			return vmspec.Invalid(fmt.Sprintf("spec.interfaces[%d]", i), "an interface of a NixOS VM is a tap or user interface with only a mac, or a user interface with only ports", "remove the other fields")
+			return vmspec.Invalid(fmt.Sprintf("spec.interfaces[%d]", i),
+				"an interface of a NixOS VM is a tap or user interface with only a mac, or a user interface with only ports", "remove the other fields")
 		}
 		n.Networks = append(n.Networks, network)
 	}

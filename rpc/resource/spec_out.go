@@ -22,8 +22,8 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 			return &blixardv1.DeviceRequest{Kind: d.Kind, Count: d.Count}
 		}),
 		RestartPolicy: blixardv1.RestartPolicy(s.Restart), OnHostLoss: blixardv1.OnHostLoss(s.OnHostLoss), OnUpdate: blixardv1.OnUpdate(s.OnUpdate),
-		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority, Lease: optionalDuration(s.LeaseMs), StopGrace: optionalDuration(s.StopGraceMs), Prebuild: s.Prebuild,
-		DeleteAfterEnd: s.DeleteAfterEnd,
+		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority,
+		Lease: optionalDuration(s.LeaseMs), StopGrace: optionalDuration(s.StopGraceMs), Prebuild: s.Prebuild, DeleteAfterEnd: s.DeleteAfterEnd,
 	}
 	switch src := s.Source.(type) {
 	case *logv1.VMSpec_Image:
@@ -39,7 +39,9 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 	case *logv1.VMSpec_Nixos:
 		n := src.Nixos
 		out.Interfaces, out.Shares = append(Each(n.Networks, nixosInterface), out.Interfaces...), Each(n.Shares, convertShare)
-		to := &blixardv1.Nixos{Disks: Each(n.Volumes, nixosDisk), Modules: Each(n.Modules, convertModule), FlakeModules: n.FlakeModules, Init: n.Init, VsockCid: n.VsockCid}
+		to := &blixardv1.Nixos{
+			Disks: Each(n.Volumes, nixosDisk), Modules: Each(n.Modules, convertModule), FlakeModules: n.FlakeModules, Init: n.Init, VsockCid: n.VsockCid,
+		}
 		if k := n.Kernel; k != nil {
 			to.Kernel = &blixardv1.Kernel{Package: k.Package, Params: k.Params}
 		}
@@ -80,7 +82,9 @@ func convertProgram(p *logv1.Program) *blixardv1.Program {
 	if p == nil {
 		return nil
 	}
-	return &blixardv1.Program{Argv: p.Argv, Env: p.Env, WorkingDir: p.WorkingDir, User: p.User, StopSignal: p.StopSignal, Terminal: p.Terminal, AwaitClient: p.AwaitClient}
+	return &blixardv1.Program{
+		Argv: p.Argv, Env: p.Env, WorkingDir: p.WorkingDir, User: p.User, StopSignal: p.StopSignal, Terminal: p.Terminal, AwaitClient: p.AwaitClient,
+	}
 }
 
 // Each converts a list.

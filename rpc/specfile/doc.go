@@ -1,6 +1,6 @@
 // Package specfile reads and writes spec files, which describe VMs in YAML or JSON.
 //
-// Each document of a file is one VM. It has name, labels, and the fields of the API's VMSpec under
+// Each document of a file is one VM, with name, labels, and the fields of the API's VMSpec under
 // the API's names. Four rules adapt them to people:
 //
 //	API                                       file
@@ -13,6 +13,6 @@
 // new field of VMSpec needs no code here.
 //
 // A mistake in a file must not change a VM. So the reader rejects all that it would otherwise have
-// to ignore, except top-level fields that begin with x-. It checks only the form of a spec, and the
-// cluster checks the meaning. The package opens no files: see [Reference].
+// to ignore, except top-level fields that begin with x-. The reader checks only the form of a spec,
+// and the cluster checks the meaning. The package opens no files: see [Reference].
 package specfile

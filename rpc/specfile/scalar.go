@@ -25,7 +25,7 @@ type scalar struct {
 
 const durationName protoreflect.FullName = "google.protobuf.Duration"
 
-// scalarOf returns the rules for a field. It panics for a type that no spec has had so far.
+// scalarOf returns the rules for a field, and panics for a type that no spec has had so far.
 func scalarOf(f protoreflect.FieldDescriptor) scalar {
 	switch kind := f.Kind(); {
 	case kind == protoreflect.Uint64Kind && strings.HasSuffix(string(f.Name()), sizeSuffix):

@@ -12,7 +12,7 @@ import (
 type object = map[string]any
 
 // Schema returns the JSON schema of one document of a spec file, for encoding/json. The schema uses
-// draft 7, which editors support best. Its descriptions are the comments of the API.
+// draft 7, which editors support best. The descriptions are the comments of the API.
 func Schema() map[string]any {
 	c := parseComments(blixardv1.SpecSource)
 	c["VM.name"], c["VM.labels"] = "The name of the VM, unique in the cluster.", "Labels that select the VM, as in 'blixard vm list -l'."

@@ -51,8 +51,8 @@ func formatSize(bytes uint64) string {
 	return strconv.FormatUint(bytes, 10) + units[unit]
 }
 
-// Size is a flag for memory or disk space, in bytes. It has the units of a file, and is a multiple of
-// 1 MiB. A number without a unit means MiB.
+// Size is a flag for memory or disk space, in bytes. A value has the units of a file, and is a
+// multiple of 1 MiB. A number without a unit means MiB.
 type Size uint64
 
 // UnmarshalText implements [encoding.TextUnmarshaler].
@@ -71,7 +71,7 @@ func (s *Size) UnmarshalText(text []byte) error {
 // MiB returns the size in MiB.
 func (s Size) MiB() uint64 { return uint64(s) >> 20 }
 
-// Bytes is a flag for an amount of data. It has the units of a file. A number without a unit means bytes.
+// Bytes is a flag for an amount of data, with the units of a file. A number without a unit means bytes.
 type Bytes uint64
 
 // UnmarshalText implements [encoding.TextUnmarshaler].

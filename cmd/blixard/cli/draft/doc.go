@@ -1,5 +1,5 @@
 // Package draft turns what a user has written into a spec that the API accepts.
 //
-// A draft comes from a spec file, from flags, or from an existing VM. Its kernels, disks and flakes are
+// A draft comes from a spec file, from flags, or from an existing VM. Kernels, disks and flakes are
 // still references, such as local paths. [Prepare] uploads them, and has a host evaluate the flake.
 package draft

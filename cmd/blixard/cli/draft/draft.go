@@ -48,7 +48,7 @@ func (d *VM) Validate() error {
 }
 
 // LocateRefusal gives an error of the cluster about a field of the spec the name and line of the file.
-// It returns any other error unchanged.
+// Any other error is returned unchanged.
 func (d *VM) LocateRefusal(err error) error {
 	detail, _ := apierr.Refused(err)
 	if connect.CodeOf(err) != connect.CodeInvalidArgument || !strings.HasPrefix(detail.GetField(), "spec.") {

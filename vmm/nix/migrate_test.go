@@ -9,7 +9,7 @@ import (
 )
 
 // Only the built runner determines whether its guest can migrate.
-func TestWhyNotMovable(t *testing.T) {
+func TestWhyNotMigratable(t *testing.T) {
 	const command = "#!/bin/sh\nruntime_args=$(printf %s \"${BLIXARD_QEMU_ARGS:-}\")\nexec qemu-system-x86_64 -m 512M ${runtime_args:-}\n"
 	for name, c := range map[string]struct {
 		files map[string]string
@@ -18,13 +18,13 @@ func TestWhyNotMovable(t *testing.T) {
 	}{
 		"as our modules build it":                      {map[string]string{"bin/microvm-run": command}, "", true},
 		"without shares, but with the folder for them": {map[string]string{"bin/microvm-run": command, "share/microvm/tap-flags": "vnet_hdr"}, "", true},
-		"of before":             {map[string]string{"bin/microvm-run": strings.ReplaceAll(command, "BLIXARD_", "")}, "does not support moves", false},
-		"no script":             {nil, "does not support moves", false},
+		"of before":             {map[string]string{"bin/microvm-run": strings.ReplaceAll(command, "BLIXARD_", "")}, "does not support live migration", false},
+		"no script":             {nil, "does not support live migration", false},
 		"another hypervisor":    {map[string]string{"bin/microvm-run": command, "share/microvm/hypervisor": "cloud-hypervisor\n"}, "only QEMU", false},
 		"virtiofs":              {map[string]string{"bin/microvm-run": command, "share/microvm/virtiofs/data/source": "/srv"}, "shares directories", true},
 		"9p":                    {map[string]string{"bin/microvm-run": command + "# -device virtio-9p-pci,fsdev=fs0\n"}, "shares directories", true},
 		"a PCI device":          {map[string]string{"bin/microvm-run": command, "share/microvm/pci-devices": "0000:01:00.0\n"}, "devices of its host", true},
-		"a script that is none": {map[string]string{"bin/microvm-run/x": command}, "does not support moves", false},
+		"a script that is none": {map[string]string{"bin/microvm-run/x": command}, "does not support live migration", false},
 	} {
 		runner := filepath.Join(t.TempDir(), "store", "runner")
 		if c.files == nil {

@@ -75,7 +75,7 @@ func TestStartRejectsInvalidFields(t *testing.T) {
 		{`"steps":{"sockets":[%s]}`, list(64, `"a"`), list(65, `"a"`), "steps: at most"},
 		{`"steps":{"seconds":%s}`, []string{"3600"}, []string{"3601"}, "steps: at most"},
 		{`"steps":{"before":[["%s"]]}`, paths, badPaths, "steps: argv[0]"},
-		{`"steps":{"beside":["%s"]}`, paths, badPaths, "steps: argv[0]"},
+		{`"steps":{"beside":[["%s"]]}`, paths, badPaths, "steps: argv[0]"},
 		{`"steps":{"stop":["%s"]}`, paths, badPaths, "steps: argv[0]"},
 		{`"steps":{"stop":["/a","%s"]}`, []string{"b"}, []string{`\u0000`}, "steps: argv has a NUL"},
 		{`"steps":{%s}`, []string{`"beside":[]`}, []string{`"before":[[]]`, `"beside":[[]]`}, "steps: the list"},

@@ -148,8 +148,8 @@ func (ck *disksChecker) recordReport(n *newest.State, m *world.Machine) {
 	}
 }
 
-// lacksDisk reports whether a disk that the cluster shows as missing is really not available, because
-// of a fault, the removal of its host, or a limit of restores.
+// lacksDisk reports whether a disk that the cluster shows as missing is really not available. The cause
+// must be a fault, the removal of its host, or a limit of restores.
 func (ck *disksChecker) lacksDisk(w *env, vm *logv1.VM) bool {
 	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
 		if m := w.LiveHost(d.NodeId); d.Missing == "" || m.HasDisk(vm.Uid, d) && m.ActiveDir(vm.Uid) != nil {

@@ -171,7 +171,8 @@ func shrinkDisk(s *sim.Story) {
 	s.Wait(5 * time.Second)
 }
 
-// A VM gets a lease of ten minutes and its first host after the backup. That host stays silent after the restore.
+// A VM gets a lease of ten minutes and its first host after the backup.
+// The host does not respond after the restore.
 func ownLeaseAfterBackup(s *sim.Story) {
 	for _, m := range s.Machines {
 		s.MustDo(client.Cordon, m.Name, nil)

@@ -1,8 +1,8 @@
 // Package trace identifies a simulated run by a hash, and keeps its latest lines for the report of a
 // failure.
 //
-// The same seed must give the same hash in each process. So nothing may enter the hash or a line that
-// differs between processes, such as an address, the order of a map or protobuf's text format.
+// The same seed must give the same hash in each process. So the hash and the lines must not depend on
+// addresses, on the order of a map, or on protobuf's text format.
 package trace
 
 import (

@@ -53,7 +53,7 @@ type upload struct {
 	saved   *Snapshot // the host's copy
 }
 
-const errTransferBroke = "it broke off"
+const errTransferBroke = "the transfer broke off"
 
 // canTransfer reports whether two daemons are running and connected in both directions.
 func (w *World) canTransfer(a, b *Daemon) bool {
@@ -71,7 +71,7 @@ func (w *World) DownloadArchive(server *Machine, p *logv1.VMSnapshot, r *rand.Ra
 	host, by := w.ByID(p.NodeId), server.Daemon
 	if p.State != logv1.SnapshotState_SNAPSHOT_STATE_READY || host == nil || host.Daemon == nil || by == nil || !w.canTransfer(by, host.Daemon) ||
 		!by.mayRequest(host, logv1.Purpose_PURPOSE_DISK, p.Uid) {
-		done(nil, "it cannot be read")
+		done(nil, "the snapshot cannot be read")
 		return
 	}
 	at := host.Daemon
@@ -113,7 +113,7 @@ func (d *Daemon) startUpload(a *Request, p *logv1.VMSnapshot) {
 		d.Machine.w.CountEvent("UploadRepeated")
 		u.sendResponse(&logv1.Response{Revision: ready.Revision, Result: &logv1.Response_Snapshot{Snapshot: ready}})
 	case to == nil:
-		u.sendRefusal("nobody waits for it any more")
+		u.sendRefusal("the upload is no longer expected")
 	default:
 		d.Machine.w.RunLater(chance.Uniform(d.Machine.Rand, time.Millisecond, 100*time.Millisecond), func() { u.startTransfer(to.Id) })
 	}
@@ -140,7 +140,7 @@ func (u *upload) startTransfer(id uint64) {
 	switch {
 	case why != "":
 	case m == nil || m.Daemon == nil || !w.canTransfer(u.server, m.Daemon):
-		why = "its host cannot be reached"
+		why = "the host cannot be reached"
 	case !u.server.mayRequest(m, logv1.Purpose_PURPOSE_DISK, u.record.Uid):
 		why = "the server has no ticket"
 	case m.Snapshots[u.record.Uid] != nil:
@@ -197,7 +197,7 @@ func (u *upload) finishTransfer() {
 	w.TraceText(m, "snapshot "+u.record.Uid+" has come")
 	w.CountEvent("SnapshotUploaded")
 	if m.crashesAt(crashpoint.Uploaded.After) {
-		u.abortUpload("its host cannot be reached")
+		u.abortUpload("the host cannot be reached")
 		return
 	}
 	if u.server.Machine.crashesAt(crashpoint.SnapshotAdded.Before) {
@@ -206,7 +206,7 @@ func (u *upload) finishTransfer() {
 	op := &logv1.SnapshotAddedOp{Name: u.record.Name, Uid: u.record.Uid, Image: u.saved.toImage()}
 	u.submitCommand(&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: op}}, func(r *logv1.Response) {
 		if r.GetSnapshot() == nil {
-			u.abortUpload("nobody knows whether it is ready")
+			u.abortUpload("the snapshot may or may not be ready")
 			return
 		}
 		u.sendResponse(r)

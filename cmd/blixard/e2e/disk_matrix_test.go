@@ -119,7 +119,7 @@ var disasters = []row{
 
 // harmless maps each command that needs no row to the reason.
 var harmless = map[string]string{
-	"serve": "runs a node: see daemons killed", "up": "runs nodes", "events": "reads", "modules": "writes modules", "sim": "simulates", "version": "reads", "completion": "prints code",
+	"serve": "runs a node: see daemons killed", "up": "runs nodes", "events": "reads", "modules": "writes modules", "sim": "simulates", "version": "reads", "completion": "prints code", "schema": "prints a schema",
 	"cluster init": "has no VMs yet", "cluster join": "has no VMs yet", "cluster status": "reads",
 	"login": "is about access", "context list": "is about access", "context use": "is about access", "context delete": "is about access", "auth can-i": "is about access", "node invite": "is about access", "cluster ca show": "is about access", "cluster ca replace": "is about access",
 	"user invite": "is about access", "user list": "is about access", "user set-role": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
@@ -151,12 +151,16 @@ var otherFields = []string{
 }
 
 func TestDiskMatrix(t *testing.T) {
+	t.Parallel()
 	t.Run("complete", everyCellExists)
 	for _, part := range []struct {
 		name string
 		rows []row
 	}{{"calm", calmRows}, {"disasters", disasters}} {
 		t.Run(part.name, func(t *testing.T) {
+			if part.name == "disasters" {
+				skipUnlessSlow(t)
+			}
 			t.Parallel()
 			m := newMatrix(t)
 			for _, r := range part.rows {

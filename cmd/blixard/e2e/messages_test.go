@@ -97,7 +97,7 @@ func TestUnavailableResourcesAreExplained(t *testing.T) {
 	}
 	c.Must("network", "create", "tiny", "10.253.77.0/30") // the gateway and one VM
 	c.Fails(failure.ExitConflict, []string{"overlaps the network tiny"}, "network", "create", "other", "10.253.0.0/16", "--bridge", "br9")
-	c.Fails(failure.ExitUsage, []string{"a program uses the network of its host", "remove networks"}, createTicker("p", "--network", "tiny")...)
+	c.Fails(failure.ExitUsage, []string{"a program uses the network of its host", "remove the interfaces"}, createTicker("p", "--network", "tiny")...)
 	kernel := filepath.Join(t.TempDir(), "kernel")
 	if err := os.WriteFile(kernel, []byte("\x7fELF not really"), 0o600); err != nil {
 		t.Fatal(err)

@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -13,127 +14,147 @@ import (
 
 const module = "github.com/blixard/blixard/"
 
-// allowedImports lists the packages of this module that each package may import. Every package needs
-// an entry.
-var allowedImports = map[string][]string{
-	"proto/blixard/log/v1": {}, "proto/blixard/log/v1/logv1connect": {"proto/blixard/log/v1"},
-	"proto/blixard/v1": {}, "proto/blixard/v1/blixardv1connect": {"proto/blixard/v1"},
-	"proto/protoc-gen-go-wire": {}, "proto/protoc-gen-clients": {},
-	// Pure.
-	"core/hypervisor": {"proto/blixard/log/v1"},
-	"core/schedule":   {"core/text"},
-	"core/diskimage":  {},
-	"core/text":       {"proto/blixard/log/v1"}, "core/text/texttest": {"core/text", "proto/blixard/log/v1"},
-	"core/vmspec":  {"core/hypervisor", "core/schedule", "core/text", "proto/blixard/log/v1"},
-	"core/cluster": {"core/hypervisor", "core/schedule", "core/text", "core/vmspec", "proto/blixard/log/v1"},
-	"vmm/shim":     {},
-	"vmm":          {"vmm/shim", "proto/blixard/log/v1"},
-	"core":         {"core/cluster", "core/schedule", "core/text", "vmm", "vmm/shim", "proto/blixard/log/v1"},
-	// The simulated world, and the disk's contract.
-	"core/disktest":         {"core"},
-	"core/hosttest":         {"core", "vmm", "vmm/shim", "proto/blixard/log/v1"},
-	"sim/mutant":            {},
-	"sim":                   {"sim/mutant", "core", "core/cluster", "core/disktest", "core/hosttest", "core/hypervisor", "core/text", "core/text/texttest", "core/vmspec", "vmm", "vmm/shim", "proto/blixard/log/v1"},
-	"sim/mutants/unplant":   {},
-	"sim/mutants/generated": {"sim"},
-	"sim/mutants":           {"sim/mutant", "core", "core/cluster", "sim", "vmm", "vmm/shim", "proto/blixard/log/v1"},
-	// The real world.
-	"core/bolt":             {"core"},
-	"vmm/guest":             {},
-	"vmm/guest/agent":       {"vmm/guest/archive"},
-	"vmm/guest/archive":     {},
-	"vmm/guest/hostkernel":  {"core/vmspec", "vmm/guest"},
-	"vmm/guest/boot":        {},
-	"vmm/guest/marks":       {},
-	"vmm/guest/tsc":         {},
-	"vmm/guest/container":   {"vmm/guest/archive"},
-	"vmm/oci/erofs":         {},
-	"vmm/oci":               {"vmm/egress", "vmm/oci/erofs"},
-	"vmm/egress":            {},
-	"vmm/runner/*":          {"vmm/shim/*", "core", "vmm", "vmm/shim", "vmm/guest/*", "vmm/runner/*", "proto/blixard/log/v1"},
-	"vmm/runner/nix":        {"vmm/egress", "nixflake", "proto/blixard/log/v1"},
-	"vmm/runner":            {"core/vmspec", "vmm/oci/erofs", "vmm/shim/*", "core", "core/cluster", "core/diskimage", "core/hosttest", "core/hypervisor", "core/schedule", "vmm", "vmm/shim", "vmm/guest", "vmm/guest/*", "vmm/runner/*", "nixflake", "proto/blixard/log/v1"},
-	"nixflake":              {"proto/blixard/log/v1"},
-	"rpc/hostkey":           {},
-	"rpc/mtls":              {},
-	"rpc/socket":            {},
-	"rpc/apierr":            {"proto/blixard/v1", "proto/blixard/log/v1"},
-	"rpc/peer":              {"core", "rpc/mtls", "proto/blixard/log/v1"},
-	"rpc/client":            {"proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/mtls"},
-	"rpc/client/controller": {"rpc/mtls", "rpc/client", "proto/blixard/v1"},
-	"rpc/resource":          {"core/hypervisor", "core/text", "core/cluster", "core/vmspec", "proto/blixard/log/v1", "proto/blixard/v1"},
-	"rpc":                   {"rpc/hostkey", "vmm/oci", "vmm/guest/agent", "vmm/guest/hostkernel", "core/text", "rpc/resource", "proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "rpc/client", "core", "core/cluster", "core/diskimage", "core/vmspec", "rpc/socket", "rpc/mtls", "rpc/apierr", "rpc/peer", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
-	"vmm/shim/*":            {"vmm/shim", "vmm/shim/*"},
-	"cmd/blixard/failure":   {"rpc/apierr"},
-	"cmd/blixard/daemon":    {"core/text", "rpc/hostkey", "rpc/resource", "proto/blixard/v1", "proto/blixard/v1/blixardv1connect", "vmm/oci", "proto/blixard/v1", "vmm/guest/agent", "vmm/guest/hostkernel", "rpc/client", "cmd/blixard/failure", "core", "core/bolt", "core/cluster", "core/vmspec", "rpc/socket", "rpc/mtls", "nixflake", "rpc", "rpc/apierr", "rpc/peer", "vmm", "vmm/runner", "vmm/runner/*", "vmm/shim/*", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
-	"cmd/blixard":           {"vmm/oci", "proto/blixard/v1", "rpc/resource", "rpc/client", "cmd/blixard/failure", "core/vmspec", "cmd/blixard/daemon", "rpc/socket", "rpc/mtls", "vmm/shim/*", "core", "core/bolt", "core/cluster", "core/diskimage", "core/hypervisor", "rpc", "vmm", "vmm/shim", "vmm/guest/*", "vmm/runner", "vmm/runner/*", "nixflake", "proto/blixard/log/v1", "proto/blixard/log/v1/logv1connect"},
-	"cmd/blixard-shim":      {"vmm/shim/shimproc"},
-	"cmd/blixard-guest":     {"vmm/guest/*"},
-	"cmd/blixard-guest/*":   {"vmm/guest", "vmm/guest/*"},
-	"cmd/blixard-sim":       {"sim/mutant", "sim", "sim/mutants"},
-	"docs":                  {},
-	"fuzz":                  {"core", "core/bolt", "core/cluster", "vmm", "vmm/shim", "rpc", "nixflake", "sim", "proto/blixard/log/v1"},
+// layers orders the packages of this module, highest first. A package may import only those of later
+// lines. "dir/*" stands for the packages below dir that are not listed, which may import each other.
+var layers = []string{
+	"docs fuzz cmd/blixard/e2e",
+
+	"cmd/blixard cmd/blixard-guest cmd/blixard-shim cmd/blixard-sim cmd/blixard-testguest cmd/blixard-testguest/pack",
+	"cmd/blixard/cli cmd/blixard/cli/clitest",
+	"cmd/blixard/cli/vm cmd/blixard/cli/storage cmd/blixard/cli/cluster cmd/blixard/cli/fleet",
+	"cmd/blixard/cli/draft cmd/blixard/cli/backupfile",
+	"cmd/blixard/cli/session",
+	"cmd/blixard/cli/vmview cmd/blixard/cli/contexts cmd/blixard/local",
+	"cmd/blixard/cli/output cmd/blixard/daemon",
+	"cmd/blixard/failure cmd/blixard/version",
+
+	"sim/mutants sim/mutants/*",
+	"sim/report sim/shrink",
+	"sim",
+	"sim/drill",
+	"sim/check sim/fault",
+	"sim/client",
+	"sim/world",
+	"sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
+	"sim/chance sim/mutant sim/trace",
+
+	"rpc/rpctest",
+	"rpc",
+	"rpc/api",
+	"rpc/hostapi",
+	"rpc/gate",
+	"rpc/backend rpc/client/*",
+	"rpc/client rpc/peer rpc/resource rpc/specfile rpc/specfile/spectest",
+	"rpc/apierr rpc/chunk rpc/hostkey rpc/mtls rpc/socket",
+
+	"core/bolt core/disktest",
+	"core",
+	"core/cluster",
+	"core/vmspec",
+	"core/schedule core/text/texttest",
+	"core/text",
+
+	"vmm/runner vmm/hosttest",
+	"vmm/driver/microvm",
+	"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/process vmm/driver/qemu vmm/guestconn",
+	"vmm/driver/*",
+	"vmm/migrate",
+	"vmm/driver",
+	"vmm/storage vmm/network vmm/isolate",
+	"vmm/storage/* vmm/network/* vmm/isolate/* vmm/nix vmm/oci vmm/guest/*",
+	"vmm vmm/guest vmm/oci/erofs vmm/egress vmm/shim/*",
+	"vmm/bootspec vmm/hypervisor vmm/shim",
+
+	"nixflake",
+	"proto/*",
+}
+
+// forbiddenImports lists the imports that the layers would allow, as patterns for matchesAny.
+var forbiddenImports = []struct{ from, to, reason string }{
+	{"sim sim/*", "rpc rpc/*", "the simulator runs the code below the I/O line"},
+	{"cmd/blixard cmd/blixard/* cmd/blixard-guest cmd/blixard-shim", "sim sim/*", "production has no simulator and no planted bugs"},
+	{"cmd/blixard/cli cmd/blixard/cli/* rpc/specfile", "proto/blixard/log/*", "commands and spec files use the public API"},
+	{"rpc/client rpc/client/* rpc/mtls", "core core/* vmm vmm/* proto/blixard/log/* rpc/apierr", "other programs import these packages"},
+	{"cmd/blixard-guest", "vmm/guest/testparams vmm/guest/marks", "the agent in users' VMs has no test behaviour"},
+	{
+		"cmd/* rpc rpc/* sim sim/* core core/* vmm/hosttest",
+		"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/microvm vmm/driver/process vmm/driver/qemu",
+		"only the runner chooses a driver",
+	},
 }
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
-var purePackages = []string{"core", "core/cluster", "core/diskimage", "core/hypervisor", "core/schedule", "core/text", "core/vmspec", "vmm", "vmm/shim"}
+var purePackages = []string{
+	"core", "core/cluster", "core/schedule", "core/text", "core/vmspec",
+	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/shim", "vmm/storage/diskimage",
+}
 
 var impureImports = []string{
 	"time", "os", "net", "net/http", "sync", "sync/atomic", "math/rand", "math/rand/v2", "crypto/rand", "context",
 	"os/exec", "os/signal", "syscall", "runtime", "unsafe", "log", "log/slog", "golang.org/x/sys/unix",
 }
 
-func loadPackages(t *testing.T) []*packages.Package {
+func loadPackages(t *testing.T, mode packages.LoadMode, dirs ...string) []*packages.Package {
 	t.Helper()
-	list, err := packages.Load(&packages.Config{
-		Mode: packages.NeedName | packages.NeedImports | packages.NeedSyntax | packages.NeedTypes | packages.NeedTypesInfo | packages.NeedFiles,
-		Dir:  "..",
-	}, "./...")
-	if err != nil {
-		t.Fatal(err)
+	var patterns []string
+	for _, dir := range dirs {
+		patterns = append(patterns, module+dir)
 	}
-	if len(list) < 8 {
-		t.Fatalf("only %d packages were found", len(list))
+	list, err := packages.Load(&packages.Config{Mode: packages.NeedName | packages.NeedImports | mode}, patterns...)
+	if err != nil || len(list) < len(dirs) || packages.PrintErrors(list) > 0 {
+		t.Fatalf("loaded %d packages for %v: %v", len(list), dirs, err)
 	}
 	return list
 }
 
-func matchesAny(patterns []string, path string) bool {
-	return slices.ContainsFunc(patterns, func(p string) bool {
+// matchesAny reports whether a path is among the patterns, which are separated by spaces.
+func matchesAny(patterns, path string) bool {
+	return slices.ContainsFunc(strings.Fields(patterns), func(p string) bool {
 		return p == path || strings.HasSuffix(p, "/*") && strings.HasPrefix(path, strings.TrimSuffix(p, "*"))
 	})
 }
 
-func TestImportsFollowLayers(t *testing.T) {
-	for _, p := range loadPackages(t) {
-		path := strings.TrimPrefix(p.PkgPath, module)
-		allowed, known := allowedImports[path]
-		for pattern, list := range allowedImports {
-			if !known && strings.HasSuffix(pattern, "/*") && matchesAny([]string{pattern}, path) {
-				allowed, known = list, true
-			}
+// layerOf returns the index of a package in layers, or -1, and the word that stands for the package there.
+func layerOf(path string) (index int, word string) {
+	for word, dir := path, path; dir != "."; word = dir + "/*" {
+		if i := slices.IndexFunc(layers, func(line string) bool { return slices.Contains(strings.Fields(line), word) }); i >= 0 {
+			return i, word
 		}
-		if !known {
-			t.Errorf("%s has no place in the diagram: say in core/laws_test.go where it belongs", path)
+		dir = filepath.Dir(dir)
+	}
+	return -1, ""
+}
+
+func TestImportsFollowLayers(t *testing.T) {
+	for _, p := range loadPackages(t, 0, "...") {
+		from := strings.TrimPrefix(p.PkgPath, module)
+		fromLayer, fromWord := layerOf(from)
+		if fromLayer < 0 {
+			t.Errorf("%s is in no layer: add it to core/laws_test.go", from)
 			continue
 		}
 		for imported := range p.Imports {
-			if of, ours := strings.CutPrefix(imported, module); ours && !matchesAny(allowed, of) {
-				t.Errorf("%s must not import %s", path, of)
+			to, inModule := strings.CutPrefix(imported, module)
+			if !inModule {
+				continue
+			}
+			if toLayer, toWord := layerOf(to); toLayer <= fromLayer && toWord != fromWord {
+				t.Errorf("%s must not import %s, which is not in a lower layer", from, to)
+			}
+			for _, f := range forbiddenImports {
+				if matchesAny(f.from, from) && matchesAny(f.to, to) {
+					t.Errorf("%s must not import %s: %s", from, to, f.reason)
+				}
 			}
 		}
 	}
 }
 
 func TestPurePackagesArePure(t *testing.T) {
-	checked := 0
-	for _, p := range loadPackages(t) {
-		if !slices.Contains(purePackages, strings.TrimPrefix(p.PkgPath, module)) {
-			continue
-		}
-		checked++
+	for _, p := range loadPackages(t, packages.NeedSyntax|packages.NeedTypes|packages.NeedTypesInfo|packages.NeedFiles, purePackages...) {
 		for imported := range p.Imports {
-			if slices.Contains(impureImports, imported) {
+			path, inModule := strings.CutPrefix(imported, module)
+			if slices.Contains(impureImports, imported) || inModule && !slices.Contains(purePackages, path) && path != "proto/blixard/log/v1" {
 				t.Errorf("%s must not import %s", p.PkgPath, imported)
 			}
 		}
@@ -142,9 +163,6 @@ func TestPurePackagesArePure(t *testing.T) {
 				t.Error(broken)
 			}
 		}
-	}
-	if checked != len(purePackages) {
-		t.Errorf("%d of %d pure packages were found", checked, len(purePackages))
 	}
 }
 

@@ -9,6 +9,6 @@
 //
 // A dialogue of commands and their output is a file in testdata/script; see TestScripts.
 //
-// Each feature has one short test with real guests. Its other long tests call skipUnlessSlow, and run
+// Each feature has one short test with real guests. The other long tests call skipUnlessSlow, and run
 // in scripts/test-slow. With -short, no test runs.
 package e2e

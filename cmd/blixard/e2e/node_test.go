@@ -15,7 +15,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 )
 
-// Node is a node of a test cluster. Its methods fail the test where those of local.Node return an error.
+// Node is a node of a test cluster. The methods fail the test where those of local.Node return an error.
 type Node struct {
 	local.Node
 	t       testing.TB

@@ -48,7 +48,8 @@ func removeIfAbandoned(dir string) string {
 	defer lock.Close()
 	for _, n := range state.Nodes {
 		if n.PID != 0 && syscall.Kill(n.PID, 0) == nil {
-			return fmt.Sprintf("A 'blixard up' was killed (%s); its node %s, process %d, has not ended yet: the next 'blixard up' cleans up.", dir, n.Name, n.PID)
+			return fmt.Sprintf("A 'blixard up' was killed (%s); its node %s, process %d, has not ended yet: the next 'blixard up' cleans up.",
+				dir, n.Name, n.PID)
 		}
 	}
 	vms := 0

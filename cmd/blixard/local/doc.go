@@ -3,7 +3,7 @@
 // A [Node] is one 'blixard serve' process with its directories. The VMs of a node outlive that
 // process, so stopping a node and killing its VMs are separate steps. Node has three users:
 //
-//   - [Machine] is the node that commands such as 'blixard run' start on demand. It outlives the
+//   - [Machine] is the node that commands such as 'blixard run' start on demand. The node outlives the
 //     command, as a systemd service if possible.
 //   - [DevCluster] is the cluster of 'blixard up': several nodes on loopback that end with the command.
 //   - The end-to-end tests start, kill and restart nodes themselves.

@@ -23,7 +23,7 @@ import (
 	"github.com/blixard/blixard/vmm/runner"
 )
 
-// Machine is the node that commands start on demand. It listens only on a Unix socket until it joins
+// Machine is the node that commands start on demand. The node listens only on a Unix socket until it joins
 // a cluster or invites another node.
 //
 //	DATA/local.json   exists once the node was started; see machineState
@@ -304,7 +304,8 @@ func (m *Machine) stop(ctx context.Context, state *machineState) error {
 	}
 	for i, vm := range running {
 		m.out.Progress(fmt.Sprintf("stopping the VMs: %d of %d", i, len(running)))
-		_, err := c.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(), Condition: blixardv1.VMCondition_VM_CONDITION_STOPPED})
+		_, err := c.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(),
+			Condition: blixardv1.VMCondition_VM_CONDITION_STOPPED})
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			errs = append(errs, err)
 		}

@@ -72,7 +72,7 @@ func NewNode(dir, name string) (*Node, error) {
 	return &Node{Name: name, Address: address, DataDir: filepath.Join(dir, "data"), RunDir: run, LogFile: filepath.Join(dir, "log")}, os.MkdirAll(dir, 0o755)
 }
 
-// Command returns the command that runs the daemon. Its flags override those of the node.
+// Command returns the command that runs the daemon. The arguments override the flags of the node.
 func (n *Node) Command(flags ...string) *exec.Cmd {
 	self, err := os.Executable()
 	args := []string{cmp.Or(n.Program, self), "serve", "--listen", n.Address, "--data-dir", n.DataDir, "--run-dir", n.RunDir}

@@ -51,7 +51,10 @@ func unitText(path string, args []string) string {
 		command = append(command, unitQuote(a))
 	}
 	var b bytes.Buffer
-	if err := unitTemplate.Execute(&b, map[string]string{"Command": strings.Join(command, " "), "Path": unitQuote("PATH=" + path), "Cache": unitQuote("BLIXARD_CACHE=" + daemon.SetupCache())}); err != nil {
+	values := map[string]string{
+		"Command": strings.Join(command, " "), "Path": unitQuote("PATH=" + path), "Cache": unitQuote("BLIXARD_CACHE=" + daemon.SetupCache()),
+	}
+	if err := unitTemplate.Execute(&b, values); err != nil {
 		panic(err) // the template itself is wrong
 	}
 	return b.String()

@@ -161,7 +161,7 @@ func targetDiesLoaded(s *sim.Story) {
 // A migration is cancelled after the handover.
 func cancelAfterHandover(s *sim.Story) {
 	from, _ := migrateUntilHandover(s)
-	s.Until("the state knows", time.Minute, func() bool {
+	s.Until("the state has the hand-over", time.Minute, func() bool {
 		return s.Migration("a").GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	})
 	op := s.Submit(client.CancelMigration, "a", nil)

@@ -48,9 +48,11 @@
 //
 // # What the runner uses
 //
-// The runner decides the order of the steps, and leaves each step to a package below it: storage for
-// disks, network for taps and ports, isolate for users and limits, driver for the hypervisor, migrate
-// for the transfer of a guest, and guestconn for agents and consoles. vm.startInstance shows that order.
+// The runner decides the order of the steps, which vm.startInstance shows. Each step is in a package
+// below the runner:
+//   - storage has the disks, and network the taps and ports.
+//   - isolate has the users and limits, and driver the hypervisor.
+//   - migrate transfers a guest, and guestconn connects to agents and consoles.
 //
 // TestConformance runs the same scenarios against each hypervisor. Without KVM, package fakevmm
 // simulates those that need it.

@@ -130,7 +130,7 @@ func powerPresses(events []byte) (n int) {
 	return n
 }
 
-// PowerOff syncs the disks and ends the machine. It never returns.
+// PowerOff syncs the disks and ends the machine, and never returns.
 func PowerOff() {
 	cmdline, _ := os.ReadFile("/proc/cmdline")
 	if endsByReset(string(cmdline)) {
@@ -139,7 +139,7 @@ func PowerOff() {
 	syncAndReboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 }
 
-// Reset syncs the disks and resets the machine. It never returns.
+// Reset syncs the disks and resets the machine, and never returns.
 func Reset() { syncAndReboot(unix.LINUX_REBOOT_CMD_RESTART) }
 
 // endsByReset reports whether the hypervisor exits on a reset by the keyboard controller. The host

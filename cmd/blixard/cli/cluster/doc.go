@@ -1,3 +1,3 @@
 // Package cluster has the commands for a cluster as a whole: its nodes, settings, networks, events and
-// users. It also has the commands that run nodes on this machine: serve, up and down.
+// users. The commands serve, up and down run nodes on this machine.
 package cluster

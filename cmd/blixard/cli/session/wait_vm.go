@@ -79,7 +79,7 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 	return w
 }
 
-// CheckCondition waits for a condition for at most maxWait. It also returns the current state of the
+// CheckCondition waits for a condition for at most maxWait, and also returns the current state of the
 // VM, or nil.
 func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMCondition, maxWait time.Duration) (now *blixardv1.VM, reached bool, err error) {
 	r, err := s.API.VM.WaitVM(s.ctx, &blixardv1.WaitVMRequest{

@@ -31,7 +31,7 @@ func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 	if out := c.Must("cluster", "backup", file); !strings.Contains(out, "generation 1") || !strings.Contains(out, "2 VMs on 3 nodes") {
 		t.Errorf("backup says:\n%s", out)
 	}
-	c.Fails(failure.ExitUsage, []string{"needs a confirmation", "no server of ", "not made longer", "only one host", "--hosts-off"}, "cluster", "restore", file)
+	c.Fails(failure.ExitUsage, []string{"needs a confirmation", "no server of ", "not raised after the backup", "only one host", "--hosts-off"}, "cluster", "restore", file)
 	c.Fails(failure.ExitUsage, []string{"needs a confirmation", "no server of ", "would run twice"}, "cluster", "restore", "--hosts-off", file)
 	// An existing backup is overwritten only with -y.
 	c.Fails(failure.ExitConflict, []string{file + " exists", "overwrite the file with -y"}, "cluster", "backup", file)

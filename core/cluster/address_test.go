@@ -17,10 +17,10 @@ func TestFreeRunsAreThePoolWithoutUsedAddresses(t *testing.T) {
 	for _, gateway := range []int{9, 11, 14} {
 		s := New()
 		attach := func(network string, n int) {
-			s.putRecord(vmKey(address(n)), &logv1.VM{Name: address(n), Uid: fmt.Sprint(n), Attachments: []*logv1.Attachment{{Network: network, Address: address(n), Mac: fmt.Sprint(n)}}})
+			s.lastTx().putRecord(vmKey(address(n)), &logv1.VM{Name: address(n), Uid: fmt.Sprint(n), Attachments: []*logv1.Attachment{{Network: network, Address: address(n), Mac: fmt.Sprint(n)}}})
 		}
 		for name, spec := range map[string]*logv1.NetworkSpec{"la": {Cidr: "10.1.2.16/29"}, "lan": {Cidr: "10.1.2.8/29", Gateway: address(gateway)}, "wan": {Cidr: "10.1.2.0/29"}} {
-			s.putRecord(networkKey(name), &logv1.ClusterNetwork{Name: name, Spec: spec})
+			s.lastTx().putRecord(networkKey(name), &logv1.ClusterNetwork{Name: name, Spec: spec})
 		}
 		attach("la", 20)
 		attach("wan", 4)
@@ -30,7 +30,7 @@ func TestFreeRunsAreThePoolWithoutUsedAddresses(t *testing.T) {
 			if n := pool[min(bits.TrailingZeros(step+1), 4)]; isFree(n) {
 				attach("lan", n)
 			} else {
-				s.deleteRecord(vmKey(address(n)))
+				s.lastTx().deleteRecord(vmKey(address(n)))
 			}
 			var runs, used []string
 			first := 0
@@ -49,7 +49,7 @@ func TestFreeRunsAreThePoolWithoutUsedAddresses(t *testing.T) {
 			wantEqual(t, fmt.Sprint(s.NetworkUse("lan")), fmt.Sprint(len(pool), len(used)))
 			wantEqual(t, loadRecords(t, s.Encode().Records).idx.FreeRanges.String(), s.idx.FreeRanges.String())
 		}
-		s.deleteRecord(networkKey("lan"))
+		s.lastTx().deleteRecord(networkKey("lan"))
 		wantValues(t, runsOf(s))
 	}
 }

@@ -18,7 +18,7 @@ import (
 // aborts by deleting it by uid, which spares a ready snapshot and another one with the same name. An
 // uploaded snapshot belongs to no VM, so it can be cloned but not restored in place.
 
-func (s *State) addSnapshot(e *entry, op *logv1.AddSnapshotOp) *logv1.Response {
+func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 	if err := vmspec.ValidateName(op.Name); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -26,33 +26,33 @@ func (s *State) addSnapshot(e *entry, op *logv1.AddSnapshotOp) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	if s.Snapshot(op.Name) != nil {
+	if tx.Snapshot(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.SnapshotExists, op.Name)
 	}
 	if why := whyNoUpload(op.Spec); why != "" {
 		return refuse(no, text.SpecWithoutSnapshots, why)
 	}
-	if resp := s.checkImages(op.Spec); resp != nil {
+	if resp := tx.checkImages(op.Spec); resp != nil {
 		return resp
 	}
-	spec := s.withDefaults(op.Spec)
-	node, resp := s.hostForUpload(spec, op)
+	spec := tx.withDefaults(op.Spec)
+	node, resp := tx.hostForUpload(spec, op)
 	if resp != nil {
 		return resp
 	}
 	node = copyNode(node)
 	p := &logv1.VMSnapshot{
-		Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Vm: op.Vm, Spec: spec,
+		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Vm: op.Vm, Spec: spec,
 		NodeId: node.Id, Node: node.Name, State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: op.Hypervisor,
-		DiskMib: snapshotMiB(spec), CreateTime: e.wallTime(),
+		DiskMib: snapshotMiB(spec), CreateTime: tx.wallTime(),
 	}
-	s.addReferences(e, specArtifacts(spec), +1)
-	s.accountSnapshot(node, p, +1)
-	s.markKeepListChanged(e, node)
-	s.putRecord(nodeKey(node.Id), node)
-	s.putRecord(snapshotKey(p.Name), p)
-	s.addSessionItem(e, &logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
-	s.addEvent(e, "SnapshotOrdered", "", node.Name, text.SnapshotUploading.With(p.Name, p.Vm))
+	tx.addReferences(specArtifacts(spec), +1)
+	tx.accountSnapshot(node, p, +1)
+	tx.markKeepListChanged(node)
+	tx.putRecord(nodeKey(node.Id), node)
+	tx.putRecord(snapshotKey(p.Name), p)
+	tx.addSessionItem(&logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
+	tx.addEvent("SnapshotOrdered", "", node.Name, text.SnapshotUploading.With(p.Name, p.Vm))
 	return snapshotResponse(p)
 }
 
@@ -126,31 +126,31 @@ func (s *State) UploadTarget(p *logv1.VMSnapshot) (to *logv1.Node, ready *logv1.
 	return nil, nil
 }
 
-func (s *State) snapshotAdded(e *entry, op *logv1.SnapshotAddedOp) *logv1.Response {
-	old := s.Snapshot(op.Name)
+func (tx *tx) snapshotAdded(op *logv1.SnapshotAddedOp) *logv1.Response {
+	old := tx.Snapshot(op.Name)
 	if old == nil || old.Uid != op.Uid || old.VmUid != "" || old.State != logv1.SnapshotState_SNAPSHOT_STATE_CREATING || op.Image == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UploadEnded, op.Name)
 	}
-	node := s.Node(old.NodeId)
+	node := tx.Node(old.NodeId)
 	if node.GetHost() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UploadHostRemoved, old.Node)
 	}
 	node = copyNode(node)
-	p := s.markSnapshotReady(node, old, op.Image)
-	s.putRecord(nodeKey(node.Id), node)
-	s.addEvent(e, "SnapshotTaken", "", node.Name, text.SnapshotUploaded.With(p.Name, p.DiskMib))
+	p := tx.markSnapshotReady(node, old, op.Image)
+	tx.putRecord(nodeKey(node.Id), node)
+	tx.addEvent("SnapshotTaken", "", node.Name, text.SnapshotUploaded.With(p.Name, p.DiskMib))
 	return snapshotResponse(p)
 }
 
 // markSnapshotReady stores a snapshot as READY, and reduces its reservation to the actual size. The
 // caller must store the modified node.
-func (s *State) markSnapshotReady(node *logv1.Node, old *logv1.VMSnapshot, image *logv1.SnapshotImage) *logv1.VMSnapshot {
+func (tx *tx) markSnapshotReady(node *logv1.Node, old *logv1.VMSnapshot, image *logv1.SnapshotImage) *logv1.VMSnapshot {
 	p := clone(old)
 	p.State, p.Image = logv1.SnapshotState_SNAPSHOT_STATE_READY, image
-	s.accountSnapshot(node, p, -1)
+	tx.accountSnapshot(node, p, -1)
 	p.DiskMib = min(p.DiskMib, (image.SizeBytes+1<<20-1)>>20)
-	s.accountSnapshot(node, p, +1)
-	s.putRecord(snapshotKey(p.Name), p)
-	s.retryPending()
+	tx.accountSnapshot(node, p, +1)
+	tx.putRecord(snapshotKey(p.Name), p)
+	tx.retryPending()
 	return p
 }

@@ -69,41 +69,41 @@ func (s *State) sourceDiskMiB(d *logv1.Disk) uint64 {
 }
 
 // addReferences adds sign (+1 or -1) to the reference count of each artifact.
-func (s *State) addReferences(e *entry, list []*logv1.Artifact, sign int) {
+func (tx *tx) addReferences(list []*logv1.Artifact, sign int) {
 	for _, a := range list {
-		old := s.Artifact(a.Digest)
+		old := tx.Artifact(a.Digest)
 		if old == nil {
 			continue
 		}
 		r := clone(old)
 		r.References = uint32(int(r.References) + sign)
-		s.putArtifact(e, r)
+		tx.putArtifact(r)
 	}
 }
 
-func (s *State) putArtifact(e *entry, r *logv1.ArtifactRecord) {
+func (tx *tx) putArtifact(r *logv1.ArtifactRecord) {
 	switch {
 	case r.References > 0:
 		r.UnusedSince = 0
 	case r.UnusedSince == 0:
-		r.UnusedSince = max(s.meta.LoggedTime, 1)
+		r.UnusedSince = max(tx.meta.LoggedTime, 1)
 	}
-	s.putRecord(artifactKey(r.Digest), r)
+	tx.putRecord(artifactKey(r.Digest), r)
 }
 
-func (s *State) announceArtifact(e *entry, op *logv1.AnnounceOp) *logv1.Response {
+func (tx *tx) announceArtifact(op *logv1.AnnounceOp) *logv1.Response {
 	if err := vmspec.ValidateDigest("digest", op.Digest); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if s.Node(op.NodeId) == nil {
+	if tx.Node(op.NodeId) == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeIDUnknown)
 	}
-	old := s.Artifact(op.Digest)
+	old := tx.Artifact(op.Digest)
 	if old == nil {
 		if op.Gone {
 			return nil
 		}
-		old = &logv1.ArtifactRecord{Digest: op.Digest, Size: op.Size, CreateTime: e.wallTime(), DiskBytes: op.DiskBytes}
+		old = &logv1.ArtifactRecord{Digest: op.Digest, Size: op.Size, CreateTime: tx.wallTime(), DiskBytes: op.DiskBytes}
 	}
 	if old.Size != op.Size && !op.Gone {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.ArtifactSizeDiffers)
@@ -123,12 +123,12 @@ func (s *State) announceArtifact(e *entry, op *logv1.AnnounceOp) *logv1.Response
 	default:
 		r.Nodes = slices.Insert(r.Nodes, at, op.NodeId)
 	}
-	s.putArtifact(e, r)
+	tx.putArtifact(r)
 	return artifactResponse(r)
 }
 
-func (s *State) tagArtifact(e *entry, op *logv1.TagOp) *logv1.Response {
-	old := s.Artifact(op.Digest)
+func (tx *tx) tagArtifact(op *logv1.TagOp) *logv1.Response {
+	old := tx.Artifact(op.Digest)
 	if old == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.DigestUnknown)
 	}
@@ -138,14 +138,14 @@ func (s *State) tagArtifact(e *entry, op *logv1.TagOp) *logv1.Response {
 		}
 	}
 	// Names are unique, so remove this one from its previous artifact.
-	if holder := s.Image(op.Name); holder != nil && holder.Name == op.Name {
+	if holder := tx.Image(op.Name); holder != nil && holder.Name == op.Name {
 		h := clone(holder)
 		h.Name = ""
-		s.putArtifact(e, h)
+		tx.putArtifact(h)
 	}
 	r := clone(old)
 	r.Name = op.Name
-	s.putArtifact(e, r)
+	tx.putArtifact(r)
 	return artifactResponse(r)
 }
 
@@ -161,18 +161,18 @@ func (s *State) artifactDue(loggedTime uint64) bool {
 
 // collectGarbage ends expired sessions, and deletes the records of artifacts that were unused for
 // unusedGrace. Nodes then delete their copies.
-func (s *State) collectGarbage(e *entry) *logv1.Response {
-	s.deleteTokens(func(t *logv1.Token) bool { return t.Deadline < s.meta.LoggedTime })
-	for p := s.expiredSession(s.meta.LoggedTime); p != nil; p = s.expiredSession(s.meta.LoggedTime) {
-		s.endSession(e, p)
+func (tx *tx) collectGarbage() *logv1.Response {
+	tx.deleteTokens(func(t *logv1.Token) bool { return t.Deadline < tx.meta.LoggedTime })
+	for p := tx.expiredSession(tx.meta.LoggedTime); p != nil; p = tx.expiredSession(tx.meta.LoggedTime) {
+		tx.endSession(p)
 	}
 	for range placePerEntry {
-		if !s.artifactDue(s.meta.LoggedTime) {
+		if !tx.artifactDue(tx.meta.LoggedTime) {
 			return nil
 		}
-		_, digest, _ := s.idx.UnusedArtifacts.Min()
-		s.forgetArtifact(e, s.Artifact(digest))
-		s.addEvent(e, "ArtifactCollected", "", "", text.ArtifactUnused.With(digest))
+		_, digest, _ := tx.idx.UnusedArtifacts.Min()
+		tx.forgetArtifact(tx.Artifact(digest))
+		tx.addEvent("ArtifactCollected", "", "", text.ArtifactUnused.With(digest))
 	}
 	return nil
 }

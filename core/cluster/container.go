@@ -82,20 +82,20 @@ func (s *State) Kernels() []*logv1.GuestKernel {
 	return getRecord[*logv1.GuestKernels](s, kernelsKey).GetKernels()
 }
 
-func (s *State) addContainer(e *entry, op *logv1.AddContainerOp) *logv1.Response {
+func (tx *tx) addContainer(op *logv1.AddContainerOp) *logv1.Response {
 	if op.Container == nil {
 		return &logv1.Response{Error: invalidField("container", text.ContainerEmpty)}
 	}
 	if err := vmspec.ValidateContainer("container", op.Container); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	old := s.Artifact(op.Digest)
+	old := tx.Artifact(op.Digest)
 	if old == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.DigestUnknown)
 	}
 	for _, reference := range op.Container.References {
-		if was := s.Image(reference); was != nil && was.Digest != op.Digest {
-			s.removeImageName(e, was, reference)
+		if was := tx.Image(reference); was != nil && was.Digest != op.Digest {
+			tx.removeImageName(was, reference)
 		}
 	}
 	r := clone(old)
@@ -104,13 +104,13 @@ func (s *State) addContainer(e *entry, op *logv1.AddContainerOp) *logv1.Response
 	slices.Sort(r.Container.References)
 	r.Container.References = slices.Compact(r.Container.References)
 	if !proto.Equal(r, old) {
-		s.putArtifact(e, r)
+		tx.putArtifact(r)
 	}
 	return artifactResponse(r)
 }
 
 // removeImageName removes a name or reference from an image, and stores the image.
-func (s *State) removeImageName(e *entry, image *logv1.ArtifactRecord, name string) *logv1.ArtifactRecord {
+func (tx *tx) removeImageName(image *logv1.ArtifactRecord, name string) *logv1.ArtifactRecord {
 	r := clone(image)
 	if r.Name == name {
 		r.Name = ""
@@ -118,12 +118,12 @@ func (s *State) removeImageName(e *entry, image *logv1.ArtifactRecord, name stri
 	if r.Container != nil {
 		r.Container.References = slices.DeleteFunc(r.Container.References, func(n string) bool { return n == name })
 	}
-	s.putArtifact(e, r)
+	tx.putArtifact(r)
 	return r
 }
 
-func (s *State) deleteImage(e *entry, op *logv1.DeleteImageOp) *logv1.Response {
-	image := s.Image(op.Name)
+func (tx *tx) deleteImage(op *logv1.DeleteImageOp) *logv1.Response {
+	image := tx.Image(op.Name)
 	if image == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.ImageNotFound, op.Name)
 	}
@@ -136,23 +136,23 @@ func (s *State) deleteImage(e *entry, op *logv1.DeleteImageOp) *logv1.Response {
 		if !slices.Contains(names, name) {
 			name, _ = vmspec.ImageReference("", name)
 		}
-		return artifactResponse(s.removeImageName(e, image, name))
+		return artifactResponse(tx.removeImageName(image, name))
 	}
 	if image.References > 0 {
-		if users := s.ImageUsers(5)[image.Digest]; len(users) > 0 {
+		if users := tx.ImageUsers(5)[image.Digest]; len(users) > 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageInUse, op.Name, strings.Join(users, ", "))
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ImageNeeded, op.Name)
 	}
-	s.forgetArtifact(e, image)
-	s.addEvent(e, "ImageDeleted", "", "", text.ImageDeleted.With(op.Name))
+	tx.forgetArtifact(image)
+	tx.addEvent("ImageDeleted", "", "", text.ImageDeleted.With(op.Name))
 	return artifactResponse(image)
 }
 
 // forgetArtifact removes the record of an artifact. Nodes then delete their copies.
-func (s *State) forgetArtifact(e *entry, a *logv1.ArtifactRecord) {
-	s.deleteRecord(artifactKey(a.Digest))
-	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: a.Digest, Name: a.Name})
+func (tx *tx) forgetArtifact(a *logv1.ArtifactRecord) {
+	tx.deleteRecord(artifactKey(a.Digest))
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_IMAGE, Uid: a.Digest, Name: a.Name})
 }
 
 // ImageUsers returns, for the digest of each artifact, the names of the first VMs whose present or
@@ -176,8 +176,8 @@ func (s *State) ImageUsers(most int) map[string][]string {
 
 // setKernel stores or pins a kernel. The pinned kernel is the first one, and the others follow from
 // the newest to the oldest.
-func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
-	k, old := op.Kernel, s.Kernels()
+func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
+	k, old := op.Kernel, tx.Kernels()
 	next := clone(&logv1.GuestKernels{Kernels: old}).Kernels
 	same := slices.IndexFunc(old, func(o *logv1.GuestKernel) bool { return o.Version == k.GetVersion() })
 	switch {
@@ -185,11 +185,11 @@ func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
 		if err := vmspec.ValidateKernel(k); err != nil {
 			return &logv1.Response{Error: err}
 		}
-		if resp := s.checkArtifacts(kernelFiles(k)); resp != nil {
+		if resp := tx.checkArtifacts(kernelFiles(k)); resp != nil {
 			return resp
 		}
 		k = clone(k)
-		k.CreateTime, k.Pinned = e.wallTime(), same >= 0 && old[same].Pinned
+		k.CreateTime, k.Pinned = tx.wallTime(), same >= 0 && old[same].Pinned
 		next = append(slices.DeleteFunc(next, func(o *logv1.GuestKernel) bool { return o.Version == k.Version }), k)
 	case len(old) == 0:
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.GuestKernelMissing)
@@ -211,14 +211,14 @@ func (s *State) setKernel(e *entry, op *logv1.SetKernelOp) *logv1.Response {
 	})
 	next = next[:min(len(next), keptKernels)]
 	for _, o := range next {
-		s.addReferences(e, kernelFiles(o), +1)
+		tx.addReferences(kernelFiles(o), +1)
 	}
-	s.putRecord(kernelsKey, &logv1.GuestKernels{Kernels: next})
+	tx.putRecord(kernelsKey, &logv1.GuestKernels{Kernels: next})
 	for _, o := range old {
-		s.addReferences(e, kernelFiles(o), -1)
+		tx.addReferences(kernelFiles(o), -1)
 	}
 	if len(old) == 0 || old[0].Version != next[0].Version {
-		s.addEvent(e, "KernelSet", "", "", text.KernelSet.With(next[0].Version))
+		tx.addEvent("KernelSet", "", "", text.KernelSet.With(next[0].Version))
 	}
 	return &logv1.Response{Result: &logv1.Response_Kernel{Kernel: next[0]}}
 }

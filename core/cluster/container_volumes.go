@@ -19,20 +19,20 @@ const imageVolumeMiB = 4 << 10
 
 // addImageVolumes attaches the volumes of its image to a new VM, and returns them. They are not
 // stored yet.
-func (s *State) addImageVolumes(e *entry, vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *logv1.Response) {
+func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *logv1.Response) {
 	if vm.WrittenSpec.GetContainer() == nil {
 		return nil, nil
 	}
 	image := vm.Spec.GetImage()
-	for i, path := range vmspec.VolumePaths(s.Artifact(bootspec.RootOf(image).Source.Digest).Container) {
+	for i, path := range vmspec.VolumePaths(tx.Artifact(bootspec.RootOf(image).Source.Digest).Container) {
 		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, vm.Uid, i)
 		if !addImageMount(vm.Spec, &logv1.VolumeMount{Volume: name, Disk: fmt.Sprint("image-volume-", i), MountPoint: path}) {
 			continue
 		}
-		if s.Volume(name) != nil {
+		if tx.Volume(name) != nil {
 			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
 		}
-		v := newVolume(e, name, fmt.Sprintf("%s.%d", vm.Uid, i), &logv1.VolumeSpec{SizeMib: min(imageVolumeMiB, bootspec.LayerMiB(image))})
+		v := tx.newVolume(name, fmt.Sprintf("%s.%d", vm.Uid, i), &logv1.VolumeSpec{SizeMib: min(imageVolumeMiB, bootspec.LayerMiB(image))})
 		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
 		volumes = append(volumes, v)
 	}

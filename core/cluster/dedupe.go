@@ -65,25 +65,25 @@ func (s *State) recallAnswer(cmd *logv1.Command) *logv1.Response {
 // checkRequestID refuses a request without a stored answer if it may have been executed before. An
 // id whose revision is not below the entry's index is refused too. Such an id comes from a faulty
 // client, or from before a restore.
-func (s *State) checkRequestID(e *entry) *logv1.Response {
-	id := e.cmd.GetRequestId()
+func (tx *tx) checkRequestID() *logv1.Response {
+	id := tx.cmd.GetRequestId()
 	if id == "" {
 		return nil
 	}
 	revision, ok := RequestRevision(id)
-	floor := max(s.meta.Restored, getRecord[*logv1.DedupeFloor](s, floorPrefix+e.cmd.GetPrincipal()).GetIndex())
+	floor := max(tx.meta.Restored, getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal()).GetIndex())
 	switch {
 	case !ok:
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.RequestIDInvalid)
 	case revision < floor:
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED, text.RequestIDExpired)
-	case revision >= e.index:
+	case revision >= tx.index:
 		return refuse(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED, text.RequestIDFromFuture)
 	}
 	return nil
 }
 
-func (s *State) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
+func (tx *tx) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 	if cmd.GetRequestId() == "" {
 		return
 	}
@@ -92,24 +92,24 @@ func (s *State) rememberAnswer(cmd *logv1.Command, resp *logv1.Response) {
 		text.Strip(resp.Error)
 	}
 	key := dedupeKey(cmd)
-	s.putRecord(key, &logv1.DedupeRecord{
+	tx.putRecord(key, &logv1.DedupeRecord{
 		Key: key[len(dedupePrefix):], PayloadHash: cmd.PayloadHash, Response: resp,
-		LoggedTime: s.meta.LoggedTime, Index: s.meta.Applied,
+		LoggedTime: tx.meta.LoggedTime, Index: tx.meta.Applied,
 	})
 }
 
 // expireAnswers drops a few answers that are older than the window, and all that exceed maxRemembered.
-func (s *State) expireAnswers() {
-	window := uint64(s.meta.GetSettings().GetDedupeWindowMs()) * 1e6
+func (tx *tx) expireAnswers() {
+	window := uint64(tx.meta.GetSettings().GetDedupeWindowMs()) * 1e6
 	for i := 0; ; i++ {
-		age, key, ok := s.idx.AnswersByAge.Min()
+		age, key, ok := tx.idx.AnswersByAge.Min()
 		switch {
 		case !ok:
 			return
-		case i < 16 && loggedAt(age)+window < s.meta.LoggedTime:
-			s.forgetAnswer(key, true)
-		case s.answerCount > s.retention.answers:
-			s.forgetAnswer(s.oldestOfBusiest(), false)
+		case i < 16 && loggedAt(age)+window < tx.meta.LoggedTime:
+			tx.forgetAnswer(key, true)
+		case tx.answerCount > tx.retention.answers:
+			tx.forgetAnswer(tx.oldestOfBusiest(), false)
 		default:
 			return
 		}
@@ -119,20 +119,20 @@ func (s *State) expireAnswers() {
 // forgetAnswer drops one answer and raises the floor of its user above the revision
 // of the request. With renew, the refusal of a revision that the log hasn't reached
 // is kept: a late copy of that request would be executed once the log is there.
-func (s *State) forgetAnswer(key string, renew bool) {
-	d := getRecord[*logv1.DedupeRecord](s, key)
+func (tx *tx) forgetAnswer(key string, renew bool) {
+	d := getRecord[*logv1.DedupeRecord](tx.State, key)
 	user, id := splitDedupeKey(d.Key)
 	revision, _ := RequestRevision(id)
-	if renew && revision >= s.meta.Applied {
+	if renew && revision >= tx.meta.Applied {
 		d = clone(d)
-		d.LoggedTime = s.meta.LoggedTime
-		s.putRecord(key, d)
+		d.LoggedTime = tx.meta.LoggedTime
+		tx.putRecord(key, d)
 		return
 	}
-	s.deleteRecord(key)
-	floor := max(d.Index, min(revision, s.meta.Applied-1)+1)
-	if getRecord[*logv1.DedupeFloor](s, floorPrefix+user).GetIndex() < floor {
-		s.putRecord(floorPrefix+user, &logv1.DedupeFloor{Principal: user, Index: floor})
+	tx.deleteRecord(key)
+	floor := max(d.Index, min(revision, tx.meta.Applied-1)+1)
+	if getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+user).GetIndex() < floor {
+		tx.putRecord(floorPrefix+user, &logv1.DedupeFloor{Principal: user, Index: floor})
 	}
 }
 

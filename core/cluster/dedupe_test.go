@@ -165,7 +165,7 @@ func TestRequestsAreExecutedOnce(t *testing.T) {
 			}
 			r.arrived = true
 			if r.executed && rapid.Bool().Draw(t, "remove") { // so that a second execution is seen
-				d.deleteRecord(vmKey(r.vm))
+				d.lastTx().deleteRecord(vmKey(r.vm))
 			}
 		}
 	})

@@ -27,10 +27,10 @@ import (
 
 // recordDisks adds a record to vm for each new disk in its spec. A disk that the spec no longer
 // names keeps its record and its file.
-func (s *State) recordDisks(e *entry, vm *logv1.VM) {
+func (tx *tx) recordDisks(vm *logv1.VM) {
 	for _, name := range vmspec.OwnDisks(vm.Spec) {
 		if diskOf(vm, name) == nil {
-			d := s.newDisk(e, name)
+			d := tx.newDisk(name)
 			if p := vm.Placement; p != nil {
 				d.NodeId, d.Node = p.NodeId, p.Node
 			}
@@ -38,7 +38,7 @@ func (s *State) recordDisks(e *entry, vm *logv1.VM) {
 		}
 	}
 	for _, d := range vm.Disks { // loseStranded has skipped a VM that began to wait for its host only now
-		if waitsForHost(vm) && tiedToHost(d) && d.Missing == "" && s.Node(d.NodeId).GetHost() == nil {
+		if waitsForHost(vm) && tiedToHost(d) && d.Missing == "" && tx.Node(d.NodeId).GetHost() == nil {
 			loseDisks(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
 		}
 	}
@@ -68,8 +68,8 @@ func (s *State) recordTakeOver(vm *logv1.VM, t *logv1.TakeOver) *logv1.Response 
 // tiedToHost reports whether a disk has content, or gets it from a directory of its host.
 func tiedToHost(d *logv1.VMDisk) bool { return hasContent(d) || d.TakeOver != "" }
 
-func (s *State) newDisk(e *entry, name string) *logv1.VMDisk {
-	return &logv1.VMDisk{Name: name, Uid: fmt.Sprintf("%d-%d/%s", s.meta.Generation, e.index, name)}
+func (tx *tx) newDisk(name string) *logv1.VMDisk {
+	return &logv1.VMDisk{Name: name, Uid: fmt.Sprintf("%d-%d/%s", tx.meta.Generation, tx.index, name)}
 }
 
 // hasContent reports whether a VM has written a disk. After a live move, a disk counts as made
@@ -142,7 +142,7 @@ func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
 //
 // The disks are also replaced on a lost host that returns, if it had reported none of them. No record
 // then names the incarnation of their files.
-func (s *State) bindDisks(e *entry, vm *logv1.VM) {
+func (tx *tx) bindDisks(vm *logv1.VM) {
 	p := vm.Placement
 	var replaced []string
 	unreported := continuedIncarnation(vm, p.NodeId) == nil && (!waitsForHost(vm) || vm.HostLoss != nil)
@@ -151,7 +151,7 @@ func (s *State) bindDisks(e *entry, vm *logv1.VM) {
 		if d.NodeId != 0 && (d.NodeId != p.NodeId || unreported && !tiedToHost(d)) || d.Missing != "" {
 			replaced = append(replaced, d.Name)
 			old := d
-			d = s.newDisk(e, d.Name)
+			d = tx.newDisk(d.Name)
 			d.Replaces = old.Uid
 		}
 		d.NodeId, d.Node = p.NodeId, p.Node
@@ -159,16 +159,16 @@ func (s *State) bindDisks(e *entry, vm *logv1.VM) {
 	})
 	if len(replaced) > 0 && vm.Restore != nil { // the host may have restored the snapshot to the old disks
 		vm.Restore = clone(vm.Restore)
-		vm.Restore.Index = e.index
+		vm.Restore.Index = tx.index
 	}
 	if len(replaced) > 0 {
-		s.addEvent(e, "DisksReplaced", vm.Name, p.Node, text.DisksReplaced.With(strings.Join(replaced, ", ")))
+		tx.addEvent("DisksReplaced", vm.Name, p.Node, text.DisksReplaced.With(strings.Join(replaced, ", ")))
 	}
 }
 
 // leaveDisks gives vm new disks for its next host, after it was ordered to leave node. The host has
 // moved the old disks to its left-behind files.
-func (s *State) leaveDisks(e *entry, vm *logv1.VM, node *logv1.Node) {
+func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 	if needsHostToLeave(vm) && node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return // released by a fence
 	}
@@ -178,18 +178,18 @@ func (s *State) leaveDisks(e *entry, vm *logv1.VM, node *logv1.Node) {
 	var left []string
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if vm.Placement.UnlessRun {
-			return s.newDisk(e, d.Name)
+			return tx.newDisk(d.Name)
 		}
 		if hasContent(d) {
 			left = append(left, d.Name)
-			return s.newDisk(e, d.Name)
+			return tx.newDisk(d.Name)
 		}
-		next := s.newDisk(e, d.Name) // the host may have written the disk without reporting it
+		next := tx.newDisk(d.Name) // the host may have written the disk without reporting it
 		next.Replaces = d.Replaces
 		return next
 	})
 	if len(left) > 0 {
-		s.addEvent(e, "DisksLeft", vm.Name, node.Name, text.DisksLeft.With(node.Name, strings.Join(left, ", ")))
+		tx.addEvent("DisksLeft", vm.Name, node.Name, text.DisksLeft.With(node.Name, strings.Join(left, ", ")))
 	}
 }
 
@@ -216,13 +216,13 @@ func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 }
 
 // loseStranded marks the disks that unplaced VMs had on a removed node as missing.
-func (s *State) loseStranded(e *entry, n *logv1.Node) {
-	for _, vm := range s.strandedOn(n.Id) {
+func (tx *tx) loseStranded(n *logv1.Node) {
+	for _, vm := range tx.strandedOn(n.Id) {
 		vm = copyVM(vm)
 		loseDisks(vm, n)
-		s.putRecord(vmKey(vm.Name), vm)
-		s.addEvent(e, "DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, diskAdvice(vm, missingDisks(vm))))
-		s.retryPending()
+		tx.putRecord(vmKey(vm.Name), vm)
+		tx.addEvent("DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, diskAdvice(vm, missingDisks(vm))))
+		tx.retryPending()
 	}
 }
 
@@ -244,23 +244,23 @@ func moveDisks(vm *logv1.VM, from *logv1.Node) {
 
 // observeDisks updates the disk records of a VM from its host's observation. The caller must store
 // the modified vm and n.
-func (s *State) observeDisks(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+func (tx *tx) observeDisks(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return changesDiskRecord(vm, d, o) }) {
 		return
 	}
-	s.renewRemoval(e, vm, n)
+	tx.renewRemoval(vm, n)
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch {
 		case !changesDiskRecord(vm, d, o):
 		case slices.Contains(o.Disks, d.Uid):
 			if d.Missing != "" {
-				s.addEvent(e, "DiskFound", vm.Name, n.Name, text.DiskFound.With(d.Name))
+				tx.addEvent("DiskFound", vm.Name, n.Name, text.DiskFound.With(d.Name))
 			}
 			d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = true, "", n.Id, n.Name, vm.Placement.Incarnation
 			d.Started = d.Started || isFirstRun(d, o)
 		default:
 			d.Made, d.Missing = true, text.HostLacksIt.With(n.Name)
-			s.addEvent(e, "DiskMissing", vm.Name, n.Name, text.DiskMissing.With(d.Name, d.Missing))
+			tx.addEvent("DiskMissing", vm.Name, n.Name, text.DiskMissing.With(d.Name, d.Missing))
 		}
 		return d
 	})
@@ -268,11 +268,11 @@ func (s *State) observeDisks(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obs
 
 // renewRemoval sends removalOf again to the host that a VM has moved from, which may still keep the
 // disks. The VM is the caller's own copy; own is as of tell.
-func (s *State) renewRemoval(e *entry, vm *logv1.VM, own *logv1.Node) {
+func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 	if m := vm.Migration; m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.Other != nil {
 		vm.Migration = clone(m)
-		vm.Migration.AssignmentRevision = e.index
-		s.notifyHost(e, m.Other.NodeId, own)
+		vm.Migration.AssignmentRevision = tx.index
+		tx.notifyHost(m.Other.NodeId, own)
 	}
 }
 
@@ -331,7 +331,7 @@ func diskAdvice(vm *logv1.VM, missing []*logv1.VMDisk) string {
 
 // renewDisks replaces the named missing disks of vm with new ones. The start is refused if another
 // disk is missing too, or if a named disk is not missing.
-func (s *State) renewDisks(e *entry, vm *logv1.VM, names []string) *logv1.Response {
+func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	missing := missingDisks(vm)
 	if vm.Searching { // the disks may still be found
@@ -352,12 +352,12 @@ func (s *State) renewDisks(e *entry, vm *logv1.VM, names []string) *logv1.Respon
 	}
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if slices.Contains(names, d.Name) {
-			d = s.newDisk(e, d.Name)
+			d = tx.newDisk(d.Name)
 			d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
 		}
 		return d
 	})
-	s.addEvent(e, "DisksGivenUp", vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
+	tx.addEvent("DisksGivenUp", vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
 	return nil
 }
 

@@ -457,13 +457,12 @@ func TestDisksOfUnplacedVMBlockNodeRemoval(t *testing.T) {
 	host := d.Node(d.VM("web").Placement.NodeId)
 	d.applyNext(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: host.Id, Epoch: host.Host.Epoch, Suspect: true}}})
 	host = d.Node(host.Id)
-	e := &entry{index: d.Revision() + 1, cmd: &logv1.Command{}}
 	vm := copyVM(d.VM("web"))
 	vm.Spec = clone(vm.Spec)
 	vm.Spec.OnHostLoss = wait // like an update that the host has not received
 	n := copyNode(host)
-	d.releasePlacement(e, vm, n, "its host was fenced")
-	d.putRecord(nodeKey(n.Id), n)
+	d.txAt(d.Revision()+1).releasePlacement(vm, n, "its host was fenced")
+	d.lastTx().putRecord(nodeKey(n.Id), n)
 	wantRefused(t, d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: host.Name}}}), "has the disks of web")
 	wantAccepted(t, d.removeAsLost(host.Name, true))
 	if vm := d.VM("web"); vm.Disks[0].Missing == "" || vm.Placement != nil {

@@ -11,6 +11,9 @@
 // a frozen copy. Apply uses neither the clock nor randomness. Replicas that have applied the same
 // entries have the same records, [State.Hash] and responses.
 //
+// State has the queries. The methods that change it belong to the type tx, which holds the state and
+// the entry that is being applied. A new operation is a method of tx, and a case in dispatch.go.
+//
 // # Never two copies
 //
 // An instance is identified by (uid, incarnation, attempt). From the entry that places it, an
@@ -28,7 +31,8 @@
 //
 // # Files
 //
-// apply.go dispatches commands, state.go holds the table, and index.go maintains the indexes. Most
-// other files cover one subject, such as vm.go, placement.go or volume.go. explain.go explains
-// placements. Package vmspec validates specs.
+// apply.go applies an entry, dispatch.go selects its operation, and tx.go writes records. state.go
+// holds the table, and index.go maintains the indexes. Most other files have the operations and the
+// queries of one subject, such as vm.go, placement.go or volume.go. explain.go explains placements.
+// Package vmspec validates specs.
 package cluster

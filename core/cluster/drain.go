@@ -49,13 +49,13 @@ func (s *State) MayDrain(op *logv1.DrainOp) *logv1.Error {
 	return nil
 }
 
-func (s *State) startDrain(e *entry, op *logv1.DrainOp) *logv1.Response {
-	if err := s.MayDrain(op); err != nil {
+func (tx *tx) startDrain(op *logv1.DrainOp) *logv1.Response {
+	if err := tx.MayDrain(op); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	old := s.NodeByName(op.Name)
+	old := tx.NodeByName(op.Name)
 	n := copyNode(old)
-	d := &logv1.Drain{Parallel: defaultParallel, StartTime: e.wallTime()}
+	d := &logv1.Drain{Parallel: defaultParallel, StartTime: tx.wallTime()}
 	if old.Drain != nil {
 		d = clone(old.Drain)
 	}
@@ -67,19 +67,19 @@ func (s *State) startDrain(e *entry, op *logv1.DrainOp) *logv1.Response {
 		return nodeResponse(old)
 	}
 	if old.Drain == nil {
-		d.Begun = e.index
-		s.addEvent(e, "NodeDraining", "", n.Name, text.NodeDraining.With(d.Parallel))
+		d.Begun = tx.index
+		tx.addEvent("NodeDraining", "", n.Name, text.NodeDraining.With(d.Parallel))
 	}
 	n.Drain, n.Cordoned = d, true
-	s.putRecord(nodeKey(n.Id), n)
-	s.meta.DrainMore = true
+	tx.putRecord(nodeKey(n.Id), n)
+	tx.meta.DrainMore = true
 	return nodeResponse(n)
 }
 
 // restoreNode ends a drain. Leaving VMs still leave, because the host may have removed them already.
 // Held VMs start again regardless of their restart policy, because the drain stopped them.
-func (s *State) restoreNode(e *entry, op *logv1.RestoreNodeOp) *logv1.Response {
-	old := s.NodeByName(op.Name)
+func (tx *tx) restoreNode(op *logv1.RestoreNodeOp) *logv1.Response {
+	old := tx.NodeByName(op.Name)
 	switch {
 	case old == nil:
 		return noNode(op.Name)
@@ -91,11 +91,11 @@ func (s *State) restoreNode(e *entry, op *logv1.RestoreNodeOp) *logv1.Response {
 	n := copyNode(old)
 	n.Drain, n.Cordoned = nil, false
 	if n.Host != nil && isUnresponsive(n) {
-		s.addEvent(e, "NodeRestored", "", n.Name, text.NodeRestoredSilent.With())
+		tx.addEvent("NodeRestored", "", n.Name, text.NodeRestoredSilent.With())
 	} else {
-		s.addEvent(e, "NodeRestored", "", n.Name, text.NodeRestored.With())
+		tx.addEvent("NodeRestored", "", n.Name, text.NodeRestored.With())
 	}
-	for _, vm := range s.placedByPriority(n.Id) {
+	for _, vm := range tx.placedByPriority(n.Id) {
 		if isStandbyOn(vm, n.Id) || !vm.Placement.Held {
 			continue
 		}
@@ -103,69 +103,69 @@ func (s *State) restoreNode(e *entry, op *logv1.RestoreNodeOp) *logv1.Response {
 		vm.Placement.Held = false
 		if vm.Run {
 			vm.Placement.Starts++
-			s.setPhase(e, vm, logv1.Phase_PHASE_PENDING, "Restored", text.StartedAfterDrain.With())
+			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "Restored", text.StartedAfterDrain.With())
 		}
-		s.putAssignment(e, vm, n)
+		tx.putAssignment(vm, n)
 	}
-	s.putRecord(nodeKey(n.Id), n)
-	s.retryPending()
+	tx.putRecord(nodeKey(n.Id), n)
+	tx.retryPending()
 	return nodeResponse(n)
 }
 
 // retryDrains schedules advanceDrains, after a change that may unblock a drain.
-func (s *State) retryDrains() {
-	s.meta.DrainMore = s.idx.DrainedNodes.Len() > 0
+func (tx *tx) retryDrains() {
+	tx.meta.DrainMore = tx.idx.DrainedNodes.Len() > 0
 }
 
 // advanceDrains takes the next step of every drain, if retryDrains has asked for that. Unplaced VMs
 // get capacity first, because they are down while the drained VMs still run.
-func (s *State) advanceDrains(e *entry) {
-	if !s.meta.DrainMore || s.meta.PlaceMore || s.meta.Unsettled { // an unsettled cluster can't start a VM that leaves
+func (tx *tx) advanceDrains() {
+	if !tx.meta.DrainMore || tx.meta.PlaceMore || tx.meta.Unsettled { // an unsettled cluster can't start a VM that leaves
 		return
 	}
-	s.meta.DrainMore = false
+	tx.meta.DrainMore = false
 	var r *room
-	for _, id := range s.idx.DrainedNodes.Keys() {
-		if n := s.Node(id); n.Host != nil {
+	for _, id := range tx.idx.DrainedNodes.Keys() {
+		if n := tx.Node(id); n.Host != nil {
 			if r == nil {
-				r = s.newRoom()
+				r = tx.newRoom()
 			}
-			s.drainNode(e, n, r)
+			tx.drainNode(n, r)
 		}
 	}
 }
 
 // drainNode starts as many moves off n as its drain allows, and updates Drain.Done. An unresponsive
 // host gets no new moves, and its drain completes when a fence releases its VMs.
-func (s *State) drainNode(e *entry, n *logv1.Node, r *room) {
-	placed := s.placedByPriority(n.Id)
-	under, left := s.countLeaving(n.Id), 0
+func (tx *tx) drainNode(n *logv1.Node, r *room) {
+	placed := tx.placedByPriority(n.Id)
+	under, left := tx.countLeaving(n.Id), 0
 	for _, vm := range placed {
 		if isMovingLive(vm) && isStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER { // cancel a migration to this node
 			vm = copyVM(vm)
-			s.abortMigration(e, vm, nil, text.IsDrained.With(n.Name))
-			s.putRecord(vmKey(vm.Name), vm)
+			tx.abortMigration(vm, nil, text.IsDrained.With(n.Name))
+			tx.putRecord(vmKey(vm.Name), vm)
 		}
 		if vm.GetMigration().GetOther() != nil {
 			under++
 		}
 	}
 	for _, vm := range placed {
-		switch s.drainStep(n, s.VM(vm.Name), n.Drain.StopLocal) {
+		switch tx.drainStep(n, tx.VM(vm.Name), n.Drain.StopLocal) {
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:
-			s.holdStopped(e, n, vm)
+			tx.holdStopped(n, vm)
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
 			left++
-			if isUnresponsive(n) || under >= int(n.Drain.Parallel) || len(s.snapshotOrders(vm)) > 0 {
+			if isUnresponsive(n) || under >= int(n.Drain.Parallel) || len(tx.snapshotOrders(vm)) > 0 {
 				continue // try again later
 			}
-			if s.drainLive(e, n, vm, r) {
+			if tx.drainLive(n, vm, r) {
 				under++
 				continue
 			}
 			if waitsForHost(vm) { // such a VM can only move live
 				if left--; n.Drain.StopLocal {
-					s.holdStopped(e, n, vm)
+					tx.holdStopped(n, vm)
 				}
 				continue
 			}
@@ -177,41 +177,41 @@ func (s *State) drainNode(e *entry, n *logv1.Node, r *room) {
 			under++
 			vm = copyVM(vm)
 			vm.Placement.Leaving, vm.Placement.Held = true, false
-			s.putAssignment(e, vm, copyNode(s.Node(n.Id)))
-			s.addEvent(e, "VMMoving", vm.Name, n.Name, text.VMDrained.With())
+			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
+			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMDrained.With())
 		}
 	}
 	if done := under == 0 && left == 0; done != n.Drain.Done {
-		m := copyNode(s.Node(n.Id))
+		m := copyNode(tx.Node(n.Id))
 		m.Drain = clone(m.Drain)
 		m.Drain.Done = done
-		s.putRecord(nodeKey(m.Id), m)
+		tx.putRecord(nodeKey(m.Id), m)
 		if done {
-			s.addEvent(e, "NodeDrained", "", m.Name, text.NodeDrained.With(m.Drain.Moved))
+			tx.addEvent("NodeDrained", "", m.Name, text.NodeDrained.With(m.Drain.Moved))
 		}
 	}
 }
 
 // holdStopped stops a VM on its host until the node is restored.
-func (s *State) holdStopped(e *entry, n *logv1.Node, vm *logv1.VM) {
+func (tx *tx) holdStopped(n *logv1.Node, vm *logv1.VM) {
 	if vm.Placement.Held || isUnresponsive(n) {
 		return
 	}
 	vm = copyVM(vm)
 	vm.Placement.Held = true
-	s.putAssignment(e, vm, copyNode(s.Node(n.Id)))
-	s.addEvent(e, "VMHeld", vm.Name, n.Name, text.VMHeld.With())
+	tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
+	tx.addEvent("VMHeld", vm.Name, n.Name, text.VMHeld.With())
 }
 
 // drainLive starts a live migration if possible, and reports whether it did. A VM whose migration
 // failed during this drain is not tried again.
-func (s *State) drainLive(e *entry, n *logv1.Node, vm *logv1.VM, r *room) bool {
-	if !s.canDrainLive(n, vm) {
+func (tx *tx) drainLive(n *logv1.Node, vm *logv1.VM, r *room) bool {
+	if !tx.canDrainLive(n, vm) {
 		return false
 	}
-	h, ok := s.liveTarget(r, vm, nil)
+	h, ok := tx.liveTarget(r, vm, nil)
 	if ok {
-		s.startLiveMigration(e, vm, s.Node(h.ID), &logv1.MigrateVMOp{})
+		tx.startLiveMigration(vm, tx.Node(h.ID), &logv1.MigrateVMOp{})
 	}
 	return ok
 }

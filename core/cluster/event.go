@@ -14,37 +14,37 @@ type retention struct {
 }
 
 // addEvent stores an event. The message is a marker of package text. vm and node may be empty.
-func (s *State) addEvent(e *entry, kind, vm, node, message string) {
-	subject := s.VM(vm)
-	if e.subjectVM.GetName() == vm {
-		subject = e.subjectVM
+func (tx *tx) addEvent(kind, vm, node, message string) {
+	subject := tx.VM(vm)
+	if tx.subjectVM.GetName() == vm {
+		subject = tx.subjectVM
 	}
-	s.eventBy(e, e.cmd.GetPrincipal(), kind, vm, subject.GetUid(), node, message)
+	tx.eventBy(tx.cmd.GetPrincipal(), kind, vm, subject.GetUid(), node, message)
 }
 
 // eventBy stores an event that a principal has caused, possibly with an earlier entry. The VM with
 // the uid may no longer exist.
-func (s *State) eventBy(e *entry, principal, kind, vm, uid, node, message string) {
-	if e.eventCount > 0xffff {
+func (tx *tx) eventBy(principal, kind, vm, uid, node, message string) {
+	if tx.eventCount > 0xffff {
 		return
 	}
-	s.putRecord(eventKey(e.index, e.eventCount), &logv1.Event{
-		Index: e.index, WallTime: e.cmd.GetWallTime(), Type: kind, Vm: vm, Node: node, VmUid: uid,
-		Message: message, Principal: principal, LoggedTime: s.meta.LoggedTime,
+	tx.putRecord(eventKey(tx.index, tx.eventCount), &logv1.Event{
+		Index: tx.index, WallTime: tx.cmd.GetWallTime(), Type: kind, Vm: vm, Node: node, VmUid: uid,
+		Message: message, Principal: principal, LoggedTime: tx.meta.LoggedTime,
 	})
-	e.eventCount++
+	tx.eventCount++
 	for range 4 { // old events may be smaller than the new one
-		if !s.dropOldestEvent() {
+		if !tx.dropOldestEvent() {
 			return
 		}
 	}
 }
 
 // dropOldestEvent deletes the oldest event, if there are too many or it is too old.
-func (s *State) dropOldestEvent() (dropped bool) {
+func (tx *tx) dropOldestEvent() (dropped bool) {
 	key, floor := "", uint64(0)
-	s.records.Ascend(eventPrefix, func(k string, r record) bool {
-		if old := r.msg.(*logv1.Event); s.eventBytes > s.retention.eventBytes || old.LoggedTime+s.retention.eventAge < s.meta.LoggedTime {
+	tx.records.Ascend(eventPrefix, func(k string, r record) bool {
+		if old := r.msg.(*logv1.Event); tx.eventBytes > tx.retention.eventBytes || old.LoggedTime+tx.retention.eventAge < tx.meta.LoggedTime {
 			key, floor = k, old.Index
 		}
 		return false
@@ -52,8 +52,8 @@ func (s *State) dropOldestEvent() (dropped bool) {
 	if key == "" {
 		return false
 	}
-	s.meta.EventFloor = floor
-	s.deleteRecord(key)
+	tx.meta.EventFloor = floor
+	tx.deleteRecord(key)
 	return true
 }
 

@@ -68,7 +68,7 @@ func TestEventsOfOneEntryKeepTheirOrderUpToTheLimit(t *testing.T) {
 	s.apply(&logv1.PlaceOp{})
 	var want []event
 	for _, position := range []int{0, 255, 256, 0xff00, 0xffff, 0x10000} {
-		s.addEvent(&entry{index: s.index, eventCount: position}, "Test", "", "", fmt.Sprint(position))
+		(&tx{State: s.State, index: s.index, eventCount: position}).addEvent("Test", "", "", fmt.Sprint(position))
 		want = append(want, event{kind: "Test", message: fmt.Sprint(position)})
 	}
 	s.wantEvents(want[:5]...)

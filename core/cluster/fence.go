@@ -18,12 +18,12 @@ import (
 //   - The long fence releases VMs with a LONG lease that are being removed.
 //   - The off fence replaces both windows, if the state still has the operator's confirmation
 //     (lost.go). All VMs that need not stay on the host are released.
-func (s *State) applyFence(e *entry, op *logv1.FenceOp) *logv1.Response {
-	old := s.Node(op.NodeId)
-	if op.Term != e.term || old.GetHost() == nil || old.Host.Epoch != op.Epoch {
+func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
+	old := tx.Node(op.NodeId)
+	if op.Term != tx.term || old.GetHost() == nil || old.Host.Epoch != op.Epoch {
 		return nil
 	}
-	if !op.Off && op.WaitedNs < s.WindowOf(old, op.Long) || op.Off && !old.Host.Off {
+	if !op.Off && op.WaitedNs < tx.WindowOf(old, op.Long) || op.Off && !old.Host.Off {
 		return nil
 	}
 	n := clone(old)
@@ -37,51 +37,51 @@ func (s *State) applyFence(e *entry, op *logv1.FenceOp) *logv1.Response {
 	if n.Host.EpochState != from {
 		return nil
 	}
-	n.Host.EpochState, n.Host.HeardRevision, n.Host.Off = to, e.index, n.Host.Off && !op.Off
+	n.Host.EpochState, n.Host.HeardRevision, n.Host.Off = to, tx.index, n.Host.Off && !op.Off
 	if n.Host.SilentSince == nil { // the host was never marked as suspect
-		n.Host.SilentSince = e.timeBefore(s.WindowOf(n, false))
+		n.Host.SilentSince = tx.timeBefore(tx.WindowOf(n, false))
 	}
 	if op.Off {
-		s.addEvent(e, "HostFenced", "", n.Name, text.HostFencedOff.With(n.Host.Epoch))
+		tx.addEvent("HostFenced", "", n.Name, text.HostFencedOff.With(n.Host.Epoch))
 	} else {
-		s.addEvent(e, "HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
+		tx.addEvent("HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
 	}
-	for _, vm := range s.placedOn(n.Id) {
+	for _, vm := range tx.placedOn(n.Id) {
 		if isMovingLive(vm) {
 			vm = copyVM(vm)
-			s.abortMigration(e, vm, n, text.WasLost.With(n.Name))
-			s.putRecord(vmKey(vm.Name), vm)
+			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
+			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}
 	if n.Lost {
-		s.releaseLost(e, n)
+		tx.releaseLost(n)
 	} else {
-		s.releaseFenced(e, n, op)
-		s.putRecord(nodeKey(n.Id), n)
+		tx.releaseFenced(n, op)
+		tx.putRecord(nodeKey(n.Id), n)
 	}
-	s.retryDrains()
+	tx.retryDrains()
 	return nodeResponse(n)
 }
 
 // releaseFenced releases the VMs that a fence ends on a host that may return, and marks the others
 // as unreachable. The caller must store the modified n.
-func (s *State) releaseFenced(e *entry, n *logv1.Node, op *logv1.FenceOp) {
-	for _, vm := range s.placedOn(n.Id) {
+func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
+	for _, vm := range tx.placedOn(n.Id) {
 		switch {
 		case isStandbyOn(vm, n.Id):
-			if s.isFencedFor(n, placementOn(vm, n.Id).Lease) {
-				s.releaseStandby(e, copyVM(vm), n, text.HostLost.With(n.Name))
+			if tx.isFencedFor(n, placementOn(vm, n.Id).Lease) {
+				tx.releaseStandby(copyVM(vm), n, text.HostLost.With(n.Name))
 			}
 		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !waitsForHost(vm):
-			vm, _ = s.cancelRestore(e, vm, n, text.LostWithHost.With())
-			s.releasePlacement(e, vm, n, text.HostLost.With(n.Name))
-		case s.isFencedFor(n, vm.Placement.Lease) && isBeingRemoved(vm) && !needsHostToLeave(vm):
-			s.releasePlacement(e, vm, n, text.HostLostDeleting.With(n.Name))
+			vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
+			tx.releasePlacement(vm, n, text.HostLost.With(n.Name))
+		case tx.isFencedFor(n, vm.Placement.Lease) && isBeingRemoved(vm) && !needsHostToLeave(vm):
+			tx.releasePlacement(vm, n, text.HostLostDeleting.With(n.Name))
 		case !vm.Deleting && !op.Long && !HasFinished(vm):
 			vm = clone(vm)
 			vm.HostLoss = lossOf(vm, n)
 			if vm.HostLoss != nil {
-				s.addEvent(e, "VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(silentSince(n)))
+				tx.addEvent("VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(silentSince(n)))
 			}
 			message := text.HostLostMayRun.With(n.Name)
 			if op.Off {
@@ -90,8 +90,8 @@ func (s *State) releaseFenced(e *entry, n *logv1.Node, op *logv1.FenceOp) {
 			if r := vm.Restore; r != nil {
 				message += "; " + text.SnapshotIsThereToo.With(r.Name)
 			}
-			s.setPhase(e, vm, logv1.Phase_PHASE_UNREACHABLE, "HostLost", message)
-			s.putRecord(vmKey(vm.Name), vm)
+			tx.setPhase(vm, logv1.Phase_PHASE_UNREACHABLE, "HostLost", message)
+			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}
 }

@@ -77,7 +77,7 @@ func TestRestoreIgnoresAHostThatHasOnlyBuiltTheVM(t *testing.T) {
 		t.Fatalf("the VM is on %s already", host)
 	}
 	startDiskSearch(vm)
-	d.foundVM(&entry{index: d.Revision()}, vm, target, &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: d.Revision()}})
+	d.txAt(d.Revision()).foundVM(vm, target, &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: d.Revision()}})
 	if p := d.VM("web").Placement; p.GetNode() != host {
 		t.Errorf("the VM has left its disks on %s: %v", host, p)
 	}

@@ -36,13 +36,13 @@ func completeHealth(s *logv1.VMSpec) {
 }
 
 // recordHealthChange adds an event when a VM becomes unhealthy or recovers.
-func (s *State) recordHealthChange(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+func (tx *tx) recordHealthChange(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	const well, ill = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	switch was := vm.GetStatus().GetHealth(); {
 	case o.Health == ill && was != ill:
-		s.addEvent(e, "VMUnhealthy", vm.Name, n.Name, o.HealthMessage)
+		tx.addEvent("VMUnhealthy", vm.Name, n.Name, o.HealthMessage)
 	case o.Health == well && was == ill:
-		s.addEvent(e, "VMHealthy", vm.Name, n.Name, text.VMHealthy.With())
+		tx.addEvent("VMHealthy", vm.Name, n.Name, text.VMHealthy.With())
 	}
 }
 
@@ -51,26 +51,26 @@ func (s *State) recordHealthChange(e *entry, n *logv1.Node, vm *logv1.VM, o *log
 const diskFull = "DiskFull"
 
 // recordDiskFull adds an event when a full disk pauses a VM, and when the VM runs again.
-func (s *State) recordDiskFull(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+func (tx *tx) recordDiskFull(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	switch was := vm.GetStatus().GetReason() == diskFull; {
 	case o.Reason == diskFull && !was:
-		s.addEvent(e, "VMPaused", vm.Name, n.Name, o.Message)
+		tx.addEvent("VMPaused", vm.Name, n.Name, o.Message)
 	case was && o.Phase == logv1.Phase_PHASE_RUNNING:
-		s.addEvent(e, "VMResumed", vm.Name, n.Name, text.VMResumed.With())
+		tx.addEvent("VMResumed", vm.Name, n.Name, text.VMResumed.With())
 	}
 }
 
 // recordFailure stores a newly reported failure in st, and adds events for it and for the start of a
 // crash loop.
-func (s *State) recordFailure(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
+func (tx *tx) recordFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
 	if f, old := o.LastFailure, vm.GetStatus().GetLastFailure(); f != nil && (f.Attempt != old.GetAttempt() || f.Reason != old.GetReason()) {
 		f = clone(f)
-		f.Time = e.wallTime()
+		f.Time = tx.wallTime()
 		st.LastFailure = f
-		s.addEvent(e, "VMFailed", vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, firstLine(f.Message)))
+		tx.addEvent("VMFailed", vm.Name, n.Name, text.VMFailed.With(f.Attempt, f.Reason, firstLine(f.Message)))
 	}
 	if vm.Run && o.Failures >= CrashLoops && vm.GetStatus().GetFailures() < CrashLoops {
-		s.addEvent(e, "VMCrashLoop", vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
+		tx.addEvent("VMCrashLoop", vm.Name, n.Name, text.VMCrashLoop.With(o.Failures))
 	}
 }
 

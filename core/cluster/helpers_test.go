@@ -203,3 +203,9 @@ func wantFields(t testing.TB, m proto.Message, want fields) {
 		}
 	}
 }
+
+// txAt returns a tx for an empty command at index, so that a test can call one step of an operation.
+func (s *State) txAt(index uint64) *tx { return &tx{State: s, index: index, cmd: &logv1.Command{}} }
+
+// lastTx returns a tx whose writes count as those of the last applied entry.
+func (s *State) lastTx() *tx { return s.txAt(s.Revision()) }

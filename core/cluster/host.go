@@ -12,8 +12,8 @@ import (
 // The first epoch starts immediately. A later one requires a fence of the previous one, even after a
 // reboot: the new boot could be a clone of a running machine. After the fence, a boot that can't
 // prove to be the same machine also waits for VMs with longer leases (machine.go).
-func (s *State) hostBoot(e *entry, op *logv1.HostBootOp) *logv1.Response {
-	old := s.Node(op.NodeId)
+func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
+	old := tx.Node(op.NodeId)
 	if old.GetHost() == nil || old.Lost || old.Host.Epoch != op.Epoch || op.BootId == "" {
 		return nil
 	}
@@ -22,8 +22,8 @@ func (s *State) hostBoot(e *entry, op *logv1.HostBootOp) *logv1.Response {
 	if h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return nil
 	}
-	if why := s.MayNotBoot(old, op.BootId, op.Facts.GetMachineIds()); why != "" {
-		s.recordRefusedBoot(e, old, refusedEvent, op, why)
+	if why := tx.MayNotBoot(old, op.BootId, op.Facts.GetMachineIds()); why != "" {
+		tx.recordRefusedBoot(old, refusedEvent, op, why)
 		return nil
 	}
 	n := clone(old)
@@ -31,14 +31,14 @@ func (s *State) hostBoot(e *entry, op *logv1.HostBootOp) *logv1.Response {
 	h.BootId, h.Epoch, h.EpochState = op.BootId, h.Epoch+1, logv1.EpochState_EPOCH_STATE_ACTIVE
 	h.RefusedBoot, h.RefusedMachineIds = "", nil
 	h.Suspect, h.Off, h.SilentSince, h.Sequence, h.VolumeSequence = false, false, nil, 0, 0
-	h.HeardRevision = e.index
+	h.HeardRevision = tx.index
 	if op.Facts != nil {
 		h.Facts = op.Facts
 	}
-	s.carryOverVMs(e, n, reboot)
-	s.updateLeasesForFacts(e, old, op.Facts)
-	s.addEvent(e, "HostEpoch", "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
-	s.retryPending()
+	tx.carryOverVMs(n, reboot)
+	tx.updateLeasesForFacts(old, op.Facts)
+	tx.addEvent("HostEpoch", "", n.Name, text.HostEpoch.With(h.Epoch, h.BootId))
+	tx.retryPending()
 	return nodeResponse(n)
 }
 
@@ -89,12 +89,12 @@ func (s *State) Unready(n *logv1.Node) string {
 }
 
 // recordClone records that two machines use the identity of one host.
-func (s *State) recordClone(e *entry, op *logv1.CloneOp) *logv1.Response {
-	n := s.Node(op.NodeId)
+func (tx *tx) recordClone(op *logv1.CloneOp) *logv1.Response {
+	n := tx.Node(op.NodeId)
 	if n.GetHost() == nil || n.Host.Epoch != op.Epoch || n.Host.BootId == op.BootId {
 		return nil
 	}
-	s.recordRefusedBoot(e, n, "HostCloned", &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
+	tx.recordRefusedBoot(n, "HostCloned", &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
 	return nil
 }
 
@@ -110,7 +110,7 @@ func RefusedBoot(n *logv1.Node, kind, boot string) bool {
 }
 
 // recordRefusedBoot records that a boot was refused, with only one event per boot and kind.
-func (s *State) recordRefusedBoot(e *entry, old *logv1.Node, kind string, op *logv1.HostBootOp, why string) {
+func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBootOp, why string) {
 	if RefusedBoot(old, kind, op.BootId) {
 		return
 	}
@@ -120,76 +120,76 @@ func (s *State) recordRefusedBoot(e *entry, old *logv1.Node, kind string, op *lo
 		n.Host.RefusedBoots = n.Host.RefusedBoots[k-maxRefusedBoots:]
 	}
 	if n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
-		n.Host.Suspect, n.Host.Off = false, n.Host.Off && !s.Earlier(n)
-		n.Host.RefusedBoot, n.Host.RefusedMachineIds, n.Host.HeardRevision = op.BootId, op.Facts.GetMachineIds(), e.index
+		n.Host.Suspect, n.Host.Off = false, n.Host.Off && !tx.Earlier(n)
+		n.Host.RefusedBoot, n.Host.RefusedMachineIds, n.Host.HeardRevision = op.BootId, op.Facts.GetMachineIds(), tx.index
 	}
-	s.putRecord(nodeKey(n.Id), n)
-	s.addEvent(e, kind, "", n.Name, text.HostRefused.With(op.BootId, why))
+	tx.putRecord(nodeKey(n.Id), n)
+	tx.addEvent(kind, "", n.Name, text.HostRefused.With(op.BootId, why))
 }
 
 // carryOverVMs moves the placements on a host into its new epoch, and stores the VMs and the node. A
 // VM keeps its incarnation even after a reboot. Otherwise the host would remove its files, including
 // the count of attempts.
-func (s *State) carryOverVMs(e *entry, n *logv1.Node, reboot bool) {
-	for _, vm := range s.placedOn(n.Id) {
+func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
+	for _, vm := range tx.placedOn(n.Id) {
 		vm = clone(vm)
 		p := placementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
 		if reboot {
 			p.Lease, p.LeaseMs = 0, 0
-			s.setTargetLease(vm, p, n)
+			tx.setTargetLease(vm, p, n)
 		}
 		if isStandbyOn(vm, n.Id) { // the fence has ended the migration, so only the removal is left
-			vm.Migration.AssignmentRevision = e.index
-			s.putRecord(vmKey(vm.Name), vm)
+			vm.Migration.AssignmentRevision = tx.index
+			tx.putRecord(vmKey(vm.Name), vm)
 			continue
 		}
 		if !vm.Deleting && !HasFinished(vm) {
-			s.setPhase(e, vm, logv1.Phase_PHASE_PENDING, "HostReturned", text.NewEpochUnreported.With())
+			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "HostReturned", text.NewEpochUnreported.With())
 		}
-		s.putAssignment(e, vm, nil)
+		tx.putAssignment(vm, nil)
 	}
-	n.Host.Revision = e.index
-	s.putRecord(nodeKey(n.Id), n)
+	n.Host.Revision = tx.index
+	tx.putRecord(nodeKey(n.Id), n)
 }
 
 // setSuspect marks a host that has missed its Syncs, or clears the mark. A suspect host gets no new
 // VMs, but keeps those that it has. A recorded refusal is cleared, so that the host is shown as
 // unresponsive instead.
-func (s *State) setSuspect(e *entry, op *logv1.SuspectOp) *logv1.Response {
-	old := s.Node(op.NodeId)
+func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
+	old := tx.Node(op.NodeId)
 	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.Suspect == op.Suspect {
 		return nil
 	}
 	n := clone(old)
 	h := n.Host
-	h.Suspect, h.HeardRevision = op.Suspect, e.index
+	h.Suspect, h.HeardRevision = op.Suspect, tx.index
 	if h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
 		h.SilentSince = nil
 		if op.Suspect { // three Syncs were missed
-			h.SilentSince = e.timeBefore(3 * int64(s.meta.Settings.GetRenewMs()) * 1e6)
+			h.SilentSince = tx.timeBefore(3 * int64(tx.meta.Settings.GetRenewMs()) * 1e6)
 		}
 	}
 	if !op.Suspect && h.Off { // the machine responds, so it is on
 		h.Off = false
-		s.addEvent(e, "HostNotOff", "", n.Name, text.HostNotOff.With())
+		tx.addEvent("HostNotOff", "", n.Name, text.HostNotOff.With())
 	}
 	if h.RefusedBoot != "" {
 		h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return b == refusedEvent+" "+h.RefusedBoot })
 		h.RefusedBoot, h.RefusedMachineIds = "", nil
 	}
-	s.putRecord(nodeKey(n.Id), n)
+	tx.putRecord(nodeKey(n.Id), n)
 	if op.Suspect {
-		s.addEvent(e, "HostSuspect", "", n.Name, text.HostSuspect.With())
+		tx.addEvent("HostSuspect", "", n.Name, text.HostSuspect.With())
 	} else {
-		s.addEvent(e, "HostHeard", "", n.Name, text.HostHeard.With())
-		s.retryPending()
+		tx.addEvent("HostHeard", "", n.Name, text.HostHeard.With())
+		tx.retryPending()
 	}
 	return nil
 }
 
-func (s *State) cordonNode(e *entry, op *logv1.CordonOp) *logv1.Response {
-	old := s.NodeByName(op.Name)
+func (tx *tx) cordonNode(op *logv1.CordonOp) *logv1.Response {
+	old := tx.NodeByName(op.Name)
 	if old == nil {
 		return noNode(op.Name)
 	}
@@ -201,12 +201,12 @@ func (s *State) cordonNode(e *entry, op *logv1.CordonOp) *logv1.Response {
 	}
 	n := clone(old)
 	n.Cordoned = op.Cordoned
-	s.putRecord(nodeKey(n.Id), n)
+	tx.putRecord(nodeKey(n.Id), n)
 	if op.Cordoned {
-		s.addEvent(e, "NodeCordoned", "", n.Name, text.NodeCordoned.With())
+		tx.addEvent("NodeCordoned", "", n.Name, text.NodeCordoned.With())
 	} else {
-		s.addEvent(e, "NodeUncordoned", "", n.Name, text.NodeUncordoned.With())
-		s.retryPending()
+		tx.addEvent("NodeUncordoned", "", n.Name, text.NodeUncordoned.With())
+		tx.retryPending()
 	}
 	return nodeResponse(n)
 }

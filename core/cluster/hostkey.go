@@ -14,7 +14,7 @@ func (s *State) HostKey(vm string) *logv1.HostKey {
 }
 
 // setHostKey stores a key. If several servers create one at the same time, the first key is kept.
-func (s *State) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
+func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	k := op.GetKey()
 	if err := vmspec.ValidateName(k.GetVm()); err != nil {
 		return &logv1.Response{Error: err}
@@ -22,8 +22,8 @@ func (s *State) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	if k.PublicKey == "" || len(k.Encrypted) == 0 || len(k.PublicKey)+len(k.AgeRecipient)+len(k.Encrypted) > maxHostKeyBytes {
 		return &logv1.Response{Error: invalidField("key", text.HostKeyInvalid)}
 	}
-	if old := s.HostKey(k.Vm); old == nil || old.PublicKey == op.Replaces {
-		s.putRecord(hostKeyPrefix+k.Vm, k)
+	if old := tx.HostKey(k.Vm); old == nil || old.PublicKey == op.Replaces {
+		tx.putRecord(hostKeyPrefix+k.Vm, k)
 	}
 	return nil
 }

@@ -18,9 +18,9 @@ func wantIndexesFollow[M proto.Message](t *testing.T, key string, check func(bef
 	t.Helper()
 	store := func(s *State, index uint64, m M) *State {
 		if s.meta.Applied = index; m.ProtoReflect().IsValid() {
-			s.putRecord(key, clone(m))
+			s.lastTx().putRecord(key, clone(m))
 		} else {
-			s.deleteRecord(key)
+			s.lastTx().deleteRecord(key)
 		}
 		return s
 	}

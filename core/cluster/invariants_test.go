@@ -335,7 +335,7 @@ func (d *driver) checkNothingOverlooked() string {
 	}
 	s, why := d.Freeze(), ""
 	s.meta = copyMeta(s.meta)
-	s.retryPending()
+	s.lastTx().retryPending()
 	s.Apply(d.index+1, d.term, commandOf(&logv1.PlaceOp{}))
 	s.Events(d.index, func(e *logv1.Event) bool {
 		why = fmt.Sprintf("only another pass leads to %v", e)

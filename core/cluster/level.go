@@ -11,32 +11,32 @@ import (
 const Level = 1
 
 // setNodeLevel records the level that a node supports.
-func (s *State) setNodeLevel(e *entry, op *logv1.LevelOp) *logv1.Response {
-	old := s.Node(op.NodeId)
+func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {
+	old := tx.Node(op.NodeId)
 	if old == nil || old.Level == op.Level {
 		return nil
 	}
 	n := clone(old)
-	n.Level, n.Revision = op.Level, e.index
-	s.putRecord(nodeKey(n.Id), n)
-	s.raiseLevel(e)
+	n.Level, n.Revision = op.Level, tx.index
+	tx.putRecord(nodeKey(n.Id), n)
+	tx.raiseLevel()
 	return nodeResponse(n)
 }
 
 // raiseLevel raises the cluster's level to the highest that all members support. The level never
 // falls: a node that is downgraded later stops applying entries.
-func (s *State) raiseLevel(e *entry) {
+func (tx *tx) raiseLevel() {
 	least := ^uint32(0)
-	s.Nodes(func(n *logv1.Node) bool {
+	tx.Nodes(func(n *logv1.Node) bool {
 		if n.Level < least && !isRemnant(n) {
 			least = n.Level
 		}
 		return true
 	})
-	if least == ^uint32(0) || least <= s.meta.Settings.GetLevel() {
+	if least == ^uint32(0) || least <= tx.meta.Settings.GetLevel() {
 		return
 	}
-	s.meta.Settings = clone(s.meta.Settings)
-	s.meta.Settings.Level = least
-	s.addEvent(e, "LevelRaised", "", "", text.LevelRaised.With(least))
+	tx.meta.Settings = clone(tx.meta.Settings)
+	tx.meta.Settings.Level = least
+	tx.addEvent("LevelRaised", "", "", text.LevelRaised.With(least))
 }

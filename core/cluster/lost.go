@@ -46,8 +46,8 @@ func (s *State) refuseResponding(n *logv1.Node) *logv1.Response {
 }
 
 // confirmOff records that a host's machine was off since its last Sync.
-func (s *State) confirmOff(e *entry, op *logv1.ConfirmOffOp) *logv1.Response {
-	old := s.NodeByName(op.Name)
+func (tx *tx) confirmOff(op *logv1.ConfirmOffOp) *logv1.Response {
+	old := tx.NodeByName(op.Name)
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	switch {
 	case old == nil:
@@ -56,47 +56,47 @@ func (s *State) confirmOff(e *entry, op *logv1.ConfirmOffOp) *logv1.Response {
 		return refuse(code, text.NeverRanVMs, op.Name)
 	case op.Epoch != 0 && op.Epoch != old.Host.Epoch:
 		return refuse(code, text.HostReturned, op.Name)
-	case s.Earlier(old):
+	case tx.Earlier(old):
 		return refuse(code, text.ConfirmAllMachines, op.Name)
 	case isResponding(old):
-		return s.refuseResponding(old)
+		return tx.refuseResponding(old)
 	case old.Host.Off || old.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF:
 		return nodeResponse(old)
 	}
 	n := clone(old)
-	s.markOff(e, n)
-	s.putRecord(nodeKey(n.Id), n)
+	tx.markOff(n)
+	tx.putRecord(nodeKey(n.Id), n)
 	return nodeResponse(n)
 }
 
 // markOff records the confirmation in n, which the caller stores.
-func (s *State) markOff(e *entry, n *logv1.Node) {
+func (tx *tx) markOff(n *logv1.Node) {
 	n.Host.Off = true
-	s.addEvent(e, "HostOff", "", n.Name, text.HostOff.With())
+	tx.addEvent("HostOff", "", n.Name, text.HostOff.With())
 }
 
 // loseNode removes a node that does not respond or is evicted. The copy n is modified, and then stored or deleted.
-func (s *State) loseNode(e *entry, n *logv1.Node, off bool) {
-	s.addEvent(e, "NodeLost", "", n.Name, text.NodeLost.With())
+func (tx *tx) loseNode(n *logv1.Node, off bool) {
+	tx.addEvent("NodeLost", "", n.Name, text.NodeLost.With())
 	n.Lost = true
-	s.deleteLocalUsers(n.Id)
-	s.revokeTokens(func(t *logv1.Token) bool { return ActsAtNode(t.Creator, n.Name) })
+	tx.deleteLocalUsers(n.Id)
+	tx.revokeTokens(func(t *logv1.Token) bool { return ActsAtNode(t.Creator, n.Name) })
 	if n.Host.GetEpoch() != 0 && off && n.Host.RefusedBoot == "" && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF {
-		s.markOff(e, n)
+		tx.markOff(n)
 	}
-	n.Name = freeName(s, n.Name, "-lost")
-	s.putRecord(nodeKey(n.Id), n)
+	n.Name = freeName(tx.State, n.Name, "-lost")
+	tx.putRecord(nodeKey(n.Id), n)
 	n = clone(n)
-	s.raiseLevel(e)
-	s.propagateNodeName(n)
-	for _, vm := range s.placedOn(n.Id) {
+	tx.raiseLevel()
+	tx.propagateNodeName(n)
+	for _, vm := range tx.placedOn(n.Id) {
 		if isMovingLive(vm) && isStandbyOn(vm, n.Id) { // the migration must not switch to this node
 			vm = copyVM(vm)
-			s.abortMigration(e, vm, n, text.RemovedAsLost.With(n.Name))
-			s.putRecord(vmKey(vm.Name), vm)
+			tx.abortMigration(vm, n, text.RemovedAsLost.With(n.Name))
+			tx.putRecord(vmKey(vm.Name), vm)
 		}
 	}
-	s.releaseLost(e, n)
+	tx.releaseLost(n)
 }
 
 // releaseLost releases the fenced VMs of a lost host, and retires the host after the last one. The
@@ -104,15 +104,15 @@ func (s *State) loseNode(e *entry, n *logv1.Node, off bool) {
 //
 // A VM that was bound to the host has lost its disks. Such a VM is left stopped, so its owner can
 // decide whether to start it without them.
-func (s *State) releaseLost(e *entry, n *logv1.Node) {
-	for _, vm := range s.placedOn(n.Id) {
-		if !s.isFencedFor(n, placementOn(vm, n.Id).Lease) {
+func (tx *tx) releaseLost(n *logv1.Node) {
+	for _, vm := range tx.placedOn(n.Id) {
+		if !tx.isFencedFor(n, placementOn(vm, n.Id).Lease) {
 			continue
 		}
-		vm, _ = s.cancelRestore(e, vm, n, text.LostWithHost.With())
+		vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
 		why := text.GoneWithHost.With(n.Name)
 		if isStandbyOn(vm, n.Id) {
-			s.releaseStandby(e, copyVM(vm), n, why)
+			tx.releaseStandby(copyVM(vm), n, why)
 			continue
 		}
 		if !vm.Deleting && waitsForHost(vm) {
@@ -122,35 +122,35 @@ func (s *State) releaseLost(e *entry, n *logv1.Node) {
 			loseDisks(vm, n)
 			why += ", " + text.DataLostToo.With(vm.Name)
 		}
-		s.releasePlacement(e, vm, n, why)
+		tx.releasePlacement(vm, n, why)
 	}
 	if n.Host.GetInstances() > 0 {
-		s.putRecord(nodeKey(n.Id), n)
+		tx.putRecord(nodeKey(n.Id), n)
 		return
 	}
 	if n.Host != nil {
-		s.loseVolumes(e, n)
+		tx.loseVolumes(n)
 	}
-	s.retireNode(e, n)
+	tx.retireNode(n)
 }
 
 // retireNode deletes a node that has no placements, and modifies n. A server's record stays until it
 // has left the Raft configuration.
-func (s *State) retireNode(e *entry, n *logv1.Node) {
-	s.loseSnapshots(e, n)
-	if s.Earlier(n) && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF {
-		s.meta.OldOff = false // this machine was not confirmed to be off, and can't be tracked any more
+func (tx *tx) retireNode(n *logv1.Node) {
+	tx.loseSnapshots(n)
+	if tx.Earlier(n) && n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF {
+		tx.meta.OldOff = false // this machine was not confirmed to be off, and can't be tracked any more
 	}
-	s.loseStranded(e, n)
+	tx.loseStranded(n)
 	host := n.Host != nil
 	n.Host, n.Cordoned, n.Drain = nil, true, nil
 	if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-		s.deleteNodeRecord(e, n.Id)
+		tx.deleteNodeRecord(n.Id)
 	} else {
-		s.putRecord(nodeKey(n.Id), n)
+		tx.putRecord(nodeKey(n.Id), n)
 	}
 	if host {
-		s.updateLeases(e)
+		tx.updateLeases()
 	}
 }
 

@@ -20,46 +20,46 @@ const MaxServers = 7
 // addNode admits a node. The id is the entry's index, so it is never reused. The first node gets
 // FirstID. A server is only recorded as JOINING, and the leader then adds it to the Raft
 // configuration.
-func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
+func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	if err := vmspec.ValidateName(op.GetName()); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	if !op.Server && !op.Host {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.NodeWithoutRole)
 	}
-	if _, used := s.idx.OwnerByPublicKey.Get(op.Key); used {
+	if _, used := tx.idx.OwnerByPublicKey.Get(op.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
 	name := op.Name
 	if op.AnyName {
-		name = freeName(s, name, "")
+		name = freeName(tx.State, name, "")
 	}
-	if s.NodeByName(name) != nil {
+	if tx.NodeByName(name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeExists, op.Name)
 	}
-	if level := s.meta.Settings.GetLevel(); op.Level < level {
+	if level := tx.meta.Settings.GetLevel(); op.Level < level {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, op.Level)
 	}
-	if op.Server && s.countServers() >= MaxServers {
+	if op.Server && tx.countServers() >= MaxServers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, MaxServers)
 	}
-	n := &logv1.Node{Id: e.index, Name: name, Address: op.Address, CreateTime: e.wallTime(), Revision: e.index, Level: op.Level, Key: op.Key}
-	if e.cmd.GetInit() != nil {
+	n := &logv1.Node{Id: tx.index, Name: name, Address: op.Address, CreateTime: tx.wallTime(), Revision: tx.index, Level: op.Level, Key: op.Key}
+	if tx.cmd.GetInit() != nil {
 		n.Id = FirstID
 	}
 	if op.Server {
-		n.Server, n.ServerSince = logv1.ServerState_SERVER_STATE_JOINING, e.index
-		if slices.Contains(s.meta.Voters, n.Id) {
+		n.Server, n.ServerSince = logv1.ServerState_SERVER_STATE_JOINING, tx.index
+		if slices.Contains(tx.meta.Voters, n.Id) {
 			n.Server = logv1.ServerState_SERVER_STATE_VOTER
 		}
 	}
 	if op.Host {
 		n.Host = &logv1.HostState{}
 	}
-	s.putRecord(nodeKey(n.Id), n)
-	s.addEvent(e, "NodeAdded", "", n.Name, text.At.With(n.Address))
+	tx.putRecord(nodeKey(n.Id), n)
+	tx.addEvent("NodeAdded", "", n.Name, text.At.With(n.Address))
 	if op.Host {
-		s.updateLeases(e)
+		tx.updateLeases()
 	}
 	return nodeResponse(n)
 }
@@ -68,35 +68,35 @@ func (s *State) addNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
 const usualServers = 3
 
 // admitNode adds a node with the role that its invitation permits, and spends the invitation.
-func (s *State) admitNode(e *entry, op *logv1.AddNodeOp) *logv1.Response {
-	c := e.cmd.Credential
+func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
+	c := tx.cmd.Credential
 	if c == nil {
-		return s.addNode(e, op)
+		return tx.addNode(op)
 	}
-	if n := s.Member(c.Key); n != nil { // the first answer was lost
+	if n := tx.Member(c.Key); n != nil { // the first answer was lost
 		return nodeResponse(n)
 	}
-	if n := s.NodeAt(op.GetAddress()); n != nil {
+	if n := tx.NodeAt(op.GetAddress()); n != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
 	}
-	token := s.token(c.Token)
+	token := tx.token(c.Token)
 	automatic := token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_UNSPECIFIED
 	op = clone(op)
 	op.Key = c.Key
-	if token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_HOST || automatic && s.countServers() >= usualServers {
+	if token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_HOST || automatic && tx.countServers() >= usualServers {
 		if !op.Host {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.InvitedAsHost)
 		}
 		op.Server = false
 	}
-	resp := s.addNode(e, op)
+	resp := tx.addNode(op)
 	if resp.Error != nil {
 		return resp
 	}
-	s.spendToken(c)
+	tx.spendToken(c)
 	n := copyNode(resp.GetNode())
 	n.Standby = automatic && op.Server
-	s.putRecord(nodeKey(n.Id), n)
+	tx.putRecord(nodeKey(n.Id), n)
 	return nodeResponse(n)
 }
 
@@ -126,38 +126,38 @@ func (s *State) HasOnly(id uint64) (only bool) {
 
 // setAddress records the address of a node, and the start number of a server. Package core
 // predicts from the log which start numbers are recorded, so no other condition may reject one.
-func (s *State) setAddress(e *entry, op *logv1.SetAddressOp) *logv1.Response {
-	old := s.Node(op.NodeId)
+func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
+	old := tx.Node(op.NodeId)
 	if old == nil || op.Start != 0 && (op.PreviousStart != old.Start || !IsServer(old)) {
 		return nil
 	}
 	n := copyNode(old)
 	n.Address, n.Start = cmp.Or(op.Address, n.Address), cmp.Or(op.Start, n.Start)
-	switch owner := s.NodeAt(n.Address); {
+	switch owner := tx.NodeAt(n.Address); {
 	case n.Address == old.Address:
 	case owner != nil && !IsServer(n): // the host releases its old address, so that two hosts can swap theirs
-		s.addEvent(e, "NodeMoved", "", n.Name, text.AddressOfOtherNode.With(n.Address, owner.Name))
+		tx.addEvent("NodeMoved", "", n.Name, text.AddressOfOtherNode.With(n.Address, owner.Name))
 		n.Address = ""
 	default:
-		s.addEvent(e, "NodeMoved", "", n.Name, text.At.With(n.Address))
+		tx.addEvent("NodeMoved", "", n.Name, text.At.With(n.Address))
 	}
-	if s.putRecord(nodeKey(n.Id), n); n.Address != old.Address {
-		s.resendAddresses(e)
+	if tx.putRecord(nodeKey(n.Id), n); n.Address != old.Address {
+		tx.resendAddresses()
 	}
-	return nodeResponse(s.Node(n.Id))
+	return nodeResponse(tx.Node(n.Id))
 }
 
 // resendAddresses resends the assignments for which a host may have to call another node: those of
 // VMs that move, or whose newest spec is not built yet. The lists of runners to prebuild are resent, too.
-func (s *State) resendAddresses(e *entry) {
+func (tx *tx) resendAddresses() {
 	var preparing []uint64
-	for _, key := range s.idx.PreparedRunners.Keys() {
+	for _, key := range tx.idx.PreparedRunners.Keys() {
 		preparing = append(preparing, binary.BigEndian.Uint64([]byte(key)))
 	}
-	s.notifyPrebuildHosts(e, preparing)
-	for _, key := range s.idx.PlacedVMs.Keys() {
-		if vm := s.VMByUID(key[8:]); isMovingLive(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
-			s.putAssignmentOn(e, clone(vm), copyNode(s.Node(binary.BigEndian.Uint64([]byte(key)))))
+	tx.notifyPrebuildHosts(preparing)
+	for _, key := range tx.idx.PlacedVMs.Keys() {
+		if vm := tx.VMByUID(key[8:]); isMovingLive(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
+			tx.putAssignmentOn(clone(vm), copyNode(tx.Node(binary.BigEndian.Uint64([]byte(key)))))
 		}
 	}
 }
@@ -177,8 +177,8 @@ func (s *State) countServers() (n int) {
 
 // removeNode removes a node. A host must have no VMs or data, unless it is lost (lost.go). A server
 // is marked as LEAVING, and the leader then removes it from the Raft configuration.
-func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
-	old := s.NodeByName(op.Name)
+func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
+	old := tx.NodeByName(op.Name)
 	if old == nil {
 		return noNode(op.Name)
 	}
@@ -187,28 +187,28 @@ func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
 	}
 	if op.Lost {
 		if isResponding(old) && (!op.Evict || op.Off) {
-			return s.refuseResponding(old)
+			return tx.refuseResponding(old)
 		}
 	} else if k := old.GetHost().GetInstances(); k > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasVMs, k, op.Name)
 	}
-	if k := len(s.volumesOf(old.Id)); k > 0 && !op.Lost {
+	if k := len(tx.volumesOf(old.Id)); k > 0 && !op.Lost {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasVolumes, k, op.Name)
 	}
-	if k := len(s.copiesOf(old.Id)); k > 0 && !op.Lost {
+	if k := len(tx.copiesOf(old.Id)); k > 0 && !op.Lost {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasCopies, op.Name, k)
 	}
-	if list := s.strandedOn(old.Id); len(list) > 0 && !op.Lost {
+	if list := tx.strandedOn(old.Id); len(list) > 0 && !op.Lost {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasDisks, op.Name, list[0].Name)
 	}
-	if resp := s.checkNoSnapshots(old); resp != nil && !op.Lost {
+	if resp := tx.checkNoSnapshots(old); resp != nil && !op.Lost {
 		return resp
 	}
 	server := old.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED
-	if server && old.Server != logv1.ServerState_SERVER_STATE_LEAVING && s.countServers() == 1 {
+	if server && old.Server != logv1.ServerState_SERVER_STATE_LEAVING && tx.countServers() == 1 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LastServer, op.Name)
 	}
-	if slices.Equal(s.meta.Voters, []uint64{old.Id}) {
+	if slices.Equal(tx.meta.Voters, []uint64{old.Id}) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OnlyVoter, op.Name)
 	}
 	n := clone(old)
@@ -217,28 +217,28 @@ func (s *State) removeNode(e *entry, op *logv1.RemoveNodeOp) *logv1.Response {
 		n.Server = logv1.ServerState_SERVER_STATE_LEAVING
 	}
 	if n.Host.GetUnsearched() {
-		s.loseUnsearched()
+		tx.loseUnsearched()
 		n.Host.Unsearched = false
 	}
 	if op.Lost {
-		s.loseNode(e, n, op.Off)
+		tx.loseNode(n, op.Off)
 	} else {
-		s.addEvent(e, "NodeRemoved", "", n.Name, text.NodeRemoved.With())
-		s.retireNode(e, n)
+		tx.addEvent("NodeRemoved", "", n.Name, text.NodeRemoved.With())
+		tx.retireNode(n)
 	}
-	s.endSearch(e)
+	tx.endSearch()
 	return nodeResponse(n)
 }
 
-func (s *State) deleteNodeRecord(e *entry, id uint64) {
-	if n := s.Node(id); n != nil {
-		s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_NODE, NodeId: id, Name: n.Name})
+func (tx *tx) deleteNodeRecord(id uint64) {
+	if n := tx.Node(id); n != nil {
+		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NODE, NodeId: id, Name: n.Name})
 	}
-	s.deleteRecord(nodeKey(id))
-	s.deleteLocalUsers(id)
-	s.raiseLevel(e)
+	tx.deleteRecord(nodeKey(id))
+	tx.deleteLocalUsers(id)
+	tx.raiseLevel()
 	var held []*logv1.ArtifactRecord
-	s.Artifacts(func(a *logv1.ArtifactRecord) bool {
+	tx.Artifacts(func(a *logv1.ArtifactRecord) bool {
 		if slices.Contains(a.Nodes, id) {
 			held = append(held, a)
 		}
@@ -247,7 +247,7 @@ func (s *State) deleteNodeRecord(e *entry, id uint64) {
 	for _, a := range held {
 		a = clone(a)
 		a.Nodes = slices.DeleteFunc(a.Nodes, func(n uint64) bool { return n == id })
-		s.putRecord(artifactKey(a.Digest), a)
+		tx.putRecord(artifactKey(a.Digest), a)
 	}
 }
 
@@ -260,7 +260,7 @@ func (s *State) Reconfigure(index, term uint64, voters, learners []uint64) {
 		nodes = append(nodes, n)
 		return true
 	})
-	e := &entry{index: index, term: term}
+	tx := &tx{State: s, index: index, term: term}
 	for _, n := range nodes {
 		want := n.Server
 		switch {
@@ -269,7 +269,7 @@ func (s *State) Reconfigure(index, term uint64, voters, learners []uint64) {
 				continue
 			}
 			if n.Host == nil {
-				s.deleteNodeRecord(e, n.Id)
+				tx.deleteNodeRecord(n.Id)
 				continue
 			}
 			want = logv1.ServerState_SERVER_STATE_UNSPECIFIED // lost, and VMs may still run there
@@ -281,11 +281,11 @@ func (s *State) Reconfigure(index, term uint64, voters, learners []uint64) {
 		if want != n.Server {
 			n = clone(n)
 			n.Server = want
-			s.putRecord(nodeKey(n.Id), n)
+			tx.putRecord(nodeKey(n.Id), n)
 			if isRemnant(n) {
-				s.raiseLevel(e)
+				tx.raiseLevel()
 			}
 		}
 	}
-	s.putRecord(metaKey, s.meta)
+	tx.putRecord(metaKey, s.meta)
 }

@@ -82,21 +82,21 @@ func (s *State) Migrating(f func(*logv1.VM) bool) {
 // notifyHost advances a host's revision, so that it receives its changed assignments. own is nil, or
 // a node that the caller is modifying and will store. If own is that host, it is updated instead of
 // the stored record.
-func (s *State) notifyHost(e *entry, node uint64, own *logv1.Node) {
+func (tx *tx) notifyHost(node uint64, own *logv1.Node) {
 	if own.GetId() == node && own != nil {
-		own.Host.Revision = e.index
+		own.Host.Revision = tx.index
 		return
 	}
-	if n := s.Node(node); n.GetHost() != nil {
+	if n := tx.Node(node); n.GetHost() != nil {
 		n = copyNode(n)
-		n.Host.Revision = e.index
-		s.putRecord(nodeKey(n.Id), n)
+		n.Host.Revision = tx.index
+		tx.putRecord(nodeKey(n.Id), n)
 	}
 }
 
 // migrateVM starts a live or offline move.
-func (s *State) migrateVM(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
-	vm := s.VM(op.Name)
+func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
+	vm := tx.VM(op.Name)
 	if vm == nil {
 		return noVM(op.Name)
 	}
@@ -105,7 +105,7 @@ func (s *State) migrateVM(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
 	}
 	var to *logv1.Node
 	if op.To != "" {
-		switch to = s.NodeByName(op.To); {
+		switch to = tx.NodeByName(op.To); {
 		case to == nil:
 			return noNode(op.To)
 		case to.Host == nil:
@@ -114,27 +114,27 @@ func (s *State) migrateVM(e *entry, op *logv1.MigrateVMOp) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.AlreadyThere, op.Name, op.To)
 		}
 	}
-	why, advice := s.whyNotMovable(vm)
+	why, advice := tx.whyNotMovable(vm)
 	if why == "" && !op.Offline {
-		why, advice = s.whyNotLive(vm)
+		why, advice = tx.whyNotLive(vm)
 	} else if why == "" {
-		why, advice = s.whyNotOffline(vm)
+		why, advice = tx.whyNotOffline(vm)
 	}
 	if why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, op.Name, map[bool]string{false: " live"}[op.Offline], why, advice)
 	}
 	if op.Offline && copiesDisks(vm) {
-		return s.migrateWithDisks(e, vm, to, op)
+		return tx.migrateWithDisks(vm, to, op)
 	}
 	if op.Offline {
-		return s.migrateOffline(e, vm, to, op.ValidateOnly)
+		return tx.migrateOffline(vm, to, op.ValidateOnly)
 	}
-	r := s.newRoom(vm.Placement.NodeId)
-	h, ok := s.liveTarget(r, vm, to)
+	r := tx.newRoom(vm.Placement.NodeId)
+	h, ok := tx.liveTarget(r, vm, to)
 	if !ok {
-		return s.refuseNoTarget(vm, to, r, s.liveNeed(vm), true)
+		return tx.refuseNoTarget(vm, to, r, tx.liveNeed(vm), true)
 	}
-	vm = s.startLiveMigration(e, vm, s.Node(h.ID), op)
+	vm = tx.startLiveMigration(vm, tx.Node(h.ID), op)
 	return vmResponse(vm)
 }
 
@@ -344,64 +344,64 @@ func obstacleTexts(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit fu
 
 // startLiveMigration gives a VM a standby placement on the target, and returns the updated VM. If
 // store is false, the state is not changed.
-func (s *State) startLiveMigration(e *entry, old *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.VM {
+func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.VM {
 	vm, target := copyVM(old), copyNode(to)
 	p := vm.Placement
 	o := &logv1.Placement{
 		NodeId: to.Id, Node: to.Name, Epoch: to.Host.Epoch,
-		Incarnation: &logv1.Incarnation{Generation: s.meta.Generation, Index: e.index},
+		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  p.Hypervisor, Vcpus: p.Vcpus, MemoryMib: p.MemoryMib, DiskMib: p.DiskMib, Ports: slices.Clone(p.Ports), Starts: p.Starts,
 	}
-	s.setTargetLease(vm, o, target)
+	tx.setTargetLease(vm, o, target)
 	vm.Migration = &logv1.Migration{
-		Id: e.index, State: logv1.MigrationState_MIGRATION_STATE_PREPARING, Other: o, From: p.Node, To: to.Name,
-		Attempt: vm.GetStatus().GetAttempt(), Principal: e.cmd.GetPrincipal(), StartTime: e.wallTime(),
-		Deadline: s.meta.LoggedTime + uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs))*1e6, AssignmentRevision: e.index,
+		Id: tx.index, State: logv1.MigrationState_MIGRATION_STATE_PREPARING, Other: o, From: p.Node, To: to.Name,
+		Attempt: vm.GetStatus().GetAttempt(), Principal: tx.cmd.GetPrincipal(), StartTime: tx.wallTime(),
+		Deadline: tx.meta.LoggedTime + uint64(cmp.Or(op.TimeoutMs, defaultMigrationMs))*1e6, AssignmentRevision: tx.index,
 		Message: text.TargetPrepares.With(to.Name), Offline: op.Offline,
 	}
 	o.HasDisks = op.Offline // a start that fails there must not delete them
 	if op.ValidateOnly {
 		return vm
 	}
-	s.accountPlacement(target, o, +1)
-	s.sendVolumes(e, vm, target)
-	target.Host.Revision = e.index
-	s.putRecord(nodeKey(to.Id), target)
-	s.putAssignment(e, vm, copyNode(s.Node(p.NodeId)))
+	tx.accountPlacement(target, o, +1)
+	tx.sendVolumes(vm, target)
+	target.Host.Revision = tx.index
+	tx.putRecord(nodeKey(to.Id), target)
+	tx.putAssignment(vm, copyNode(tx.Node(p.NodeId)))
 	what := text.VMMigratingLive.With(to.Name)
 	if op.Offline {
 		what = text.VMMigratingDisks.With(to.Name)
 	}
-	s.addEvent(e, "VMMigrating", vm.Name, p.Node, what)
+	tx.addEvent("VMMigrating", vm.Name, p.Node, what)
 	return vm
 }
 
 // migrateOffline orders a VM to stop and leave its host, if another host fits.
-func (s *State) migrateOffline(e *entry, vm *logv1.VM, to *logv1.Node, validateOnly bool) *logv1.Response {
-	r := s.newRoom(vm.Placement.NodeId)
-	need := s.vmNeed(vm)
+func (tx *tx) migrateOffline(vm *logv1.VM, to *logv1.Node, validateOnly bool) *logv1.Response {
+	r := tx.newRoom(vm.Placement.NodeId)
+	need := tx.vmNeed(vm)
 	h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return to == nil || h.ID == to.Id })
 	if !ok {
-		return s.refuseNoTarget(vm, to, r, need, false)
+		return tx.refuseNoTarget(vm, to, r, need, false)
 	}
 	vm = copyVM(vm)
 	vm.Placement.Leaving = true
 	vm.Migration = &logv1.Migration{
-		Id: e.index, State: logv1.MigrationState_MIGRATION_STATE_LEAVING, Offline: true, From: vm.Placement.Node,
-		Wanted: to.GetId(), Principal: e.cmd.GetPrincipal(), StartTime: e.wallTime(), Message: text.StoppingOn.With(vm.Placement.Node),
+		Id: tx.index, State: logv1.MigrationState_MIGRATION_STATE_LEAVING, Offline: true, From: vm.Placement.Node,
+		Wanted: to.GetId(), Principal: tx.cmd.GetPrincipal(), StartTime: tx.wallTime(), Message: text.StoppingOn.With(vm.Placement.Node),
 	}
 	if validateOnly {
-		vm.Migration.To = s.Node(h.ID).Name
+		vm.Migration.To = tx.Node(h.ID).Name
 		return vmResponse(vm)
 	}
-	s.putAssignment(e, vm, copyNode(s.Node(vm.Placement.NodeId)))
-	s.addEvent(e, "VMMigrating", vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
+	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
+	tx.addEvent("VMMigrating", vm.Name, vm.Placement.Node, text.VMMigratingOffline.With())
 	return vmResponse(vm)
 }
 
 // cancelMigration cancels a live migration, on request or after its deadline.
-func (s *State) cancelMigration(e *entry, op *logv1.CancelMigrationOp) *logv1.Response {
-	vm := s.VM(op.Name)
+func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
+	vm := tx.VM(op.Name)
 	if vm == nil {
 		return noVM(op.Name)
 	}
@@ -415,47 +415,47 @@ func (s *State) cancelMigration(e *entry, op *logv1.CancelMigrationOp) *logv1.Re
 	case !isMovingLive(vm):
 		return refuse(code, text.NotMoving, op.Name)
 	case op.Expired:
-		if s.meta.LoggedTime < m.Deadline {
+		if tx.meta.LoggedTime < m.Deadline {
 			return nil
 		}
 		vm = copyVM(vm)
-		s.abortMigration(e, vm, nil, text.MoveTimedOut.With())
+		tx.abortMigration(vm, nil, text.MoveTimedOut.With())
 	case m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && !m.Offline:
 		return refuse(code, text.MoveTooLate, op.Name, m.From, m.To)
 	default:
 		vm = copyVM(vm)
-		s.abortMigration(e, vm, nil, text.CancelledByUser.With())
+		tx.abortMigration(vm, nil, text.CancelledByUser.With())
 	}
-	s.putRecord(vmKey(vm.Name), vm)
+	tx.putRecord(vmKey(vm.Name), vm)
 	return vmResponse(vm)
 }
 
 // abortMigration cancels a live migration that has not switched. The target removes its copy, and
 // the source continues or restarts the VM. The caller must store the modified vm. For own, see
 // notifyHost.
-func (s *State) abortMigration(e *entry, vm *logv1.VM, own *logv1.Node, why string) {
+func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 	if StoppedForMove(vm) && vm.Placement != nil {
 		vm.Placement.Starts++ // whatever its restart policy is
 	}
 	m := clone(vm.Migration)
 	m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_CANCELLING, why
-	m.AssignmentRevision = e.index
+	m.AssignmentRevision = tx.index
 	vm.Migration = m
-	s.abandonVolumes(e, vm)
-	s.addEvent(e, "VMNotMigrated", vm.Name, m.From, text.VMNotMigrated.With(m.To, why))
-	s.notifyHost(e, m.Other.NodeId, own)
+	tx.abandonVolumes(vm)
+	tx.addEvent("VMNotMigrated", vm.Name, m.From, text.VMNotMigrated.With(m.To, why))
+	tx.notifyHost(m.Other.NodeId, own)
 	if vm.Placement != nil {
-		vm.AssignmentRevision = e.index
-		s.notifyHost(e, vm.Placement.NodeId, own)
+		vm.AssignmentRevision = tx.index
+		tx.notifyHost(vm.Placement.NodeId, own)
 	}
 }
 
 // releaseStandby releases the VM's standby placement, which completes the migration. Both vm and
 // node are modified, and the caller must store node.
-func (s *State) releaseStandby(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
+func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	m := clone(vm.Migration)
-	s.accountPlacement(node, m.Other, -1)
-	m.Other, m.EndTime = nil, e.wallTime()
+	tx.accountPlacement(node, m.Other, -1)
+	m.Other, m.EndTime = nil, tx.wallTime()
 	if m.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
 		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, ""
 		if node.Drain != nil {
@@ -466,25 +466,25 @@ func (s *State) releaseStandby(e *entry, vm *logv1.VM, node *logv1.Node, why str
 		m.State = logv1.MigrationState_MIGRATION_STATE_FAILED
 	}
 	vm.Migration = m
-	s.addEvent(e, "VMReleased", vm.Name, node.Name, why)
-	s.retryPending()
+	tx.addEvent("VMReleased", vm.Name, node.Name, why)
+	tx.retryPending()
 	if vm.Deleting && vm.Placement == nil {
-		s.dropVM(e, vm)
-		node.Host.PrepareRevision = s.Node(node.Id).GetHost().GetPrepareRevision() // dropVM may have changed the stored node
+		tx.dropVM(vm)
+		node.Host.PrepareRevision = tx.Node(node.Id).GetHost().GetPrepareRevision() // dropVM may have changed the stored node
 		return
 	}
-	s.putRecord(vmKey(vm.Name), vm)
+	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 // observeMove applies the migration progress reported by the VM's active host. The caller must store
 // the modified vm and n.
-func (s *State) observeMove(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+func (tx *tx) observeMove(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	r, m := o.Migration, vm.Migration
 	if m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.DowntimeMs == 0 && o.Phase == logv1.Phase_PHASE_RUNNING {
 		m = clone(m)
-		m.DowntimeMs = uint32(max((s.meta.LoggedTime-m.HandedOverAt)/1e6, 1))
+		m.DowntimeMs = uint32(max((tx.meta.LoggedTime-m.HandedOverAt)/1e6, 1))
 		vm.Migration = m
-		s.addEvent(e, "VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
+		tx.addEvent("VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
 		return
 	}
 	if r == nil || !isMovingLive(vm) || r.Id != m.Id {
@@ -493,7 +493,7 @@ func (s *State) observeMove(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obse
 	switch r.Step {
 	case logv1.MigrationStep_MIGRATION_STEP_FAILED:
 		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
-			s.abortMigration(e, vm, n, r.Message)
+			tx.abortMigration(vm, n, r.Message)
 		}
 	case logv1.MigrationStep_MIGRATION_STEP_SENDING:
 		if m.State == logv1.MigrationState_MIGRATION_STATE_SENDING {
@@ -504,26 +504,26 @@ func (s *State) observeMove(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Obse
 	case logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER:
 		if m.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			m = clone(m)
-			m.State, m.HandedOverAt, m.Message = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, s.meta.LoggedTime, text.SwitchingTo.With(m.From, m.To)
+			m.State, m.HandedOverAt, m.Message = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, tx.meta.LoggedTime, text.SwitchingTo.With(m.From, m.To)
 			if m.Offline {
-				m.Message, m.AssignmentRevision = text.CopyingDisks.With(m.From, m.To), e.index
-				s.notifyHost(e, m.Other.NodeId, n)
+				m.Message, m.AssignmentRevision = text.CopyingDisks.With(m.From, m.To), tx.index
+				tx.notifyHost(m.Other.NodeId, n)
 			}
 			vm.Migration = m
-			s.addEvent(e, "VMHandedOver", vm.Name, n.Name, text.VMHandedOver.With())
+			tx.addEvent("VMHandedOver", vm.Name, n.Name, text.VMHandedOver.With())
 		}
 	}
 }
 
 // observeStandby applies an observation from the host of the VM's standby placement. The caller must
 // store the modified n.
-func (s *State) observeStandby(e *entry, n *logv1.Node, old *logv1.VM, o *logv1.Observation) {
+func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation) {
 	vm := copyVM(old)
 	m := clone(vm.Migration)
 	vm.Migration = m
 	if o.Removed {
 		if o.AssignmentRevision >= m.AssignmentRevision && !isMovingLive(vm) {
-			s.releaseStandby(e, vm, n, text.HostDeletedIt.With())
+			tx.releaseStandby(vm, n, text.HostDeletedIt.With())
 		}
 		return
 	}
@@ -531,29 +531,29 @@ func (s *State) observeStandby(e *entry, n *logv1.Node, old *logv1.VM, o *logv1.
 	if r := o.Migration; isMovingLive(vm) && r.GetId() == m.Id {
 		switch r.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_FAILED:
-			s.abortMigration(e, vm, n, r.Message)
+			tx.abortMigration(vm, n, r.Message)
 		case logv1.MigrationStep_MIGRATION_STEP_LISTENING:
 			if m.Loaded {
-				s.abortMigration(e, vm, n, text.GuestGoneFromTarget.With(m.To))
+				tx.abortMigration(vm, n, text.GuestGoneFromTarget.With(m.To))
 			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING {
 				m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(m.To)
-				vm.AssignmentRevision = e.index
-				s.notifyHost(e, vm.Placement.NodeId, n)
+				vm.AssignmentRevision = tx.index
+				tx.notifyHost(vm.Placement.NodeId, n)
 			}
 		case logv1.MigrationStep_MIGRATION_STEP_LOADED:
 			m.Loaded = true
 		}
 	}
-	s.putRecord(vmKey(vm.Name), vm)
+	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 // switchOver gives the right to run to the target: see SwitchOp.
-func (s *State) switchOver(e *entry, op *logv1.SwitchOp) *logv1.Response {
-	old := s.VM(op.Name)
+func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
+	old := tx.VM(op.Name)
 	m := old.GetMigration()
-	from, to := s.Node(old.GetPlacement().GetNodeId()), s.Node(m.GetOther().GetNodeId())
+	from, to := tx.Node(old.GetPlacement().GetNodeId()), tx.Node(m.GetOther().GetNodeId())
 	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded()
-	if !ready || op.Term != e.term {
+	if !ready || op.Term != tx.term {
 		return nil
 	}
 	active := func(n *logv1.Node, p *logv1.Placement, epoch uint64) bool {
@@ -566,23 +566,23 @@ func (s *State) switchOver(e *entry, op *logv1.SwitchOp) *logv1.Response {
 	vm := copyVM(old)
 	m = clone(m)
 	vm.Placement, m.Other = m.Other, vm.Placement
-	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, e.index, text.SourceCleansUp.With(from.Name)
-	s.switchVolumes(e, vm, to)
+	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
+	tx.switchVolumes(vm, to)
 	moveDisks(vm, from)
 	vm.Migration, vm.HostLoss = m, nil
 	st := clone(vm.Status)
-	st.Phase, st.Reason, st.Message, st.ChangeTime = logv1.Phase_PHASE_STARTING, "Switched", text.ResumesOn.With(to.Name), e.wallTime()
+	st.Phase, st.Reason, st.Message, st.ChangeTime = logv1.Phase_PHASE_STARTING, "Switched", text.ResumesOn.With(to.Name), tx.wallTime()
 	st.Attempt, st.Sequence = 1, 0
 	vm.Status = st
-	s.addEvent(e, "VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
-	s.notifyHost(e, from.Id, nil)
-	s.choosePrebuildHosts(e, vm) // the new host no longer counts as a prebuild host
-	target := copyNode(s.Node(to.Id))
+	tx.addEvent("VMSwitched", vm.Name, to.Name, text.VMSwitched.With(to.Name, from.Name))
+	tx.notifyHost(from.Id, nil)
+	tx.choosePrebuildHosts(vm) // the new host no longer counts as a prebuild host
+	target := copyNode(tx.Node(to.Id))
 	if m.Offline && st.SpecGeneration == vm.SpecGeneration { // the source may have started the newest spec during the move
-		s.shrinkPlacement(vm, target)
+		tx.shrinkPlacement(vm, target)
 	}
-	s.putAssignment(e, vm, target)
-	s.retryDrains() // the new host may be draining
+	tx.putAssignment(vm, target)
+	tx.retryDrains() // the new host may be draining
 	return vmResponse(vm)
 }
 

@@ -52,8 +52,8 @@ func whyDisksStay(vm *logv1.VM) (why, advice string) {
 }
 
 // migrateWithDisks begins an offline move that copies the disks. A nil target means any host.
-func (s *State) migrateWithDisks(e *entry, vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
-	r, need, p := s.newRoom(vm.Placement.NodeId), s.vmNeed(vm), vm.Placement
+func (tx *tx) migrateWithDisks(vm *logv1.VM, to *logv1.Node, op *logv1.MigrateVMOp) *logv1.Response {
+	r, need, p := tx.newRoom(vm.Placement.NodeId), tx.vmNeed(vm), vm.Placement
 	need.MilliCPU, need.MemoryMiB, need.DiskMiB = uint64(p.Vcpus)*1000, p.MemoryMib, p.DiskMib
 	need.Ports = nil
 	for _, port := range p.Ports { // the placement may still have those of an earlier spec
@@ -61,7 +61,7 @@ func (s *State) migrateWithDisks(e *entry, vm *logv1.VM, to *logv1.Node, op *log
 	}
 	h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return to == nil || h.ID == to.Id })
 	if !ok {
-		return s.refuseNoTarget(vm, to, r, need, false)
+		return tx.refuseNoTarget(vm, to, r, need, false)
 	}
-	return vmResponse(s.startLiveMigration(e, vm, s.Node(h.ID), op))
+	return vmResponse(tx.startLiveMigration(vm, tx.Node(h.ID), op))
 }

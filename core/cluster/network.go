@@ -30,11 +30,11 @@ func networkResponse(n *logv1.ClusterNetwork) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_Network{Network: n}}
 }
 
-func (s *State) createNetwork(e *entry, op *logv1.CreateNetworkOp) *logv1.Response {
+func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 	if err := vmspec.ValidateNetwork(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if s.Network(op.Name) != nil {
+	if tx.Network(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NetworkExists, op.Name)
 	}
 	spec := clone(op.Spec)
@@ -43,14 +43,14 @@ func (s *State) createNetwork(e *entry, op *logv1.CreateNetworkOp) *logv1.Respon
 		spec.Gateway = addressText(p.Gateway)
 	}
 	if spec.Bridge == "" {
-		spec.Bridge = bridgeName(s.meta.ClusterId, op.Name)
+		spec.Bridge = bridgeName(tx.meta.ClusterId, op.Name)
 	}
-	if resp := s.checkOverlap(spec, p, op.Spec.Bridge != ""); resp != nil {
+	if resp := tx.checkOverlap(spec, p, op.Spec.Bridge != ""); resp != nil {
 		return resp
 	}
-	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Spec: spec, CreateTime: e.wallTime()}
-	s.putRecord(networkKey(n.Name), n)
-	s.addEvent(e, "NetworkCreated", "", "", text.NetworkCreated.With(n.Name, spec.Cidr))
+	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Spec: spec, CreateTime: tx.wallTime()}
+	tx.putRecord(networkKey(n.Name), n)
+	tx.addEvent("NetworkCreated", "", "", text.NetworkCreated.With(n.Name, spec.Cidr))
 	return networkResponse(n)
 }
 
@@ -80,13 +80,13 @@ func (s *State) checkOverlap(spec *logv1.NetworkSpec, p vmspec.Pool, named bool)
 	return refusal
 }
 
-func (s *State) deleteNetwork(e *entry, op *logv1.DeleteNetworkOp) *logv1.Response {
-	n := s.Network(op.Name)
+func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
+	n := tx.Network(op.Name)
 	if n == nil {
 		return noNetwork(op.Name)
 	}
 	holder, count := "", 0
-	s.Addresses(op.Name, func(address, vm string) bool {
+	tx.Addresses(op.Name, func(address, vm string) bool {
 		if count++; holder == "" {
 			holder = text.VMHas.With(vm, address)
 		}
@@ -95,9 +95,9 @@ func (s *State) deleteNetwork(e *entry, op *logv1.DeleteNetworkOp) *logv1.Respon
 	if count > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NetworkInUse, count, op.Name, holder)
 	}
-	s.deleteRecord(networkKey(op.Name))
-	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: n.Uid, Name: n.Name})
-	s.addEvent(e, "NetworkDeleted", "", "", text.NetworkDeleted.With(op.Name))
+	tx.deleteRecord(networkKey(op.Name))
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: n.Uid, Name: n.Name})
+	tx.addEvent("NetworkDeleted", "", "", text.NetworkDeleted.With(op.Name))
 	return networkResponse(n)
 }
 

@@ -11,8 +11,8 @@ import (
 
 // pauseVM pauses or resumes a VM. A pause applies to the VM and not to one instance, so a new
 // instance is paused too. A requested stop or restart clears it.
-func (s *State) pauseVM(e *entry, op *logv1.PauseOp) *logv1.Response {
-	vm := s.VM(op.Name)
+func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
+	vm := tx.VM(op.Name)
 	switch {
 	case vm == nil:
 		return noVM(op.Name)
@@ -21,44 +21,44 @@ func (s *State) pauseVM(e *entry, op *logv1.PauseOp) *logv1.Response {
 	case !vm.Run:
 		verb := map[bool]string{true: "pause", false: "resume"}[op.Paused]
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMStopped, op.Name, verb)
-	case op.Paused && vm.PauseSession != 0 && e.cmd.GetSession() == 0: // a user's pause outlasts the session
+	case op.Paused && vm.PauseSession != 0 && tx.cmd.GetSession() == 0: // a user's pause outlasts the session
 		vm = copyVM(vm)
 		vm.PauseSession = 0
-		s.putRecord(vmKey(vm.Name), vm)
+		tx.putRecord(vmKey(vm.Name), vm)
 		return vmResponse(vm)
-	case op.Paused && vm.PauseSession != e.cmd.GetSession() && vm.PauseSession != 0:
+	case op.Paused && vm.PauseSession != tx.cmd.GetSession() && vm.PauseSession != 0:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.PausedForBackup, op.Name)
 	case vm.Paused == op.Paused:
 		return vmResponse(vm)
 	case isMovingLive(vm):
-		return s.refuseIfMoving(vm, "paused")
+		return tx.refuseIfMoving(vm, "paused")
 	}
-	if why := s.whyNotPausable(vm); op.Paused && why != "" {
+	if why := tx.whyNotPausable(vm); op.Paused && why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotPause, op.Name, why)
 	}
 	vm = copyVM(vm)
-	if op.Paused && e.cmd.GetSession() != 0 {
-		vm.PauseSession = e.cmd.Session
-		s.addSessionItem(e, &logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid})
+	if op.Paused && tx.cmd.GetSession() != 0 {
+		vm.PauseSession = tx.cmd.Session
+		tx.addSessionItem(&logv1.SessionItem{Vm: vm.Name, Uid: vm.Uid})
 	}
-	s.setPaused(e, vm, op.Paused)
+	tx.setPaused(vm, op.Paused)
 	return vmResponse(vm)
 }
 
 // setPaused marks vm as paused or resumed, and stores it.
-func (s *State) setPaused(e *entry, vm *logv1.VM, paused bool) {
+func (tx *tx) setPaused(vm *logv1.VM, paused bool) {
 	if paused {
-		vm.Paused, vm.PauseRevision = true, e.index
-		s.addEvent(e, "VMPauseOrdered", vm.Name, vm.GetPlacement().GetNode(), text.VMPauseOrdered.With())
+		vm.Paused, vm.PauseRevision = true, tx.index
+		tx.addEvent("VMPauseOrdered", vm.Name, vm.GetPlacement().GetNode(), text.VMPauseOrdered.With())
 	} else {
 		clearPause(vm)
-		s.addEvent(e, "VMResumeOrdered", vm.Name, vm.GetPlacement().GetNode(), text.VMResumeOrdered.With())
+		tx.addEvent("VMResumeOrdered", vm.Name, vm.GetPlacement().GetNode(), text.VMResumeOrdered.With())
 	}
 	if vm.Placement == nil {
-		s.putRecord(vmKey(vm.Name), vm)
+		tx.putRecord(vmKey(vm.Name), vm)
 		return
 	}
-	s.putAssignment(e, vm, copyNode(s.Node(vm.Placement.NodeId)))
+	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
 }
 
 func clearPause(vm *logv1.VM) { vm.Paused, vm.PauseRevision, vm.PauseSession = false, 0, 0 }

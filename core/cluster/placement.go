@@ -245,9 +245,9 @@ func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, 
 
 // endOffline marks the offline move of vm as completed on node. A nil node means that the VM was
 // stopped first, so the move has failed.
-func (s *State) endOffline(e *entry, vm *logv1.VM, node *logv1.Node) {
+func (tx *tx) endOffline(vm *logv1.VM, node *logv1.Node) {
 	m := clone(vm.Migration)
-	m.EndTime = e.wallTime()
+	m.EndTime = tx.wallTime()
 	if m.State, m.To, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, node.GetName(), ""; node == nil {
 		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_FAILED, text.StoppedMeanwhile.With()
 	} else if m.Wanted != 0 && m.Wanted != node.Id {
@@ -258,62 +258,62 @@ func (s *State) endOffline(e *entry, vm *logv1.VM, node *logv1.Node) {
 
 // placeVM places a VM and reports whether it could. If not, the VM's status gives the reason. The
 // copy vm is modified and stored.
-func (s *State) placeVM(e *entry, vm *logv1.VM) bool {
-	if s.Unsettled(vm) {
+func (tx *tx) placeVM(vm *logv1.VM) bool {
+	if tx.Unsettled(vm) {
 		vm.Status = &logv1.VMStatus{
-			Phase: logv1.Phase_PHASE_PENDING, Reason: "Unsettled", ChangeTime: e.wallTime(),
+			Phase: logv1.Phase_PHASE_PENDING, Reason: "Unsettled", ChangeTime: tx.wallTime(),
 			Message: text.MayRunSinceRestore.With(),
 		}
-		s.putRecord(vmKey(vm.Name), vm)
+		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
-	if reason, message := s.whyDisksBlock(vm); reason != "" {
-		vm.Status = &logv1.VMStatus{Phase: logv1.Phase_PHASE_PENDING, Reason: reason, ChangeTime: e.wallTime(), Message: message}
-		s.putRecord(vmKey(vm.Name), vm)
+	if reason, message := tx.whyDisksBlock(vm); reason != "" {
+		vm.Status = &logv1.VMStatus{Phase: logv1.Phase_PHASE_PENDING, Reason: reason, ChangeTime: tx.wallTime(), Message: message}
+		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
-	n := s.vmNeed(vm)
-	id, hv, ok := s.chooseHost(vm, n)
+	n := tx.vmNeed(vm)
+	id, hv, ok := tx.chooseHost(vm, n)
 	if !ok {
 		vm.Status = &logv1.VMStatus{
-			Phase: logv1.Phase_PHASE_PENDING, Reason: "NoHostFits", ChangeTime: e.wallTime(),
+			Phase: logv1.Phase_PHASE_PENDING, Reason: "NoHostFits", ChangeTime: tx.wallTime(),
 			Message: text.NoSuitableHost.With(vm.Name),
 		}
-		if why := s.whyNoHostCan(n); why != "" {
+		if why := tx.whyNoHostCan(n); why != "" {
 			vm.Status.Reason, vm.Status.Message = NoHostCan, why
 		}
-		if from := s.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
+		if from := tx.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
 			vm.Status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, silentSince(from))
 		}
-		s.putRecord(vmKey(vm.Name), vm)
+		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
-	node := copyNode(s.Node(id))
+	node := copyNode(tx.Node(id))
 	vm.Placement = &logv1.Placement{
 		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
-		Incarnation: &logv1.Incarnation{Generation: s.meta.Generation, Index: e.index},
+		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  logv1.Hypervisor(hv),
-		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB, Ports: hostPorts(vm.Spec), Devices: s.allocateDevices(vm.Spec, node, nil),
+		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB, Ports: hostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
 	}
-	s.bindDisks(e, vm)
+	tx.bindDisks(vm)
 	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, tiedToHost)
-	s.setTargetLease(vm, vm.Placement, node)
+	tx.setTargetLease(vm, vm.Placement, node)
 	if isMovingOffline(vm) {
-		s.endOffline(e, vm, node)
+		tx.endOffline(vm, node)
 	}
-	vm.AssignmentRevision = e.index
+	vm.AssignmentRevision = tx.index
 	vm.Status = &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: "Placed", ChangeTime: e.wallTime(),
+		Phase: logv1.Phase_PHASE_PENDING, Reason: "Placed", ChangeTime: tx.wallTime(),
 		Message: text.PlacedUnreported.With(node.Name),
 	}
-	vm.Placement.DiskMib -= s.addVolumeNeeds(&schedule.Need{}, vm.Spec) // volumes have their own reservations
-	s.accountPlacement(node, vm.Placement, +1)
-	s.bindVolumes(e, vm, node)
-	node.Host.Revision = e.index
-	s.putRecord(nodeKey(id), node)
-	s.choosePrebuildHosts(e, vm)
-	s.putRecord(vmKey(vm.Name), vm)
-	s.addEvent(e, "VMPlaced", vm.Name, node.Name, text.VMPlaced.With(node.Name))
+	vm.Placement.DiskMib -= tx.addVolumeNeeds(&schedule.Need{}, vm.Spec) // volumes have their own reservations
+	tx.accountPlacement(node, vm.Placement, +1)
+	tx.bindVolumes(vm, node)
+	node.Host.Revision = tx.index
+	tx.putRecord(nodeKey(id), node)
+	tx.choosePrebuildHosts(vm)
+	tx.putRecord(vmKey(vm.Name), vm)
+	tx.addEvent("VMPlaced", vm.Name, node.Name, text.VMPlaced.With(node.Name))
 	return true
 }
 
@@ -422,25 +422,25 @@ func (s *State) leaseMs(vm *logv1.VM, class logv1.LeaseClass) uint32 {
 }
 
 // updateLeases recomputes the target lease of every placement, and notifies the affected hosts.
-func (s *State) updateLeases(e *entry) {
+func (tx *tx) updateLeases() {
 	type on struct {
 		node uint64
 		uid  string
 	}
 	var placed []on
-	s.idx.PlacedVMs.Scan(func(k string, _ struct{}) bool {
+	tx.idx.PlacedVMs.Scan(func(k string, _ struct{}) bool {
 		placed = append(placed, on{binary.BigEndian.Uint64([]byte(k)), k[8:]})
 		return true
 	})
 	for _, o := range placed {
-		vm, node := s.VMByUID(o.uid), s.Node(o.node)
-		want, p := s.leaseFor(vm, node), placementOn(vm, o.node)
-		if want == p.TargetLease && s.leaseMs(vm, want) == p.TargetLeaseMs {
+		vm, node := tx.VMByUID(o.uid), tx.Node(o.node)
+		want, p := tx.leaseFor(vm, node), placementOn(vm, o.node)
+		if want == p.TargetLease && tx.leaseMs(vm, want) == p.TargetLeaseMs {
 			continue
 		}
 		vm, node = clone(vm), clone(node)
-		s.setTargetLease(vm, placementOn(vm, o.node), node)
-		s.putAssignmentOn(e, vm, node)
+		tx.setTargetLease(vm, placementOn(vm, o.node), node)
+		tx.putAssignmentOn(vm, node)
 	}
 }
 
@@ -470,56 +470,56 @@ func tightenLease(p *logv1.Placement, revision uint64, o *logv1.Observation) {
 
 // putAssignment advances the assignment revision of vm and node, so that the host receives the
 // change, and stores both. node may be nil.
-func (s *State) putAssignment(e *entry, vm *logv1.VM, node *logv1.Node) {
-	vm.AssignmentRevision = e.index
-	s.putRecord(vmKey(vm.Name), vm)
+func (tx *tx) putAssignment(vm *logv1.VM, node *logv1.Node) {
+	vm.AssignmentRevision = tx.index
+	tx.putRecord(vmKey(vm.Name), vm)
 	if node != nil {
-		node.Host.Revision = e.index
-		s.putRecord(nodeKey(node.Id), node)
+		node.Host.Revision = tx.index
+		tx.putRecord(nodeKey(node.Id), node)
 	}
 }
 
 // putAssignmentOn is like putAssignment, but node may also be the host of the standby placement.
-func (s *State) putAssignmentOn(e *entry, vm *logv1.VM, node *logv1.Node) {
+func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
 	if !isStandbyOn(vm, node.Id) {
-		s.putAssignment(e, vm, node)
+		tx.putAssignment(vm, node)
 		return
 	}
-	vm.Migration.AssignmentRevision = e.index
-	s.putRecord(vmKey(vm.Name), vm)
-	node.Host.Revision = e.index
-	s.putRecord(nodeKey(node.Id), node)
+	vm.Migration.AssignmentRevision = tx.index
+	tx.putRecord(vmKey(vm.Name), vm)
+	node.Host.Revision = tx.index
+	tx.putRecord(nodeKey(node.Id), node)
 }
 
 // releasePlacement ends the VM's active placement and frees its resources. A VM that is being
 // deleted is dropped, and any other becomes unplaced. The caller must store the modified node.
-func (s *State) releasePlacement(e *entry, vm *logv1.VM, node *logv1.Node, why string) {
-	s.accountPlacement(node, vm.Placement, -1)
+func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
+	tx.accountPlacement(node, vm.Placement, -1)
 	if vm.Placement.Leaving && node.Drain != nil {
 		node.Drain = clone(node.Drain)
 		node.Drain.Moved++
 	}
-	s.failPendingSnapshots(e, node, vm)
+	tx.failPendingSnapshots(node, vm)
 	vm = copyVM(vm)
 	if vm.Placement.Leaving {
-		s.leaveDisks(e, vm, node)
+		tx.leaveDisks(vm, node)
 	}
-	s.renewRemoval(e, vm, node)
+	tx.renewRemoval(vm, node)
 	vm.HostLoss = lossOf(vm, node)
 	vm.Placement = nil
 	if isMovingOffline(vm) && !vm.Run {
-		s.endOffline(e, vm, nil)
+		tx.endOffline(vm, nil)
 	}
 	dropOldHolds(vm)
-	s.addEvent(e, "VMReleased", vm.Name, node.Name, why)
-	s.retryPending()
+	tx.addEvent("VMReleased", vm.Name, node.Name, why)
+	tx.retryPending()
 	if vm.Deleting && vm.GetMigration().GetOther() == nil {
-		s.dropVM(e, vm)
+		tx.dropVM(vm)
 		return
 	}
 	last := vm.Status
 	vm.Status = &logv1.VMStatus{
-		Phase: logv1.Phase_PHASE_PENDING, Reason: "Released", ChangeTime: e.wallTime(),
+		Phase: logv1.Phase_PHASE_PENDING, Reason: "Released", ChangeTime: tx.wallTime(),
 		Message: why,
 	}
 	switch {
@@ -530,7 +530,7 @@ func (s *State) releasePlacement(e *entry, vm *logv1.VM, node *logv1.Node, why s
 	case HasFinished(vm):
 		vm.Status, vm.RestartMark = last, nil
 	}
-	s.putRecord(vmKey(vm.Name), vm)
+	tx.putRecord(vmKey(vm.Name), vm)
 }
 
 // placePerEntry bounds how many waiting VMs one entry looks at.
@@ -538,51 +538,51 @@ const placePerEntry = 128
 
 // placePending tries to place waiting VMs, if retryPending has asked for that. After placePerEntry
 // VMs it continues in the next entry, which the leader proposes if necessary.
-func (s *State) placePending(e *entry) {
-	if !s.meta.PlaceMore {
+func (tx *tx) placePending() {
+	if !tx.meta.PlaceMore {
 		return
 	}
 	var names []string
-	after := string(s.meta.PlaceAfter)
-	s.idx.PendingVMs.Ascend(after, func(k, name string) bool {
+	after := string(tx.meta.PlaceAfter)
+	tx.idx.PendingVMs.Ascend(after, func(k, name string) bool {
 		if k == after {
 			return true
 		}
 		names = append(names, name)
-		s.meta.PlaceAfter = []byte(k)
+		tx.meta.PlaceAfter = []byte(k)
 		return len(names) < placePerEntry
 	})
 	var none []schedule.Need // needs that no host satisfies; capacity only shrinks in this loop
 	for _, name := range names {
-		none = s.placeWaiting(e, s.VM(name), none)
+		none = tx.placeWaiting(tx.VM(name), none)
 	}
 	if len(names) < placePerEntry {
-		s.meta.PlaceMore, s.meta.PlaceAfter, s.meta.PlaceAgain = s.meta.PlaceAgain, nil, false
+		tx.meta.PlaceMore, tx.meta.PlaceAfter, tx.meta.PlaceAgain = tx.meta.PlaceAgain, nil, false
 	}
 }
 
 // placeWaiting places a waiting VM or updates its status. none lists needs that no host satisfies,
 // so a need at least as large skips the search. The result is the updated list.
-func (s *State) placeWaiting(e *entry, vm *logv1.VM, none []schedule.Need) []schedule.Need {
-	if s.Unsettled(vm) && vm.GetStatus().GetReason() == "Unsettled" {
+func (tx *tx) placeWaiting(vm *logv1.VM, none []schedule.Need) []schedule.Need {
+	if tx.Unsettled(vm) && vm.GetStatus().GetReason() == "Unsettled" {
 		return none
 	}
-	if reason, message := s.whyDisksBlock(vm); reason != "" {
+	if reason, message := tx.whyDisksBlock(vm); reason != "" {
 		if vm.GetStatus().GetReason() != reason || vm.Status.Message != message {
-			s.placeVM(e, copyVM(vm)) // only updates the status
+			tx.placeVM(copyVM(vm)) // only updates the status
 		}
 		return none
 	}
-	n := s.vmNeed(vm)
+	n := tx.vmNeed(vm)
 	ok := !slices.ContainsFunc(none, func(m schedule.Need) bool { return n.AtLeast(&m) })
 	if ok {
 		// With a standby placement one host is excluded, so the failure proves nothing about other VMs.
-		if _, _, ok = s.chooseHost(vm, n); !ok && vm.GetMigration().GetOther() == nil {
+		if _, _, ok = tx.chooseHost(vm, n); !ok && vm.GetMigration().GetOther() == nil {
 			none = append(none, n)
 		}
 	}
-	if ok || !s.sameObstacles(vm, n) {
-		s.placeVM(e, copyVM(vm))
+	if ok || !tx.sameObstacles(vm, n) {
+		tx.placeVM(copyVM(vm))
 	}
 	return none
 }
@@ -600,7 +600,7 @@ func (s *State) sameObstacles(vm *logv1.VM, n schedule.Need) bool {
 
 // retryPending schedules a new pass over all waiting VMs and drains, after a change that may let a
 // VM fit.
-func (s *State) retryPending() {
-	s.meta.PlaceMore, s.meta.PlaceAfter = true, nil
-	s.retryDrains()
+func (tx *tx) retryPending() {
+	tx.meta.PlaceMore, tx.meta.PlaceAfter = true, nil
+	tx.retryDrains()
 }

@@ -82,7 +82,7 @@ func TestLargeAnswersAreForgottenEarlier(t *testing.T) {
 		var all []*logv1.Command
 		for i := range n {
 			all = append(all, &logv1.Command{Principal: user, RequestId: idOf(0, i)})
-			d.rememberAnswer(all[i], resp)
+			d.lastTx().rememberAnswer(all[i], resp)
 			d.Apply(d.Revision()+1, 1, &logv1.Command{Op: &logv1.Command_Place{}})
 		}
 		return len(slices.DeleteFunc(all, func(cmd *logv1.Command) bool { return d.recallAnswer(cmd) == nil }))

@@ -179,53 +179,53 @@ func patchMap(old map[string]string, remove []string, set map[string]string) map
 
 // recordUserChange sets the change revision, labels and annotations of the resource in resp, and
 // stores it. The stored record is the starting point, because it may be newer than the one in resp.
-func (s *State) recordUserChange(e *entry, resp *logv1.Response) {
+func (tx *tx) recordUserChange(resp *logv1.Response) {
 	r := resultOf(resp)
-	if r == nil || resp.Error != nil || e.cmd.GetRequestId() == "" {
+	if r == nil || resp.Error != nil || tx.cmd.GetRequestId() == "" {
 		return
 	}
-	onlyChecked := e.cmd.GetCreateVm().GetValidateOnly() || e.cmd.GetUpdateVm().GetValidateOnly() || e.cmd.GetMigrateVm().GetValidateOnly()
+	onlyChecked := tx.cmd.GetCreateVm().GetValidateOnly() || tx.cmd.GetUpdateVm().GetValidateOnly() || tx.cmd.GetMigrateVm().GetValidateOnly()
 	key := keyOf(r)
-	stored, _ := s.records.Get(key)
+	stored, _ := tx.records.Get(key)
 	newest, exists := stored.msg.(Resource)
 	if exists = exists && !onlyChecked && UIDOf(newest) == UIDOf(r); exists {
 		r = newest
 	}
-	if r.GetRevision() != e.index && e.cmd.Tags == nil {
+	if r.GetRevision() != tx.index && tx.cmd.Tags == nil {
 		return
 	}
 	tags := r.GetTags()
-	if e.cmd.Tags != nil {
-		tags = applyTagChange(tags, e.cmd.Tags, e.index)
+	if tx.cmd.Tags != nil {
+		tags = applyTagChange(tags, tx.cmd.Tags, tx.index)
 	}
 	switch old := r.(type) {
 	case *logv1.VM:
 		vm := copyVM(old)
-		vm.Tags, vm.ChangeRevision = tags, e.index
+		vm.Tags, vm.ChangeRevision = tags, tx.index
 		resp.Result = &logv1.Response_Vm{Vm: vm}
 	case *logv1.Node:
 		n := copyNode(old)
-		n.Tags, n.ChangeRevision = tags, e.index
+		n.Tags, n.ChangeRevision = tags, tx.index
 		resp.Result = &logv1.Response_Node{Node: n}
 	case *logv1.ClusterVolume:
 		v := clone(old)
-		v.Tags, v.ChangeRevision = tags, e.index
+		v.Tags, v.ChangeRevision = tags, tx.index
 		resp.Result = &logv1.Response_Volume{Volume: v}
 	case *logv1.ClusterNetwork:
 		n := clone(old)
-		n.Tags, n.ChangeRevision = tags, e.index
+		n.Tags, n.ChangeRevision = tags, tx.index
 		resp.Result = &logv1.Response_Network{Network: n}
 	case *logv1.VMSnapshot:
 		p := clone(old)
-		p.Tags, p.ChangeRevision = tags, e.index
+		p.Tags, p.ChangeRevision = tags, tx.index
 		resp.Result = &logv1.Response_Snapshot{Snapshot: p}
 	case *logv1.ArtifactRecord:
 		a := clone(old)
-		a.Tags, a.ChangeRevision = tags, e.index
+		a.Tags, a.ChangeRevision = tags, tx.index
 		resp.Result = &logv1.Response_Artifact{Artifact: a}
 	}
 	if exists {
-		s.putRecord(key, resultOf(resp))
+		tx.putRecord(key, resultOf(resp))
 	}
 }
 
@@ -268,12 +268,12 @@ func resultOf(resp *logv1.Response) Resource {
 
 // tagOnly only returns the resource. checkPreconditions and recordUserChange handle its labels and
 // annotations, as for every operation.
-func (s *State) tagOnly(op *logv1.TagOnlyOp) *logv1.Response {
-	switch r := s.Resource(op.GetKind(), op.GetName()).(type) {
+func (tx *tx) tagOnly(op *logv1.TagOnlyOp) *logv1.Response {
+	switch r := tx.Resource(op.GetKind(), op.GetName()).(type) {
 	case *logv1.VM:
 		return vmResponse(r)
 	case *logv1.Node:
-		s.retryPending() // a VM may have waited for the label
+		tx.retryPending() // a VM may have waited for the label
 		return nodeResponse(r)
 	case *logv1.ClusterVolume:
 		return volumeResponse(r)
@@ -298,14 +298,14 @@ func LabelsOf(n *logv1.Node) map[string]string {
 }
 
 // mergeUpdate converts an update of some fields into an update of the whole spec.
-func (s *State) mergeUpdate(e *entry, op *logv1.UpdateVMOp) (*logv1.UpdateVMOp, *logv1.Response) {
-	vm := s.VM(op.Name)
+func (tx *tx) mergeUpdate(op *logv1.UpdateVMOp) (*logv1.UpdateVMOp, *logv1.Response) {
+	vm := tx.VM(op.Name)
 	if vm == nil {
 		return nil, noVM(op.Name)
 	}
 	old := WrittenSpec(vm)
 	spec, replaces, err := vmspec.Merge(old, op.Spec, op.Fields)
-	if err == nil && replaces && e.cmd.GetIfRevision() == 0 {
+	if err == nil && replaces && tx.cmd.GetIfRevision() == 0 {
 		err = invalidField("revision", text.RevisionMissing)
 	}
 	if err != nil {
@@ -327,20 +327,20 @@ func WrittenSpec(vm *logv1.VM) *logv1.VMSpec {
 
 // syncSpecLabels applies the difference between old and the labels in the VM's spec to the VM's
 // tags.
-func syncSpecLabels(e *entry, vm *logv1.VM, old map[string]string) {
+func (tx *tx) syncSpecLabels(vm *logv1.VM, old map[string]string) {
 	labels := vm.Spec.GetLabels()
 	if maps.Equal(old, labels) {
 		return
 	}
 	c := &logv1.TagChange{RemoveLabels: slices.Sorted(maps.Keys(old)), Labels: labels}
-	vm.Tags = applyTagChange(vm.Tags, c, e.index)
+	vm.Tags = applyTagChange(vm.Tags, c, tx.index)
 }
 
 // generateName returns an unused VM name that starts with prefix.
-func (s *State) generateName(e *entry, prefix string) string {
-	name := prefix + strconv.FormatUint(e.index, 36)
-	for n := 0; s.VM(name) != nil; n++ {
-		name = fmt.Sprintf("%s%s-%d", prefix, strconv.FormatUint(e.index, 36), n)
+func (tx *tx) generateName(prefix string) string {
+	name := prefix + strconv.FormatUint(tx.index, 36)
+	for n := 0; tx.VM(name) != nil; n++ {
+		name = fmt.Sprintf("%s%s-%d", prefix, strconv.FormatUint(tx.index, 36), n)
 	}
 	return name
 }

@@ -55,24 +55,24 @@ func (s *State) pinsFor(spec *logv1.VMSpec) *logv1.Pins {
 	return s.meta.Pins
 }
 
-func (s *State) setPins(e *entry, op *logv1.SetPinsOp) *logv1.Response {
+func (tx *tx) setPins(op *logv1.SetPinsOp) *logv1.Response {
 	if err := vmspec.ValidatePins(op.Pins); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := s.checkArtifacts(inputArtifacts(nil, op.Pins)); resp != nil {
+	if resp := tx.checkArtifacts(inputArtifacts(nil, op.Pins)); resp != nil {
 		return resp
 	}
-	s.addReferences(e, inputArtifacts(nil, op.Pins), +1)
-	s.addReferences(e, inputArtifacts(nil, s.meta.Pins), -1)
-	s.meta.Pins = op.Pins
-	s.addEvent(e, "PinsSet", "", "", text.PinsSet.With())
+	tx.addReferences(inputArtifacts(nil, op.Pins), +1)
+	tx.addReferences(inputArtifacts(nil, tx.meta.Pins), -1)
+	tx.meta.Pins = op.Pins
+	tx.addEvent("PinsSet", "", "", text.PinsSet.With())
 	return nil
 }
 
 // observeRunner records in vm the runner that a host reports for the current spec. Hosts normally
 // fetch the recorded runner. A host that had to build it again may get another store path, which
 // then replaces the recorded one.
-func (s *State) observeRunner(e *entry, vm *logv1.VM, node uint64, o *logv1.Observation) {
+func (tx *tx) observeRunner(vm *logv1.VM, node uint64, o *logv1.Observation) {
 	r := o.Runner
 	if r.GetStorePath() == "" || o.BuiltGeneration != vm.SpecGeneration {
 		return
@@ -81,12 +81,12 @@ func (s *State) observeRunner(e *entry, vm *logv1.VM, node uint64, o *logv1.Obse
 		vm.Runner = clone(r)
 		vm.Runner.Nodes = []uint64{node}
 		vm.Fresh = false
-		s.choosePrebuildHosts(e, vm)
+		tx.choosePrebuildHosts(vm)
 		return
 	}
 	if !slices.Contains(vm.Runner.Nodes, node) {
-		s.addHolder(vm, node)
-		s.notifyPrebuildHosts(e, vm.PreparedNodes) // the earlier holders may all be gone
+		tx.addHolder(vm, node)
+		tx.notifyPrebuildHosts(vm.PreparedNodes) // the earlier holders may all be gone
 	}
 }
 
@@ -97,15 +97,15 @@ func (s *State) addHolder(vm *logv1.VM, node uint64) {
 }
 
 // recordPrepared adds a host to the holders of the runners that it has prepared.
-func (s *State) recordPrepared(e *entry, node uint64, list []*logv1.Prepared) {
+func (tx *tx) recordPrepared(node uint64, list []*logv1.Prepared) {
 	for _, p := range list {
-		vm := s.VMByUID(p.Uid)
+		vm := tx.VMByUID(p.Uid)
 		if vm.GetRunner() == nil || vm.Runner.StorePath != p.StorePath || slices.Contains(vm.Runner.Nodes, node) {
 			continue
 		}
 		vm = clone(vm)
-		s.addHolder(vm, node)
-		s.putRecord(vmKey(vm.Name), vm)
+		tx.addHolder(vm, node)
+		tx.putRecord(vmKey(vm.Name), vm)
 	}
 }
 
@@ -122,21 +122,21 @@ func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.
 // choosePrebuildHosts sets vm.PreparedNodes, the other hosts that keep a copy of the VM's runner.
 // The current ones are kept, and then the emptiest suitable hosts are added. The choice is made only
 // when the VM changes, not when a host joins.
-func (s *State) choosePrebuildHosts(e *entry, vm *logv1.VM) {
+func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 	var nodes []uint64
 	want, here := int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
 	for _, id := range vm.PreparedNodes {
-		if len(nodes) < want && id != here && s.Node(id).GetHost() != nil {
+		if len(nodes) < want && id != here && tx.Node(id).GetHost() != nil {
 			nodes = append(nodes, id)
 		}
 	}
 	if vm.Runner != nil && vm.Placement != nil {
-		n := s.specNeed(vm.Spec)
-		for h := range s.emptiestFirst(schedule.Need{}) {
+		n := tx.specNeed(vm.Spec)
+		for h := range tx.emptiestFirst(schedule.Need{}) {
 			if len(nodes) >= want {
 				break
 			}
-			s.fillPortsAndDevices(h, n, vm.Uid)
+			tx.fillPortsAndDevices(h, n, vm.Uid)
 			if h.ID != here && !slices.Contains(nodes, h.ID) && len(schedule.Obstacles(nil, h, n)) == 0 {
 				nodes = append(nodes, h.ID)
 			}
@@ -145,24 +145,24 @@ func (s *State) choosePrebuildHosts(e *entry, vm *logv1.VM) {
 	slices.Sort(nodes)
 	old := vm.PreparedNodes
 	vm.PreparedNodes = nodes
-	s.notifyPrebuildHosts(e, slices.Concat(old, nodes))
+	tx.notifyPrebuildHosts(slices.Concat(old, nodes))
 }
 
-func (s *State) releasePrebuildHosts(e *entry, vm *logv1.VM) {
-	s.notifyPrebuildHosts(e, vm.PreparedNodes)
+func (tx *tx) releasePrebuildHosts(vm *logv1.VM) {
+	tx.notifyPrebuildHosts(vm.PreparedNodes)
 }
 
 // notifyPrebuildHosts advances the PrepareRevision of nodes, so that they receive their new list of
 // runners.
-func (s *State) notifyPrebuildHosts(e *entry, nodes []uint64) {
+func (tx *tx) notifyPrebuildHosts(nodes []uint64) {
 	slices.Sort(nodes)
 	for _, id := range slices.Compact(nodes) {
-		if s.Node(id).GetHost() == nil {
+		if tx.Node(id).GetHost() == nil {
 			continue
 		}
-		n := clone(s.Node(id))
-		n.Host.PrepareRevision = e.index
-		s.putRecord(nodeKey(id), n)
+		n := clone(tx.Node(id))
+		n.Host.PrepareRevision = tx.index
+		tx.putRecord(nodeKey(id), n)
 	}
 }
 

@@ -90,13 +90,13 @@ func edited[M proto.Message](m M, changes ...fields) M {
 // editVM changes a record without an entry, for tables of conditions that take many steps to reach.
 func (s scene) editVM(name string, change fields) {
 	s.known.tampered = true
-	s.putRecord(vmKey(name), edited(s.VM(name), change))
+	s.lastTx().putRecord(vmKey(name), edited(s.VM(name), change))
 }
 
 // editNode is like editVM.
 func (s scene) editNode(name string, change fields) {
 	s.known.tampered = true
-	s.putRecord(nodeKey(s.id(name)), edited(s.NodeByName(name), change))
+	s.lastTx().putRecord(nodeKey(s.id(name)), edited(s.NodeByName(name), change))
 }
 
 // statelessSpec returns an image with 3 vCPUs, 300 MiB of memory and a read-only disk of 70 MiB.
@@ -138,7 +138,7 @@ func (s scene) since(host string) string { return silentSince(s.NodeByName(host)
 func (s scene) addVM(name string, spec *logv1.VMSpec) *logv1.VM {
 	s.t.Helper()
 	vm := edited(s.accept(createCmd(name, spec)).GetVm(), fields{"WrittenSpec": &logv1.VMSpec{}})
-	s.putRecord(vmKey(name), vm)
+	s.lastTx().putRecord(vmKey(name), vm)
 	return vm
 }
 

@@ -48,29 +48,29 @@ func startDiskSearch(vm *logv1.VM) {
 }
 
 // recordFoundVMs applies a host's list of its VMs after a restore.
-func (s *State) recordFoundVMs(e *entry, op *logv1.FoundOp) *logv1.Response {
-	n := s.Node(op.NodeId)
+func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
+	n := tx.Node(op.NodeId)
 	if !n.GetHost().GetUnsearched() {
 		return nil
 	}
 	for _, f := range op.Found {
-		vm := s.VMByUID(f.Uid)
+		vm := tx.VMByUID(f.Uid)
 		if vm == nil || vm.Deleting {
 			continue
 		}
 		if vm.Searching {
 			vm = copyVM(vm)
-			s.recordWhetherRun(vm, f)
-			s.putRecord(vmKey(vm.Name), vm)
+			tx.recordWhetherRun(vm, f)
+			tx.putRecord(vmKey(vm.Name), vm)
 		}
 		if !f.Arriving {
-			s.foundVM(e, copyVM(vm), n, f)
+			tx.foundVM(copyVM(vm), n, f)
 		}
 	}
-	n = copyNode(s.Node(op.NodeId))
+	n = copyNode(tx.Node(op.NodeId))
 	n.Host.Unsearched = false
-	s.putRecord(nodeKey(n.Id), n)
-	s.endSearch(e)
+	tx.putRecord(nodeKey(n.Id), n)
+	tx.endSearch()
 	return nil
 }
 
@@ -89,30 +89,30 @@ func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 
 // foundVM adopts the disks that host n has found, if they are the newest so far. The copy vm is
 // modified and stored. The VM has not been started since the restore.
-func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
-	if !vm.Searching && !s.meta.Unsettled || !hasNewestFiles(vm, n.Id, f) {
+func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
+	if !vm.Searching && !tx.meta.Unsettled || !hasNewestFiles(vm, n.Id, f) {
 		return
 	}
 	if isStandbyOn(vm, n.Id) { // the backup was made before its move had ended
-		to := copyNode(s.Node(n.Id)) // an earlier VM of the report may have changed the node
-		s.releaseStandby(e, vm, to, text.MovedBeforeRestore.With(n.Name))
-		s.putRecord(nodeKey(to.Id), to)
-		vm = copyVM(s.VM(vm.Name))
+		to := copyNode(tx.Node(n.Id)) // an earlier VM of the report may have changed the node
+		tx.releaseStandby(vm, to, text.MovedBeforeRestore.With(n.Name))
+		tx.putRecord(nodeKey(to.Id), to)
+		vm = copyVM(tx.VM(vm.Name))
 	}
 	if p := vm.Placement; p != nil && p.NodeId != n.Id {
-		from := copyNode(s.Node(p.NodeId))
+		from := copyNode(tx.Node(p.NodeId))
 		p.Leaving = false
-		s.putRecord(vmKey(vm.Name), vm)
-		s.releasePlacement(e, vm, from, text.NewestDisksOn.With(n.Name))
-		from.Host.Revision, from.Host.WithdrawnRevision = e.index, e.index
-		s.putRecord(nodeKey(from.Id), from)
-		vm = copyVM(s.VM(vm.Name))
+		tx.putRecord(vmKey(vm.Name), vm)
+		tx.releasePlacement(vm, from, text.NewestDisksOn.With(n.Name))
+		from.Host.Revision, from.Host.WithdrawnRevision = tx.index, tx.index
+		tx.putRecord(nodeKey(from.Id), from)
+		vm = copyVM(tx.VM(vm.Name))
 		vm.HostLoss = nil
 	}
 	if vm.Restore.GetNodeId() != n.Id { // a clone has started from its snapshot, and has moved since
 		vm.Restore = nil
 	}
-	s.foundVolumes(e, vm, n.Id, f)
+	tx.foundVolumes(vm, n.Id, f)
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch uid := reportedUID(d, f); {
 		case uid != "":
@@ -125,11 +125,11 @@ func (s *State) foundVM(e *entry, vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM)
 	vm.Searching, vm.Found, vm.FoundHandedOver = f.HandedOver != 0, f.Incarnation, f.HandedOver
 	if vm.Placement != nil { // the VM may be running, so it keeps its incarnation
 		vm.Placement.Incarnation = f.Incarnation
-		s.putAssignment(e, vm, copyNode(s.Node(n.Id)))
+		tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
 		return
 	}
-	s.putRecord(vmKey(vm.Name), vm)
-	s.retryPending()
+	tx.putRecord(vmKey(vm.Name), vm)
+	tx.retryPending()
 }
 
 // hasNewestFiles reports whether the files that a host has found are the newest of a VM so far.
@@ -169,27 +169,27 @@ func originOf(uid string) *logv1.Incarnation {
 
 // foundVolumes records that a VM's writable volumes are on the host where it was found. A VM never
 // moves without them.
-func (s *State) foundVolumes(e *entry, vm *logv1.VM, node uint64, f *logv1.FoundVM) {
-	inBackup := f.Incarnation.GetIndex() <= s.meta.Restored-RestoreGap
+func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
+	inBackup := f.Incarnation.GetIndex() <= tx.meta.Restored-RestoreGap
 	for _, h := range vm.Volumes {
-		v := s.VolumeByUID(h.Uid)
+		v := tx.VolumeByUID(h.Uid)
 		if h.ReadOnly || v == nil || v.NodeId == node || inBackup && !copyOn(v, node).GetArriving() {
 			continue
 		}
-		to := copyNode(s.Node(node))
+		to := copyNode(tx.Node(node))
 		if copyOn(v, node) != nil { // the copy has become the volume
-			s.dropCopy(e, v, to, node)
+			tx.dropCopy(v, to, node)
 		}
-		if from := s.Node(v.NodeId); from.GetHost() != nil {
+		if from := tx.Node(v.NodeId); from.GetHost() != nil {
 			from = copyNode(from)
-			s.accountDisk(from, -int64(v.Spec.SizeMib))
-			s.putRecord(nodeKey(from.Id), from)
+			tx.accountDisk(from, -int64(v.Spec.SizeMib))
+			tx.putRecord(nodeKey(from.Id), from)
 		}
-		v = clone(s.Volume(v.Name))
-		s.accountDisk(to, int64(v.Spec.SizeMib))
-		v.NodeId, v.Node, v.OrderRevision = to.Id, to.Name, e.index
-		s.putRecord(volumeKey(v.Name), v)
-		s.putRecord(nodeKey(to.Id), to)
+		v = clone(tx.Volume(v.Name))
+		tx.accountDisk(to, int64(v.Spec.SizeMib))
+		v.NodeId, v.Node, v.OrderRevision = to.Id, to.Name, tx.index
+		tx.putRecord(volumeKey(v.Name), v)
+		tx.putRecord(nodeKey(to.Id), to)
 	}
 }
 
@@ -208,16 +208,16 @@ func mayHaveMovedAway(vm *logv1.VM) bool {
 // setVolumesAside marks the writable volumes of vm as lost, because they may have moved to a host that
 // never reported. Each gets a new uid, so its host lists the older copy as left behind. The caller must
 // store the modified vm.
-func (s *State) setVolumesAside(e *entry, vm *logv1.VM) {
+func (tx *tx) setVolumesAside(vm *logv1.VM) {
 	for _, h := range vm.Volumes {
-		v := clone(s.VolumeByUID(h.Uid))
-		if n := s.Node(v.GetNodeId()); h.ReadOnly || h.Leaving || n.GetHost() == nil || n.Lost {
+		v := clone(tx.VolumeByUID(h.Uid))
+		if n := tx.Node(v.GetNodeId()); h.ReadOnly || h.Leaving || n.GetHost() == nil || n.Lost {
 			continue
 		}
-		s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
-		v.Uid, v.OrderRevision, v.Status.Made = fmt.Sprintf("%s.%d", v.Uid, e.index), e.index, true
-		removeCopies(e, v) // under the new uid, this only ends their reservations
-		s.loseVolume(e, v, maybeMoved)
+		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
+		v.Uid, v.OrderRevision, v.Status.Made = fmt.Sprintf("%s.%d", v.Uid, tx.index), tx.index, true
+		tx.removeCopies(v) // under the new uid, this only ends their reservations
+		tx.loseVolume(v, maybeMoved)
 		for i, other := range vm.Volumes {
 			if other.Uid == h.Uid {
 				vm.Volumes[i] = clone(other)
@@ -235,18 +235,18 @@ func awaitsAllHosts(vm *logv1.VM) bool {
 
 // endSearch ends the search for disks once all hosts have reported. A VM that allows new disks waits
 // only for its own host's report, and for the cluster to settle.
-func (s *State) endSearch(e *entry) {
+func (tx *tx) endSearch() {
 	left := false
-	s.Nodes(func(n *logv1.Node) bool {
+	tx.Nodes(func(n *logv1.Node) bool {
 		left = n.GetHost().GetUnsearched()
 		return !left
 	})
 	ends := func(vm *logv1.VM) bool {
-		replaces := !awaitsAllHosts(vm) && !s.meta.Unsettled && !s.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched()
+		replaces := !awaitsAllHosts(vm) && !tx.meta.Unsettled && !tx.Node(vm.GetPlacement().GetNodeId()).GetHost().GetUnsearched()
 		return vm.Searching && (!left || replaces)
 	}
 	var list []*logv1.VM
-	s.VMs("", func(vm *logv1.VM) bool {
+	tx.VMs("", func(vm *logv1.VM) bool {
 		if ends(vm) {
 			list = append(list, vm)
 		}
@@ -263,10 +263,10 @@ func (s *State) endSearch(e *entry) {
 			case d.Missing == "":
 			case d.Missing == olderCopy && waitsForHost(vm): // a new uid makes the host set the outdated copy aside
 				was := d
-				d = s.newDisk(e, was.Name)
+				d = tx.newDisk(was.Name)
 				d.Made, d.Missing, d.NodeId, d.Node = true, was.Missing, was.NodeId, was.Node
 			case !waitsForHost(vm):
-				d = s.newDisk(e, d.Name)
+				d = tx.newDisk(d.Name)
 				d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
 			case !d.Made: // the disk was never created, or a host would have it
 				d.Missing = ""
@@ -274,27 +274,27 @@ func (s *State) endSearch(e *entry) {
 			return d
 		})
 		if mayHaveMovedAway(vm) && !vm.Deleting {
-			s.setVolumesAside(e, vm)
+			tx.setVolumesAside(vm)
 		}
 		for _, d := range missingDisks(vm) {
-			s.addEvent(e, "DiskMissing", vm.Name, d.Node, text.DiskMissing.With(d.Name, d.Missing))
+			tx.addEvent("DiskMissing", vm.Name, d.Node, text.DiskMissing.With(d.Name, d.Missing))
 		}
 		if vm.Placement == nil {
-			s.putRecord(vmKey(vm.Name), vm)
+			tx.putRecord(vmKey(vm.Name), vm)
 			continue
 		}
-		s.putAssignment(e, vm, copyNode(s.Node(vm.Placement.NodeId)))
+		tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
 	}
 	if len(list) > 0 {
-		s.retryPending()
+		tx.retryPending()
 	}
 }
 
 // loseUnsearched notes that a host was removed before it had reported what it has. The host may
 // have had any missing disk.
-func (s *State) loseUnsearched() {
+func (tx *tx) loseUnsearched() {
 	var list []*logv1.VM
-	s.VMs("", func(vm *logv1.VM) bool {
+	tx.VMs("", func(vm *logv1.VM) bool {
 		if vm.Searching {
 			list = append(list, vm)
 		}
@@ -309,6 +309,6 @@ func (s *State) loseUnsearched() {
 			}
 			return d
 		})
-		s.putRecord(vmKey(vm.Name), vm)
+		tx.putRecord(vmKey(vm.Name), vm)
 	}
 }

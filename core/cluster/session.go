@@ -43,34 +43,34 @@ func (s *State) checkSession(id uint64) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SessionEnded)
 }
 
-func (s *State) applySessionOp(e *entry, op *logv1.SessionOp) *logv1.Response {
+func (tx *tx) applySessionOp(op *logv1.SessionOp) *logv1.Response {
 	if op.Id == 0 {
-		return s.createSession(e)
+		return tx.createSession()
 	}
-	old := s.Session(op.Id)
+	old := tx.Session(op.Id)
 	if op.End {
 		if old != nil && !old.Ended {
-			s.endSession(e, old)
+			tx.endSession(old)
 		}
 		return nil
 	}
-	if resp := s.checkSession(op.Id); resp != nil {
+	if resp := tx.checkSession(op.Id); resp != nil {
 		return resp
 	}
 	p := clone(old)
-	p.Deadline = s.meta.LoggedTime + sessionTTL
-	s.putRecord(sessionKey(p.Id), p)
+	p.Deadline = tx.meta.LoggedTime + sessionTTL
+	tx.putRecord(sessionKey(p.Id), p)
 	return sessionResponse(p)
 }
 
-func (s *State) createSession(e *entry) *logv1.Response {
+func (tx *tx) createSession() *logv1.Response {
 	n := 0
-	s.Sessions(func(*logv1.Session) bool { n++; return true })
+	tx.Sessions(func(*logv1.Session) bool { n++; return true })
 	if n >= maxSessions {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManySessions)
 	}
-	p := &logv1.Session{Id: e.index, Owner: e.cmd.Principal, Deadline: s.meta.LoggedTime + sessionTTL}
-	s.putRecord(sessionKey(p.Id), p)
+	p := &logv1.Session{Id: tx.index, Owner: tx.cmd.Principal, Deadline: tx.meta.LoggedTime + sessionTTL}
+	tx.putRecord(sessionKey(p.Id), p)
 	return sessionResponse(p)
 }
 
@@ -79,16 +79,16 @@ func sessionResponse(p *logv1.Session) *logv1.Response {
 }
 
 // addSessionItem adds item to the entry's session, if it has one.
-func (s *State) addSessionItem(e *entry, item *logv1.SessionItem) {
-	if old := s.Session(e.cmd.GetSession()); old != nil {
+func (tx *tx) addSessionItem(item *logv1.SessionItem) {
+	if old := tx.Session(tx.cmd.GetSession()); old != nil {
 		p := clone(old)
 		p.Items = append(p.Items, item)
-		s.putRecord(sessionKey(p.Id), p)
+		tx.putRecord(sessionKey(p.Id), p)
 	}
 }
 
 // keepVolumes removes a VM's volumes from all sessions, which makes them permanent.
-func (s *State) keepVolumes(vm *logv1.VM) {
+func (tx *tx) keepVolumes(vm *logv1.VM) {
 	uses := func(i *logv1.SessionItem) bool {
 		return i.Volume != "" && slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == i.Uid })
 	}
@@ -96,7 +96,7 @@ func (s *State) keepVolumes(vm *logv1.VM) {
 		return
 	}
 	var list []*logv1.Session
-	s.Sessions(func(p *logv1.Session) bool {
+	tx.Sessions(func(p *logv1.Session) bool {
 		if slices.ContainsFunc(p.Items, uses) {
 			list = append(list, p)
 		}
@@ -105,7 +105,7 @@ func (s *State) keepVolumes(vm *logv1.VM) {
 	for _, p := range list {
 		p = clone(p)
 		p.Items = slices.DeleteFunc(p.Items, uses)
-		s.putRecord(sessionKey(p.Id), p)
+		tx.putRecord(sessionKey(p.Id), p)
 	}
 }
 
@@ -121,36 +121,36 @@ func (s *State) expiredSession(loggedTime uint64) (due *logv1.Session) {
 }
 
 // endSession removes the items of a session, the newest first.
-func (s *State) endSession(e *entry, p *logv1.Session) {
+func (tx *tx) endSession(p *logv1.Session) {
 	p = clone(p)
 	items := p.Items
-	p.Items, p.Ended, p.Deadline = nil, true, s.meta.LoggedTime+sessionRetry
+	p.Items, p.Ended, p.Deadline = nil, true, tx.meta.LoggedTime+sessionRetry
 	for _, i := range slices.Backward(items) {
-		if !s.removeItem(e, p.Id, i) {
+		if !tx.removeItem(p.Id, i) {
 			p.Items = append(p.Items, i)
 		}
 	}
 	if len(p.Items) == 0 {
-		s.deleteRecord(sessionKey(p.Id))
+		tx.deleteRecord(sessionKey(p.Id))
 		return
 	}
 	slices.Reverse(p.Items)
-	s.putRecord(sessionKey(p.Id), p)
+	tx.putRecord(sessionKey(p.Id), p)
 }
 
 // removeItem cleans up an item, and reports whether it is done.
-func (s *State) removeItem(e *entry, session uint64, i *logv1.SessionItem) bool {
+func (tx *tx) removeItem(session uint64, i *logv1.SessionItem) bool {
 	switch {
 	case i.Vm != "":
-		if vm := s.VMByUID(i.Uid); vm.GetPauseSession() == session {
-			s.setPaused(e, copyVM(vm), false)
+		if vm := tx.VMByUID(i.Uid); vm.GetPauseSession() == session {
+			tx.setPaused(copyVM(vm), false)
 		}
 	case i.Snapshot != "":
-		p := s.Snapshot(i.Snapshot)
-		return p.GetUid() != i.Uid || s.deleteSnapshot(e, &logv1.DeleteSnapshotOp{Name: i.Snapshot}).Error == nil
+		p := tx.Snapshot(i.Snapshot)
+		return p.GetUid() != i.Uid || tx.deleteSnapshot(&logv1.DeleteSnapshotOp{Name: i.Snapshot}).Error == nil
 	case i.Volume != "":
-		if v := s.VolumeByUID(i.Uid); v != nil && !v.Deleting && s.conflictingUser(v, "", false) == "" {
-			s.startVolumeDeletion(e, v)
+		if v := tx.VolumeByUID(i.Uid); v != nil && !v.Deleting && tx.conflictingUser(v, "", false) == "" {
+			tx.startVolumeDeletion(v)
 		}
 	}
 	return true

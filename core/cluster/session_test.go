@@ -209,7 +209,7 @@ func TestEndOfSessionSparesNamesakesAndUsedVolumes(t *testing.T) {
 func TestSessionsAreLimited(t *testing.T) {
 	s := newSite(t)
 	for id := range uint64(maxSessions - 1) {
-		s.putRecord(sessionKey(1000+id), &logv1.Session{Id: 1000 + id})
+		s.lastTx().putRecord(sessionKey(1000+id), &logv1.Session{Id: 1000 + id})
 	}
 	s.accept(&logv1.SessionOp{})
 	s.refuse(&logv1.SessionOp{}, codePrecondition, text.TooManySessions)

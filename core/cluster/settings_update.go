@@ -12,8 +12,8 @@ import (
 
 // setSettings changes the settings of a running cluster. A longer lease extends the fencing window
 // immediately. A shorter one takes effect for each VM when its host acknowledges it.
-func (s *State) setSettings(e *entry, op *logv1.SetSettingsOp) *logv1.Response {
-	old := s.meta.Settings
+func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
+	old := tx.meta.Settings
 	next, err := MergeSettings(old, op.Settings)
 	if err != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.SettingsInvalid, string(err.(invalidSettings)))
@@ -21,19 +21,19 @@ func (s *State) setSettings(e *entry, op *logv1.SetSettingsOp) *logv1.Response {
 	if proto.Equal(old, next) {
 		return settingsResponse(old)
 	}
-	if resp := s.checkSettings(next); resp != nil {
+	if resp := tx.checkSettings(next); resp != nil {
 		return resp
 	}
-	s.meta.Settings = next
+	tx.meta.Settings = next
 	if next.VcpuOvercommitMilli != old.VcpuOvercommitMilli {
-		s.rekeyHosts(old)
-		s.retryPending()
+		tx.rekeyHosts(old)
+		tx.retryPending()
 	}
 	if next.LayerOvercommitMilli > old.LayerOvercommitMilli {
-		s.retryPending()
+		tx.retryPending()
 	}
-	s.addEvent(e, "SettingsChanged", "", "", changedSettings(old, next))
-	s.updateLeases(e)
+	tx.addEvent("SettingsChanged", "", "", changedSettings(old, next))
+	tx.updateLeases()
 	return settingsResponse(next)
 }
 

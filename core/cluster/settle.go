@@ -104,12 +104,12 @@ func (s *State) OldHosts() (silent, responding []*logv1.Node) {
 
 // confirmOldOff records that the machines of the earlier generation are off, except those that
 // respond. Each host that does not must be in the list: the operator has seen it there.
-func (s *State) confirmOldOff(e *entry, op *logv1.ConfirmOldOffOp) *logv1.Response {
+func (tx *tx) confirmOldOff(op *logv1.ConfirmOldOffOp) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	if !s.meta.Unsettled {
+	if !tx.meta.Unsettled {
 		return refuse(code, text.NothingToConfirm)
 	}
-	silent, responding := s.OldHosts()
+	silent, responding := tx.OldHosts()
 	for _, n := range responding {
 		if slices.Contains(op.NodeIds, n.Id) {
 			return refuse(code, text.MachineIsOn, n.Name)
@@ -123,47 +123,47 @@ func (s *State) confirmOldOff(e *entry, op *logv1.ConfirmOldOffOp) *logv1.Respon
 	for _, n := range silent {
 		if n.Host.Epoch != 0 && !n.Host.Off {
 			n = clone(n)
-			s.markOff(e, n)
-			s.putRecord(nodeKey(n.Id), n)
+			tx.markOff(n)
+			tx.putRecord(nodeKey(n.Id), n)
 		}
 	}
-	s.meta.OldOff = true
-	s.addEvent(e, "OldClusterOff", "", "", text.OldMachinesOff.With(s.earlierGeneration()))
+	tx.meta.OldOff = true
+	tx.addEvent("OldClusterOff", "", "", text.OldMachinesOff.With(tx.earlierGeneration()))
 	return &logv1.Response{}
 }
 
 // settleCluster ends the wait after a restore, or records its expected end if it is too early. Like
 // a fence, the entry relies on one leader's observations, so it is valid only in that leader's term.
-func (s *State) settleCluster(e *entry, op *logv1.SettleOp) *logv1.Response {
-	if op.Term != e.term || !s.meta.Unsettled {
+func (tx *tx) settleCluster(op *logv1.SettleOp) *logv1.Response {
+	if op.Term != tx.term || !tx.meta.Unsettled {
 		return nil
 	}
-	accounted := op.Accounted && s.meta.OldOff
-	if !accounted && op.WaitedNs < s.SettledAfter() {
-		s.meta.SettlesAbout = e.cmd.GetWallTime() + s.SettledAfter() - op.WaitedNs
+	accounted := op.Accounted && tx.meta.OldOff
+	if !accounted && op.WaitedNs < tx.SettledAfter() {
+		tx.meta.SettlesAbout = tx.cmd.GetWallTime() + tx.SettledAfter() - op.WaitedNs
 		return nil
 	}
 	if accounted {
-		s.loosenOldLeases(e)
+		tx.loosenOldLeases()
 	}
-	s.meta.Unsettled, s.meta.OldOff, s.meta.SettlesAbout = false, false, 0
-	s.meta.OldLeaseMs, s.meta.OldWindowNs = 0, 0
-	s.endSearch(e)
-	s.addEvent(e, "ClusterSettled", "", "", text.ClusterSettled.With(s.earlierGeneration()))
-	s.retryPending()
+	tx.meta.Unsettled, tx.meta.OldOff, tx.meta.SettlesAbout = false, false, 0
+	tx.meta.OldLeaseMs, tx.meta.OldWindowNs = 0, 0
+	tx.endSearch()
+	tx.addEvent("ClusterSettled", "", "", text.ClusterSettled.With(tx.earlierGeneration()))
+	tx.retryPending()
 	return nil
 }
 
 // loosenOldLeases treats each VM that may still live on its host as one without a lease, until the host
 // has reported the lease. The earlier generation may have changed it after the backup.
-func (s *State) loosenOldLeases(e *entry) {
-	_, responding := s.OldHosts()
+func (tx *tx) loosenOldLeases() {
+	_, responding := tx.OldHosts()
 	for _, old := range responding {
-		for _, vm := range s.placedOn(old.Id) {
+		for _, vm := range tx.placedOn(old.Id) {
 			vm = clone(vm)
 			p := placementOn(vm, old.Id)
-			p.Lease, p.LeaseMs = logv1.LeaseClass_LEASE_CLASS_NONE, max(p.LeaseMs, s.meta.OldLeaseMs)
-			s.putAssignmentOn(e, vm, copyNode(s.Node(old.Id)))
+			p.Lease, p.LeaseMs = logv1.LeaseClass_LEASE_CLASS_NONE, max(p.LeaseMs, tx.meta.OldLeaseMs)
+			tx.putAssignmentOn(vm, copyNode(tx.Node(old.Id)))
 		}
 	}
 }

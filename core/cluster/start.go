@@ -32,14 +32,14 @@ const (
 // handleStartFailure orders a VM that repeatedly failed to start to leave its host, if an untried
 // host fits. The order is withdrawn if the VM has started after all. The caller must store the
 // modified n, vm and st.
-func (s *State) handleStartFailure(e *entry, n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
+func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observation, st *logv1.VMStatus) {
 	p := vm.Placement
 	if o.AssignmentRevision < vm.AssignmentRevision {
 		return
 	}
 	if p.Leaving && p.UnlessRun && !o.NeverRun {
 		p.Leaving, p.UnlessRun = false, false
-		vm.AssignmentRevision, n.Host.Revision = e.index, e.index
+		vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
 		return
 	}
 	if !o.NeverRun || o.Phase != logv1.Phase_PHASE_FAILED || o.Failures < startTries || !vm.Run || vm.Deleting ||
@@ -52,10 +52,10 @@ func (s *State) handleStartFailure(e *entry, n *logv1.Node, vm *logv1.VM, o *log
 	}) {
 		return
 	}
-	need := s.vmNeed(vm)
-	tried := append(s.failedHosts(vm), n.Id)
+	need := tx.vmNeed(vm)
+	tried := append(tx.failedHosts(vm), n.Id)
 	if _, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
-		for h := range s.emptiestFirst(need) {
+		for h := range tx.emptiestFirst(need) {
 			if !slices.Contains(tried, h.ID) && !yield(h) {
 				return
 			}
@@ -65,14 +65,14 @@ func (s *State) handleStartFailure(e *entry, n *logv1.Node, vm *logv1.VM, o *log
 	}
 	why := o.Reason + ": " + firstLine(o.Message)
 	vm.StartFailures = slices.DeleteFunc(vm.StartFailures, func(f *logv1.StartFailure) bool { return f.NodeId == n.Id })
-	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{NodeId: n.Id, Node: n.Name, Message: why, LoggedTime: s.meta.LoggedTime})
+	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{NodeId: n.Id, Node: n.Name, Message: why, LoggedTime: tx.meta.LoggedTime})
 	if k := len(vm.StartFailures); k > maxStartFailures {
 		vm.StartFailures = vm.StartFailures[k-maxStartFailures:]
 	}
 	p.Leaving, p.UnlessRun = true, true
-	vm.AssignmentRevision, n.Host.Revision = e.index, e.index
+	vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
 	st.Phase, st.Reason, st.Message = logv1.Phase_PHASE_PENDING, "NotStarted", text.DidNotStartOn.With(n.Name, why)
-	s.addEvent(e, "VMNotStarted", vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
+	tx.addEvent("VMNotStarted", vm.Name, n.Name, text.TriedElsewhereBecause.With(why))
 }
 
 // needsHostToLeave reports whether a VM may leave only when its host confirms that it has never run.

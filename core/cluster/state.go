@@ -161,53 +161,12 @@ func ascendRecords[M proto.Message](s *State, prefix, after string, f func(M) bo
 	})
 }
 
-// putRecord stores a record, and updates its revision, the hash and the indexes. The record must not
-// be modified afterwards.
-func (s *State) putRecord(key string, m proto.Message) {
-	switch m := m.(type) {
-	case *logv1.VM:
-		m.Revision = s.meta.GetApplied()
-	case *logv1.Node:
-		m.Revision = s.meta.GetApplied()
-	case *logv1.ArtifactRecord:
-		m.Revision = s.meta.GetApplied()
-	case *logv1.ClusterVolume:
-		m.Revision = s.meta.GetApplied()
-	case *logv1.ClusterNetwork:
-		m.Revision = s.meta.GetApplied()
-	case *logv1.VMSnapshot:
-		m.Revision = s.meta.GetApplied()
-	}
-	c := Change{Index: s.meta.GetApplied(), Key: key, Record: m}
-	r := record{msg: m}
-	if s.hashing {
-		r.hash = recordHash(key, c.Value())
-	}
-	s.insertRecord(key, r)
-	if s.trackChanges {
-		s.dirty = append(s.dirty, c)
-	}
-}
-
 func (s *State) insertRecord(key string, r record) {
 	r.bytes = resourceSize(r.msg)
 	old, _ := s.records.Set(key, r)
 	s.resourceBytes += r.bytes - old.bytes
 	s.hash += r.hash - old.hash
 	s.reindexRecord(old.msg, r.msg)
-}
-
-func (s *State) deleteRecord(key string) {
-	old, ok := s.records.Delete(key)
-	if !ok {
-		return
-	}
-	s.hash -= old.hash
-	s.resourceBytes -= old.bytes
-	s.reindexRecord(old.msg, nil)
-	if s.trackChanges {
-		s.dirty = append(s.dirty, Change{Index: s.meta.GetApplied(), Key: key})
-	}
 }
 
 // Hash returns a checksum for comparing states. The first call encodes every record. From then on

@@ -21,13 +21,13 @@ const (
 func (s *State) Authority() *logv1.Authority { return getRecord[*logv1.Authority](s, caKey) }
 
 // setAuthority replaces the CA. Each token contains the hash of the old one.
-func (s *State) setAuthority(e *entry, op *logv1.SetAuthorityOp) *logv1.Response {
+func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 	if op.GetAuthority() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
 	}
-	s.putRecord(caKey, op.Authority)
-	s.deleteTokens(func(*logv1.Token) bool { return true })
-	s.addEvent(e, "AuthorityReplaced", "", "", text.AuthorityReplaced.With())
+	tx.putRecord(caKey, op.Authority)
+	tx.deleteTokens(func(*logv1.Token) bool { return true })
+	tx.addEvent("AuthorityReplaced", "", "", text.AuthorityReplaced.With())
 	return nil
 }
 
@@ -74,11 +74,11 @@ func ValidateToken(op *logv1.CreateTokenOp) *logv1.Error {
 	return vmspec.ValidateName(op.Name)
 }
 
-func (s *State) createToken(e *entry, op *logv1.CreateTokenOp) *logv1.Response {
+func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 	if err := ValidateToken(op); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	all := s.Tokens()
+	all := tx.Tokens()
 	if len(all) >= maxTokens {
 		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyTokens, maxTokens)
 	}
@@ -87,16 +87,16 @@ func (s *State) createToken(e *entry, op *logv1.CreateTokenOp) *logv1.Response {
 	}
 	lifetime := op.LifetimeMs * 1e6
 	t := &logv1.Token{
-		Hash: op.Hash, Id: e.index, Kind: op.Kind, Creator: e.cmd.Principal,
-		Deadline: s.meta.LoggedTime + lifetime, ExpireTime: e.timeBefore(-int64(lifetime)),
+		Hash: op.Hash, Id: tx.index, Kind: op.Kind, Creator: tx.cmd.Principal,
+		Deadline: tx.meta.LoggedTime + lifetime, ExpireTime: tx.timeBefore(-int64(lifetime)),
 	}
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
 		t.NodeRole = op.NodeRole
 	} else {
 		t.Name, t.Role = op.Name, op.Role
 	}
-	s.putRecord(tokenPrefix+t.Hash, t)
-	s.addEvent(e, "TokenCreated", "", "", describeToken(t))
+	tx.putRecord(tokenPrefix+t.Hash, t)
+	tx.addEvent("TokenCreated", "", "", describeToken(t))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}
 }
 
@@ -113,23 +113,23 @@ func describeToken(t *logv1.Token) string {
 	return text.TokenForNode.With(t.Id, strings.ToLower(strings.TrimPrefix(t.NodeRole.String(), "NODE_ROLE_")))
 }
 
-func (s *State) deleteToken(e *entry, op *logv1.DeleteTokenOp) *logv1.Response {
-	deleted := s.revokeTokens(func(t *logv1.Token) bool { return t.Id == op.GetId() })
+func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
+	deleted := tx.revokeTokens(func(t *logv1.Token) bool { return t.Id == op.GetId() })
 	if len(deleted) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.TokenNotFound, op.GetId())
 	}
-	s.addEvent(e, "TokenRevoked", "", "", describeToken(deleted[0]))
+	tx.addEvent("TokenRevoked", "", "", describeToken(deleted[0]))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: deleted[0]}}
 }
 
-func (s *State) spendToken(c *logv1.Credential) {
-	s.deleteRecord(tokenPrefix + c.Token)
+func (tx *tx) spendToken(c *logv1.Credential) {
+	tx.deleteRecord(tokenPrefix + c.Token)
 }
 
-func (s *State) deleteTokens(matches func(*logv1.Token) bool) (deleted []*logv1.Token) {
-	for _, t := range s.Tokens() {
+func (tx *tx) deleteTokens(matches func(*logv1.Token) bool) (deleted []*logv1.Token) {
+	for _, t := range tx.Tokens() {
 		if matches(t) {
-			s.deleteRecord(tokenPrefix + t.Hash)
+			tx.deleteRecord(tokenPrefix + t.Hash)
 			deleted = append(deleted, t)
 		}
 	}
@@ -137,11 +137,11 @@ func (s *State) deleteTokens(matches func(*logv1.Token) bool) (deleted []*logv1.
 }
 
 // revokeTokens deletes the matching tokens and returns them. Tokens that were created with them are deleted too.
-func (s *State) revokeTokens(matches func(*logv1.Token) bool) []*logv1.Token {
-	deleted := s.deleteTokens(matches)
+func (tx *tx) revokeTokens(matches func(*logv1.Token) bool) []*logv1.Token {
+	deleted := tx.deleteTokens(matches)
 	for _, parent := range deleted {
 		if parent.Kind == logv1.TokenKind_TOKEN_KIND_API {
-			s.revokeTokens(func(t *logv1.Token) bool { return t.Creator == tokenPrincipal(parent) })
+			tx.revokeTokens(func(t *logv1.Token) bool { return t.Creator == tokenPrincipal(parent) })
 		}
 	}
 	return deleted

@@ -100,7 +100,7 @@ func TestNewAuthorityRevokesAllTokens(t *testing.T) {
 func TestTokensAreLimited(t *testing.T) {
 	f := newFixture(t)
 	for i := range maxTokens - 1 {
-		f.putRecord(fmt.Sprint(tokenPrefix, i), &logv1.Token{})
+		f.lastTx().putRecord(fmt.Sprint(tokenPrefix, i), &logv1.Token{})
 	}
 	f.accept(tokenOp(apiToken, "last"))
 	f.refuse(tokenOp(apiToken, "more"), codeExhausted, text.TooManyTokens, maxTokens)

@@ -19,9 +19,9 @@ import (
 // keptGenerations is the number of earlier specs kept for rollbacks.
 const keptGenerations = 5
 
-func (s *State) updateVM(e *entry, op *logv1.UpdateVMOp) *logv1.Response {
+func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	if op.Merge {
-		whole, resp := s.mergeUpdate(e, op)
+		whole, resp := tx.mergeUpdate(op)
 		if resp != nil {
 			return resp
 		}
@@ -30,32 +30,32 @@ func (s *State) updateVM(e *entry, op *logv1.UpdateVMOp) *logv1.Response {
 	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	vm, resp := s.updatableVM(op.Name)
+	vm, resp := tx.updatableVM(op.Name)
 	if resp != nil {
 		return resp
 	}
 	if resp := checkUnchanged(vm, op.Uid, op.SpecGeneration); resp != nil {
 		return resp
 	}
-	if resp := s.checkLeaseLength(op.Spec); resp != nil {
+	if resp := tx.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
-	spec, resp := s.resolveContainer(op.Spec, vm)
+	spec, resp := tx.resolveContainer(op.Spec, vm)
 	if resp != nil {
 		return resp
 	}
-	if resp := s.checkImages(spec); resp != nil {
+	if resp := tx.checkImages(spec); resp != nil {
 		return resp
 	}
-	next := &logv1.Generation{Spec: s.withDefaults(spec), Pins: vm.Pins, Runner: vm.Runner}
+	next := &logv1.Generation{Spec: tx.withDefaults(spec), Pins: vm.Pins, Runner: vm.Runner}
 	if !sameBuild(vm.Spec, next.Spec) {
-		next.Pins, next.Runner = s.pinsFor(next.Spec), nil
+		next.Pins, next.Runner = tx.pinsFor(next.Spec), nil
 	}
 	if err := checkDisksKept(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	next.WrittenSpec = op.Spec
-	return s.replaceSpec(e, vm, next, change{
+	return tx.replaceSpec(vm, next, change{
 		validateOnly: op.ValidateOnly, event: "VMUpdated",
 		restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART,
 	})
@@ -76,12 +76,12 @@ func checkUnchanged(vm *logv1.VM, uid string, generation uint32) *logv1.Response
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMChanged, vm.Name, why)
 }
 
-func (s *State) rollbackVM(e *entry, op *logv1.RollbackVMOp) *logv1.Response {
-	vm, resp := s.updatableVM(op.Name)
+func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
+	vm, resp := tx.updatableVM(op.Name)
 	if resp != nil {
 		return resp
 	}
-	history := s.History(op.Name)
+	history := tx.History(op.Name)
 	if len(history) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoEarlierSpec, op.Name)
 	}
@@ -98,7 +98,7 @@ func (s *State) rollbackVM(e *entry, op *logv1.RollbackVMOp) *logv1.Response {
 	if err := checkNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := s.checkLeaseLength(next.Spec); resp != nil { // the settings may have changed since
+	if resp := tx.checkLeaseLength(next.Spec); resp != nil { // the settings may have changed since
 		return resp
 	}
 	if grown := withAddedDisks(next, vm); grown != next {
@@ -107,11 +107,11 @@ func (s *State) rollbackVM(e *entry, op *logv1.RollbackVMOp) *logv1.Response {
 		}
 		next = grown
 	}
-	return s.replaceSpec(e, vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
+	return tx.replaceSpec(vm, next, change{event: "VMRolledBack", restart: op.Restart || next.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
-func (s *State) buildVM(e *entry, op *logv1.BuildVMOp) *logv1.Response {
-	vm, resp := s.updatableVM(op.Name)
+func (tx *tx) buildVM(op *logv1.BuildVMOp) *logv1.Response {
+	vm, resp := tx.updatableVM(op.Name)
 	if resp != nil {
 		return resp
 	}
@@ -130,15 +130,15 @@ func (s *State) buildVM(e *entry, op *logv1.BuildVMOp) *logv1.Response {
 	}
 	if !op.Refresh {
 		vm = clone(vm)
-		s.choosePrebuildHosts(e, vm)
-		s.putRecord(vmKey(vm.Name), vm)
+		tx.choosePrebuildHosts(vm)
+		tx.putRecord(vmKey(vm.Name), vm)
 		return vmResponse(vm)
 	}
 	if vm.Spec.GetFlake().GetClosure() != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.ClosureNotRebuilt, op.Name)
 	}
-	next := &logv1.Generation{Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: s.pinsFor(vm.Spec)}
-	return s.replaceSpec(e, vm, next, change{event: "VMRefreshed", fresh: true, restart: op.Restart || vm.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
+	next := &logv1.Generation{Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Pins: tx.pinsFor(vm.Spec)}
+	return tx.replaceSpec(vm, next, change{event: "VMRefreshed", fresh: true, restart: op.Restart || vm.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART})
 }
 
 func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
@@ -163,22 +163,22 @@ type change struct {
 
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
 // identical spec creates no generation, unless c.fresh is set.
-func (s *State) replaceSpec(e *entry, old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
+func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
 	vm := clone(old)
 	vm.WrittenSpec = next.WrittenSpec
 	if !c.fresh && proto.Equal(old.Spec, next.Spec) && proto.Equal(old.Pins, next.Pins) {
 		if !c.validateOnly && !proto.Equal(WrittenSpec(old), WrittenSpec(vm)) { // only the written form differs, as with an explicit default
 			old = copyVM(vm)
-			s.putRecord(vmKey(old.Name), old)
+			tx.putRecord(vmKey(old.Name), old)
 		}
 		if pending := old.GetStatus().GetSpecGeneration() != old.SpecGeneration; c.validateOnly || !c.restart || !pending {
 			return vmResponse(old)
 		}
 		vm.RestartWhenBuilt = true
-		s.putAssignment(e, vm, clone(s.Node(vm.GetPlacement().GetNodeId())))
+		tx.putAssignment(vm, clone(tx.Node(vm.GetPlacement().GetNodeId())))
 		return vmResponse(vm)
 	}
-	node := s.Node(old.GetPlacement().GetNodeId())
+	node := tx.Node(old.GetPlacement().GetNodeId())
 	if node != nil {
 		if old.GetMigration().GetOther() != nil && len(next.Spec.GetVolumes()) > 0 {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumesWhileMoving, old.Name)
@@ -186,55 +186,55 @@ func (s *State) replaceSpec(e *entry, old *logv1.VM, next *logv1.Generation, c c
 		if old.Placement.Leaving && vmspec.WaitsForHost(next.Spec) {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.WaitWhileLeaving, old.Name, node.Name)
 		}
-		if resp := s.checkUpdateFits(old, node, next.Spec); resp != nil {
+		if resp := tx.checkUpdateFits(old, node, next.Spec); resp != nil {
 			return resp
 		}
 	}
 	vm.Spec, vm.Pins, vm.Runner, vm.Fresh, vm.RestartWhenBuilt = next.Spec, next.Pins, next.Runner, c.fresh, c.restart
 	vm.SpecGeneration = old.SpecGeneration + 1
-	vm.SpecRevision = e.index
+	vm.SpecRevision = tx.index
 	if r := vm.Spec.Restart; r == logv1.RestartPolicy_RESTART_POLICY_ALWAYS || r == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED {
 		vm.FinishedRun = 0
 	}
-	syncSpecLabels(e, vm, old.Spec.GetLabels())
-	if resp := s.attachInterfaces(vm); resp != nil {
+	tx.syncSpecLabels(vm, old.Spec.GetLabels())
+	if resp := tx.attachInterfaces(vm); resp != nil {
 		return resp
 	}
-	if resp := s.holdVolumes(vm); resp != nil {
+	if resp := tx.holdVolumes(vm); resp != nil {
 		return resp
 	}
-	s.recordDisks(e, vm)
+	tx.recordDisks(vm)
 	if c.validateOnly {
 		return vmResponse(vm)
 	}
-	history := slices.DeleteFunc(slices.Clone(s.History(vm.Name)), func(g *logv1.Generation) bool {
+	history := slices.DeleteFunc(slices.Clone(tx.History(vm.Name)), func(g *logv1.Generation) bool {
 		return g.SpecGeneration == next.SpecGeneration
 	})
 	history = append(history, &logv1.Generation{
-		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: e.wallTime(), WrittenSpec: old.WrittenSpec,
+		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: tx.wallTime(), WrittenSpec: old.WrittenSpec,
 	})
-	s.addReferences(e, inputArtifacts(vm.Spec, vm.Pins), +1)
-	s.setHistory(e, vm.Name, history[max(0, len(history)-keptGenerations):])
-	s.addReferences(e, inputArtifacts(old.Spec, old.Pins), -1)
-	s.addEvent(e, c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
+	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), +1)
+	tx.setHistory(vm.Name, history[max(0, len(history)-keptGenerations):])
+	tx.addReferences(inputArtifacts(old.Spec, old.Pins), -1)
+	tx.addEvent(c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
 	if node == nil {
-		s.choosePrebuildHosts(e, vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
+		tx.choosePrebuildHosts(vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
 		if NeedsHost(vm) {
-			s.placeVM(e, vm)
+			tx.placeVM(vm)
 		} else {
-			s.putRecord(vmKey(vm.Name), vm)
+			tx.putRecord(vmKey(vm.Name), vm)
 		}
 		return vmResponse(vm)
 	}
 	n := clone(node)
-	s.accountPlacement(n, vm.Placement, -1)
-	s.resizePlacement(vm, old.Placement)
-	s.accountPlacement(n, vm.Placement, +1)
-	s.bindVolumes(e, vm, n)
-	s.setTargetLease(vm, vm.Placement, n)
-	s.choosePrebuildHosts(e, vm)
-	s.putAssignment(e, vm, n)
-	s.retryPending()
+	tx.accountPlacement(n, vm.Placement, -1)
+	tx.resizePlacement(vm, old.Placement)
+	tx.accountPlacement(n, vm.Placement, +1)
+	tx.bindVolumes(vm, n)
+	tx.setTargetLease(vm, vm.Placement, n)
+	tx.choosePrebuildHosts(vm)
+	tx.putAssignment(vm, n)
+	tx.retryPending()
 	return vmResponse(vm)
 }
 
@@ -351,18 +351,18 @@ func (s *State) History(name string) []*logv1.Generation {
 	return getRecord[*logv1.History](s, historyKey(name)).GetGenerations()
 }
 
-func (s *State) setHistory(e *entry, name string, list []*logv1.Generation) {
-	before := s.History(name)
+func (tx *tx) setHistory(name string, list []*logv1.Generation) {
+	before := tx.History(name)
 	for _, g := range list {
-		s.addReferences(e, inputArtifacts(g.Spec, g.Pins), +1)
+		tx.addReferences(inputArtifacts(g.Spec, g.Pins), +1)
 	}
 	if len(list) > 0 {
-		s.putRecord(historyKey(name), &logv1.History{Vm: name, Generations: list})
+		tx.putRecord(historyKey(name), &logv1.History{Vm: name, Generations: list})
 	} else {
-		s.deleteRecord(historyKey(name))
+		tx.deleteRecord(historyKey(name))
 	}
 	for _, g := range before {
-		s.addReferences(e, inputArtifacts(g.Spec, g.Pins), -1)
+		tx.addReferences(inputArtifacts(g.Spec, g.Pins), -1)
 	}
 }
 

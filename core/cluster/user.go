@@ -38,43 +38,43 @@ func userResponse(u *logv1.User) *logv1.Response {
 }
 
 // trustFounder gives all rights to the local users of the node that has created or restored the cluster.
-func (s *State) trustFounder(e *entry, added *logv1.Response) *logv1.Response {
+func (tx *tx) trustFounder(added *logv1.Response) *logv1.Response {
 	if n := added.GetNode(); n != nil {
-		u := &logv1.User{Name: localPrefix + n.Name, NodeId: n.Id, Role: logv1.Role_ROLE_ADMIN, CreateTime: e.wallTime()}
-		s.putRecord(userPrefix+u.Name, u)
+		u := &logv1.User{Name: localPrefix + n.Name, NodeId: n.Id, Role: logv1.Role_ROLE_ADMIN, CreateTime: tx.wallTime()}
+		tx.putRecord(userPrefix+u.Name, u)
 	}
 	return added
 }
 
 // login spends an invitation. The new key of an existing user replaces the old one.
-func (s *State) login(e *entry) *logv1.Response {
-	c := e.cmd.Credential
-	if u := ownerOf[logv1.User](s, c.GetKey()); u != nil { // the first answer was lost
+func (tx *tx) login() *logv1.Response {
+	c := tx.cmd.Credential
+	if u := ownerOf[logv1.User](tx.State, c.GetKey()); u != nil { // the first answer was lost
 		return userResponse(u)
 	}
-	t := s.token(c.GetToken())
+	t := tx.token(c.GetToken())
 	if t == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, text.TokenInvalid)
 	}
-	if _, used := s.idx.OwnerByPublicKey.Get(c.Key); used {
+	if _, used := tx.idx.OwnerByPublicKey.Get(c.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
-	resp := s.putUser(e, "UserLoggedIn", &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: e.wallTime()})
+	resp := tx.putUser("UserLoggedIn", &logv1.User{Name: t.Name, Role: t.Role, Key: c.Key, CreateTime: tx.wallTime()})
 	if resp.Error == nil {
-		s.spendToken(c)
+		tx.spendToken(c)
 	}
 	return resp
 }
 
-func (s *State) setRole(e *entry, op *logv1.SetRoleOp) *logv1.Response {
+func (tx *tx) setRole(op *logv1.SetRoleOp) *logv1.Response {
 	if !validRole(op.GetRole()) {
 		return &logv1.Response{Error: invalidField("role", text.RoleInvalid)}
 	}
-	u := s.User(op.Name)
+	u := tx.User(op.Name)
 	if local, ok := strings.CutPrefix(op.Name, localPrefix); ok {
 		node, id, single := strings.Cut(local, "/")
-		if n := s.NodeByName(node); n != nil && (!single || isUserID(id)) {
-			u = &logv1.User{Name: op.Name, NodeId: n.Id, CreateTime: e.wallTime()}
+		if n := tx.NodeByName(node); n != nil && (!single || isUserID(id)) {
+			u = &logv1.User{Name: op.Name, NodeId: n.Id, CreateTime: tx.wallTime()}
 		}
 	}
 	if u == nil {
@@ -82,35 +82,35 @@ func (s *State) setRole(e *entry, op *logv1.SetRoleOp) *logv1.Response {
 	}
 	u = clone(u)
 	u.Role = op.Role
-	return s.putUser(e, "UserChanged", u)
+	return tx.putUser("UserChanged", u)
 }
 
-func (s *State) putUser(e *entry, event string, u *logv1.User) *logv1.Response {
-	if s.User(u.Name) == nil && len(s.Users()) >= maxUsers {
+func (tx *tx) putUser(event string, u *logv1.User) *logv1.Response {
+	if tx.User(u.Name) == nil && len(tx.Users()) >= maxUsers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.TooManyUsers, maxUsers)
 	}
-	s.putRecord(userPrefix+u.Name, u)
+	tx.putRecord(userPrefix+u.Name, u)
 	if u.Role != logv1.Role_ROLE_ADMIN {
-		s.revokeTokensOf(u)
+		tx.revokeTokensOf(u)
 	}
-	s.addEvent(e, event, "", "", text.UserHasRole.With(u.Name, roleName(u.Role)))
+	tx.addEvent(event, "", "", text.UserHasRole.With(u.Name, roleName(u.Role)))
 	return userResponse(u)
 }
 
-func (s *State) deleteUser(e *entry, op *logv1.DeleteUserOp) *logv1.Response {
-	u := s.User(op.GetName())
+func (tx *tx) deleteUser(op *logv1.DeleteUserOp) *logv1.Response {
+	u := tx.User(op.GetName())
 	if u == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.UserNotFound, op.GetName())
 	}
-	s.deleteRecord(userPrefix + u.Name)
-	s.revokeTokensOf(u)
-	s.addEvent(e, "UserRemoved", "", "", text.UserRemoved.With(u.Name))
+	tx.deleteRecord(userPrefix + u.Name)
+	tx.revokeTokensOf(u)
+	tx.addEvent("UserRemoved", "", "", text.UserRemoved.With(u.Name))
 	return userResponse(u)
 }
 
 // revokeTokensOf revokes the tokens with which a user could get lost rights back.
-func (s *State) revokeTokensOf(u *logv1.User) {
-	s.revokeTokens(func(t *logv1.Token) bool {
+func (tx *tx) revokeTokensOf(u *logv1.User) {
+	tx.revokeTokens(func(t *logv1.Token) bool {
 		return t.Creator == u.Name || u.NodeId != 0 && strings.HasPrefix(t.Creator, u.Name+"/") ||
 			t.Kind == logv1.TokenKind_TOKEN_KIND_USER && t.Name == u.Name
 	})
@@ -123,10 +123,10 @@ func ActsAtNode(principal, node string) bool {
 
 // deleteLocalUsers deletes the roles at a removed node. Their tokens are used on other machines,
 // so only loseNode revokes them.
-func (s *State) deleteLocalUsers(node uint64) {
-	for _, u := range s.Users() {
+func (tx *tx) deleteLocalUsers(node uint64) {
+	for _, u := range tx.Users() {
 		if u.NodeId == node {
-			s.deleteRecord(userPrefix + u.Name)
+			tx.deleteRecord(userPrefix + u.Name)
 		}
 	}
 }

@@ -96,7 +96,7 @@ func TestUsersAreLimited(t *testing.T) {
 	f := newFixture(t)
 	f.known.tampered = true
 	for i := range maxUsers - 2 {
-		f.putRecord(fmt.Sprint(userPrefix, i), &logv1.User{})
+		f.lastTx().putRecord(fmt.Sprint(userPrefix, i), &logv1.User{})
 	}
 	f.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleViewer})
 	f.accept(&logv1.SetRoleOp{Name: "local/server/5", Role: roleEditor})

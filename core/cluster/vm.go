@@ -9,67 +9,67 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func (s *State) createVM(e *entry, op *logv1.CreateVMOp) *logv1.Response {
-	return s.createFrom(e, op, nil)
+func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
+	return tx.createFrom(op, nil)
 }
 
 // createFrom creates a VM, which starts from a snapshot if from is not nil.
-func (s *State) createFrom(e *entry, op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.Response {
+func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.Response {
 	if op.Name == "" && op.NamePrefix != "" {
-		op = &logv1.CreateVMOp{Name: s.generateName(e, op.NamePrefix), Spec: op.Spec, ValidateOnly: op.ValidateOnly, TakeOver: op.TakeOver}
+		op = &logv1.CreateVMOp{Name: tx.generateName(op.NamePrefix), Spec: op.Spec, ValidateOnly: op.ValidateOnly, TakeOver: op.TakeOver}
 	}
 	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if old := s.VM(op.Name); old != nil {
+	if old := tx.VM(op.Name); old != nil {
 		if old.Deleting {
-			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VMStillDeleting, op.Name, s.describeDeletion(old))
+			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VMStillDeleting, op.Name, tx.describeDeletion(old))
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VMExists, op.Name)
 	}
-	if resp := s.checkLeaseLength(op.Spec); resp != nil {
+	if resp := tx.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
-	spec, resp := s.resolveContainer(op.Spec, nil)
+	spec, resp := tx.resolveContainer(op.Spec, nil)
 	if resp != nil {
 		return resp
 	}
-	if resp := s.checkImages(spec); resp != nil {
+	if resp := tx.checkImages(spec); resp != nil {
 		return resp
 	}
 	vm := &logv1.VM{
-		Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index),
-		Spec: s.withDefaults(spec), SpecGeneration: 1, Run: true, RunGeneration: 1,
-		CreateTime: e.wallTime(), Revision: e.index, Restore: from,
+		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
+		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: true, RunGeneration: 1,
+		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from,
 	}
-	if resp := s.attachInterfaces(vm); resp != nil {
+	if resp := tx.attachInterfaces(vm); resp != nil {
 		return resp
 	}
-	if resp := s.holdVolumes(vm); resp != nil {
+	if resp := tx.holdVolumes(vm); resp != nil {
 		return resp
 	}
-	vm.WrittenSpec, vm.SpecRevision = op.Spec, e.index
-	volumes, resp := s.addImageVolumes(e, vm)
+	vm.WrittenSpec, vm.SpecRevision = op.Spec, tx.index
+	volumes, resp := tx.addImageVolumes(vm)
 	if resp != nil {
 		return resp
 	}
-	syncSpecLabels(e, vm, nil)
-	s.recordDisks(e, vm)
-	if resp := s.recordTakeOver(vm, op.TakeOver); resp != nil {
+	tx.syncSpecLabels(vm, nil)
+	tx.recordDisks(vm)
+	if resp := tx.recordTakeOver(vm, op.TakeOver); resp != nil {
 		return resp
 	}
 	if op.ValidateOnly {
 		return vmResponse(vm)
 	}
 	for _, v := range volumes {
-		s.putRecord(volumeKey(v.Name), v)
-		s.addEvent(e, "VolumeCreated", "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+		tx.putRecord(volumeKey(v.Name), v)
+		tx.addEvent("VolumeCreated", "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
 	}
-	e.subjectVM = vm
-	vm.Pins = s.pinsFor(vm.Spec)
-	s.addReferences(e, inputArtifacts(vm.Spec, vm.Pins), +1)
-	s.keepVolumes(vm)
-	s.placeVM(e, vm)
+	tx.subjectVM = vm
+	vm.Pins = tx.pinsFor(vm.Spec)
+	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), +1)
+	tx.keepVolumes(vm)
+	tx.placeVM(vm)
 	return vmResponse(vm)
 }
 
@@ -117,8 +117,8 @@ func noVM(name string) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.VMNotFound, name)
 }
 
-func (s *State) deleteVM(e *entry, op *logv1.DeleteVMOp) *logv1.Response {
-	vm := s.VM(op.Name)
+func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
+	vm := tx.VM(op.Name)
 	if vm == nil || op.Uid != "" && op.Uid != vm.Uid {
 		return noVM(op.Name)
 	}
@@ -126,45 +126,45 @@ func (s *State) deleteVM(e *entry, op *logv1.DeleteVMOp) *logv1.Response {
 		if op.Volumes && !vm.DeleteVolumes {
 			vm = copyVM(vm)
 			vm.DeleteVolumes = true
-			s.putRecord(vmKey(vm.Name), vm)
+			tx.putRecord(vmKey(vm.Name), vm)
 		}
 		return vmResponse(vm)
 	}
 	vm = copyVM(vm)
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
-	vm.DeletedBy = e.cmd.GetPrincipal()
-	s.setPhase(e, vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
+	vm.DeletedBy = tx.cmd.GetPrincipal()
+	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
 	if isMovingLive(vm) {
-		s.abortMigration(e, vm, nil, text.WasDeleted.With())
+		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
 	if vm.Placement == nil {
-		s.renewRemoval(e, vm, nil)
-		if s.putRecord(vmKey(vm.Name), vm); vm.GetMigration().GetOther() == nil {
-			s.dropVM(e, vm)
+		tx.renewRemoval(vm, nil)
+		if tx.putRecord(vmKey(vm.Name), vm); vm.GetMigration().GetOther() == nil {
+			tx.dropVM(vm)
 		}
 		return vmResponse(vm)
 	}
-	node := copyNode(s.Node(vm.Placement.NodeId))
-	if s.isFencedFor(node, vm.Placement.Lease) {
-		s.putRecord(vmKey(vm.Name), vm)
-		s.releasePlacement(e, vm, node, text.DeletedHostGone.With())
-		s.putRecord(nodeKey(node.Id), node)
+	node := copyNode(tx.Node(vm.Placement.NodeId))
+	if tx.isFencedFor(node, vm.Placement.Lease) {
+		tx.putRecord(vmKey(vm.Name), vm)
+		tx.releasePlacement(vm, node, text.DeletedHostGone.With())
+		tx.putRecord(nodeKey(node.Id), node)
 		return vmResponse(vm)
 	}
-	s.putAssignment(e, vm, node)
+	tx.putAssignment(vm, node)
 	return vmResponse(vm)
 }
 
 // dropVM deletes the record of a VM that has no placement, and releases its artifacts and volumes.
-func (s *State) dropVM(e *entry, vm *logv1.VM) {
-	s.addReferences(e, inputArtifacts(vm.Spec, vm.Pins), -1)
-	s.setHistory(e, vm.Name, nil)
-	s.releasePrebuildHosts(e, vm)
-	s.deleteRecord(vmKey(vm.Name))
-	s.deleteRecord(hostKeyPrefix + vm.Name)
-	s.freeVolumes(e, vm)
-	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name})
-	s.eventBy(e, vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", text.VMDeleted.With())
+func (tx *tx) dropVM(vm *logv1.VM) {
+	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), -1)
+	tx.setHistory(vm.Name, nil)
+	tx.releasePrebuildHosts(vm)
+	tx.deleteRecord(vmKey(vm.Name))
+	tx.deleteRecord(hostKeyPrefix + vm.Name)
+	tx.freeVolumes(vm)
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name})
+	tx.eventBy(vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", text.VMDeleted.With())
 }
 
 // describeDeletion returns what the deletion of a VM is waiting for.
@@ -179,8 +179,8 @@ func (s *State) describeDeletion(vm *logv1.VM) string {
 	return text.HostIsStoppingIt.With(node.Name)
 }
 
-func (s *State) powerVM(e *entry, op *logv1.PowerOp) *logv1.Response {
-	vm := s.VM(op.Name)
+func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
+	vm := tx.VM(op.Name)
 	if vm == nil {
 		return noVM(op.Name)
 	}
@@ -192,7 +192,7 @@ func (s *State) powerVM(e *entry, op *logv1.PowerOp) *logv1.Response {
 	}
 	vm = copyVM(vm)
 	if op.Run {
-		if resp := s.renewDisks(e, vm, op.NewDisks); resp != nil {
+		if resp := tx.renewDisks(vm, op.NewDisks); resp != nil {
 			return resp
 		}
 	}
@@ -204,7 +204,7 @@ func (s *State) powerVM(e *entry, op *logv1.PowerOp) *logv1.Response {
 	case op.Run:
 		kind, what = "VMStartOrdered", text.StartOrdered.With()
 	}
-	s.addEvent(e, kind, vm.Name, vm.GetPlacement().GetNode(), what)
+	tx.addEvent(kind, vm.Name, vm.GetPlacement().GetNode(), what)
 	if !op.Run || op.Restart {
 		clearPause(vm)
 		if !vm.Restore.GetClone() { // a clone has nothing else to start from
@@ -212,30 +212,30 @@ func (s *State) powerVM(e *entry, op *logv1.PowerOp) *logv1.Response {
 		}
 	}
 	if op.Restart {
-		vm.RestartMark = &logv1.RestartMark{Incarnation: vm.GetPlacement().GetIncarnation().GetIndex(), Attempt: vm.GetStatus().GetAttempt(), Revision: e.index}
+		vm.RestartMark = &logv1.RestartMark{Incarnation: vm.GetPlacement().GetIncarnation().GetIndex(), Attempt: vm.GetStatus().GetAttempt(), Revision: tx.index}
 	}
 	if op.Restart || op.Run {
 		vm.RunGeneration++
 		vm.HostLoss, vm.StartFailures = nil, nil
 		if hasEnded(vm) && !vm.Placement.GetHeld() { // a client that waits for this start must not see the old exit
-			s.setPhase(e, vm, logv1.Phase_PHASE_PENDING, "StartAsked", text.StartRequested.With())
+			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "StartAsked", text.StartRequested.With())
 		}
 	}
 	if isMovingLive(vm) { // a stop or restart ends the guest on both hosts
-		s.abortMigration(e, vm, nil, map[bool]string{false: text.WasStopped.With(), true: text.WasRestarted.With()}[op.Run])
+		tx.abortMigration(vm, nil, map[bool]string{false: text.WasStopped.With(), true: text.WasRestarted.With()}[op.Run])
 	}
 	switch {
 	case vm.Placement != nil:
-		s.putAssignment(e, vm, copyNode(s.Node(vm.Placement.NodeId)))
-		s.retryDrains()
+		tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
+		tx.retryDrains()
 	case op.Run:
-		s.placeVM(e, vm)
+		tx.placeVM(vm)
 	default:
 		if isMovingOffline(vm) {
-			s.endOffline(e, vm, nil)
+			tx.endOffline(vm, nil)
 		}
-		s.setPhase(e, vm, logv1.Phase_PHASE_STOPPED, "Stopped", text.StoppedBeforePlaced.With())
-		s.putRecord(vmKey(vm.Name), vm)
+		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, "Stopped", text.StoppedBeforePlaced.With())
+		tx.putRecord(vmKey(vm.Name), vm)
 	}
 	return vmResponse(vm)
 }
@@ -252,11 +252,11 @@ func hasEnded(vm *logv1.VM) bool {
 }
 
 // setPhase sets the phase, reason and message of vm, which the caller stores.
-func (s *State) setPhase(e *entry, vm *logv1.VM, phase logv1.Phase, reason, message string) {
+func (tx *tx) setPhase(vm *logv1.VM, phase logv1.Phase, reason, message string) {
 	st := &logv1.VMStatus{}
 	if vm.Status != nil {
 		st = clone(vm.Status)
 	}
-	st.Phase, st.Reason, st.Message, st.ChangeTime = phase, reason, message, e.wallTime()
+	st.Phase, st.Reason, st.Message, st.ChangeTime = phase, reason, message, tx.wallTime()
 	vm.Status = st
 }

@@ -117,22 +117,22 @@ func (s *State) reindexSnapshot(o, n *logv1.VMSnapshot) {
 	}
 }
 
-func (s *State) createSnapshot(e *entry, op *logv1.CreateSnapshotOp) *logv1.Response {
+func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	if err := vmspec.ValidateName(op.Name); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if s.Snapshot(op.Name) != nil {
+	if tx.Snapshot(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.SnapshotExists, op.Name)
 	}
-	vm := s.VM(op.Vm)
+	vm := tx.VM(op.Vm)
 	if vm == nil {
 		return noVM(op.Vm)
 	}
 	cannot := func(why, advice string) *logv1.Response {
 		return refuse(no, text.CannotSnapshot, op.Vm, why, advice)
 	}
-	if why := s.whyNoSnapshot(vm); why != "" {
+	if why := tx.whyNoSnapshot(vm); why != "" {
 		return cannot(why, "")
 	}
 	phase := vm.GetStatus().GetPhase()
@@ -150,16 +150,16 @@ func (s *State) createSnapshot(e *entry, op *logv1.CreateSnapshotOp) *logv1.Resp
 	}
 	spec, generation := vm.Spec, vm.SpecGeneration
 	if runs := vm.Status.SpecGeneration; runs != generation {
-		i := slices.IndexFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration == runs })
+		i := slices.IndexFunc(tx.History(vm.Name), func(g *logv1.Generation) bool { return g.SpecGeneration == runs })
 		if i < 0 {
 			return cannot(text.SpecForgotten.With(), text.RestartFirst.With(op.Vm))
 		}
-		spec, generation = s.History(vm.Name)[i].Spec, runs
+		spec, generation = tx.History(vm.Name)[i].Spec, runs
 		if why := whySpecHasNoSnapshot(spec); why != "" {
 			return cannot(text.RunningSpecCannot.With(why), text.RestartFirst.With(op.Vm))
 		}
 	}
-	node := copyNode(s.Node(vm.Placement.NodeId))
+	node := copyNode(tx.Node(vm.Placement.NodeId))
 	size := snapshotMiB(spec)
 	free := node.Host.GetFacts().GetCapacity().GetDiskMib() - min(node.Host.GetFacts().GetCapacity().GetDiskMib(), node.Host.GetAllocated().GetDiskMib())
 	if size > free {
@@ -167,18 +167,18 @@ func (s *State) createSnapshot(e *entry, op *logv1.CreateSnapshotOp) *logv1.Resp
 	}
 	hash := sha256.Sum256(logv1.Encode(spec))
 	p := &logv1.VMSnapshot{
-		Name: op.Name, Uid: fmt.Sprintf("%d-%d", s.meta.Generation, e.index), Vm: vm.Name, VmUid: vm.Uid,
+		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Vm: vm.Name, VmUid: vm.Uid,
 		Spec: spec, SpecGeneration: generation, SpecHash: hash[:], NodeId: node.Id, Node: node.Name,
 		State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: vm.Placement.Hypervisor,
-		DiskMib: size, CreateTime: e.wallTime(), Incarnation: vm.Placement.Incarnation,
+		DiskMib: size, CreateTime: tx.wallTime(), Incarnation: vm.Placement.Incarnation,
 	}
-	s.addReferences(e, specArtifacts(spec), +1)
-	s.accountSnapshot(node, p, +1)
-	s.markKeepListChanged(e, node)
-	s.putRecord(snapshotKey(p.Name), p)
-	s.putAssignment(e, copyVM(vm), node)
-	s.addSessionItem(e, &logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
-	s.addEvent(e, "SnapshotOrdered", vm.Name, node.Name, text.SnapshotOrdered.With(p.Name))
+	tx.addReferences(specArtifacts(spec), +1)
+	tx.accountSnapshot(node, p, +1)
+	tx.markKeepListChanged(node)
+	tx.putRecord(snapshotKey(p.Name), p)
+	tx.putAssignment(copyVM(vm), node)
+	tx.addSessionItem(&logv1.SessionItem{Snapshot: p.Name, Uid: p.Uid})
+	tx.addEvent("SnapshotOrdered", vm.Name, node.Name, text.SnapshotOrdered.With(p.Name))
 	return snapshotResponse(p)
 }
 
@@ -232,8 +232,8 @@ func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int6
 
 // markKeepListChanged advances the revisions of node, so that the host fetches its new list of
 // snapshots to keep.
-func (s *State) markKeepListChanged(e *entry, node *logv1.Node) {
-	node.Host.SnapshotRevision, node.Host.Revision = e.index, e.index
+func (tx *tx) markKeepListChanged(node *logv1.Node) {
+	node.Host.SnapshotRevision, node.Host.Revision = tx.index, tx.index
 }
 
 func noSnapshot(name string) *logv1.Response {
@@ -256,19 +256,19 @@ func (s *State) vmsStartingFrom(uid string) (list []*logv1.VM) {
 // cancelRestore returns a copy of vm without its pending restore, and true. A VM whose snapshot is
 // lost then starts from its own disks. A clone has no such disks, and is returned unchanged like a
 // VM without a restore.
-func (s *State) cancelRestore(e *entry, vm *logv1.VM, node *logv1.Node, why string) (*logv1.VM, bool) {
+func (tx *tx) cancelRestore(vm *logv1.VM, node *logv1.Node, why string) (*logv1.VM, bool) {
 	r := vm.Restore
 	if r == nil || r.Clone {
 		return vm, false
 	}
 	vm = copyVM(vm)
 	vm.Restore = nil
-	s.addEvent(e, "RestoreLost", vm.Name, node.Name, text.RestoreLost.With(r.Name, why))
+	tx.addEvent("RestoreLost", vm.Name, node.Name, text.RestoreLost.With(r.Name, why))
 	return vm, true
 }
 
-func (s *State) deleteSnapshot(e *entry, op *logv1.DeleteSnapshotOp) *logv1.Response {
-	old := s.Snapshot(op.Name)
+func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
+	old := tx.Snapshot(op.Name)
 	if old == nil || op.Uid != "" && op.Uid != old.Uid {
 		return noSnapshot(op.Name)
 	}
@@ -278,7 +278,7 @@ func (s *State) deleteSnapshot(e *entry, op *logv1.DeleteSnapshotOp) *logv1.Resp
 	if op.Uid != "" && old.State == logv1.SnapshotState_SNAPSHOT_STATE_READY {
 		return snapshotResponse(old)
 	}
-	if list := s.vmsStartingFrom(old.Uid); len(list) > 0 {
+	if list := tx.vmsStartingFrom(old.Uid); len(list) > 0 {
 		var names []string
 		for _, vm := range list {
 			names = append(names, vm.Name)
@@ -287,109 +287,109 @@ func (s *State) deleteSnapshot(e *entry, op *logv1.DeleteSnapshotOp) *logv1.Resp
 	}
 	p := clone(old)
 	p.State = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
-	s.putRecord(snapshotKey(p.Name), p)
-	node := s.Node(p.NodeId)
+	tx.putRecord(snapshotKey(p.Name), p)
+	node := tx.Node(p.NodeId)
 	if node.GetHost() == nil {
-		s.dropSnapshot(e, nil, p, text.HostRemoved.With())
+		tx.dropSnapshot(nil, p, text.HostRemoved.With())
 		return snapshotResponse(p)
 	}
 	node = copyNode(node)
-	s.markKeepListChanged(e, node)
-	if vm := s.VMByUID(p.VmUid); old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id {
-		s.putAssignment(e, copyVM(vm), node) // withdraws the order
+	tx.markKeepListChanged(node)
+	if vm := tx.VMByUID(p.VmUid); old.State == logv1.SnapshotState_SNAPSHOT_STATE_CREATING && vm.GetPlacement().GetNodeId() == node.Id {
+		tx.putAssignment(copyVM(vm), node) // withdraws the order
 	} else {
-		s.putRecord(nodeKey(node.Id), node)
+		tx.putRecord(nodeKey(node.Id), node)
 	}
 	return snapshotResponse(p)
 }
 
 // dropSnapshot deletes the record of a snapshot whose files are gone. If node is not nil, its
 // allocation is reduced and the caller stores it.
-func (s *State) dropSnapshot(e *entry, node *logv1.Node, p *logv1.VMSnapshot, why string) {
-	s.accountSnapshot(node, p, -1)
-	s.addReferences(e, specArtifacts(p.Spec), -1)
-	s.deleteRecord(snapshotKey(p.Name))
-	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
-	s.eventBy(e, e.cmd.GetPrincipal(), "SnapshotDeleted", p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
-	s.retryPending()
+func (tx *tx) dropSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
+	tx.accountSnapshot(node, p, -1)
+	tx.addReferences(specArtifacts(p.Spec), -1)
+	tx.deleteRecord(snapshotKey(p.Name))
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
+	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotDeleted", p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
+	tx.retryPending()
 }
 
 // loseSnapshots deletes the snapshots of a removed node.
-func (s *State) loseSnapshots(e *entry, node *logv1.Node) {
-	for _, p := range s.snapshotsAt(node.Id) {
-		for _, vm := range s.vmsStartingFrom(p.Uid) {
-			if vm, ok := s.cancelRestore(e, vm, node, text.LostWithHost.With()); ok {
-				s.putRecord(vmKey(vm.Name), vm)
+func (tx *tx) loseSnapshots(node *logv1.Node) {
+	for _, p := range tx.snapshotsAt(node.Id) {
+		for _, vm := range tx.vmsStartingFrom(p.Uid) {
+			if vm, ok := tx.cancelRestore(vm, node, text.LostWithHost.With()); ok {
+				tx.putRecord(vmKey(vm.Name), vm)
 			}
 		}
-		s.dropSnapshot(e, nil, p, text.HostRemoved.With())
+		tx.dropSnapshot(nil, p, text.HostRemoved.With())
 	}
 }
 
 // applyKeepReport handles a host's report that it has applied the keep list at revision. Removed
 // snapshots release their space, and missing ones fail. Snapshots that changed after revision are
 // skipped, because they may have become ready since. The caller must store the modified node.
-func (s *State) applyKeepReport(e *entry, node *logv1.Node, revision uint64, missing []string) {
-	for _, p := range s.snapshotsAt(node.Id) {
+func (tx *tx) applyKeepReport(node *logv1.Node, revision uint64, missing []string) {
+	for _, p := range tx.snapshotsAt(node.Id) {
 		switch {
 		case !keepListCovers(p, node, revision):
 		case hasLostFiles(p, missing):
-			for _, vm := range s.vmsStartingFrom(p.Uid) {
-				if vm, ok := s.cancelRestore(e, vm, node, text.HasLostFiles.With()); ok {
-					s.putAssignmentOn(e, vm, node)
+			for _, vm := range tx.vmsStartingFrom(p.Uid) {
+				if vm, ok := tx.cancelRestore(vm, node, text.HasLostFiles.With()); ok {
+					tx.putAssignmentOn(vm, node)
 				}
 			}
-			s.failSnapshot(e, node, p, text.FilesMissing.With(node.Name))
+			tx.failSnapshot(node, p, text.FilesMissing.With(node.Name))
 		case !awaitsCleanup(p):
 		case p.State == logv1.SnapshotState_SNAPSHOT_STATE_DELETING:
-			s.dropSnapshot(e, node, p, text.HostDeletedIt.With())
+			tx.dropSnapshot(node, p, text.HostDeletedIt.With())
 		default:
-			s.accountSnapshot(node, p, -1)
+			tx.accountSnapshot(node, p, -1)
 			p = clone(p)
 			p.DiskMib = 0
-			s.putRecord(snapshotKey(p.Name), p)
-			s.retryPending()
+			tx.putRecord(snapshotKey(p.Name), p)
+			tx.retryPending()
 		}
 	}
 }
 
 // observeSnapshots records the results of a VM's snapshot orders, and reports whether there were new
 // ones. The caller must store the modified node.
-func (s *State) observeSnapshots(e *entry, node *logv1.Node, vm *logv1.VM, o *logv1.Observation) (news bool) {
+func (tx *tx) observeSnapshots(node *logv1.Node, vm *logv1.VM, o *logv1.Observation) (news bool) {
 	for _, r := range o.Snapshots {
-		name, ok := s.idx.SnapshotsByNode.Get(sortKey(node.Id) + r.Uid)
-		old := s.Snapshot(name)
+		name, ok := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + r.Uid)
+		old := tx.Snapshot(name)
 		if !ok || old.State != logv1.SnapshotState_SNAPSHOT_STATE_CREATING || old.VmUid != vm.Uid {
 			continue
 		}
 		news = true
 		if r.Image == nil {
-			s.failSnapshot(e, node, old, r.Message)
+			tx.failSnapshot(node, old, r.Message)
 			continue
 		}
-		p := s.markSnapshotReady(node, old, r.Image)
-		s.addEvent(e, "SnapshotTaken", vm.Name, node.Name, text.SnapshotTaken.With(p.Name, p.DiskMib))
+		p := tx.markSnapshotReady(node, old, r.Image)
+		tx.addEvent("SnapshotTaken", vm.Name, node.Name, text.SnapshotTaken.With(p.Name, p.DiskMib))
 	}
 	return news
 }
 
 // failSnapshot marks a snapshot as FAILED, so its host removes the files. The caller must store the
 // modified node.
-func (s *State) failSnapshot(e *entry, node *logv1.Node, p *logv1.VMSnapshot, why string) {
+func (tx *tx) failSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	p = clone(p)
 	p.State, p.Message = logv1.SnapshotState_SNAPSHOT_STATE_FAILED, why
-	s.putRecord(snapshotKey(p.Name), p)
-	s.markKeepListChanged(e, node)
-	s.retryDrains()
-	s.eventBy(e, e.cmd.GetPrincipal(), "SnapshotFailed", p.Vm, p.VmUid, node.Name, text.SnapshotNote.With(p.Name, why))
+	tx.putRecord(snapshotKey(p.Name), p)
+	tx.markKeepListChanged(node)
+	tx.retryDrains()
+	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotFailed", p.Vm, p.VmUid, node.Name, text.SnapshotNote.With(p.Name, why))
 }
 
 // failPendingSnapshots fails the snapshots still to be taken of a VM on node. The caller must store
 // the modified node.
-func (s *State) failPendingSnapshots(e *entry, node *logv1.Node, vm *logv1.VM) {
-	for _, o := range s.snapshotOrders(vm) {
-		if name, ok := s.idx.SnapshotsByNode.Get(sortKey(node.Id) + o.Uid); ok {
-			s.failSnapshot(e, node, s.Snapshot(name), text.LeftBeforeSnapshot.With())
+func (tx *tx) failPendingSnapshots(node *logv1.Node, vm *logv1.VM) {
+	for _, o := range tx.snapshotOrders(vm) {
+		if name, ok := tx.idx.SnapshotsByNode.Get(sortKey(node.Id) + o.Uid); ok {
+			tx.failSnapshot(node, tx.Snapshot(name), text.LeftBeforeSnapshot.With())
 		}
 	}
 }
@@ -437,22 +437,22 @@ func snapshotStateText(st logv1.SnapshotState) string {
 }
 
 // restoreSnapshot reverts a VM to one of its snapshots.
-func (s *State) restoreSnapshot(e *entry, op *logv1.RestoreSnapshotOp) *logv1.Response {
+func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	const no = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	p := s.Snapshot(op.Name)
+	p := tx.Snapshot(op.Name)
 	if p == nil {
 		return noSnapshot(op.Name)
 	}
-	if resp := s.checkRestorable(p, true); resp != nil {
+	if resp := tx.checkRestorable(p, true); resp != nil {
 		return resp
 	}
-	vm := s.VMByUID(p.VmUid)
+	vm := tx.VMByUID(p.VmUid)
 	switch {
 	case vm == nil || vm.Deleting:
 		return refuse(no, text.SnapshotOfDeletedVM, p.Vm, p.Name)
 	case vm.Placement.GetNodeId() != p.NodeId:
 		where := text.HasNoHostNow.With()
-		if n := s.Node(vm.Placement.GetNodeId()); n != nil {
+		if n := tx.Node(vm.Placement.GetNodeId()); n != nil {
 			where = text.IsOn.With(n.Name)
 		}
 		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, where)
@@ -467,25 +467,25 @@ func (s *State) restoreSnapshot(e *entry, op *logv1.RestoreSnapshotOp) *logv1.Re
 	vm.Run = true
 	clearPause(vm)
 	vm.RunGeneration++
-	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: e.index, Memory: true, NodeId: p.NodeId}
+	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: true, NodeId: p.NodeId}
 	if hasEnded(vm) && !vm.Placement.GetHeld() {
-		s.setPhase(e, vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
+		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
 	}
-	node := copyNode(s.Node(vm.Placement.NodeId))
-	s.failPendingSnapshots(e, node, vm)
-	s.putAssignment(e, vm, node)
-	s.addEvent(e, "RestoreOrdered", vm.Name, p.Node, text.FromSnapshot.With(p.Name))
+	node := copyNode(tx.Node(vm.Placement.NodeId))
+	tx.failPendingSnapshots(node, vm)
+	tx.putAssignment(vm, node)
+	tx.addEvent("RestoreOrdered", vm.Name, p.Node, text.FromSnapshot.With(p.Name))
 	return vmResponse(vm)
 }
 
 // cloneSnapshot creates a VM from a snapshot. Forwarded ports are omitted, because the original VM
 // may use them on the same host.
-func (s *State) cloneSnapshot(e *entry, op *logv1.CloneSnapshotOp) *logv1.Response {
-	p := s.Snapshot(op.Name)
+func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
+	p := tx.Snapshot(op.Name)
 	if p == nil {
 		return noSnapshot(op.Name)
 	}
-	if resp := s.checkRestorable(p, op.Memory); resp != nil {
+	if resp := tx.checkRestorable(p, op.Memory); resp != nil {
 		return resp
 	}
 	spec := clone(p.Spec)
@@ -498,15 +498,15 @@ func (s *State) cloneSnapshot(e *entry, op *logv1.CloneSnapshotOp) *logv1.Respon
 	if h := spec.Health; h.GetTcp().GetHost() == "" && h.GetHttp().GetHost() == "" && (h.GetTcp() != nil || h.GetHttp() != nil) {
 		spec.Health = nil // the check used a forwarded port
 	}
-	return s.createFrom(e, &logv1.CreateVMOp{Name: op.Vm, Spec: spec},
-		&logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: e.index, Memory: op.Memory, NodeId: p.NodeId, Clone: true})
+	return tx.createFrom(&logv1.CreateVMOp{Name: op.Vm, Spec: spec},
+		&logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: op.Memory, NodeId: p.NodeId, Clone: true})
 }
 
 // observeRestore clears the pending restore of vm once its host has reported it as done.
-func (s *State) observeRestore(e *entry, node *logv1.Node, vm *logv1.VM, index uint64) {
+func (tx *tx) observeRestore(node *logv1.Node, vm *logv1.VM, index uint64) {
 	if r := vm.Restore; r != nil && index >= r.Index {
 		vm.Restore = nil
-		s.addEvent(e, "VMRestored", vm.Name, node.Name, text.FromSnapshot.With(r.Name))
+		tx.addEvent("VMRestored", vm.Name, node.Name, text.FromSnapshot.With(r.Name))
 	}
 }
 

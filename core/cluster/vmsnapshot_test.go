@@ -192,12 +192,12 @@ func TestUnsupportedSnapshotIsRefused(t *testing.T) {
 	b := newSnapshotBench(t)
 	vm := clone(b.VM("web"))
 	vm.Placement.Devices = []*logv1.Device{{Kind: "gpu", Address: "0000:01:00.0"}} // the VM runs with a device that its newest spec lacks
-	b.putRecord(vmKey("web"), vm)
+	b.lastTx().putRecord(vmKey("web"), vm)
 	b.mustRefuse(t, b.takeCmd("s"), "it uses PCI devices of its host")
 	vm = clone(vm)
 	vm.Placement.Devices = nil
 	vm.Spec.Devices = []*logv1.DeviceRequest{{Kind: "gpu"}}
-	b.putRecord(vmKey("web"), vm)
+	b.lastTx().putRecord(vmKey("web"), vm)
 	b.mustRefuse(t, b.takeCmd("s"), "it uses PCI devices of its host")
 }
 
@@ -206,7 +206,7 @@ func TestSnapshotChecksRunningSpec(t *testing.T) {
 	b := newSnapshotBench(t)
 	vm := clone(b.VM("web"))
 	vm.Spec.Volumes = []*logv1.VolumeMount{{Volume: "data"}}
-	b.putRecord(vmKey("web"), vm)
+	b.lastTx().putRecord(vmKey("web"), vm)
 	spec := clone(vm.Spec)
 	spec.Volumes = nil
 	b.mustAccept(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "web", Spec: spec}}})
@@ -304,7 +304,7 @@ func TestHostLossCancelsOrDelaysRestore(t *testing.T) {
 			vm.Spec, vm.Placement = clone(vm.Spec), clone(vm.Placement)
 			vm.Spec.OnHostLoss = c.loss
 			vm.Placement.Lease = map[bool]logv1.LeaseClass{true: logv1.LeaseClass_LEASE_CLASS_SHORT, false: logv1.LeaseClass_LEASE_CLASS_LONG}[c.loss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE]
-			b.putRecord(vmKey(vm.Name), vm)
+			b.lastTx().putRecord(vmKey(vm.Name), vm)
 			n := b.Node(1)
 			b.applyNext(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{NodeId: 1, Epoch: n.Host.Epoch, Term: b.term, WaitedNs: 1 << 60}}})
 			vm = b.VM(c.vm)
@@ -331,8 +331,7 @@ func TestLostSnapshotCancelsRestoreButNotClone(t *testing.T) {
 	for name, lose := range map[string]func(snapshotBench, *logv1.VMSnapshot){
 		"its files are gone": func(b snapshotBench, p *logv1.VMSnapshot) { b.reportKept(b.Revision(), p.Uid) },
 		"its host is removed": func(b snapshotBench, p *logv1.VMSnapshot) {
-			e := &entry{index: b.Revision(), cmd: &logv1.Command{}}
-			b.loseSnapshots(e, b.Node(1))
+			b.txAt(b.Revision()).loseSnapshots(b.Node(1))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -684,7 +683,7 @@ func TestSnapshotWithoutHostCanOnlyBeDeleted(t *testing.T) {
 	uid := s.accept(uploadOp("ready", "bee", imageSpec())).GetSnapshot().Uid
 	s.accept(&logv1.SnapshotAddedOp{Name: "ready", Uid: uid, Image: &logv1.SnapshotImage{}})
 	uid = s.accept(uploadOp("upload", "bee", imageSpec())).GetSnapshot().Uid
-	s.deleteRecord(nodeKey(s.bee))
+	s.lastTx().deleteRecord(nodeKey(s.bee))
 	s.refuse(&logv1.CloneSnapshotOp{Name: "ready", Vm: "copy"}, codePrecondition, text.SnapshotGone, "ready", "bee")
 	s.refuse(&logv1.SnapshotAddedOp{Name: "upload", Uid: uid, Image: &logv1.SnapshotImage{}}, codePrecondition, text.UploadHostRemoved, "bee")
 	s.accept(&logv1.DeleteSnapshotOp{Name: "upload"})

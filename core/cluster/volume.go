@@ -73,7 +73,7 @@ func noVolume(name string) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.VolumeNotFound, name)
 }
 
-func (s *State) createVolume(e *entry, op *logv1.CreateVolumeOp) *logv1.Response {
+func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 	if err := vmspec.ValidateVolume(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -82,47 +82,47 @@ func (s *State) createVolume(e *entry, op *logv1.CreateVolumeOp) *logv1.Response
 			return &logv1.Response{Error: err}
 		}
 	}
-	if old := s.Volume(op.Name); old != nil {
+	if old := tx.Volume(op.Name); old != nil {
 		if old.Deleting {
 			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeStillDeleting, op.Name, old.Status.GetMessage())
 		}
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, op.Name)
 	}
-	v := newVolume(e, op.Name, fmt.Sprintf("%d-%d", s.meta.Generation, e.index), clone(op.Spec))
+	v := tx.newVolume(op.Name, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), clone(op.Spec))
 	v.Written = op.Written
 	var node *logv1.Node
 	switch {
 	case op.Host != "":
-		switch node = s.NodeByName(op.Host); {
+		switch node = tx.NodeByName(op.Host); {
 		case node == nil:
 			return noNode(op.Host)
 		case node.Host.GetFacts() == nil:
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeHostUnready, op.Host)
 		}
-		if resp := s.checkDiskSpace(node, v.Spec.SizeMib); resp != nil {
+		if resp := tx.checkDiskSpace(node, v.Spec.SizeMib); resp != nil {
 			return resp
 		}
 	case op.Written:
-		if node = s.hostForVolume(v, op.Beside); node == nil {
+		if node = tx.hostForVolume(v, op.Beside); node == nil {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, v.Spec.SizeMib)
 		}
 	}
 	if node != nil {
 		node = copyNode(node)
-		s.bindVolume(e, v, node)
-		s.putRecord(nodeKey(node.Id), node)
+		tx.bindVolume(v, node)
+		tx.putRecord(nodeKey(node.Id), node)
 	}
-	s.putRecord(volumeKey(v.Name), v)
-	s.addSessionItem(e, &logv1.SessionItem{Volume: v.Name, Uid: v.Uid})
-	s.addEvent(e, "VolumeCreated", "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+	tx.putRecord(volumeKey(v.Name), v)
+	tx.addSessionItem(&logv1.SessionItem{Volume: v.Name, Uid: v.Uid})
+	tx.addEvent("VolumeCreated", "", v.Node, text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
 	return volumeResponse(v)
 }
 
 // newVolume returns a volume without a host.
-func newVolume(e *entry, name, uid string, spec *logv1.VolumeSpec) *logv1.ClusterVolume {
+func (tx *tx) newVolume(name, uid string, spec *logv1.VolumeSpec) *logv1.ClusterVolume {
 	spec.Format = max(spec.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
 	return &logv1.ClusterVolume{
-		Name: name, Uid: uid, Spec: spec, CreateTime: e.wallTime(),
+		Name: name, Uid: uid, Spec: spec, CreateTime: tx.wallTime(),
 		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
 	}
 }
@@ -162,13 +162,13 @@ func (s *State) checkDiskSpace(n *logv1.Node, more uint64) *logv1.Response {
 
 // bindVolume binds a volume to a host and reserves its space. The caller must store the modified v
 // and node.
-func (s *State) bindVolume(e *entry, v *logv1.ClusterVolume, node *logv1.Node) {
-	v.NodeId, v.Node, v.OrderRevision = node.Id, node.Name, e.index
+func (tx *tx) bindVolume(v *logv1.ClusterVolume, node *logv1.Node) {
+	v.NodeId, v.Node, v.OrderRevision = node.Id, node.Name, tx.index
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_MAKING, Message: text.VolumeNotMade.With(node.Name)}
 	if v.Written {
 		v.Status.Message = text.VolumeNotArrived.With(node.Name)
 	}
-	s.accountDisk(node, int64(v.Spec.SizeMib))
+	tx.accountDisk(node, int64(v.Spec.SizeMib))
 }
 
 // accountDisk adds mib, which may be negative, to the disk allocation of node.
@@ -179,8 +179,8 @@ func (s *State) accountDisk(node *logv1.Node, mib int64) {
 	node.Host.Allocated.DiskMib += uint64(mib)
 }
 
-func (s *State) growVolume(e *entry, op *logv1.GrowVolumeOp) *logv1.Response {
-	v := s.Volume(op.Name)
+func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
+	v := tx.Volume(op.Name)
 	switch {
 	case v == nil:
 		return noVolume(op.Name)
@@ -201,85 +201,85 @@ func (s *State) growVolume(e *entry, op *logv1.GrowVolumeOp) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 	if v.NodeId != 0 {
-		n := s.Node(v.NodeId)
-		if resp := s.checkDiskSpace(n, op.SizeMib-v.Spec.SizeMib); resp != nil {
+		n := tx.Node(v.NodeId)
+		if resp := tx.checkDiskSpace(n, op.SizeMib-v.Spec.SizeMib); resp != nil {
 			return resp
 		}
 		n = copyNode(n)
-		s.accountDisk(n, int64(op.SizeMib-v.Spec.SizeMib))
-		next.OrderRevision = e.index
+		tx.accountDisk(n, int64(op.SizeMib-v.Spec.SizeMib))
+		next.OrderRevision = tx.index
 		next.Status.Message = text.VolumeGrowing.With(n.Name)
-		s.putRecord(nodeKey(n.Id), n)
+		tx.putRecord(nodeKey(n.Id), n)
 	}
-	s.putRecord(volumeKey(v.Name), next)
-	s.notifyVolumeUsers(e, next)
-	s.addEvent(e, "VolumeGrown", "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
+	tx.putRecord(volumeKey(v.Name), next)
+	tx.notifyVolumeUsers(next)
+	tx.addEvent("VolumeGrown", "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
 	return volumeResponse(next)
 }
 
 // notifyVolumeUsers resends the assignments of the placed VMs that hold a changed volume.
-func (s *State) notifyVolumeUsers(e *entry, v *logv1.ClusterVolume) {
+func (tx *tx) notifyVolumeUsers(v *logv1.ClusterVolume) {
 	var list []*logv1.VM
-	s.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
+	tx.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
 		if vm.Placement != nil {
 			list = append(list, vm)
 		}
 		return true
 	})
 	for _, vm := range list {
-		s.putAssignment(e, copyVM(vm), copyNode(s.Node(vm.Placement.NodeId)))
+		tx.putAssignment(copyVM(vm), copyNode(tx.Node(vm.Placement.NodeId)))
 	}
 }
 
-func (s *State) deleteVolume(e *entry, op *logv1.DeleteVolumeOp) *logv1.Response {
-	v := s.Volume(op.Name)
+func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
+	v := tx.Volume(op.Name)
 	if v == nil || op.Uid != "" && op.Uid != v.Uid {
 		return noVolume(op.Name)
 	}
 	if v.Deleting {
 		return volumeResponse(v)
 	}
-	if by := s.conflictingUser(v, "", false); by != "" {
+	if by := tx.conflictingUser(v, "", false); by != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeInUse, by, v.Name)
 	}
-	return volumeResponse(s.startVolumeDeletion(e, v))
+	return volumeResponse(tx.startVolumeDeletion(v))
 }
 
 // startVolumeDeletion orders the deletion of an unused volume and its copies, and returns the
 // updated record.
-func (s *State) startVolumeDeletion(e *entry, v *logv1.ClusterVolume) *logv1.ClusterVolume {
+func (tx *tx) startVolumeDeletion(v *logv1.ClusterVolume) *logv1.ClusterVolume {
 	v = clone(v)
-	v.Deleting, v.OrderRevision = true, e.index
+	v.Deleting, v.OrderRevision = true, tx.index
 	v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_DELETING, text.HostIsDeletingIt.With(v.Node)
-	removeCopies(e, v)
-	if n := s.Node(v.NodeId); n.GetHost() == nil {
-		s.dropVolume(e, v, nil)
+	tx.removeCopies(v)
+	if n := tx.Node(v.NodeId); n.GetHost() == nil {
+		tx.dropVolume(v, nil)
 		return v
 	}
-	s.putRecord(volumeKey(v.Name), v)
+	tx.putRecord(volumeKey(v.Name), v)
 	return v
 }
 
 // dropVolume releases a deleted volume that is gone from its host. The record stays until all copies
 // are gone too. If node is not nil, its allocation is reduced and the caller stores it.
-func (s *State) dropVolume(e *entry, v *logv1.ClusterVolume, node *logv1.Node) {
+func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if node != nil {
-		s.accountDisk(node, -int64(v.Spec.SizeMib))
+		tx.accountDisk(node, -int64(v.Spec.SizeMib))
 	}
 	if len(v.Copies) > 0 {
 		v = clone(v)
 		v.NodeId, v.Node = 0, ""
-		s.putRecord(volumeKey(v.Name), v)
+		tx.putRecord(volumeKey(v.Name), v)
 		return
 	}
-	s.forgetVolume(e, v)
+	tx.forgetVolume(v)
 }
 
-func (s *State) forgetVolume(e *entry, v *logv1.ClusterVolume) {
-	s.deleteRecord(volumeKey(v.Name))
-	s.addTombstone(e, &logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
-	s.addEvent(e, "VolumeDeleted", "", v.Node, text.VolumeDeleted.With(v.Name))
-	s.retryPending()
+func (tx *tx) forgetVolume(v *logv1.ClusterVolume) {
+	tx.deleteRecord(volumeKey(v.Name))
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
+	tx.addEvent("VolumeDeleted", "", v.Node, text.VolumeDeleted.With(v.Name))
+	tx.retryPending()
 }
 
 // conflictingUser describes a VM that prevents the VM uid from attaching a volume, or returns "". A
@@ -345,14 +345,14 @@ func dropOldHolds(vm *logv1.VM) {
 }
 
 // bindVolumes binds the VM's unbound volumes to its host. The caller must store the modified node.
-func (s *State) bindVolumes(e *entry, vm *logv1.VM, node *logv1.Node) {
+func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 	for _, m := range vm.Spec.GetVolumes() {
-		if v := s.Volume(m.Volume); v != nil && v.NodeId == 0 {
+		if v := tx.Volume(m.Volume); v != nil && v.NodeId == 0 {
 			v = clone(v)
-			s.bindVolume(e, v, node)
-			s.putRecord(volumeKey(v.Name), v)
-			s.retryPending() // other waiting VMs with this volume now need this host, but no space for it
-			s.meta.PlaceAgain = true
+			tx.bindVolume(v, node)
+			tx.putRecord(volumeKey(v.Name), v)
+			tx.retryPending() // other waiting VMs with this volume now need this host, but no space for it
+			tx.meta.PlaceAgain = true
 		}
 	}
 }
@@ -517,14 +517,14 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 //
 // Each item is checked again, because the state may have changed since UnrecordedVolumes. The caller
 // must store the modified n.
-func (s *State) applyVolumeNews(e *entry, n *logv1.Node, news *logv1.VolumeNews) {
+func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	if news == nil || news.Sequence <= n.Host.VolumeSequence {
 		return
 	}
 	n.Host.VolumeSequence = news.Sequence
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
-		old := s.VolumeByUID(r.Uid)
+		old := tx.VolumeByUID(r.Uid)
 		if old == nil || old.NodeId != n.Id || isStaleInventory(old, news.Revision) {
 			continue
 		}
@@ -532,28 +532,28 @@ func (s *State) applyVolumeNews(e *entry, n *logv1.Node, news *logv1.VolumeNews)
 		if v.Status = reportedStatus(old, r); proto.Equal(v.Status, old.Status) && !confirmsArrival(old, r) && !arrivedAfterBackup(old, r) {
 			continue
 		}
-		s.recordArrival(e, v, r)
+		tx.recordArrival(v, r)
 		if r.SizeMib > v.Spec.SizeMib && !v.Deleting {
 			// The volume grew after the backup that the cluster was restored from. Reserve the space even if it
 			// exceeds the host's capacity.
-			s.accountDisk(n, int64(r.SizeMib-v.Spec.SizeMib))
-			s.addEvent(e, "VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
-			v.Spec.SizeMib, v.OrderRevision = r.SizeMib, e.index
+			tx.accountDisk(n, int64(r.SizeMib-v.Spec.SizeMib))
+			tx.addEvent("VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
+			v.Spec.SizeMib, v.OrderRevision = r.SizeMib, tx.index
 		}
-		s.putRecord(volumeKey(v.Name), v)
+		tx.putRecord(volumeKey(v.Name), v)
 		switch ready := logv1.VolumePhase_VOLUME_PHASE_READY; {
 		case v.Status.Made && !old.Status.GetMade():
 			made = append(made, v)
-			s.addEvent(e, "VolumeMade", "", n.Name, text.VolumeNamed.With(v.Name))
+			tx.addEvent("VolumeMade", "", n.Name, text.VolumeNamed.With(v.Name))
 		case v.Status.Phase != ready && v.Status.Phase != old.Status.Phase:
-			s.addEvent(e, "VolumeFailed", "", n.Name, text.VolumeNote.With(v.Name, v.Status.Message))
+			tx.addEvent("VolumeFailed", "", n.Name, text.VolumeNote.With(v.Name, v.Status.Message))
 		}
 	}
 	for _, uid := range news.Gone {
-		v := s.VolumeByUID(uid)
+		v := tx.VolumeByUID(uid)
 		if c := copyOn(v, n.Id); c != nil {
 			if c.Removing && news.Revision >= c.OrderRevision {
-				s.dropCopy(e, v, n, n.Id)
+				tx.dropCopy(v, n, n.Id)
 			}
 			continue
 		}
@@ -561,44 +561,44 @@ func (s *State) applyVolumeNews(e *entry, n *logv1.Node, news *logv1.VolumeNews)
 			continue
 		}
 		if v.Deleting {
-			s.dropVolume(e, v, n)
+			tx.dropVolume(v, n)
 			continue
 		}
-		s.loseVolume(e, v, text.HostLacksIt.With(n.Name))
+		tx.loseVolume(v, text.HostLacksIt.With(n.Name))
 	}
 	n.Host.OrphanVolumes = news.Orphans
 	if n.Drain != nil {
-		s.retryDrains() // a volume that became ready may allow a live migration
+		tx.retryDrains() // a volume that became ready may allow a live migration
 	}
 	if len(made) == 0 {
 		return
 	}
-	s.putRecord(nodeKey(n.Id), copyNode(n)) // notifyVolumeUsers updates the stored node; n takes its revision back below
+	tx.putRecord(nodeKey(n.Id), copyNode(n)) // notifyVolumeUsers updates the stored node; n takes its revision back below
 	for _, v := range made {
-		s.notifyVolumeUsers(e, v)
+		tx.notifyVolumeUsers(v)
 	}
-	n.Host.Revision = s.Node(n.Id).Host.Revision
+	n.Host.Revision = tx.Node(n.Id).Host.Revision
 }
 
-func (s *State) loseVolume(e *entry, v *logv1.ClusterVolume, why string) {
+func (tx *tx) loseVolume(v *logv1.ClusterVolume, why string) {
 	v = clone(v)
 	v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_LOST, why
-	s.putRecord(volumeKey(v.Name), v)
-	s.addEvent(e, "VolumeLost", "", v.Node, text.VolumeNote.With(v.Name, why))
+	tx.putRecord(volumeKey(v.Name), v)
+	tx.addEvent("VolumeLost", "", v.Node, text.VolumeNote.With(v.Name, why))
 }
 
 // loseVolumes marks the volumes of a permanently lost host as lost, and drops the copies there. A
 // lost volume keeps its record until a user deletes it.
-func (s *State) loseVolumes(e *entry, n *logv1.Node) {
-	for _, v := range s.volumesOf(n.Id) {
+func (tx *tx) loseVolumes(n *logv1.Node) {
+	for _, v := range tx.volumesOf(n.Id) {
 		if v.Deleting {
-			s.dropVolume(e, v, nil)
+			tx.dropVolume(v, nil)
 			continue
 		}
-		s.loseVolume(e, v, text.HostLostPermanently.With(n.Name))
+		tx.loseVolume(v, text.HostLostPermanently.With(n.Name))
 	}
-	for _, v := range s.copiesOf(n.Id) {
-		s.dropCopy(e, v, nil, n.Id)
+	for _, v := range tx.copiesOf(n.Id) {
+		tx.dropCopy(v, nil, n.Id)
 	}
 }
 
@@ -613,14 +613,14 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 // freeVolumes deletes the volumes of a dropped VM, if its user asked for that. With
 // delete_after_end, the volumes of its image are deleted. Read-only volumes, and those that an
 // update has detached, are always kept.
-func (s *State) freeVolumes(e *entry, vm *logv1.VM) {
+func (tx *tx) freeVolumes(vm *logv1.VM) {
 	for _, h := range vm.Volumes {
 		if !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && isImageVolume(vm, h.Volume)) {
 			continue
 		}
-		v := s.VolumeByUID(h.Uid)
-		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && s.conflictingUser(v, "", false) == "" {
-			s.startVolumeDeletion(e, v)
+		v := tx.VolumeByUID(h.Uid)
+		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && tx.conflictingUser(v, "", false) == "" {
+			tx.startVolumeDeletion(v)
 		}
 	}
 }

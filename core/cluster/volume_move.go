@@ -62,18 +62,18 @@ func copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
 
 // changeCopies calls f for each copy of v. f reports whether it changed the copy, which then gets a
 // new order revision. The result is true if any copy changed.
-func changeCopies(e *entry, v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (some bool) {
+func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) bool) (some bool) {
 	for _, c := range v.Copies {
 		if f(c) {
-			c.OrderRevision, some = e.index, true
+			c.OrderRevision, some = tx.index, true
 		}
 	}
 	return some
 }
 
 // removeCopies marks all copies of v for removal.
-func removeCopies(e *entry, v *logv1.ClusterVolume) {
-	changeCopies(e, v, func(c *logv1.VolumeCopy) bool {
+func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
+	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
 		was := c.Removing
 		c.Removing = true
 		return !was
@@ -82,18 +82,18 @@ func removeCopies(e *entry, v *logv1.ClusterVolume) {
 
 // dropCopy deletes the record of a volume's copy on node id. A deleted volume disappears with its
 // last copy. If host is not nil, its allocation is reduced and the caller stores it.
-func (s *State) dropCopy(e *entry, v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
+func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	v = clone(v)
 	if host != nil {
-		s.accountDisk(host, -int64(copyOn(v, id).SizeMib))
+		tx.accountDisk(host, -int64(copyOn(v, id).SizeMib))
 	}
 	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
-	s.retryPending()
+	tx.retryPending()
 	if v.Deleting && v.NodeId == 0 && len(v.Copies) == 0 {
-		s.forgetVolume(e, v)
+		tx.forgetVolume(v)
 		return
 	}
-	s.putRecord(volumeKey(v.Name), v)
+	tx.putRecord(volumeKey(v.Name), v)
 }
 
 // isStaleInventory reports whether v has migrated, and an inventory at revision predates its newest
@@ -123,12 +123,12 @@ func arrivedAfterBackup(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
 
 // recordArrival updates v if r shows a completed migration. For an unknown migration, v adopts its
 // id. Otherwise the left-behind copies are marked for removal.
-func (s *State) recordArrival(e *entry, v *logv1.ClusterVolume, r *logv1.VolumeReport) {
+func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 	switch {
 	case arrivedAfterBackup(v, r):
-		v.Copy, v.OrderRevision = r.Copy, e.index
+		v.Copy, v.OrderRevision = r.Copy, tx.index
 	case confirmsArrival(v, r):
-		changeCopies(e, v, func(c *logv1.VolumeCopy) bool {
+		tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
 			left := !c.Arriving && !c.Removing
 			c.Removing = c.Removing || left
 			return left
@@ -191,25 +191,25 @@ func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 
 // sendVolumes adds an arriving copy on target to each of the VM's volumes. The space is reserved in
 // target, which the caller stores.
-func (s *State) sendVolumes(e *entry, vm *logv1.VM, target *logv1.Node) {
+func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 	for _, m := range vm.Spec.GetVolumes() {
-		v := clone(s.Volume(m.Volume))
-		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: target.Id, Copy: e.index, Arriving: true, SizeMib: v.Spec.SizeMib, OrderRevision: e.index})
-		s.accountDisk(target, int64(v.Spec.SizeMib))
-		s.putRecord(volumeKey(v.Name), v)
+		v := clone(tx.Volume(m.Volume))
+		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: target.Id, Copy: tx.index, Arriving: true, SizeMib: v.Spec.SizeMib, OrderRevision: tx.index})
+		tx.accountDisk(target, int64(v.Spec.SizeMib))
+		tx.putRecord(volumeKey(v.Name), v)
 	}
 }
 
 // updateMovingVolumes lets f modify each volume of the VM's migration and its arriving copy, and
 // stores the volume.
-func (s *State) updateMovingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
+func (tx *tx) updateMovingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
 	m := vm.Migration
 	for _, h := range vm.Volumes {
-		v := clone(s.VolumeByUID(h.Uid))
+		v := clone(tx.VolumeByUID(h.Uid))
 		for _, c := range v.GetCopies() {
 			if c.Arriving && !c.Removing && c.Copy == m.Id {
 				f(v, c)
-				s.putRecord(volumeKey(v.Name), v)
+				tx.putRecord(volumeKey(v.Name), v)
 				break
 			}
 		}
@@ -217,20 +217,20 @@ func (s *State) updateMovingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *
 }
 
 // abandonVolumes orders the removal of the arriving copies of an aborted migration.
-func (s *State) abandonVolumes(e *entry, vm *logv1.VM) {
-	s.updateMovingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) { c.Removing, c.OrderRevision = true, e.index })
+func (tx *tx) abandonVolumes(vm *logv1.VM) {
+	tx.updateMovingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) { c.Removing, c.OrderRevision = true, tx.index })
 }
 
 // switchVolumes makes the target the host of the VM's volumes, and turns the source's data into
 // left-behind copies. Both hosts keep their reservations.
-func (s *State) switchVolumes(e *entry, vm *logv1.VM, to *logv1.Node) {
-	s.updateMovingVolumes(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
+func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
+	tx.updateMovingVolumes(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		from := v.Node
 		v.NodeId, c.NodeId, v.Node = c.NodeId, v.NodeId, to.Name
 		v.Copy, c.Copy, c.Arriving = c.Copy, v.Copy, false
-		v.OrderRevision, c.OrderRevision = e.index, e.index
+		v.OrderRevision, c.OrderRevision = tx.index, tx.index
 		v.Status.Message = text.VolumeArriving.With(from, to.Name)
 		c.Removing = false
-		s.addEvent(e, "VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
+		tx.addEvent("VolumeMoved", "", to.Name, text.VolumeMoved.With(v.Name, from, vm.Name))
 	})
 }

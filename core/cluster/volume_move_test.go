@@ -123,11 +123,11 @@ func TestLostTargetKeepsSourceCopy(t *testing.T) {
 	d.advanceToSwitch(t)
 	d.removedFrom(d.VM("web"))
 	n := copyNode(to)
-	d.loseVolumes(&entry{index: d.Revision() + 1, cmd: &logv1.Command{}}, n)
+	d.txAt(d.Revision() + 1).loseVolumes(n)
 	if v := d.Volume("data"); v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST || len(v.Copies) != 1 || v.Copies[0].Removing {
 		t.Fatal(v)
 	}
-	v := d.startVolumeDeletion(&entry{index: d.Revision() + 2, cmd: &logv1.Command{}}, d.Volume("data"))
+	v := d.txAt(d.Revision() + 2).startVolumeDeletion(d.Volume("data"))
 	if v = d.Volume(v.Name); v == nil || !v.Copies[0].Removing {
 		t.Fatalf("what %s has is forgotten: %v", from.Name, v)
 	}

@@ -75,16 +75,16 @@ func (s *State) appendVMsOfHost(list []*logv1.VM, n *logv1.Node, after uint64) [
 
 // addTombstone records the removal of a resource for watchers. Beyond the retention limit, the
 // oldest tombstone is dropped.
-func (s *State) addTombstone(e *entry, r *logv1.Removed) {
-	r.Revision = e.index
-	s.putRecord(removedPrefix+sortKey(e.index)+r.Uid+"/"+r.Name, r)
-	if s.tombstoneCount <= s.retention.removals {
+func (tx *tx) addTombstone(r *logv1.Removed) {
+	r.Revision = tx.index
+	tx.putRecord(removedPrefix+sortKey(tx.index)+r.Uid+"/"+r.Name, r)
+	if tx.tombstoneCount <= tx.retention.removals {
 		return
 	}
 	oldest := ""
-	s.records.Ascend(removedPrefix, func(k string, r record) bool {
-		oldest, s.meta.RemovedFloor = k, r.msg.(*logv1.Removed).Revision
+	tx.records.Ascend(removedPrefix, func(k string, r record) bool {
+		oldest, tx.meta.RemovedFloor = k, r.msg.(*logv1.Removed).Revision
 		return false
 	})
-	s.deleteRecord(oldest)
+	tx.deleteRecord(oldest)
 }

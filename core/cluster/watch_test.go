@@ -260,7 +260,7 @@ func TestWatchResumesAfterTheDocumentedNumberOfDeletions(t *testing.T) {
 	const seen, kept = 7, 65_536 // docs/api.md
 	s := New()
 	for i := range uint64(kept + 1) {
-		s.addTombstone(&entry{index: seen + i}, &logv1.Removed{})
+		s.txAt(seen + i).addTombstone(&logv1.Removed{})
 	}
 	news, _ := s.Since(seen, false)
 	wantEqual(t, len(news.Removed), kept)

@@ -1,0 +1,193 @@
+package cluster
+
+import (
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// dispatchOp checks the command, and applies its operation. A nil response is a success without a result.
+func (tx *tx) dispatchOp() *logv1.Response {
+	if refusal := tx.checkCommand(); refusal != nil {
+		return refusal
+	}
+	if resp, ok := tx.dispatchVMOp(); ok {
+		return resp
+	}
+	if resp, ok := tx.dispatchNodeOp(); ok {
+		return resp
+	}
+	if resp, ok := tx.dispatchStorageOp(); ok {
+		return resp
+	}
+	if resp, ok := tx.dispatchClusterOp(); ok {
+		return resp
+	}
+	return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
+}
+
+// checkCommand runs the checks that all operations share, and returns the first refusal, or nil.
+func (tx *tx) checkCommand() *logv1.Response {
+	if tx.meta.ClusterId == "" && tx.cmd.GetInit() == nil {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NotInitialised)
+	}
+	if resp := tx.checkRequestID(); resp != nil {
+		return resp
+	}
+	if err := tx.AllowedCommand(tx.cmd); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	if resp := tx.checkSession(tx.cmd.GetSession()); resp != nil {
+		return resp
+	}
+	if resp := tx.checkPreconditions(tx.cmd); resp != nil {
+		return resp
+	}
+	if err := tx.CheckQuota(tx.cmd); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	return nil
+}
+
+// dispatchVMOp applies the operations on VMs and sessions. ok is false for all others.
+func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
+	switch op := tx.cmd.GetOp().(type) {
+	case *logv1.Command_CreateVm:
+		return tx.createVM(op.CreateVm), true
+	case *logv1.Command_UpdateVm:
+		return tx.updateVM(op.UpdateVm), true
+	case *logv1.Command_RollbackVm:
+		return tx.rollbackVM(op.RollbackVm), true
+	case *logv1.Command_BuildVm:
+		return tx.buildVM(op.BuildVm), true
+	case *logv1.Command_DeleteVm:
+		return tx.deleteVM(op.DeleteVm), true
+	case *logv1.Command_Power:
+		return tx.powerVM(op.Power), true
+	case *logv1.Command_Pause:
+		return tx.pauseVM(op.Pause), true
+	case *logv1.Command_MigrateVm:
+		return tx.migrateVM(op.MigrateVm), true
+	case *logv1.Command_CancelMigration:
+		return tx.cancelMigration(op.CancelMigration), true
+	case *logv1.Command_Switch:
+		return tx.switchOver(op.Switch), true
+	case *logv1.Command_Place:
+		return nil, true
+	case *logv1.Command_SetHostKey:
+		return tx.setHostKey(op.SetHostKey), true
+	case *logv1.Command_SessionOp:
+		return tx.applySessionOp(op.SessionOp), true
+	case *logv1.Command_TagOnly:
+		return tx.tagOnly(op.TagOnly), true
+	}
+	return nil, false
+}
+
+// dispatchNodeOp applies the operations on nodes. ok is false for all others.
+func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
+	switch op := tx.cmd.GetOp().(type) {
+	case *logv1.Command_AddNode:
+		return tx.admitNode(op.AddNode), true
+	case *logv1.Command_SetAddress:
+		return tx.setAddress(op.SetAddress), true
+	case *logv1.Command_RemoveNode:
+		return tx.removeNode(op.RemoveNode), true
+	case *logv1.Command_Cordon:
+		return tx.cordonNode(op.Cordon), true
+	case *logv1.Command_Drain:
+		return tx.startDrain(op.Drain), true
+	case *logv1.Command_RestoreNode:
+		return tx.restoreNode(op.RestoreNode), true
+	case *logv1.Command_HostBoot:
+		return tx.hostBoot(op.HostBoot), true
+	case *logv1.Command_HostReport:
+		return tx.hostReport(op.HostReport), true
+	case *logv1.Command_Suspect:
+		return tx.setSuspect(op.Suspect), true
+	case *logv1.Command_Level:
+		return tx.setNodeLevel(op.Level), true
+	case *logv1.Command_Clone:
+		return tx.recordClone(op.Clone), true
+	case *logv1.Command_ConfirmOff:
+		return tx.confirmOff(op.ConfirmOff), true
+	case *logv1.Command_Fence:
+		return tx.applyFence(op.Fence), true
+	}
+	return nil, false
+}
+
+// dispatchStorageOp applies the operations on volumes, snapshots and artifacts. ok is false for all others.
+func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
+	switch op := tx.cmd.GetOp().(type) {
+	case *logv1.Command_CreateVolume:
+		return tx.createVolume(op.CreateVolume), true
+	case *logv1.Command_GrowVolume:
+		return tx.growVolume(op.GrowVolume), true
+	case *logv1.Command_DeleteVolume:
+		return tx.deleteVolume(op.DeleteVolume), true
+	case *logv1.Command_CreateSnapshot:
+		return tx.createSnapshot(op.CreateSnapshot), true
+	case *logv1.Command_DeleteSnapshot:
+		return tx.deleteSnapshot(op.DeleteSnapshot), true
+	case *logv1.Command_RestoreSnapshot:
+		return tx.restoreSnapshot(op.RestoreSnapshot), true
+	case *logv1.Command_CloneSnapshot:
+		return tx.cloneSnapshot(op.CloneSnapshot), true
+	case *logv1.Command_AddSnapshot:
+		return tx.addSnapshot(op.AddSnapshot), true
+	case *logv1.Command_SnapshotAdded:
+		return tx.snapshotAdded(op.SnapshotAdded), true
+	case *logv1.Command_Announce:
+		return tx.announceArtifact(op.Announce), true
+	case *logv1.Command_Tag:
+		return tx.tagArtifact(op.Tag), true
+	case *logv1.Command_Collect:
+		return tx.collectGarbage(), true
+	case *logv1.Command_AddContainer:
+		return tx.addContainer(op.AddContainer), true
+	case *logv1.Command_DeleteImage:
+		return tx.deleteImage(op.DeleteImage), true
+	case *logv1.Command_SetKernel:
+		return tx.setKernel(op.SetKernel), true
+	}
+	return nil, false
+}
+
+// dispatchClusterOp applies the operations on settings, networks, users and the restore of a backup. ok is false for all others.
+func (tx *tx) dispatchClusterOp() (_ *logv1.Response, ok bool) {
+	switch op := tx.cmd.GetOp().(type) {
+	case *logv1.Command_Init:
+		return tx.initCluster(op.Init), true
+	case *logv1.Command_SetSettings:
+		return tx.setSettings(op.SetSettings), true
+	case *logv1.Command_SetPins:
+		return tx.setPins(op.SetPins), true
+	case *logv1.Command_CreateNetwork:
+		return tx.createNetwork(op.CreateNetwork), true
+	case *logv1.Command_DeleteNetwork:
+		return tx.deleteNetwork(op.DeleteNetwork), true
+	case *logv1.Command_CreateToken:
+		return tx.createToken(op.CreateToken), true
+	case *logv1.Command_DeleteToken:
+		return tx.deleteToken(op.DeleteToken), true
+	case *logv1.Command_Login:
+		return tx.login(), true
+	case *logv1.Command_SetRole:
+		return tx.setRole(op.SetRole), true
+	case *logv1.Command_DeleteUser:
+		return tx.deleteUser(op.DeleteUser), true
+	case *logv1.Command_SetAuthority:
+		return tx.setAuthority(op.SetAuthority), true
+	case *logv1.Command_Restore:
+		return tx.restoreCluster(op.Restore), true
+	case *logv1.Command_Settle:
+		return tx.settleCluster(op.Settle), true
+	case *logv1.Command_Found:
+		return tx.recordFoundVMs(op.Found), true
+	case *logv1.Command_Readmit:
+		return tx.readmitNode(op.Readmit), true
+	case *logv1.Command_ConfirmOldOff:
+		return tx.confirmOldOff(op.ConfirmOldOff), true
+	}
+	return nil, false
+}

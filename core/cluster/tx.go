@@ -1,0 +1,72 @@
+package cluster
+
+import (
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// A tx applies one log entry to a state. Only its methods write records, so a query of [State] can't.
+//
+// Writes take effect at once, and there is no rollback. An operation therefore checks its command
+// before its first write.
+type tx struct {
+	*State
+	index, term uint64
+	cmd         *logv1.Command // nil for Raft's own entries
+	eventCount  int
+	// subjectVM is the VM that the entry creates. Events take its uid from here while it is
+	// not in the state.
+	subjectVM *logv1.VM
+}
+
+func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }
+
+// timeBefore returns the wall time ns nanoseconds before the entry.
+func (tx *tx) timeBefore(ns int64) *timestamppb.Timestamp {
+	t := tx.cmd.GetWallTime() - ns
+	return &timestamppb.Timestamp{Seconds: t / 1e9, Nanos: int32(t % 1e9)}
+}
+
+// putRecord stores a record, and updates its revision, the hash and the indexes. The record must not
+// be modified afterwards.
+func (tx *tx) putRecord(key string, m proto.Message) {
+	switch m := m.(type) {
+	case *logv1.VM:
+		m.Revision = tx.meta.GetApplied()
+	case *logv1.Node:
+		m.Revision = tx.meta.GetApplied()
+	case *logv1.ArtifactRecord:
+		m.Revision = tx.meta.GetApplied()
+	case *logv1.ClusterVolume:
+		m.Revision = tx.meta.GetApplied()
+	case *logv1.ClusterNetwork:
+		m.Revision = tx.meta.GetApplied()
+	case *logv1.VMSnapshot:
+		m.Revision = tx.meta.GetApplied()
+	}
+	c := Change{Index: tx.meta.GetApplied(), Key: key, Record: m}
+	r := record{msg: m}
+	if tx.hashing {
+		r.hash = recordHash(key, c.Value())
+	}
+	tx.insertRecord(key, r)
+	if tx.trackChanges {
+		tx.dirty = append(tx.dirty, c)
+	}
+}
+
+// deleteRecord deletes a record, if it exists, and updates the hash and the indexes.
+func (tx *tx) deleteRecord(key string) {
+	old, ok := tx.records.Delete(key)
+	if !ok {
+		return
+	}
+	tx.hash -= old.hash
+	tx.resourceBytes -= old.bytes
+	tx.reindexRecord(old.msg, nil)
+	if tx.trackChanges {
+		tx.dirty = append(tx.dirty, Change{Index: tx.meta.GetApplied(), Key: key})
+	}
+}

@@ -57,18 +57,18 @@ func (s *Story) enumerate(on bool) {
 
 // CrashPoints runs a story without crashes, and returns the points that it passes while enumeration
 // is on.
-func CrashPoints(cfg Config, tell func(*Story)) (list []fault.Step, r Result) {
+func CrashPoints(cfg Config, script func(*Story)) (list []fault.Step, r Result) {
 	cfg.Seed = max(cfg.Seed, 1)
 	s, points := New(cfg), &crashPoints{seen: map[fault.Failpoint]int{}}
 	world.Observe(s.World, func(e world.CrashPointPassed) { points.recordPoint(s.World, e.Machine, e.Name) })
-	r = s.runStory(points, tell)
+	r = s.runStory(points, script)
 	return points.list, r
 }
 
 // RunStoryWithCrash runs a story with a crash at one point.
-func RunStoryWithCrash(cfg Config, at fault.Step, tell func(*Story)) Result {
+func RunStoryWithCrash(cfg Config, at fault.Step, script func(*Story)) Result {
 	cfg.Script = []fault.Step{at}
-	return RunStory(cfg, tell)
+	return RunStory(cfg, script)
 }
 
 // SmallStories are the stories that are small enough to be enumerated.

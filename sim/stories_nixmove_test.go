@@ -47,8 +47,8 @@ func TestNixMigrationMovesGCRoot(t *testing.T) {
 	s.CheckEnd()
 }
 
-// moveOffline returns a story in which the VM a is shutting down for a move with its disk.
-func moveOffline(t *testing.T) (s *story, from, to *world.Machine) {
+// migrateOffline returns a story in which the VM a is shutting down for a move with its disk.
+func migrateOffline(t *testing.T) (s *story, from, to *world.Machine) {
 	s, spec := newStory(t, Config{}), nixVMWithDisk()
 	s.MustDo(client.Announce, client.FileName(0), nil)
 	s.MustDo(client.Create, "a", spec)
@@ -59,7 +59,7 @@ func moveOffline(t *testing.T) (s *story, from, to *world.Machine) {
 }
 
 // disksChecker compares the disks at each start with what the VM wrote last.
-func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
+func TestOfflineMigrationKeepsDisksWhateverFails(t *testing.T) {
 	const copying, switched = logv1.MigrationState_MIGRATION_STATE_HANDED_OVER, logv1.MigrationState_MIGRATION_STATE_SWITCHED
 	for name, disturb := range map[string]func(s *story, from, to *world.Machine){
 		"nothing":             func(*story, *world.Machine, *world.Machine) {},
@@ -76,7 +76,7 @@ func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 	} {
 		for _, state := range []logv1.MigrationState{sendingState, copying, switched} {
 			t.Run(fmt.Sprint(name, " ", check.StepNames[state]), func(t *testing.T) {
-				s, from, to := moveOffline(t)
+				s, from, to := migrateOffline(t)
 				disk := s.View().VM("a").Disks[0].Uid
 				s.awaitMigration("a", state)
 				disturb(s, from, to)
@@ -97,7 +97,7 @@ func TestOfflineMoveKeepsDisksWhateverFails(t *testing.T) {
 
 // The source keeps its disks until the target reports them, which a deleted VM never does.
 func TestDeleteRightAfterTheSwitchRemovesBothCopies(t *testing.T) {
-	s, _, to := moveOffline(t)
+	s, _, to := migrateOffline(t)
 	s.awaitMigration("a", logv1.MigrationState_MIGRATION_STATE_SWITCHED)
 	s.Inject(fault.Crash{Node: to.Number(), After: 10 * time.Second})
 	s.MustDo(client.Delete, "a", nil)
@@ -105,7 +105,7 @@ func TestDeleteRightAfterTheSwitchRemovesBothCopies(t *testing.T) {
 	s.CheckEnd()
 }
 
-func TestOfflineMoveReleasesMemoryOfReplacedSpec(t *testing.T) {
+func TestOfflineMigrationReleasesMemoryOfReplacedSpec(t *testing.T) {
 	s, spec := newStory(t, Config{}), nixVMWithDisk()
 	spec.MemoryMib = 1024
 	s.MustDo(client.Announce, client.FileName(0), nil)

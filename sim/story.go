@@ -20,12 +20,12 @@ type Story struct {
 
 // RunStory founds a cluster, runs a story in it, and returns the result. A nil Mix means no random
 // faults.
-func RunStory(cfg Config, tell func(*Story)) Result {
+func RunStory(cfg Config, script func(*Story)) Result {
 	cfg.Seed = max(cfg.Seed, 1)
-	return New(cfg).runStory(nil, tell)
+	return New(cfg).runStory(nil, script)
 }
 
-func (s *Simulation) runStory(points *crashPoints, tell func(*Story)) (r Result) {
+func (s *Simulation) runStory(points *crashPoints, script func(*Story)) (r Result) {
 	defer s.Close()
 	type over struct{}
 	defer func() {
@@ -36,7 +36,7 @@ func (s *Simulation) runStory(points *crashPoints, tell func(*Story)) (r Result)
 	}()
 	story := &Story{s, func() { panic(over{}) }, points}
 	story.Begin()
-	tell(story)
+	script(story)
 	return r
 }
 

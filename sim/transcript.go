@@ -42,9 +42,9 @@ func (t Transcript) String() string {
 	}
 	c := t.Config
 	c.setDefaults()
-	head := func(name string, words []string) {
-		if len(words) > 0 {
-			fmt.Fprintf(&b, "%s %s\n", name, strings.Join(words, " "))
+	head := func(name string, pairs []string) {
+		if len(pairs) > 0 {
+			fmt.Fprintf(&b, "%s %s\n", name, strings.Join(pairs, " "))
 		}
 	}
 	head("world", fieldtext.FromStruct(c, Config{Tick: standardTick}, "Until", "UntilEvent", "Record", "Patience", "Profile"))
@@ -143,7 +143,7 @@ func (s *Simulation) buildTranscript() Transcript {
 // Faults returns the number of steps that are not client operations.
 func (t Transcript) Faults() (n int) {
 	for _, s := range t.Config.Script {
-		if _, ask := s.Fault.(fault.Call); !ask {
+		if _, isCall := s.Fault.(fault.Call); !isCall {
 			n++
 		}
 	}

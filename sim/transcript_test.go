@@ -20,9 +20,9 @@ func TestTranscriptReproducesSeed(t *testing.T) {
 		if again := back.String(); again != text {
 			t.Fatalf("seed %d: the transcript\n%s\nparses to\n%s", seed, text, again)
 		}
-		told := Run(back.Config)
-		if told.Steps != r.Steps || told.Simulated != r.Simulated {
-			t.Errorf("seed %d: %d steps in %v, told as a transcript %d in %v", seed, r.Steps, r.Simulated, told.Steps, told.Simulated)
+		replayed := Run(back.Config)
+		if replayed.Steps != r.Steps || replayed.Simulated != r.Simulated {
+			t.Errorf("seed %d: %d steps in %v, told as a transcript %d in %v", seed, r.Steps, r.Simulated, replayed.Steps, replayed.Simulated)
 		}
 	}
 }

@@ -33,16 +33,16 @@ func checkConditions(w *env) {
 			continue
 		}
 		w.checks["conditions"]++
-		heard, perhaps := false, false
+		certainly, perhaps := false, false
 		for _, other := range changes[op.Name] {
 			between := other.at > c.Revision && other.at < op.Revision
-			heard = heard || between && other.uid == c.UID
+			certainly = certainly || between && other.uid == c.UID
 			perhaps = perhaps || between
 		}
 		switch refused := op.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_CONFLICT; {
 		case refused && !perhaps:
 			w.FailRun("a condition is checked", "%v: it was read at %d, and was not changed since", op, c.Revision)
-		case op.Error == nil && (heard || op.VM.GetUid() != c.UID):
+		case op.Error == nil && (certainly || op.VM.GetUid() != c.UID):
 			w.FailRun("a condition is checked", "%v: it was read as %s at %d, and was changed since", op, c.UID, c.Revision)
 		}
 	}
@@ -51,13 +51,13 @@ func checkConditions(w *env) {
 // checkLabels checks that each VM ends with the labels of its newest acknowledged change.
 func checkLabels(w *env, v *cluster.State) {
 	newest := map[string]*client.Operation{} // by uid
-	unheard := map[string]uint64{}           // the newest change by name whose answer was lost
+	unanswered := map[string]uint64{}        // the newest change by name whose answer was lost
 	for _, op := range w.clients.History {
 		if op.Condition.Label == "" {
 			continue
 		}
 		if op.Unknown || op.Return == 0 {
-			unheard[op.Name] = max(unheard[op.Name], w.requests.executed[op.Key])
+			unanswered[op.Name] = max(unanswered[op.Name], w.requests.executed[op.Key])
 			continue
 		}
 		if old := newest[op.VM.GetUid()]; op.Error == nil && (old == nil || old.Revision < op.Revision) {
@@ -65,7 +65,7 @@ func checkLabels(w *env, v *cluster.State) {
 		}
 	}
 	v.VMs("", func(vm *logv1.VM) bool {
-		if op := newest[vm.Uid]; op != nil && unheard[op.Name] < op.Revision {
+		if op := newest[vm.Uid]; op != nil && unanswered[op.Name] < op.Revision {
 			w.checks["conditions"]++
 			labels, annotations := op.Condition.ExpectedTags()
 			for _, name := range []string{client.ConditionLabel, client.OddLabel} {

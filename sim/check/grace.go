@@ -50,8 +50,8 @@ func (ck *graceChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
 	}
 	// The daemon may not have seen yet that the guest is ready.
 	booted := g.Ready && now-g.ReadyAt > int64(time.Second) && !w.PausedSince(d.Machine, g.ForkedAt)
-	moving := as.GetMigration() != nil || dir.HandedOver != 0 || g.Incoming != 0
-	if !booted || g.Dying || moving || as.GetIncarnation().GetIndex() != g.Instance.Index || as.Restore != nil {
+	migrating := as.GetMigration() != nil || dir.HandedOver != 0 || g.Incoming != 0
+	if !booted || g.Dying || migrating || as.GetIncarnation().GetIndex() != g.Instance.Index || as.Restore != nil {
 		return
 	}
 	w.checks["grace"]++

@@ -46,12 +46,12 @@ func (w *env) requestTickets(leader *world.Machine) {
 	state, now := leader.Daemon.Node.State(), leader.Daemon.Node.Status().LeaderTime
 	var uses []cluster.Use
 	state.VMs("", func(vm *logv1.VM) bool {
-		move := cluster.MoveObject(vm.Uid, vm.Migration.GetId())
+		migration := cluster.MoveObject(vm.Uid, vm.Migration.GetId())
 		uses = append(uses,
 			cluster.Use{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetImage().GetKernel().GetDigest()},
 			cluster.Use{Purpose: logv1.Purpose_PURPOSE_BUILD, Object: vm.Runner.GetStorePath()},
-			cluster.Use{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: move},
-			cluster.Use{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: move},
+			cluster.Use{Purpose: logv1.Purpose_PURPOSE_DIRECTORY, Object: migration},
+			cluster.Use{Purpose: logv1.Purpose_PURPOSE_MIGRATION, Object: migration},
 			cluster.Use{Purpose: logv1.Purpose_PURPOSE_EXEC, Object: vm.Uid})
 		return len(uses) < 40
 	})
@@ -81,7 +81,7 @@ func needsTicket(state *cluster.State, host uint64, u cluster.Use) (needs bool) 
 	target := state.Member(u.Target).GetId()
 	state.VMs("", func(vm *logv1.VM) bool {
 		from, to := vm.Placement.GetNodeId(), vm.Migration.GetOther().GetNodeId()
-		isMove := u.Object == cluster.MoveObject(vm.Uid, vm.Migration.GetId())
+		isMigration := u.Object == cluster.MoveObject(vm.Uid, vm.Migration.GetId())
 		mentions := func() bool {
 			return u.Object != "" && (bytes.Contains(logv1.Encode(vm), []byte(u.Object)) ||
 				slices.ContainsFunc(state.History(vm.Name), func(g *logv1.Generation) bool { return bytes.Contains(logv1.Encode(g), []byte(u.Object)) }))
@@ -92,9 +92,9 @@ func needsTicket(state *cluster.State, host uint64, u cluster.Use) (needs bool) 
 		case logv1.Purpose_PURPOSE_BUILD:
 			needs = (host == from || host == to || slices.Contains(vm.PreparedNodes, host)) && mentions()
 		case logv1.Purpose_PURPOSE_DIRECTORY:
-			needs = isMove && host == to && target == from
+			needs = isMigration && host == to && target == from
 		case logv1.Purpose_PURPOSE_MIGRATION:
-			needs = isMove && host == from && target == to
+			needs = isMigration && host == from && target == to
 		}
 		return !needs
 	})

@@ -124,13 +124,13 @@ func (x *watcher) applyChanges(v *cluster.State) {
 			delete(x.others, r.Kind.String()+r.Uid)
 		}
 	}
-	twice := ""
-	told := map[string]bool{}
+	duplicate := ""
+	reported := map[string]bool{}
 	for _, vm := range news.VMs {
-		if told[vm.Uid] {
-			twice = vm.Uid
+		if reported[vm.Uid] {
+			duplicate = vm.Uid
 		}
-		told[vm.Uid], x.vms[vm.Uid] = true, shownOf(vm)
+		reported[vm.Uid], x.vms[vm.Uid] = true, shownOf(vm)
 	}
 	for _, n := range news.Nodes {
 		x.nodes[n.Id] = n.Revision
@@ -150,8 +150,8 @@ func (x *watcher) applyChanges(v *cluster.State) {
 	from := x.watchedRevision
 	x.watchedRevision = v.Revision()
 	x.w.checks["watch"]++
-	if why := x.findDifference(v); why != "" || twice != "" {
-		x.w.FailRun("a watcher knows what is there", "from revision %d to %d: %s%s", from, x.watchedRevision, why, twice)
+	if why := x.findDifference(v); why != "" || duplicate != "" {
+		x.w.FailRun("a watcher knows what is there", "from revision %d to %d: %s%s", from, x.watchedRevision, why, duplicate)
 	}
 }
 

@@ -23,7 +23,7 @@ type client struct {
 	workload      *Workload
 	choice        *rand.Rand           // draws operations and their timing
 	snapshotRand  *rand.Rand           // of snapshots
-	migrationRand *rand.Rand           // of live moves
+	migrationRand *rand.Rand           // of migrations
 	warmStartRand *rand.Rand           // of warm starts
 	backupRand    *rand.Rand           // of backups
 	source        rand.PCG             // reseeded for each operation, so that removing one doesn't change the others

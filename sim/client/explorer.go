@@ -395,8 +395,8 @@ func valuesFor[T any](table map[protoreflect.FullName][]T, f protoreflect.FieldD
 }
 
 func (d fieldDrawer) drawString(f protoreflect.FieldDescriptor) string {
-	if words := valuesFor(vocabulary, f); words != nil {
-		return chance.Pick(d.Rand, words...)
+	if values := valuesFor(vocabulary, f); values != nil {
+		return chance.Pick(d.Rand, values...)
 	}
 	switch f.Name() {
 	case "name":

@@ -17,38 +17,38 @@ type Call client.Call
 func (a Call) inject(w *target) bool { return w.clients.Submit(client.Call(a)) }
 
 func (a Call) String() string {
-	words := []string{"Call", fmt.Sprintf("c%d", a.Client), a.Verb.String(), a.Name}
+	fields := []string{"Call", fmt.Sprintf("c%d", a.Client), a.Verb.String(), a.Name}
 	if a.Spec != nil {
-		words = append(words, fieldtext.FromMessage(a.Spec, client.PlainVM())...)
+		fields = append(fields, fieldtext.FromMessage(a.Spec, client.PlainVM())...)
 	}
 	if a.Command != nil {
-		words = append(words, fieldtext.FromMessage(a.Command, &logv1.Command{})...)
+		fields = append(fields, fieldtext.FromMessage(a.Command, &logv1.Command{})...)
 	}
-	return "(" + strings.Join(words, " ") + ")"
+	return "(" + strings.Join(fields, " ") + ")"
 }
 
-func parseCall(words []string) (Fault, error) {
-	if len(words) < 4 {
+func parseCall(fields []string) (Fault, error) {
+	if len(fields) < 4 {
 		return nil, fmt.Errorf("want (Call c1 Verb name ...)")
 	}
-	number, err := strconv.Atoi(strings.TrimPrefix(words[1], "c"))
+	number, err := strconv.Atoi(strings.TrimPrefix(fields[1], "c"))
 	if err != nil {
 		return nil, err
 	}
-	verb, ok := client.ParseVerb(words[2])
+	verb, ok := client.ParseVerb(fields[2])
 	if !ok {
-		return nil, fmt.Errorf("there is no verb %s", words[2])
+		return nil, fmt.Errorf("there is no verb %s", fields[2])
 	}
-	a := Call{Client: number, Verb: verb, Name: words[3]}
+	a := Call{Client: number, Verb: verb, Name: fields[3]}
 	if a.Verb == client.Create || a.Verb == client.Update {
 		a.Spec = client.PlainVM()
-		return a, fieldtext.SetMessage(a.Spec, words[4:])
+		return a, fieldtext.SetMessage(a.Spec, fields[4:])
 	}
 	if a.Verb == client.Explore {
 		a.Command = &logv1.Command{}
-		return a, fieldtext.SetMessage(a.Command, words[4:])
+		return a, fieldtext.SetMessage(a.Command, fields[4:])
 	}
-	if len(words) > 4 {
+	if len(fields) > 4 {
 		return nil, fmt.Errorf("%s takes no spec", a.Verb)
 	}
 	return a, nil

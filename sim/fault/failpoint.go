@@ -19,31 +19,31 @@ func (f Failpoint) inject(w *target) bool {
 	return true
 }
 
-func parseFailpoint(words []string) (Fault, error) {
-	f := Failpoint{Name: words[0]}
-	words = words[1:]
-	if len(words) < 1 || len(words) > 3 {
+func parseFailpoint(fields []string) (Fault, error) {
+	f := Failpoint{Name: fields[0]}
+	fields = fields[1:]
+	if len(fields) < 1 || len(fields) > 3 {
 		return nil, fmt.Errorf("want a place, and perhaps how long and how many to skip")
 	}
 	for i, to := range []*world.Number{&f.At.From, &f.At.To} {
-		ends := strings.Split(words[0], ">")
+		ends := strings.Split(fields[0], ">")
 		if i >= len(ends) {
 			break
 		}
 		n, err := strconv.Atoi(strings.TrimPrefix(ends[i], "n"))
 		if err != nil || len(ends) > 2 {
-			return nil, fmt.Errorf("place %q: want n1, or n1>n2", words[0])
+			return nil, fmt.Errorf("place %q: want n1, or n1>n2", fields[0])
 		}
 		*to = world.Number(n)
 	}
 	var err error
-	if len(words) > 1 {
-		if f.For, err = time.ParseDuration(words[1]); err != nil {
+	if len(fields) > 1 {
+		if f.For, err = time.ParseDuration(fields[1]); err != nil {
 			return nil, err
 		}
 	}
-	if len(words) > 2 {
-		f.Skip, err = strconv.Atoi(strings.TrimPrefix(words[2], "+"))
+	if len(fields) > 2 {
+		f.Skip, err = strconv.Atoi(strings.TrimPrefix(fields[2], "+"))
 	}
 	return f, err
 }

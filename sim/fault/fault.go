@@ -48,71 +48,71 @@ func String(f Fault) string {
 		return s.String()
 	}
 	v := reflect.ValueOf(f)
-	words := []string{v.Type().Name()}
+	fields := []string{v.Type().Name()}
 	for i := range v.NumField() {
 		switch x := v.Field(i).Interface().(type) {
 		case world.Number:
-			words = append(words, fmt.Sprintf("n%d", x))
+			fields = append(fields, fmt.Sprintf("n%d", x))
 		default:
-			words = append(words, fmt.Sprint(x))
+			fields = append(fields, fmt.Sprint(x))
 		}
 	}
-	return "(" + strings.Join(words, " ") + ")"
+	return "(" + strings.Join(fields, " ") + ")"
 }
 
 // Parse reads what String prints.
 func Parse(s string) (Fault, error) {
-	words := strings.Fields(strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(s), "("), ")"))
-	if len(words) == 0 {
+	fields := strings.Fields(strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(s), "("), ")"))
+	if len(fields) == 0 {
 		return nil, fmt.Errorf("fault %q: want (Name field ...)", s)
 	}
 	var parse func([]string) (Fault, error)
 	switch {
-	case slices.Contains(world.FailpointNames, words[0]):
+	case slices.Contains(world.FailpointNames, fields[0]):
 		parse = parseFailpoint
-	case words[0] == "Call":
+	case fields[0] == "Call":
 		parse = parseCall
 	}
 	if parse != nil {
-		f, err := parse(words)
+		f, err := parse(fields)
 		if err != nil {
 			return nil, fmt.Errorf("fault %q: %w", s, err)
 		}
 		return f, nil
 	}
-	kind := slices.Index(Names, words[0])
+	kind := slices.Index(Names, fields[0])
 	if kind < 0 {
-		return nil, fmt.Errorf("fault %q: there is no %s", s, words[0])
+		return nil, fmt.Errorf("fault %q: there is no %s", s, fields[0])
 	}
 	t := reflect.TypeOf(kinds[kind])
-	if len(words)-1 != t.NumField() {
-		return nil, fmt.Errorf("fault %q: %s has %d fields", s, words[0], t.NumField())
+	if len(fields)-1 != t.NumField() {
+		return nil, fmt.Errorf("fault %q: %s has %d fields", s, fields[0], t.NumField())
 	}
 	v := reflect.New(t).Elem()
-	for i, word := range words[1:] {
-		if err := parseField(v.Field(i), word); err != nil {
+	for i, field := range fields[1:] {
+		if err := parseField(v.Field(i), field); err != nil {
 			return nil, fmt.Errorf("fault %q: field %s: %w", s, t.Field(i).Name, err)
 		}
 	}
 	return v.Interface().(Fault), nil
 }
 
-func parseField(v reflect.Value, word string) error {
+func parseField(v reflect.Value, field string) error {
 	switch v.Interface().(type) {
 	case world.Number:
-		n, err := strconv.Atoi(strings.TrimPrefix(word, "n"))
+		n, err := strconv.Atoi(strings.TrimPrefix(field, "n"))
 		v.SetInt(int64(n))
 		return err
 	case time.Duration:
-		d, err := time.ParseDuration(word)
+		d, err := time.ParseDuration(field)
 		v.SetInt(int64(d))
 		return err
 	case int:
-		n, err := strconv.Atoi(word)
+		n, err := strconv.Atoi(field)
 		v.SetInt(int64(n))
 		return err
 	}
-	v.SetString(word)
+	v.SetString(field)
 	return nil
 }
 

@@ -86,7 +86,7 @@ func stoppedVMOfFencedHost(s *sim.Story) {
 
 // A VM moves with its disk after the backup from which the cluster is restored. The target
 // reports only after the cluster has settled, because an earlier report needs no search.
-func moveAfterBackup(s *sim.Story) {
+func migrateAfterBackup(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	vm := sim.ImageVM()
@@ -106,8 +106,8 @@ func moveAfterBackup(s *sim.Story) {
 	}
 }
 
-// moveWithoutCleanup moves a VM, and keeps the news of the switch from its source.
-func moveWithoutCleanup(s *sim.Story) (target *world.Machine) {
+// migrateWithoutCleanup moves a VM, and keeps the news of the switch from its source.
+func migrateWithoutCleanup(s *sim.Story) (target *world.Machine) {
 	source := s.StartMigration("a")
 	s.Until("it is handed over", time.Minute, func() bool { return s.HandedOver(source, "a") })
 	s.Inject(fault.OneWay{From: s.Leader().Number(), To: source.Number(), For: time.Minute})
@@ -125,7 +125,7 @@ func targetReportsLate(s *sim.Story) {
 	s.MustDo(client.Create, "a", vm)
 	s.AwaitRunning("a")
 	var target *world.Machine
-	s.RestoreAfter(func() { target = moveWithoutCleanup(s) })
+	s.RestoreAfter(func() { target = migrateWithoutCleanup(s) })
 	s.Inject(fault.Isolate{Node: target.Number(), For: 2 * time.Minute})
 	s.Wait(2 * time.Minute)
 	s.CheckEnd()
@@ -133,7 +133,7 @@ func targetReportsLate(s *sim.Story) {
 
 // A VM moves to a host that has joined after the backup. The servers are lost before the source has
 // deleted its copy.
-func moveToUnknownHost(s *sim.Story, vm *logv1.VMSpec) {
+func migrateToUnknownHost(s *sim.Story, vm *logv1.VMSpec) {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	s.MustDo(client.Create, "a", vm)
@@ -142,7 +142,7 @@ func moveToUnknownHost(s *sim.Story, vm *logv1.VMSpec) {
 	s.RestoreAfter(func() {
 		s.Inject(fault.Join{Node: 3})
 		s.Wait(20 * time.Second)
-		moveWithoutCleanup(s)
+		migrateWithoutCleanup(s)
 	})
 	s.CheckEnd()
 }
@@ -150,14 +150,14 @@ func moveToUnknownHost(s *sim.Story, vm *logv1.VMSpec) {
 func diskOnUnknownHost(s *sim.Story) {
 	vm := sim.ImageVM()
 	vm.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	moveToUnknownHost(s, vm)
+	migrateToUnknownHost(s, vm)
 }
 
 func volumeOnUnknownHost(s *sim.Story) {
 	s.CreateVolume()
 	vm := sim.VolumeVM()
 	vm.GetImage().Disks = nil
-	moveToUnknownHost(s, vm)
+	migrateToUnknownHost(s, vm)
 }
 
 // An update asks for a smaller disk.

@@ -383,7 +383,7 @@ func volumeVanishes(s *sim.Story) {
 }
 
 // A VM with a disk moves offline to a host that is not a server.
-func offlineMoveToHost(s *sim.Story) {
+func migrateOfflineToHost(s *sim.Story) {
 	s.UploadImage()
 	s.MustDo(client.Cordon, "n1", nil)
 	spec := sim.MigratableNixVM()

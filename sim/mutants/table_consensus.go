@@ -229,12 +229,12 @@ var consensusBugs = []Mutant{
 		Caught: []string{ticketExpires}, Harder: sim.Intruders,
 	},
 	{
-		Name: "NoTicketForMove", What: "the source of a live move gets no ticket",
+		Name: "NoTicketForMove", What: "the source of a live migration gets no ticket",
 		Caught: []string{ticketGiven},
 	},
 	{
 		Name: "NoTicketForDisks", What: "the target of an offline move gets no ticket",
-		Caught: []string{ticketGiven}, Story: offlineMoveToHost, Config: sim.Config{Servers: 1, Hosts: 2},
+		Caught: []string{ticketGiven}, Story: migrateOfflineToHost, Config: sim.Config{Servers: 1, Hosts: 2},
 	},
 	{
 		Name: "NoTicketForPrebuild", What: "a host gets no ticket for a runner that it must keep ready",

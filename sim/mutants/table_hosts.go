@@ -294,7 +294,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "BackupIsBelieved", What: "a restored cluster starts VMs where the backup has them, and asks no host for newer disks",
-		Caught: []string{newestBytes, keepsBytes, atRest}, Story: moveAfterBackup,
+		Caught: []string{newestBytes, keepsBytes, atRest}, Story: migrateAfterBackup,
 		Config: sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
 	},
 	{

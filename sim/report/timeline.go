@@ -175,11 +175,11 @@ func (f *Timeline) recordMachine(now int64, m *world.Machine) {
 // isUID reports whether a row belongs to a VM.
 func isUID(row string) bool { return strings.Contains(row, "-") }
 
-func numberLabel(word string, n uint64) string {
+func numberLabel(name string, n uint64) string {
 	if n == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%s %d", word, n)
+	return fmt.Sprintf("%s %d", name, n)
 }
 
 func (f *Timeline) recordVM(now int64, node int, uid string, d *world.Dir) {
@@ -243,7 +243,7 @@ func (f *Timeline) addResults(w *sim.Simulation) {
 		f.Nodes = append(f.Nodes, machine{m.Name, m.Server})
 	}
 	for _, s := range w.Faults.Steps {
-		if _, ask := s.Fault.(fault.Call); !ask {
+		if _, isCall := s.Fault.(fault.Call); !isCall {
 			fault := newFaultSpan(s)
 			if w.HealedAt > 0 {
 				fault.To = min(fault.To, w.HealedAt)

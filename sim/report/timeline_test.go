@@ -75,7 +75,7 @@ func TestTimelineIsGolden(t *testing.T) {
 
 // A timeline shows what happened, and recording changes nothing.
 func TestRecordDoesNotChangeRun(t *testing.T) {
-	told, err := sim.ParseTranscript(`
+	transcript, err := sim.ParseTranscript(`
 		world seed=1
 		mix clients=1 names=2 safety=30s
 		10s (Call c1 Create vm1)
@@ -86,8 +86,8 @@ func TestRecordDoesNotChangeRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	plain := sim.Run(told.Config)
-	f := Record(told.Config)
+	plain := sim.Run(transcript.Config)
+	f := Record(transcript.Config)
 	if plain.Failure != nil || f.Result.Hash != plain.Hash {
 		t.Fatalf("trace hash %016x, recorded %016x; %v", plain.Hash, f.Result.Hash, plain.Failure)
 	}

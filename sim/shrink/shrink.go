@@ -364,27 +364,27 @@ func simplerCalls(a fault.Call) (list []fault.Fault) {
 		return nil
 	}
 	const mark, digits = "labels.revision=", 3
-	words, kept := fieldtext.FromMessage(a.Spec, client.PlainVM()), []string(nil)
-	if i := slices.IndexFunc(words, func(w string) bool { return strings.HasPrefix(w, mark) }); i >= 0 && a.Verb == client.Update {
-		kept = []string{words[i]}
-		words = slices.Delete(words, i, i+1)
+	fields, kept := fieldtext.FromMessage(a.Spec, client.PlainVM()), []string(nil)
+	if i := slices.IndexFunc(fields, func(w string) bool { return strings.HasPrefix(w, mark) }); i >= 0 && a.Verb == client.Update {
+		kept = []string{fields[i]}
+		fields = slices.Delete(fields, i, i+1)
 	}
-	with := func(words []string, more ...string) {
+	with := func(fields []string, more ...string) {
 		b := a
 		b.Spec = client.PlainVM()
-		if fieldtext.SetMessage(b.Spec, append(words, more...)) == nil {
+		if fieldtext.SetMessage(b.Spec, append(fields, more...)) == nil {
 			list = append(list, b)
 		}
 	}
-	if len(words) > 0 {
+	if len(fields) > 0 {
 		with(nil, kept...)
 	}
 	if len(kept) > 0 && len(kept[0]) > len(mark)+digits {
-		with(slices.Clone(words), mark+kept[0][len(kept[0])-digits:])
+		with(slices.Clone(fields), mark+kept[0][len(kept[0])-digits:])
 	}
-	for i := range words {
-		if len(words) > 1 {
-			with(slices.Delete(slices.Clone(words), i, i+1), kept...)
+	for i := range fields {
+		if len(fields) > 1 {
+			with(slices.Delete(slices.Clone(fields), i, i+1), kept...)
 		}
 	}
 	return list

@@ -43,8 +43,8 @@ func TestShrinkKeepsOnlyNecessarySteps(t *testing.T) {
 		var needed []string
 		for range rapid.IntRange(0, 4).Draw(t, "n") {
 			f := all[rapid.IntRange(0, len(all)-1).Draw(t, "line")].Fault
-			words := strings.Fields(fault.String(f))
-			needed = append(needed, strings.Join(words[:min(len(words), 3)], " "))
+			fields := strings.Fields(fault.String(f))
+			needed = append(needed, strings.Join(fields[:min(len(fields), 3)], " "))
 		}
 		slices.Sort(needed)
 		needed = slices.Compact(needed)

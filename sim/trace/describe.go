@@ -48,13 +48,13 @@ func DescribeEnvelope(env *logv1.Envelope) string {
 			b.Sync.NodeId, b.Sync.Epoch, b.Sync.Nonce, b.Sync.Revision, len(b.Sync.Observations))
 	case *logv1.Envelope_Grant:
 		g := b.Grant
-		word := "Grant"
+		kind := "Grant"
 		if g.Nonce == 0 {
-			word = "push"
+			kind = "push"
 		} else if !g.Granted {
-			word = "refusal (" + g.Refusal + ")"
+			kind = "refusal (" + g.Refusal + ")"
 		}
-		return fmt.Sprintf("%s to %d: epoch %d, nonce %x, assignments (%d, %d] x %d", word, g.NodeId, g.Epoch, g.Nonce, g.From, g.To, len(g.Assignments))
+		return fmt.Sprintf("%s to %d: epoch %d, nonce %x, assignments (%d, %d] x %d", kind, g.NodeId, g.Epoch, g.Nonce, g.From, g.To, len(g.Assignments))
 	case *logv1.Envelope_Forward:
 		return fmt.Sprintf("%d commands passed on by %d", len(b.Forward.Commands), env.From)
 	case *logv1.Envelope_Hello:
@@ -76,11 +76,11 @@ func describeRequest(r core.Request) string {
 }
 
 func describeObserved(o core.Observed) string {
-	var words []string
+	var parts []string
 	if o.Inventory {
-		words = append(words, "inventory")
+		parts = append(parts, "inventory")
 	} else if o.Facts != nil {
-		words = append(words, "the facts of its host")
+		parts = append(parts, "the facts of its host")
 	}
 	for _, r := range o.Reports {
 		s := fmt.Sprintf("%s %s", r.Instance, r.Liveness)
@@ -93,13 +93,13 @@ func describeObserved(o core.Observed) string {
 		if r.Exit != nil {
 			s += fmt.Sprintf(" %s %d", r.Exit.Reason, r.Exit.Code)
 		}
-		words = append(words, s)
+		parts = append(parts, s)
 	}
 	if o.Lapsed != 0 {
-		words = append(words, fmt.Sprintf("a page of epoch %d has lapsed", o.Lapsed))
+		parts = append(parts, fmt.Sprintf("a page of epoch %d has lapsed", o.Lapsed))
 	}
 	for _, d := range o.Done {
-		words = append(words, fmt.Sprintf("done %d %s %s", d.Action, d.UID, d.Err))
+		parts = append(parts, fmt.Sprintf("done %d %s %s", d.Action, d.UID, d.Err))
 	}
-	return "observes " + strings.Join(words, "; ")
+	return "observes " + strings.Join(parts, "; ")
 }

@@ -28,7 +28,7 @@ func (w *World) followState(v *cluster.State, changes []cluster.Change) {
 		return
 	}
 	if same := n.Load(v); !gap && !same {
-		w.FailRun("the changes that entries tell of are all there are", "at index %d the state is not what was followed entry by entry", n.Index)
+		w.FailRun("entries report all their changes", "at index %d the state is not what was followed entry by entry", n.Index)
 	}
 	Emit(w, StateLoaded{v, gap})
 }

@@ -13,5 +13,6 @@ breaking:
   use:
     - FILE
   ignore:
-    # Servers, and clients of the same version, use it among themselves.
+    # Servers, and clients of the same version, use these among themselves.
+    - proto/blixard/host/v1
     - proto/blixard/log/v1

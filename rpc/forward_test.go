@@ -1,4 +1,4 @@
-package rpc
+package rpc_test
 
 import (
 	"bytes"
@@ -16,6 +16,8 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/rpctest"
 )
 
 const late = 200 * time.Millisecond
@@ -40,21 +42,21 @@ func (b *lateEnd) Read(p []byte) (int, error) {
 
 // A server may respond before the forwarding host has read the EOF of the request.
 func TestForwardSurvivesEarlyResponse(t *testing.T) {
-	a, host := &node{}, &node{hostOnly: true}
-	w := startCluster(t, noTLS, a, host)
-	w.bootHost(host.id)
-	if _, err := dialNodes(t, nil, a).API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: publicSpec()}); err != nil {
+	a, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	w := rpctest.StartCluster(t, rpctest.NoTLS, a, host)
+	w.BootHost(host.ID)
+	if _, err := rpctest.Dial(t, nil, a).API.VM.CreateVM(t.Context(), &blixardv1.CreateVMRequest{Name: "web", Spec: rpctest.PublicSpec()}); err != nil {
 		t.Fatal(err)
 	}
-	host.logs.appendText("hello")
+	host.Logs.Append("hello")
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.Body = &lateEnd{r.Body, r.ContentLength}
-		host.server.Handler().ServeHTTP(w, r.WithContext(host.server.http.ConnContext(r.Context(), nil)))
+		host.Server.Handler.ServeHTTP(w, r.WithContext(host.Server.ConnContext(r.Context(), nil)))
 	}))
 	defer front.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	stream, err := dialNodes(t, nil, &node{address: front.Listener.Addr().String()}).API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web", Follow: true})
+	stream, err := rpctest.Dial(t, nil, &rpctest.Node{Address: front.Listener.Addr().String()}).API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web", Follow: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +64,7 @@ func TestForwardSurvivesEarlyResponse(t *testing.T) {
 	for begun := false; out.String() != "hello again" && stream.Receive(); begun = true {
 		if !begun {
 			time.Sleep(2 * late) // give the late EOF time to break the stream
-			host.logs.appendText(" again")
+			host.Logs.Append(" again")
 		}
 		out.Write(stream.Msg().Data)
 	}
@@ -74,9 +76,9 @@ func TestForwardSurvivesEarlyResponse(t *testing.T) {
 // A host that reaches no server keeps the connection usable after its error, even if the request
 // body is unread.
 func TestRefusalKeepsTheConnection(t *testing.T) {
-	a, host := &node{}, &node{hostOnly: true}
-	startCluster(t, noTLS, a, host)
-	a.server.Shutdown(t.Context())
+	a, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	rpctest.StartCluster(t, rpctest.NoTLS, a, host)
+	a.Server.Shutdown(t.Context())
 	var reused []bool
 	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { reused = append(reused, i.Reused) }})
 	c := &http.Client{Transport: &http.Transport{MaxConnsPerHost: 1}}
@@ -84,7 +86,7 @@ func TestRefusalKeepsTheConnection(t *testing.T) {
 	for i := range 10 {
 		// Without a Content-Length, net/http has to read the body to find its end.
 		body := io.MultiReader(strings.NewReader(`{"name":`), strings.NewReader(`"web"}`))
-		r, _ := http.NewRequestWithContext(ctx, "POST", "http://"+host.address+blixardv1connect.VMServiceGetVMProcedure, body)
+		r, _ := http.NewRequestWithContext(ctx, "POST", "http://"+host.Address+blixardv1connect.VMServiceGetVMProcedure, body)
 		r.Header.Set("Content-Type", "application/json")
 		resp, err := c.Do(r)
 		if err != nil {
@@ -102,13 +104,50 @@ func TestRefusalKeepsTheConnection(t *testing.T) {
 
 // A forwarded upload with an invalid header returns the refusal, however much data remains.
 func TestForwardedUploadReturnsEarlyRefusal(t *testing.T) {
-	a, host := &node{}, &node{hostOnly: true}
-	startCluster(t, noTLS, a, host)
+	a, host := &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	rpctest.StartCluster(t, rpctest.NoTLS, a, host)
 	content := bytes.Repeat([]byte("kernel! "), 4<<20) // more than sockets hold
 	for range 3 {
-		_, err := uploadImage(t.Context(), dialNodes(t, nil, host), content, "no digest", len(content), "")
+		_, err := rpctest.UploadImage(t.Context(), rpctest.Dial(t, nil, host), content, "no digest", len(content), "")
 		if connect.CodeOf(err) != connect.CodeInvalidArgument {
 			t.Error(err)
 		}
+	}
+}
+
+// A host that is not a server forwards requests, and skips a server that is down. The host answers
+// GetCluster itself.
+func TestHostForwards(t *testing.T) {
+	a, b, host := &rpctest.Node{}, &rpctest.Node{}, &rpctest.Node{HostOnly: true}
+	rpctest.StartCluster(t, rpctest.NoTLS, a, b, host)
+	c, ctx := rpctest.Dial(t, nil, host), t.Context()
+	down, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	a.Server.Shutdown(down)
+	if _, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "a", Spec: rpctest.PublicSpec()}); err != nil {
+		t.Fatal(err)
+	}
+	st, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
+	if err != nil || st.Status.Node != "n3" {
+		t.Errorf("status: %v, %v", st, err)
+	}
+	data := bytes.Repeat([]byte("x"), 3<<20)
+	// With one of two servers down, the upload can't get its second copy, so don't wait for it.
+	brief, stop := context.WithCancel(ctx)
+	defer stop()
+	go rpctest.UploadImage(brief, c, data, rpctest.DigestOf(data), len(data), "")
+	for begun := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+		if _, ok := b.Artifacts.Has(rpctest.DigestOf(data)); ok {
+			break
+		}
+		if time.Since(begun) > time.Minute {
+			t.Fatal("the upload through the host did not reach a server")
+		}
+	}
+	stop()
+	b.Server.Shutdown(down)
+	_, err = c.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: "a"})
+	if d, _ := apierr.Refused(err); connect.CodeOf(err) != connect.CodeUnavailable || d.GetAdvice() == "" {
+		t.Errorf("no server left: %v", err)
 	}
 }

@@ -1,45 +1,72 @@
 package rpc
 
 import (
+	"context"
 	"io"
 	"net/http"
 
+	"connectrpc.com/grpchealth"
+
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
 )
 
-func (s *Server) serveHealth(w http.ResponseWriter, _ *http.Request) {
-	if s.stopping.Err() != nil {
+// health answers health checks by gRPC and by plain HTTP. The node is healthy until Shutdown.
+type health struct {
+	stopping context.Context
+	static   *grpchealth.StaticChecker
+}
+
+func (h health) Check(ctx context.Context, req *grpchealth.CheckRequest) (*grpchealth.CheckResponse, error) {
+	out, err := h.static.Check(ctx, req)
+	if err == nil && h.stopping.Err() != nil {
+		out = &grpchealth.CheckResponse{Status: grpchealth.StatusNotServing}
+	}
+	return out, err
+}
+
+func (h health) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
+	if h.stopping.Err() != nil {
 		http.Error(w, "stopping", http.StatusServiceUnavailable)
 		return
 	}
 	io.WriteString(w, "ok\n")
 }
 
-// maxMetrics bounds the answer of another node.
+// maxMetrics bounds the response of another node.
 const maxMetrics = 64 << 20
 
-// serveMetrics answers with the metrics of this node, or of the one in the parameter node. Hosts
+// metrics responds with the metrics of this node, or of the one in the parameter node. Hosts
 // must not see tokens, so a server fetches theirs.
-func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
+type metrics struct {
+	store backend.Store
+	gate  *gate.Gate
+	hosts *hostapi.Client
+	local http.Handler
+}
+
+func (m metrics) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	name := r.URL.Query().Get("node")
-	if name == "" || name == s.cfg.Backend.Status().Identity.Name {
-		s.cfg.Metrics.ServeHTTP(w, r)
+	if name == "" || name == m.store.Identity().Name {
+		m.local.ServeHTTP(w, r)
 		return
 	}
-	_, n, err := findNamed(r.Context(), s, name, true, (*cluster.State).NodeByName, text.NodeNotFound)
+	_, n, err := backend.Find(r.Context(), m.store, name, true, (*cluster.State).NodeByName, text.NodeNotFound)
 	if err != nil {
-		s.reject(w, r, err)
+		m.gate.Reject(w, r, err)
 		return
 	}
-	resp, err := s.askHost(r.Context(), http.MethodGet, n, metricsPath, nil, nil)
+	body, err := m.hosts.Metrics(r.Context(), n)
 	if err != nil {
-		s.reject(w, r, err)
+		m.gate.Reject(w, r, err)
 		return
 	}
-	defer resp.Body.Close()
+	defer body.Close()
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	if _, err := io.Copy(w, io.LimitReader(resp.Body, maxMetrics)); err != nil {
+	if _, err := io.Copy(w, io.LimitReader(body, maxMetrics)); err != nil {
 		panic(http.ErrAbortHandler) // a part must not pass for the whole
 	}
 }

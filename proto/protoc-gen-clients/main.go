@@ -21,6 +21,8 @@ const public = "blixard.v1"
 func main() {
 	protogen.Options{}.Run(func(p *protogen.Plugin) error {
 		p.SupportedFeatures = uint64(pluginpb.CodeGeneratorResponse_FEATURE_PROTO3_OPTIONAL)
+		// The order of the request depends on the imports of the internal packages.
+		slices.SortFunc(p.Files, func(a, b *protogen.File) int { return strings.Compare(a.Desc.Path(), b.Desc.Path()) })
 		a := api{taken: map[string]bool{}, seen: map[protoreflect.FullName]bool{}}
 		for _, f := range p.Files {
 			if f.Desc.Package() == public {

@@ -24,8 +24,8 @@ func main() {
 	protogen.Options{}.Run(func(p *protogen.Plugin) error {
 		p.SupportedFeatures = uint64(pluginpb.CodeGeneratorResponse_FEATURE_PROTO3_OPTIONAL)
 		for _, f := range p.Files {
-			// Messages of the API are never stored.
-			if f.Generate && len(f.Messages) > 0 && f.Desc.Package() != "blixard.v1" {
+			// Only the messages of the log are stored.
+			if f.Generate && len(f.Messages) > 0 && f.Desc.Package() == "blixard.log.v1" {
 				generateFile(p, f)
 			}
 		}

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -38,8 +40,74 @@ func (r *Refusal) Error() string {
 	return s
 }
 
+// Refuse returns a refusal with any code. The most common codes have functions of their own.
 func Refuse(code logv1.ErrorCode, field, message, advice string) *Refusal {
 	return &Refusal{&logv1.Error{Code: code, Field: field, Message: message, Advice: advice}}
+}
+
+// Invalid rejects the value of a field.
+func Invalid(field, message, advice string) error {
+	return Refuse(logv1.ErrorCode_ERROR_CODE_INVALID, field, message, advice)
+}
+
+// NotFound reports that a resource does not exist.
+func NotFound(message, advice string) error {
+	return Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", message, advice)
+}
+
+// FailedPrecondition rejects a request that the present state does not permit.
+func FailedPrecondition(message, advice string) error {
+	return Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", message, advice)
+}
+
+// Unavailable reports a failure after which clients retry at the next server.
+func Unavailable(message, advice string) error {
+	return Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", message, advice)
+}
+
+// Unauthenticated rejects a caller without a valid credential.
+func Unauthenticated(message, advice string) error {
+	return Refuse(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED, "", message, advice)
+}
+
+// PermissionDenied rejects a caller that lacks a right.
+func PermissionDenied(message, advice string) error {
+	return Refuse(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", message, advice)
+}
+
+// From returns a refusal of package core as an error, or nil for nil.
+func From(e *logv1.Error) error {
+	if e == nil {
+		return nil
+	}
+	if slices.ContainsFunc(e.Args, func(a string) bool { return text.Marked([]byte(a)) }) {
+		e = proto.CloneOf(e)
+		for i, a := range e.Args {
+			e.Args[i] = text.Sentence(a)
+		}
+	}
+	return &Refusal{Detail: e}
+}
+
+// Code returns the code of the refusal in an error, or 0.
+func Code(err error) logv1.ErrorCode {
+	detail, _ := Refused(err)
+	return detail.GetCode()
+}
+
+// IsDenial reports whether an error is a decision about access, and not the failure to get one.
+func IsDenial(err error) bool {
+	code := Code(err)
+	return code == logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED || code == logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
+}
+
+// Cause returns the refusal that has ended ctx, or else err. A handler whose request is ended from
+// outside sees only a cancelled context or a timeout.
+func Cause(ctx context.Context, err error) error {
+	if refusal, ok := errors.AsType[*Refusal](context.Cause(ctx)); ok {
+		return refusal
+	}
+	return err
 }
 
 // codes maps error codes to Connect codes. Clients retry only UNAVAILABLE.
@@ -60,9 +128,8 @@ var codes = map[logv1.ErrorCode]connect.Code{
 	logv1.ErrorCode_ERROR_CODE_TIMED_OUT:           connect.CodeDeadlineExceeded,
 }
 
-// Wire converts any error into a Connect error, with the refusal as its typed detail and the request
-// id in its metadata.
-func Wire(err error, requestID string) error {
+// Wire converts any error into a Connect error, with the refusal as its typed detail.
+func Wire(err error) error {
 	var out *connect.Error
 	var refusal *Refusal
 	switch {
@@ -86,9 +153,6 @@ func Wire(err error, requestID string) error {
 		out = connect.NewError(connect.CodeDeadlineExceeded, err)
 	default:
 		out = connect.NewError(connect.CodeInternal, err)
-	}
-	if requestID != "" {
-		out.Meta().Set(RequestIDHeader, requestID)
 	}
 	return out
 }
@@ -129,14 +193,14 @@ func Refused(err error) (*logv1.Error, string) {
 		case *logv1.Error:
 			return e, id
 		case *blixardv1.Error:
-			return &logv1.Error{Code: codeOf(e.Reason), Reason: e.Reason, Message: e.Message, Advice: e.Advice, Field: e.Field}, id
+			return &logv1.Error{Code: codeOfReason(e.Reason), Reason: e.Reason, Message: e.Message, Advice: e.Advice, Field: e.Field}, id
 		}
 	}
 	return nil, id
 }
 
-// codeOf returns the code of an error of the public API.
-func codeOf(reason string) logv1.ErrorCode {
+// codeOfReason returns the code of an error of the public API.
+func codeOfReason(reason string) logv1.ErrorCode {
 	for code := range codes {
 		if reasonOf(code) == reason {
 			return code

@@ -24,7 +24,9 @@ func TestReasonsOfThePublicAPI(t *testing.T) {
 			continue
 		}
 		refusal := &Refusal{&logv1.Error{Code: code, Reason: "NameOfASentence", Message: "it failed", Field: "a"}}
-		public := Public(Wire(refusal, "id"), func(f string) string { return "public." + f })
+		wire := Wire(refusal)
+		wire.(*connect.Error).Meta().Set(RequestIDHeader, "id")
+		public := Public(wire, func(f string) string { return "public." + f })
 		reason := public.(*connect.Error).Meta().Get(reasonHeader)
 		detail, id := Refused(public)
 		if detail.GetCode() != code || detail.Reason != reason || detail.Message != "it failed" || detail.Field != "public.a" || id != "id" {

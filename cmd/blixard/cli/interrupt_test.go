@@ -32,7 +32,7 @@ func TestInterruptedCommandsReportIt(t *testing.T) {
 	closed.Close()
 	leaderless := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		err := apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NO_QUORUM, "", "no leader confirmed the request in time", "")
-		connect.NewErrorWriter().Write(w, r, apierr.Wire(err, ""))
+		connect.NewErrorWriter().Write(w, r, apierr.Wire(err))
 	}))
 	defer leaderless.Close()
 	for _, servers := range []string{leaderless.Listener.Addr().String(), silent.Addr().String(), silent.Addr().String() + "," + closed.Addr().String()} {

@@ -32,7 +32,7 @@ func (f *forgetful) Watch(ctx context.Context, req *blixardv1.WatchRequest, stre
 	case 1:
 		return stream.Send(&blixardv1.WatchResponse{Revision: 5, Vms: []*blixardv1.VM{{Name: "kept", Uid: "1"}, {Name: "deleted", Uid: "2"}}})
 	case 2:
-		return apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision", "not all is known", ""), "")
+		return apierr.Wire(apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision", "not all is known", ""))
 	}
 	if req.Revision != 0 {
 		return errors.New("it does not begin again")

@@ -17,13 +17,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelletier/go-toml/v2"
+	toml "github.com/pelletier/go-toml/v2"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/runner"
@@ -227,11 +227,11 @@ func (c *Config) Validate() error {
 		}
 	}
 	for _, a := range c.Servers {
-		if !rpc.IsAddress(a) {
+		if backend.CheckAddress("", a) != nil {
 			return failure.Usagef("--servers %q: want HOST:PORT, such as 10.0.0.1:%s", a, DefaultPort)
 		}
 	}
-	if c.Advertise != "" && !rpc.IsAddress(c.Advertise) {
+	if c.Advertise != "" && backend.CheckAddress("", c.Advertise) != nil {
 		return failure.Usagef("advertise %q: want a HOST:PORT that other nodes can use, such as n1.example.org:%s", c.Advertise, DefaultPort)
 	}
 	for _, kind := range c.Allow {

@@ -13,8 +13,9 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
-	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -86,7 +87,7 @@ func (d *daemon) renewCertificate(ctx context.Context) error {
 	if err != nil || view.Node(st.Identity.ID) == nil {
 		return err
 	}
-	ca, subject := rpc.AuthorityOf(view), rpc.NodeSubject(st.Identity, view.Node(st.Identity.ID))
+	ca, subject := gate.AuthorityOf(view), gate.NodeSubject(st.Identity, view.Node(st.Identity.ID))
 	if issuer := d.tls.CA(); issuer != nil && bytes.Equal(issuer.Raw, ca.Certificate) && !d.tls.NeedsRenewal(subject, time.Now()) {
 		return nil
 	}
@@ -105,7 +106,7 @@ func (d *daemon) renewAtServer(ctx context.Context, st core.Status) error {
 		return nil
 	}
 	d.askedForCertificate = time.Now()
-	c := client.Dial(rpc.ServerAddresses(st), d.tls)
+	c := client.Dial(backend.ServerAddresses(st), d.tls)
 	defer c.Close()
 	r, err := client.Service(c, logv1connect.NewMemberServiceClient).RenewCertificate(ctx, &logv1.RenewCertificateRequest{})
 	if err != nil {

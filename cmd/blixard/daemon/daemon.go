@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
 	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
@@ -90,7 +91,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	}
 	systemd.sendState("READY=1")
 	if d.self.Server && d.world.Load() != nil {
-		go d.server.RefreshKernel(ctx)
+		go d.server.Images.RefreshKernel(ctx)
 	}
 
 	select {
@@ -149,12 +150,7 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 		return listeners, err
 	}
 	d.peers = peer.NewPeers(peer.PeersConfig{TLS: d.tls, Deliver: d.deliverInput, Log: d.log})
-	served := rpc.Config{Metrics: d.metrics.handler, Answered: d.metrics.observeRequest, Opened: d.metrics.observeStream, Backend: d, Blobs: d.store, Logs: d, Guests: daemonGuests{d}, Closures: d, Containers: d.containerConfig(), Disks: d, LeftDisks: d, Arrivals: d, Peers: d.peers, TLS: d.tls, Version: d.cfg.Version, Log: d.log}
-	if p := FindParser(d.cfg.Nix.Path, d.log); p != nil {
-		served.CheckVM = p.Check
-	}
-	served.NixHost, served.Keyring = d, d.keyring
-	d.server = rpc.NewServer(served)
+	d.server = d.newServer()
 	if known {
 		if d.cfg.AnyName && (isNumberedName(id.Name, d.self.Name) || d.cfg.Listen == NoPort) { // the host name of a standalone machine may change
 			d.self.Name = id.Name
@@ -167,6 +163,29 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 		err = d.initAlone()
 	}
 	return listeners, err
+}
+
+func (d *daemon) newServer() *rpc.Server {
+	host := localHost{d}
+	cfg := rpc.Config{
+		Node:       d,
+		Membership: d,
+		Host:       hostapi.Host{Artifacts: d.store, Logs: host, Disks: host, Nix: host, Migrations: host},
+		Guests:     host,
+		Containers: d.containerConfig(),
+		Keyring:    d.keyring,
+		TLS:        d.tls,
+		Peers:      d.peers,
+		Metrics:    d.metrics.handler,
+		OnRequest:  d.metrics.observeRequest,
+		OnStream:   d.metrics.observeStream,
+		Version:    d.cfg.Version,
+		Log:        d.log,
+	}
+	if p := FindParser(d.cfg.Nix.Path, d.log); p != nil {
+		cfg.CheckVM = p.Check
+	}
+	return rpc.NewServer(cfg)
 }
 
 func (d *daemon) openDisk() (core.Image, *inbox, error) {
@@ -198,7 +217,7 @@ func (d *daemon) checkIdentity(id core.Identity) error {
 	what := ""
 	switch {
 	case id.Name != d.self.Name:
-		what = fmt.Sprintf("it belongs to the node %s, and this node is %s", id.Name, d.self.Name)
+		what = fmt.Sprintf("the directory belongs to the node %s, and this node is %s", id.Name, d.self.Name)
 	case id.Server && !d.self.Server || id.Host != d.self.Host: // an invitation may have admitted only the host
 		what = fmt.Sprintf("the node %s joined with other roles (server %t, host %t)", id.Name, id.Server, id.Host)
 	default:
@@ -237,11 +256,11 @@ func (d *daemon) deliverInput(in core.Input) {
 	}
 }
 
-// close waits at most patience for running requests, and releases all resources. VMs keep running.
-func (d *daemon) close(patience time.Duration) error {
+// close waits at most timeout for running requests, and releases all resources. VMs keep running.
+func (d *daemon) close(timeout time.Duration) error {
 	var errs []error
 	if d.server != nil {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		if err := d.server.Shutdown(ctx); err != nil && !errors.Is(err, context.DeadlineExceeded) {
 			errs = append(errs, err)

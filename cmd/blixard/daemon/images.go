@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 	"github.com/blixard/blixard/vmm/oci"
 	"github.com/blixard/blixard/vmm/runner"
@@ -22,13 +22,13 @@ import (
 
 // containerConfig returns the configuration for storing container images. A node without a port
 // serves only local users, so it may pull from registries on loopback.
-func (d *daemon) containerConfig() *rpc.Containers {
+func (d *daemon) containerConfig() *api.Containers {
 	c := d.cfg
 	registries := c.Registries
 	if c.Listen == NoPort {
 		registries = append([]string{"localhost", "127.0.0.1", "::1"}, registries...)
 	}
-	return &rpc.Containers{
+	return &api.Containers{
 		Puller: &oci.Puller{Registries: registries, Architecture: runtime.GOARCH},
 		Dir:    filepath.Join(c.DataDir, "images"),
 		Kernel: d.findKernel,
@@ -41,7 +41,7 @@ func agentPath() string {
 	return filepath.Join("/", filepath.Dir(self), "blixard-guest")
 }
 
-// findKernel implements rpc.Containers.Kernel. findKernel packs a kernel of this machine with the
+// findKernel implements api.Containers.Kernel. findKernel packs a kernel of this machine with the
 // guest agent, and verifies it with a test boot.
 func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
 	path := agentPath()

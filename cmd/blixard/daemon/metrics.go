@@ -27,12 +27,12 @@ type metrics struct {
 	handler http.Handler
 }
 
-// Descriptions describes all series that are read at a scrape.
-var Descriptions []*prometheus.Desc
+// descriptions describes all series that are read at a scrape.
+var descriptions []*prometheus.Desc
 
 func newDesc(name, help string, labels ...string) *prometheus.Desc {
 	d := prometheus.NewDesc("blixard_"+name, help, labels, nil)
-	Descriptions = append(Descriptions, d)
+	descriptions = append(descriptions, d)
 	return d
 }
 
@@ -74,9 +74,9 @@ var (
 )
 
 func newMetrics(d *daemon) *metrics {
-	m := &metrics{eventMetrics: NewCounted(), d: d}
+	m := &metrics{eventMetrics: newEventMetrics(), d: d}
 	r := prometheus.NewRegistry()
-	r.MustRegister(append(m.All(), m, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))...)
+	r.MustRegister(append(m.collectors(), m, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))...)
 	m.handler = promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorLog: slog.NewLogLogger(d.log.Handler(), slog.LevelWarn), ErrorHandling: promhttp.ContinueOnError})
 	return m
 }

@@ -15,8 +15,9 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 )
@@ -50,7 +51,7 @@ const addressFileName = "address"
 
 func (d *daemon) addressFile() string { return filepath.Join(d.cfg.DataDir, addressFileName) }
 
-// OpenPort is rpc.Backend.
+// OpenPort implements api.Membership.
 func (d *daemon) OpenPort(ctx context.Context, advertise string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
@@ -152,7 +153,7 @@ func (d *daemon) listenFor(advertise string) (net.Listener, error) {
 // relayTargets returns the servers to which a host passes the connections of users.
 func (d *daemon) relayTargets() []string {
 	if st := d.Status(); !st.Identity.Server {
-		return rpc.ServerAddresses(st)
+		return backend.ServerAddresses(st)
 	}
 	return nil
 }
@@ -224,7 +225,7 @@ func (d *daemon) logWait(ctx context.Context, l *loop) {
 		}
 		if wait != logged {
 			logged = wait
-			d.log.Warn(rpc.DescribeWait(wait))
+			d.log.Warn(api.DescribeWait(wait))
 		}
 	}
 }

@@ -21,11 +21,11 @@ func TestSeriesFileIsCurrent(t *testing.T) {
 	add := func(name, labels string) {
 		lines = append(lines, strings.Join(strings.Fields(name+" "+strings.ReplaceAll(labels, ",", " ")), " ")+"\n")
 	}
-	for _, d := range Descriptions {
+	for _, d := range descriptions {
 		m := pattern.FindStringSubmatch(d.String())
 		add(m[1], m[2])
 	}
-	for _, c := range NewCounted().All() {
+	for _, c := range newEventMetrics().collectors() {
 		descs := make(chan *prometheus.Desc, 1)
 		c.Describe(descs)
 		m := pattern.FindStringSubmatch((<-descs).String())

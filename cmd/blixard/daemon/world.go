@@ -13,8 +13,8 @@ import (
 	"sync"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/rpc"
-	"github.com/blixard/blixard/rpc/peer"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/nix"
@@ -24,8 +24,8 @@ import (
 
 // world is the production world around one node:
 //
-//	  rpc.Peers ──Receive──┐              ┌──► bolt.Disk      Write
-//	    clients ──Request──┤   ┌──────┐   ├──► rpc.Peers      Send
+//	  peer.Peers ──Receive──┐              ┌──► bolt.Disk      Write
+//	    clients ──Request──┤   ┌──────┐   ├──► peer.Peers      Send
 //	  bolt.Disk ───Wrote───┼──►│ loop │───┼──► runner.Host    Do
 //	runner.Host ──Observed─┤   └──────┘   └──► clients        Reply
 //	      clock ───Tick────┘
@@ -37,7 +37,6 @@ type world struct {
 	host  *runner.Host // nil if the node is not a host
 	// builder is nil without Nix.
 	builder *nix.Builder
-	fetcher *rpc.Fetcher
 
 	stopTicks chan struct{}
 	stopOnce  sync.Once
@@ -65,13 +64,11 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	}
 	w := &world{inbox: in, log: d.log, stopTicks: make(chan struct{})}
 	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &w.clients, Hypervisor: noHost{}}
-	fetcher := d.server.Fetcher()
-	w.fetcher = fetcher
 	if id.Host {
-		if w.builder, err = d.openBuilder(fetcher); err != nil {
+		if w.builder, err = d.openBuilder(); err != nil {
 			return nil, err
 		}
-		if w.host, err = d.openHost(id, in, fetcher, w.builder); err != nil {
+		if w.host, err = d.openHost(id, in, w.builder); err != nil {
 			return nil, errors.Join(err, w.closeBuilder())
 		}
 		env.Hypervisor = w.host
@@ -79,7 +76,7 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	w.loop = newLoop(node, env, in)
 	w.loop.onStep = d.metrics.observeStep
 	w.loop.onRemoved = func() {
-		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; "+rpc.RemovedAdvice,
+		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; "+backend.RemovedAdvice,
 			"node", id.ID, "data", d.cfg.DataDir)
 	}
 	d.peers.Identify(id)
@@ -93,10 +90,10 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	}()
 	ctx, cancel := context.WithCancel(context.Background())
 	w.cancel = cancel
-	r := &rpc.Replicator{Backend: d, Blobs: d.store, Fetcher: fetcher, List: d.listArtifacts, Log: d.log}
+	r := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}
 	w.working.Go(func() { r.Run(ctx) })
 	if id.Server {
-		w.working.Go(func() { d.server.SyncKeyring(ctx) })
+		w.working.Go(func() { d.server.Keys.Sync(ctx) })
 	}
 	w.working.Go(func() { d.keepCertificate(ctx) })
 	if waits {
@@ -106,7 +103,7 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 }
 
 // openBuilder returns the Nix builder, or nil if Nix is neither configured nor in PATH.
-func (d *daemon) openBuilder(f *rpc.Fetcher) (*nix.Builder, error) {
+func (d *daemon) openBuilder() (*nix.Builder, error) {
 	if !slices.Contains(d.cfg.Allow, "nix") {
 		d.log.Info("this host runs no NixOS VMs and flakes: 'serve --allow nix' allows them")
 		return nil, nil
@@ -116,13 +113,13 @@ func (d *daemon) openBuilder(f *rpc.Fetcher) (*nix.Builder, error) {
 	if err != nil {
 		return nil, err
 	}
-	folder := ""
+	dir := ""
 	if cfg.Path != "" {
-		folder = filepath.Dir(cfg.Path)
+		dir = filepath.Dir(cfg.Path)
 	}
 	b, err := nix.Open(nix.Config{
-		Dir: filepath.Join(d.cfg.DataDir, "nix"), Path: folder, Timeout: timeout,
-		MemoryMiB: cfg.MemoryMib, Jobs: cfg.Jobs, Peer: f.Closure, Log: d.log,
+		Dir: filepath.Join(d.cfg.DataDir, "nix"), Path: dir, Timeout: timeout,
+		MemoryMiB: cfg.MemoryMib, Jobs: cfg.Jobs, Peer: d.server.Hosts.OpenClosure, Log: d.log,
 		LimitInputs: !slices.Contains(cfg.AllowInputs, "any"), Inputs: cfg.AllowInputs,
 	})
 	if errors.Is(err, nix.ErrNoNix) && cfg.Path == "" {
@@ -143,7 +140,7 @@ func (w *world) closeBuilder() error {
 	return w.builder.Close()
 }
 
-func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Builder) (*runner.Host, error) {
+func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.Host, error) {
 	devices, err := d.cfg.PCIDevices()
 	if err != nil {
 		return nil, err
@@ -154,7 +151,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		StateDir:  filepath.Join(d.cfg.DataDir, "host"),
 		RunRoot:   d.cfg.RunDir,
 		Store:     d.store,
-		Fetcher:   f,
+		Fetcher:   d.server.Hosts,
 		Agent:     agentPath(),
 		Observe:   func(o vmm.Observed) { in.put(core.Observed(o)) },
 		Log:       d.log,
@@ -169,16 +166,12 @@ func (d *daemon) openHost(id core.Identity, in *inbox, f *rpc.Fetcher, b *nix.Bu
 		KVM:       d.cfg.KVM,
 		Version:   d.cfg.Version,
 
-		OpenDirectory: f.Directory,
-		HostKey:       d.server.FetchHostKey,
+		OpenDirectory: d.server.Hosts.OpenDirectory,
+		HostKey:       d.server.Keys.Fetch,
 		DenyProcess:   !slices.Contains(d.cfg.Allow, "process"),
 		AllowPaths:    d.cfg.Nix.AllowPaths,
-		OpenMigration: func(ctx context.Context, p runner.MigrationStream) (migrate.Stream, error) {
-			s, err := d.peers.Passage(ctx, peer.Passage(p), d.server.WithTicket)
-			if err != nil {
-				return nil, err // not a typed nil
-			}
-			return s, nil
+		OpenMigration: func(ctx context.Context, stream runner.MigrationStream) (migrate.Stream, error) {
+			return d.server.Hosts.OpenTransfer(ctx, hostapi.Transfer(stream))
 		},
 	}
 	if b != nil { // avoid a typed nil in the interface

@@ -18,7 +18,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -180,7 +180,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 	}
 	dir := filepath.Join(strings.TrimPrefix(user.env[0], "BLIXARD_CONTEXT_DIR="), "work")
 	for days, renews := range map[int]bool{55: false, 65: true, 400: true} {
-		old := backdateCertificate(t, dir, rpc.AuthorityOf(state), days)
+		old := backdateCertificate(t, dir, gate.AuthorityOf(state), days)
 		user.Must("vm", "list")
 		if now, err := mtls.Open(dir); err != nil || now.Certificate().NotAfter.After(old) != renews {
 			t.Errorf("a certificate of %d days: want a renewal: %t (%v)", days, renews, err)
@@ -262,7 +262,7 @@ func TestClusterReturnsWithExpiredCertificatesAndGetsANewCA(t *testing.T) {
 	host.Address = freeAddress(t)
 	for _, n := range c.nodes {
 		n.Kill()
-		backdateCertificate(t, filepath.Join(n.DataDir, "tls"), rpc.AuthorityOf(state), 365)
+		backdateCertificate(t, filepath.Join(n.DataDir, "tls"), gate.AuthorityOf(state), 365)
 		n.Start()
 		c.Eventually(time.Minute, n.Name+" has renewed its certificate", func() error {
 			if s, err := n.Status(); err != nil || s.Status.CertificateExpireTime.AsTime().Before(time.Now()) {

@@ -11,11 +11,10 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/local"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/resource"
@@ -195,7 +194,7 @@ func (c *Cluster) VM(name string) (*logv1.VM, string) {
 		}
 		one := state.One(name)
 		if vm = one.VM; vm != nil {
-			vm = rpc.WithSentences(vm).(*logv1.VM)
+			vm = api.ExpandMarkers(vm).(*logv1.VM)
 		}
 		node = one.Node.GetName()
 		return nil

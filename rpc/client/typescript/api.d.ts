@@ -25,6 +25,33 @@ export type NodeRole =
   | "NODE_ROLE_SERVER"
   | "NODE_ROLE_HOST";
 
+/** NodePhase is the phase of a node's life. */
+export type NodePhase =
+  | "NODE_PHASE_UNSPECIFIED"
+  | "NODE_PHASE_JOINING"
+  | "NODE_PHASE_READY"
+  | "NODE_PHASE_UNREACHABLE"
+  | "NODE_PHASE_LOST"
+  | "NODE_PHASE_LEAVING";
+
+/** Hypervisor is the program that runs a VM. */
+export type Hypervisor =
+  | "HYPERVISOR_UNSPECIFIED"
+  | "HYPERVISOR_QEMU"
+  | "HYPERVISOR_CLOUD_HYPERVISOR"
+  | "HYPERVISOR_FIRECRACKER"
+  | "HYPERVISOR_PROCESS";
+
+/** DrainStep is what a drain does with a VM. */
+export type DrainStep =
+  | "DRAIN_STEP_UNSPECIFIED"
+  | "DRAIN_STEP_MOVING"
+  | "DRAIN_STEP_NEXT"
+  | "DRAIN_STEP_WAITS"
+  | "DRAIN_STEP_STAYS"
+  | "DRAIN_STEP_STOPPING"
+  | "DRAIN_STEP_STOPPED";
+
 /** VolumeFormat is the format of a volume's file. */
 export type VolumeFormat =
   | "VOLUME_FORMAT_UNSPECIFIED"
@@ -40,14 +67,6 @@ export type VolumePhase =
   | "VOLUME_PHASE_FAILED"
   | "VOLUME_PHASE_LOST"
   | "VOLUME_PHASE_DELETING";
-
-/** Hypervisor is the program that runs a VM. */
-export type Hypervisor =
-  | "HYPERVISOR_UNSPECIFIED"
-  | "HYPERVISOR_QEMU"
-  | "HYPERVISOR_CLOUD_HYPERVISOR"
-  | "HYPERVISOR_FIRECRACKER"
-  | "HYPERVISOR_PROCESS";
 
 /** Protocol is the protocol of a port. */
 export type Protocol =
@@ -79,6 +98,21 @@ export type OnUpdate =
   | "ON_UPDATE_UNSPECIFIED"
   | "ON_UPDATE_NEXT_START"
   | "ON_UPDATE_RESTART";
+
+/** PullPolicy says when a registry is asked for an image. */
+export type PullPolicy =
+  | "PULL_POLICY_UNSPECIFIED"
+  | "PULL_POLICY_MISSING"
+  | "PULL_POLICY_ALWAYS"
+  | "PULL_POLICY_NEVER";
+
+/** SnapshotPhase is the phase of a snapshot's life. */
+export type SnapshotPhase =
+  | "SNAPSHOT_PHASE_UNSPECIFIED"
+  | "SNAPSHOT_PHASE_CREATING"
+  | "SNAPSHOT_PHASE_READY"
+  | "SNAPSHOT_PHASE_FAILED"
+  | "SNAPSHOT_PHASE_DELETING";
 
 /** DesiredState is the state that the user has asked for. */
 export type DesiredState =
@@ -135,40 +169,6 @@ export type VMCondition =
   | "VM_CONDITION_RESIZED"
   | "VM_CONDITION_MIGRATED"
   | "VM_CONDITION_NOT_MIGRATING";
-
-/** NodePhase is the phase of a node's life. */
-export type NodePhase =
-  | "NODE_PHASE_UNSPECIFIED"
-  | "NODE_PHASE_JOINING"
-  | "NODE_PHASE_READY"
-  | "NODE_PHASE_UNREACHABLE"
-  | "NODE_PHASE_LOST"
-  | "NODE_PHASE_LEAVING";
-
-/** DrainStep is what a drain does with a VM. */
-export type DrainStep =
-  | "DRAIN_STEP_UNSPECIFIED"
-  | "DRAIN_STEP_MOVING"
-  | "DRAIN_STEP_NEXT"
-  | "DRAIN_STEP_WAITS"
-  | "DRAIN_STEP_STAYS"
-  | "DRAIN_STEP_STOPPING"
-  | "DRAIN_STEP_STOPPED";
-
-/** PullPolicy says when a registry is asked for an image. */
-export type PullPolicy =
-  | "PULL_POLICY_UNSPECIFIED"
-  | "PULL_POLICY_MISSING"
-  | "PULL_POLICY_ALWAYS"
-  | "PULL_POLICY_NEVER";
-
-/** SnapshotPhase is the phase of a snapshot's life. */
-export type SnapshotPhase =
-  | "SNAPSHOT_PHASE_UNSPECIFIED"
-  | "SNAPSHOT_PHASE_CREATING"
-  | "SNAPSHOT_PHASE_READY"
-  | "SNAPSHOT_PHASE_FAILED"
-  | "SNAPSHOT_PHASE_DELETING";
 
 /** Kind is a kind of resource. */
 export type Kind =
@@ -289,110 +289,284 @@ export interface ReplaceAuthorityRequest {
   ca?: string;
 }
 
-export interface CreateVolumeRequest {
-  requestId?: string;
-  name?: string;
-  labels?: Record<string, string>;
-  annotations?: Record<string, string>;
-  spec?: VolumeSpec;
-  /** The name of the host (default: that of the first VM that uses the volume). */
+export interface GetClusterRequest {
+}
+
+/** Cluster is one node's view of its cluster. */
+export interface Cluster {
+  /** Empty: the node is not in a cluster. */
+  id?: string;
+  /** Counts the restores of the cluster, from 1. */
+  generation?: Int64;
+  /** The newest revision that the node has applied; 0 for a node that is not a server. */
+  revision?: Int64;
+  status?: ClusterStatus;
+}
+
+/** ClusterStatus is the state of a cluster, seen from one node. */
+export interface ClusterStatus {
+  /** The name of the node that was called. */
   node?: string;
+  /** The name of the server that leads; empty: none is known. */
+  leader?: string;
+  /** A majority of the servers agree, so that changes are possible. */
+  quorum?: boolean;
+  /** Sentences for people: whether there is a quorum, and what to do next. */
+  message?: string;
+  /** The version of the node that was called. */
+  version?: string;
+  /** The newest revision that a majority has stored. */
+  committedRevision?: Int64;
+  /** The hash of the state, in hexadecimal. It is equal on all servers at equal revisions. */
+  stateHash?: string;
+  /** The members. A node that is not a server lists only the servers. */
+  nodes?: Node[];
+  /** When the certificate of the called node expires. The node renews it before. */
+  certificateExpireTime?: string;
+  /** When the certificate of the cluster's CA expires. */
+  caExpireTime?: string;
 }
 
-/** VolumeSpec describes a volume. */
-export interface VolumeSpec {
-  /** A multiple of 1 MiB, at most 64 TiB. A volume never becomes smaller. */
-  sizeBytes?: Int64;
-  /** Never changes. */
-  format?: VolumeFormat;
-}
-
-/** Volume is a disk that exists independently of any VM. */
-export interface Volume {
+/** Node is a machine of the cluster. */
+export interface Node {
   name?: string;
   /** Never used twice. */
   uid?: string;
+  /** The labels that the node was started with, and those that users have set. */
   labels?: Record<string, string>;
   annotations?: Record<string, string>;
-  /** The revision of the cluster at which the volume last changed. */
+  /** The revision of the cluster at which the node last changed. */
   revision?: Int64;
   createTime?: string;
-  spec?: VolumeSpec;
-  status?: VolumeStatus;
+  spec?: NodeSpec;
+  status?: NodeStatus;
 }
 
-/** VolumeStatus is the state of a volume, as its host last reported it. */
-export interface VolumeStatus {
-  phase?: VolumePhase;
+/** NodeSpec is the desired state of a node. */
+export interface NodeSpec {
+  /** The node gets no new VMs. */
+  cordoned?: boolean;
+  /** Set while the node is drained. */
+  drain?: NodeDrain;
+}
+
+/** NodeDrain moves VMs away from a node. */
+export interface NodeDrain {
+  /** The number of VMs that move at a time. */
+  parallel?: number;
+  /** VMs that cannot move are stopped. */
+  stopLocal?: boolean;
+}
+
+/** NodeStatus is the state of a node. */
+export interface NodeStatus {
+  phase?: NodePhase;
+  /** HOST:PORT of the node's API. */
+  address?: string;
+  /** The node is a server: it stores the state of the cluster. */
+  server?: boolean;
+  /** The node is a host: it runs VMs. */
+  host?: boolean;
+  version?: string;
+  /** Unset for a node that is not a host. */
+  capacity?: NodeResources;
+  /** The resources that are reserved for VMs. */
+  allocated?: NodeResources;
+  vmCount?: number;
+  hypervisors?: NodeHypervisor[];
+  devices?: VMDevice[];
+  /** Unset: the node responds. */
+  unreachableSince?: string;
+  /** Set while the node is drained. */
+  drain?: NodeDrainStatus;
+  /** Why the node gets no new VMs; empty: it can get some. */
+  message?: string;
+  /** One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
+   * Removed. Empty: none of them. */
+  reason?: string;
+  /** The server votes. A new server first copies the state of the cluster. */
+  voter?: boolean;
+  /** Sentences for people about what the host can run. Only GetNode returns them. */
+  details?: string[];
+}
+
+/** NodeResources are resources of a host. */
+export interface NodeResources {
+  vcpus?: number;
+  memoryBytes?: Int64;
+  diskBytes?: Int64;
+}
+
+/** NodeHypervisor is a hypervisor that is installed on a host. */
+export interface NodeHypervisor {
+  hypervisor?: Hypervisor;
+  version?: string;
+  /** The hypervisor uses hardware virtualisation. */
+  kvm?: boolean;
+}
+
+/** VMDevice is a PCI device of the host that a VM uses. */
+export interface VMDevice {
+  kind?: string;
+  /** 0000:65:00.0 */
+  address?: string;
+}
+
+/** NodeDrainStatus is the progress of a drain. */
+export interface NodeDrainStatus {
+  startTime?: string;
+  movedVms?: number;
+  /** No VM is left that can move. */
+  done?: boolean;
+  /** The VMs that are left, in the order in which they move. Only GetNode returns them. */
+  moves?: DrainMove[];
+}
+
+/** DrainMove is a VM of a node that is drained. */
+export interface DrainMove {
+  vm?: string;
+  step?: DrainStep;
+  /** The node that is drained. */
+  node?: string;
+  /** The node to which the VM moves; empty: none yet. */
+  target?: string;
   /** A sentence for people. */
   message?: string;
-  /** The name of the volume's host; empty: none yet. */
-  node?: string;
-  /** The present size: less than VolumeSpec.size_bytes until the host has made it larger. */
-  sizeBytes?: Int64;
-  users?: VolumeUser[];
 }
 
-/** VolumeUser is a VM that uses a volume. */
-export interface VolumeUser {
-  vm?: string;
-  readOnly?: boolean;
+export interface GetRevisionRequest {
 }
 
-export interface GetVolumeRequest {
-  name?: string;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-export interface ListVolumesRequest {
-  /** At most 1000 (default 1000). */
-  pageSize?: number;
-  pageToken?: string;
-  /** Only volumes with all of these labels. */
-  labels?: Record<string, string>;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-export interface ListVolumesResponse {
-  volumes?: Volume[];
-  /** Volumes on hosts that the cluster has no record of. Only on the last page. */
-  unknownVolumes?: UnknownVolume[];
-  /** Empty on the last page. */
-  nextPageToken?: string;
-  /** The revision of the first page. */
+export interface GetRevisionResponse {
   revision?: Int64;
 }
 
-/** UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
- * volume of it. */
-export interface UnknownVolume {
-  id?: string;
-  /** The name that the volume had on its host; empty: unknown. */
-  name?: string;
-  node?: string;
-  sizeBytes?: Int64;
+export interface CreateClusterRequest {
+  /** Fields that are not set have their default. */
+  settings?: Settings;
+  /** The certificate and the private key of a CA; PEM. Empty: the node creates a CA. */
+  ca?: string;
+  /** HOST:PORT at which a node without a port opens one. HOST may be a DNS name. */
+  advertise?: string;
 }
 
-export interface UpdateVolumeRequest {
+/** Settings are the constants that all nodes of a cluster agree on. */
+export interface Settings {
+  /** How often hosts renew their leases (default 3 s). */
+  renew?: string;
+  /** How long a host runs VMs without contact to the cluster (default 15 s). */
+  lease?: string;
+  /** The lease of VMs that stay on their host when it is lost (default 1 h). */
+  longLease?: string;
+  /** The longest time that a guest runs after a SIGKILL (default 5 s). */
+  killTime?: string;
+  /** The largest error of a host's clock, in percent (default 10). */
+  clockDriftPercent?: number;
+  /** vCPUs for each physical CPU (default 4). */
+  vcpuOvercommit?: number;
+  /** How long a repeated request gets the first answer (default 10 min). */
+  requestMemory?: string;
+  /** The features that all members support. It cannot be set. */
+  level?: number;
+  /** How long after the loss of a host its VMs start elsewhere. It follows from the lease. */
+  replaceTime?: string;
+  /** How long after the loss of a host even VMs that stay on it have certainly ended. It follows
+   * from the long lease. */
+  endTime?: string;
+  /** How much larger the writable layers of container images may be than the host's disk
+   * (default 10). */
+  layerOvercommit?: number;
+  /** The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it. */
+  maxVmLease?: string;
+}
+
+export interface JoinClusterRequest {
+  /** An invitation for a node. */
+  token?: string;
+  /** A node without a port opens one, at this HOST:PORT (default: an address of its machine). */
+  advertise?: string;
+}
+
+export interface RemoveNodeRequest {
   requestId?: string;
   name?: string;
   uid?: string;
   revision?: Int64;
-  /** Only size_bytes can change. */
-  spec?: VolumeSpec;
-  labels?: Record<string, string>;
-  annotations?: Record<string, string>;
-  /** As in UpdateVMRequest. */
-  updateMask?: string[];
+  /** The node does not respond and will never return. The data that only this node has is lost.
+   * VMs that may still run there are shown on the node, under a new name, until their leases
+   * have ended. */
+  lost?: boolean;
+  /** With lost: the machine is off, so no VM waits for the end of its lease. */
+  off?: boolean;
+  /** Remove the node as lost even if it responds, for example because it is compromised. */
+  evict?: boolean;
 }
 
-export interface DeleteVolumeRequest {
+export interface GetSettingsRequest {
+}
+
+export interface UpdateSettingsRequest {
   requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
+  /** Fields that are not set stay as they are. */
+  settings?: Settings;
+}
+
+export interface GetPinsRequest {
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+/** Pins are the flake references from which NixOS VMs get their inputs. */
+export interface Pins {
+  /** Empty references have their default. */
+  nixpkgs?: string;
+  flakeParts?: string;
+  microvm?: string;
+  /** The input blixard-modules (default: the modules of the host that builds). */
+  modules?: string;
+  /** A flake.lock with these inputs; unset: the first build of each VM locks them. */
+  lock?: ImageRef;
+}
+
+/** ImageRef refers to an uploaded file, such as a kernel, by its content. */
+export interface ImageRef {
+  /** The SHA-256 of the content, 64 lowercase hexadecimal digits. */
+  digest?: string;
+  sizeBytes?: Int64;
+}
+
+export interface SetPinsRequest {
+  requestId?: string;
+  pins?: Pins;
+}
+
+export interface BackupClusterRequest {
+  /** Back up the local copy of the server, which may be out of date. It needs no quorum. */
+  stale?: boolean;
+}
+
+export interface BackupClusterResponse {
+  data?: string;
+}
+
+export interface RejoinClusterRequest {
+  /** HOST:PORT of any server of the restored cluster. */
+  server?: string;
+}
+
+export interface ConfirmClusterOffRequest {
+  requestId?: string;
+  /** Change nothing, and return which machines must be off. */
+  validateOnly?: boolean;
+  /** The uids of the nodes that the operator has checked: all of ConfirmClusterOffResponse.off. */
+  nodeUids?: string[];
+}
+
+export interface ConfirmClusterOffResponse {
+  /** Hosts that do not respond: their machines must be off. */
+  off?: Node[];
+  /** Hosts that respond. Their VMs continue there, or end before they start elsewhere. */
+  responding?: Node[];
 }
 
 export interface ReadDiskRequest {
@@ -483,24 +657,159 @@ export interface AttachLeftDiskRequest {
   volume?: string;
 }
 
+/** Volume is a disk that exists independently of any VM. */
+export interface Volume {
+  name?: string;
+  /** Never used twice. */
+  uid?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  /** The revision of the cluster at which the volume last changed. */
+  revision?: Int64;
+  createTime?: string;
+  spec?: VolumeSpec;
+  status?: VolumeStatus;
+}
+
+/** VolumeSpec describes a volume. */
+export interface VolumeSpec {
+  /** A multiple of 1 MiB, at most 64 TiB. A volume never becomes smaller. */
+  sizeBytes?: Int64;
+  /** Never changes. */
+  format?: VolumeFormat;
+}
+
+/** VolumeStatus is the state of a volume, as its host last reported it. */
+export interface VolumeStatus {
+  phase?: VolumePhase;
+  /** A sentence for people. */
+  message?: string;
+  /** The name of the volume's host; empty: none yet. */
+  node?: string;
+  /** The present size: less than VolumeSpec.size_bytes until the host has made it larger. */
+  sizeBytes?: Int64;
+  users?: VolumeUser[];
+}
+
+/** VolumeUser is a VM that uses a volume. */
+export interface VolumeUser {
+  vm?: string;
+  readOnly?: boolean;
+}
+
 export interface DeleteLeftDiskRequest {
   /** LeftDisk.id */
   id?: string;
 }
 
-export interface CreateVMRequest {
-  requestId?: string;
-  /** Lowercase letters, digits and hyphens, at most 63. */
+export interface ListEventsRequest {
+  /** At most 1000 (default 1000). */
+  pageSize?: number;
+  pageToken?: string;
+  /** Only events about the VM with this name. */
+  vm?: string;
+  /** Only events about the VM with this uid. */
+  vmUid?: string;
+  /** Only events about the node with this name. */
+  node?: string;
+  /** Only events after this revision. */
+  afterRevision?: Int64;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListEventsResponse {
+  events?: Event[];
+  /** Empty on the last page. */
+  nextPageToken?: string;
+  /** The revision of the first page. */
+  revision?: Int64;
+}
+
+/** Event records a change in the cluster. */
+export interface Event {
+  /** The revision of the cluster at which it happened. */
+  revision?: Int64;
+  time?: string;
+  /** One word for programs, such as VMPlaced or HostFenced. */
+  type?: string;
+  /** The VM that the event is about; empty: none. */
+  vm?: string;
+  vmUid?: string;
+  /** The name of the node that the event is about; empty: none. */
+  node?: string;
+  /** A sentence for people. */
+  message?: string;
+  /** The user who requested the change; empty: the cluster itself. */
+  principal?: string;
+}
+
+export interface EvaluateFlakeRequest {
+  /** With an attribute: only that VM. Without: all VMs. */
+  flake?: Flake;
+  /** A host with these labels is preferred. The result is for the architecture of the host. */
+  require?: Record<string, string>;
+}
+
+/** Flake is a flake that contains a microvm.nix VM. */
+export interface Flake {
+  /** A reference such as github:me/infra, which every host can read. */
+  ref?: string;
+  /** A directory with a flake.nix as a tar file, at most 64 MiB. */
+  packed?: ImageRef;
+  /** The runner at store_path with all dependencies: the output of nix-store --export,
+   * compressed with zstd. Hosts evaluate and build nothing. */
+  closure?: ImageRef;
+  /** The name of a nixosConfiguration or of a package (default: the VM's name). */
+  attribute?: string;
+  /** The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it. */
+  storePath?: string;
+  /** The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
+   * The build fails if the flake has other values. Unset for a package that is a runner. */
+  config?: MicrovmConfig;
+}
+
+/** MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by. */
+export interface MicrovmConfig {
+  hypervisor?: Hypervisor;
+  vcpus?: number;
+  /** With microvm.hotplugMem. */
+  memoryBytes?: Int64;
+  /** The size of the volumes that are created in the VM's directory. */
+  diskBytes?: Int64;
+  /** Shares and volumes with an absolute path outside of the Nix store. The host must allow them. */
+  hostPaths?: string[];
+  /** Names of tap and macvtap interfaces. One VM of a host has a name. */
+  hostInterfaces?: string[];
+  /** Addresses of PCI devices. The host must offer them (serve --device). */
+  pciDevices?: string[];
+  ports?: PortForward[];
+}
+
+/** PortForward forwards a port of the host to a port of the guest. */
+export interface PortForward {
+  /** An address of the host (default: all). */
+  address?: string;
+  hostPort?: number;
+  guestPort?: number;
+  protocol?: Protocol;
+}
+
+/** EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat. */
+export interface EvaluateFlakeResponse {
+  /** The output blixard.fleet of the flake. */
+  fleet?: string;
+  vm?: FlakeVM;
+}
+
+/** FlakeVM is a VM in a flake. */
+export interface FlakeVM {
   name?: string;
-  /** With an empty name: the server appends characters that make the name unique. */
-  namePrefix?: string;
-  labels?: Record<string, string>;
-  annotations?: Record<string, string>;
+  /** With the options of blixard.vms. Without an attribute in the request, the reference is locked. */
   spec?: VMSpec;
-  /** Check the request and change nothing. */
-  validateOnly?: boolean;
-  /** Only with a flake. */
-  takeOver?: TakeOver;
+  /** The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
+   * Empty with an attribute in the request. */
+  buildInputs?: string[];
 }
 
 /** VMSpec describes a VM. A field that is not set has its default. */
@@ -594,13 +903,6 @@ export interface BootImage {
   program?: Program;
 }
 
-/** ImageRef refers to an uploaded file, such as a kernel, by its content. */
-export interface ImageRef {
-  /** The SHA-256 of the content, 64 lowercase hexadecimal digits. */
-  digest?: string;
-  sizeBytes?: Int64;
-}
-
 /** Disk is a disk that belongs to one VM. */
 export interface Disk {
   /** Unique in the VM, at most 20 characters. The guest finds it as the disk's serial. */
@@ -690,50 +992,6 @@ export interface Kernel {
   package?: string;
   /** Arguments, at most 64. */
   params?: string[];
-}
-
-/** Flake is a flake that contains a microvm.nix VM. */
-export interface Flake {
-  /** A reference such as github:me/infra, which every host can read. */
-  ref?: string;
-  /** A directory with a flake.nix as a tar file, at most 64 MiB. */
-  packed?: ImageRef;
-  /** The runner at store_path with all dependencies: the output of nix-store --export,
-   * compressed with zstd. Hosts evaluate and build nothing. */
-  closure?: ImageRef;
-  /** The name of a nixosConfiguration or of a package (default: the VM's name). */
-  attribute?: string;
-  /** The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it. */
-  storePath?: string;
-  /** The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
-   * The build fails if the flake has other values. Unset for a package that is a runner. */
-  config?: MicrovmConfig;
-}
-
-/** MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by. */
-export interface MicrovmConfig {
-  hypervisor?: Hypervisor;
-  vcpus?: number;
-  /** With microvm.hotplugMem. */
-  memoryBytes?: Int64;
-  /** The size of the volumes that are created in the VM's directory. */
-  diskBytes?: Int64;
-  /** Shares and volumes with an absolute path outside of the Nix store. The host must allow them. */
-  hostPaths?: string[];
-  /** Names of tap and macvtap interfaces. One VM of a host has a name. */
-  hostInterfaces?: string[];
-  /** Addresses of PCI devices. The host must offer them (serve --device). */
-  pciDevices?: string[];
-  ports?: PortForward[];
-}
-
-/** PortForward forwards a port of the host to a port of the guest. */
-export interface PortForward {
-  /** An address of the host (default: all). */
-  address?: string;
-  hostPort?: number;
-  guestPort?: number;
-  protocol?: Protocol;
 }
 
 /** Interface is a network interface of a VM. */
@@ -853,808 +1111,6 @@ export interface HTTPProbe {
   path?: string;
   /** Default: any from 200 to 399. */
   status?: number;
-}
-
-/** TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
- * host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled. */
-export interface TakeOver {
-  /** The name of the host. */
-  node?: string;
-  /** In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME). */
-  directory?: string;
-}
-
-/** VM is a virtual machine. */
-export interface VM {
-  name?: string;
-  /** Never used twice. */
-  uid?: string;
-  labels?: Record<string, string>;
-  annotations?: Record<string, string>;
-  /** The revision of the cluster at which the VM last changed. */
-  revision?: Int64;
-  createTime?: string;
-  /** The spec as the user wrote it. */
-  spec?: VMSpec;
-  /** The spec with the defaults that were chosen when the spec last changed. */
-  effectiveSpec?: VMSpec;
-  /** Counts the specs, from 1. */
-  generation?: number;
-  desiredState?: DesiredState;
-  status?: VMStatus;
-  /** The revision at which the VM was paused; 0: it is not paused. The VM was not resumed in
-   * between if the revision is still the same. */
-  pauseRevision?: Int64;
-}
-
-/** VMStatus is the state of a VM, as its host last reported it. */
-export interface VMStatus {
-  phase?: VMPhase;
-  /** One word for programs, such as Placed, NoHostFits, Crashed or BootFailed. */
-  reason?: string;
-  /** A sentence for people. */
-  message?: string;
-  changeTime?: string;
-  /** The status reflects all changes up to this revision. */
-  observedRevision?: Int64;
-  /** The name of the VM's host; empty: none. */
-  node?: string;
-  hypervisor?: Hypervisor;
-  /** The generation of the spec with which the VM was last started. */
-  generation?: number;
-  /** Starts on this host. */
-  startCount?: number;
-  /** Failures in a row. */
-  failureCount?: number;
-  /** Set when the VM has ended. */
-  exitCode?: number;
-  /** The last end that the user did not ask for. */
-  lastFailure?: VMFailure;
-  health?: HealthState;
-  healthMessage?: string;
-  /** The memory that the guest has now; unset: unknown. */
-  memoryBytes?: Int64;
-  interfaces?: VMInterface[];
-  volumes?: VMVolume[];
-  devices?: VMDevice[];
-  migration?: VMMigration;
-  build?: VMBuild;
-  disks?: VMDisk[];
-  /** The newest generation for which the host has everything that a start needs. */
-  readyGeneration?: number;
-  /** The VM restarts as soon as its newest generation is ready. */
-  restartPending?: boolean;
-  /** The VM was started from its saved first boot. */
-  warm?: boolean;
-  /** Why the guest does not have the memory of the spec; empty: it has. */
-  memoryMessage?: string;
-  /** The memory of the running guest is being changed. */
-  resizing?: boolean;
-  /** The snapshot from which the VM starts next; empty: none. */
-  restoreSnapshot?: string;
-}
-
-/** VMFailure is an end that the user did not ask for, or a start that failed. */
-export interface VMFailure {
-  /** The start that failed, as VMStatus.start_count. */
-  start?: number;
-  reason?: string;
-  message?: string;
-  exitCode?: number;
-  time?: string;
-}
-
-/** VMInterface is a network interface of a VM. */
-export interface VMInterface {
-  /** The name of the network; empty: the hypervisor's own NAT. */
-  network?: string;
-  address?: string;
-  mac?: string;
-}
-
-/** VMVolume is a volume that is attached to a VM. */
-export interface VMVolume {
-  volume?: string;
-  uid?: string;
-  readOnly?: boolean;
-  /** The newest spec does not have the volume. The VM releases it at its next start. */
-  detaching?: boolean;
-}
-
-/** VMDevice is a PCI device of the host that a VM uses. */
-export interface VMDevice {
-  kind?: string;
-  /** 0000:65:00.0 */
-  address?: string;
-}
-
-/** VMMigration is the current migration of a VM, or the last one. */
-export interface VMMigration {
-  id?: Int64;
-  state?: MigrationState;
-  /** The VM is stopped on its host and started on the target. */
-  offline?: boolean;
-  /** Names of nodes. */
-  from?: string;
-  to?: string;
-  message?: string;
-  startTime?: string;
-  endTime?: string;
-  sentBytes?: Int64;
-  remainingBytes?: Int64;
-  /** How long no guest ran. */
-  downtime?: string;
-}
-
-/** VMBuild is the result of building a NixOS VM. */
-export interface VMBuild {
-  /** The newest generation that was built. */
-  generation?: number;
-  /** In the Nix store. */
-  path?: string;
-  sizeBytes?: Int64;
-  /** Why the newest generation could not be built. */
-  message?: string;
-  /** The names of the nodes that have the result. */
-  nodes?: string[];
-  /** The names of the other nodes that should have the result. */
-  prebuildNodes?: string[];
-}
-
-/** VMDisk is a disk that belongs to one VM. */
-export interface VMDisk {
-  /** Disk.name, NixosDisk.path, or "directory" for the directory of another VM. */
-  name?: string;
-  /** Never used twice. */
-  uid?: string;
-  /** The name of the node that has the disk, or creates it. */
-  node?: string;
-  /** The disk exists. */
-  created?: boolean;
-  /** Why the disk cannot be used; empty: it can. The VM does not start without it: see
-   * StartVMRequest.new_disks. */
-  missing?: string;
-}
-
-export interface GetVMRequest {
-  name?: string;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-export interface ListVMsRequest {
-  /** At most 1000 (default 1000). */
-  pageSize?: number;
-  /** ListVMsResponse.next_page_token of the previous page. */
-  pageToken?: string;
-  /** Only VMs with all of these labels. */
-  labels?: Record<string, string>;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-  /** Only VMs on the node with this name. */
-  node?: string;
-}
-
-export interface ListVMsResponse {
-  vms?: VM[];
-  /** Empty on the last page. */
-  nextPageToken?: string;
-  /** The revision of the first page. A Watch from here returns everything that changed since. */
-  revision?: Int64;
-}
-
-export interface UpdateVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  spec?: VMSpec;
-  labels?: Record<string, string>;
-  annotations?: Record<string, string>;
-  /** The fields to change, such as spec.vcpus, spec.boot.disks or labels.env. A field that
-   * is listed here and not set is removed. Without a mask, the fields that are set change.
-   * A change that replaces a list, the whole spec or all labels requires revision. */
-  updateMask?: string[];
-  /** Check the request and change nothing. */
-  validateOnly?: boolean;
-  /** Restart the VM when the new spec is ready. */
-  restart?: boolean;
-}
-
-export interface DeleteVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** Also delete the volumes that only this VM uses. */
-  deleteVolumes?: boolean;
-}
-
-export interface StartVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** Names of missing disks that may be replaced by empty ones. */
-  newDisks?: string[];
-}
-
-export interface StopVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-}
-
-export interface RestartVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-}
-
-export interface PauseVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** Resume the VM at the end of this session; 0: when a user does. */
-  session?: Int64;
-}
-
-export interface ResumeVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-}
-
-export interface RollbackVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** One of ListVMGenerations (default: the one before). */
-  generation?: number;
-  /** Restart the VM when the spec is ready. */
-  restart?: boolean;
-}
-
-export interface BuildVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** Build again, from the newest version of all inputs. */
-  refresh?: boolean;
-  /** The number of other hosts that also get the result. */
-  prebuild?: number;
-  /** Restart the VM when the build is ready. */
-  restart?: boolean;
-}
-
-export interface MigrateVMRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** The name of the target (default: the host with the most free resources). */
-  node?: string;
-  /** Stop the VM and start it on the target. The disks of a NixOS VM that stays on a lost host are
-   * copied in between. */
-  offline?: boolean;
-  /** 1 s to 24 h (default 10 min). */
-  timeout?: string;
-  /** Check the request and change nothing. */
-  validateOnly?: boolean;
-}
-
-export interface CancelVMMigrationRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** VMMigration.id (default: the current migration). */
-  migrationId?: Int64;
-}
-
-export interface WaitVMRequest {
-  name?: string;
-  /** The VM to wait for; empty: whichever VM has the name. */
-  uid?: string;
-  /** The status must reflect this revision: VM.revision in the answer to a change. */
-  revision?: Int64;
-  condition?: VMCondition;
-  /** At most 10 min (default 30 s). 0: check the condition once. */
-  timeout?: string;
-}
-
-export interface ListVMGenerationsRequest {
-  name?: string;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-export interface ListVMGenerationsResponse {
-  /** At most 6. */
-  generations?: VMGeneration[];
-}
-
-/** VMGeneration is a spec that a VM has or had. */
-export interface VMGeneration {
-  generation?: number;
-  spec?: VMSpec;
-  /** The packages of the build, as "NAME VERSION", sorted. */
-  packages?: string[];
-  /** When the next generation replaced it. */
-  replaceTime?: string;
-  build?: VMBuild;
-  /** As VM.effective_spec. Only set for the generation with which the VM was last started. */
-  effectiveSpec?: VMSpec;
-}
-
-export interface ExplainVMRequest {
-  name?: string;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-export interface ExplainVMResponse {
-  /** A sentence that explains where the VM is, and why. */
-  summary?: string;
-  verdicts?: PlacementVerdict[];
-}
-
-/** PlacementVerdict shows whether a host can run a VM. */
-export interface PlacementVerdict {
-  node?: string;
-  fits?: boolean;
-  chosen?: boolean;
-  /** Why the host cannot run the VM, a sentence each. */
-  reasons?: string[];
-  /** The most used of the host's resources, in percent. Less is preferred. */
-  loadPercent?: number;
-}
-
-export interface StreamVMLogsRequest {
-  name?: string;
-  /** Continue with new output. */
-  follow?: boolean;
-  /** Only the end of the log; 0: all of it. */
-  tailBytes?: Int64;
-  /** The log of the newest build. */
-  build?: boolean;
-  /** Continue at the position of an earlier response instead. If the VM is on another host now,
-   * its log there follows from the beginning. If the VM was deleted, the stream ends. */
-  position?: string;
-}
-
-export interface StreamVMLogsResponse {
-  /** Empty in a heartbeat. */
-  data?: string;
-  /** Where the log continues after these data. Empty in a heartbeat. When a stream with follow
-   * ends with UNAVAILABLE, continue it with a request for the last position. */
-  position?: string;
-}
-
-export interface GetNodeRequest {
-  name?: string;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-/** Node is a machine of the cluster. */
-export interface Node {
-  name?: string;
-  /** Never used twice. */
-  uid?: string;
-  /** The labels that the node was started with, and those that users have set. */
-  labels?: Record<string, string>;
-  annotations?: Record<string, string>;
-  /** The revision of the cluster at which the node last changed. */
-  revision?: Int64;
-  createTime?: string;
-  spec?: NodeSpec;
-  status?: NodeStatus;
-}
-
-/** NodeSpec is the desired state of a node. */
-export interface NodeSpec {
-  /** The node gets no new VMs. */
-  cordoned?: boolean;
-  /** Set while the node is drained. */
-  drain?: NodeDrain;
-}
-
-/** NodeDrain moves VMs away from a node. */
-export interface NodeDrain {
-  /** The number of VMs that move at a time. */
-  parallel?: number;
-  /** VMs that cannot move are stopped. */
-  stopLocal?: boolean;
-}
-
-/** NodeStatus is the state of a node. */
-export interface NodeStatus {
-  phase?: NodePhase;
-  /** HOST:PORT of the node's API. */
-  address?: string;
-  /** The node is a server: it stores the state of the cluster. */
-  server?: boolean;
-  /** The node is a host: it runs VMs. */
-  host?: boolean;
-  version?: string;
-  /** Unset for a node that is not a host. */
-  capacity?: NodeResources;
-  /** The resources that are reserved for VMs. */
-  allocated?: NodeResources;
-  vmCount?: number;
-  hypervisors?: NodeHypervisor[];
-  devices?: VMDevice[];
-  /** Unset: the node responds. */
-  unreachableSince?: string;
-  /** Set while the node is drained. */
-  drain?: NodeDrainStatus;
-  /** Why the node gets no new VMs; empty: it can get some. */
-  message?: string;
-  /** One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
-   * Removed. Empty: none of them. */
-  reason?: string;
-  /** The server votes. A new server first copies the state of the cluster. */
-  voter?: boolean;
-  /** Sentences for people about what the host can run. Only GetNode returns them. */
-  details?: string[];
-}
-
-/** NodeResources are resources of a host. */
-export interface NodeResources {
-  vcpus?: number;
-  memoryBytes?: Int64;
-  diskBytes?: Int64;
-}
-
-/** NodeHypervisor is a hypervisor that is installed on a host. */
-export interface NodeHypervisor {
-  hypervisor?: Hypervisor;
-  version?: string;
-  /** The hypervisor uses hardware virtualisation. */
-  kvm?: boolean;
-}
-
-/** NodeDrainStatus is the progress of a drain. */
-export interface NodeDrainStatus {
-  startTime?: string;
-  movedVms?: number;
-  /** No VM is left that can move. */
-  done?: boolean;
-  /** The VMs that are left, in the order in which they move. Only GetNode returns them. */
-  moves?: DrainMove[];
-}
-
-/** DrainMove is a VM of a node that is drained. */
-export interface DrainMove {
-  vm?: string;
-  step?: DrainStep;
-  /** The node that is drained. */
-  node?: string;
-  /** The node to which the VM moves; empty: none yet. */
-  target?: string;
-  /** A sentence for people. */
-  message?: string;
-}
-
-export interface ListNodesRequest {
-  /** At most 1000 (default 1000). */
-  pageSize?: number;
-  pageToken?: string;
-  /** Only nodes with all of these labels. */
-  labels?: Record<string, string>;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-export interface ListNodesResponse {
-  nodes?: Node[];
-  /** Empty on the last page. */
-  nextPageToken?: string;
-  /** The revision of the first page. */
-  revision?: Int64;
-}
-
-export interface UpdateNodeRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  labels?: Record<string, string>;
-  annotations?: Record<string, string>;
-  /** As in UpdateVMRequest. */
-  updateMask?: string[];
-}
-
-export interface CordonNodeRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-}
-
-export interface UncordonNodeRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-}
-
-export interface DrainNodeRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** The number of VMs that move at a time, 1 to 1000 (default 2). */
-  parallel?: number;
-  /** Stop the VMs that cannot move. */
-  stopLocal?: boolean;
-}
-
-export interface RestoreNodeRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-}
-
-export interface PlanNodeDrainRequest {
-  /** The names of the nodes, at least one. */
-  names?: string[];
-  /** As in DrainNodeRequest. */
-  stopLocal?: boolean;
-}
-
-export interface PlanNodeDrainResponse {
-  moves?: DrainMove[];
-}
-
-export interface ConfirmNodeOffRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** NodeStatus.unreachable_since that the operator has seen. The confirmation does not count if
-   * the host has responded since. Unset: any. */
-  unreachableSince?: string;
-}
-
-export interface GetClusterRequest {
-}
-
-/** Cluster is one node's view of its cluster. */
-export interface Cluster {
-  /** Empty: the node is not in a cluster. */
-  id?: string;
-  /** Counts the restores of the cluster, from 1. */
-  generation?: Int64;
-  /** The newest revision that the node has applied; 0 for a node that is not a server. */
-  revision?: Int64;
-  status?: ClusterStatus;
-}
-
-/** ClusterStatus is the state of a cluster, seen from one node. */
-export interface ClusterStatus {
-  /** The name of the node that was called. */
-  node?: string;
-  /** The name of the server that leads; empty: none is known. */
-  leader?: string;
-  /** A majority of the servers agree, so that changes are possible. */
-  quorum?: boolean;
-  /** Sentences for people: whether there is a quorum, and what to do next. */
-  message?: string;
-  /** The version of the node that was called. */
-  version?: string;
-  /** The newest revision that a majority has stored. */
-  committedRevision?: Int64;
-  /** The hash of the state, in hexadecimal. It is equal on all servers at equal revisions. */
-  stateHash?: string;
-  /** The members. A node that is not a server lists only the servers. */
-  nodes?: Node[];
-  /** When the certificate of the called node expires. The node renews it before. */
-  certificateExpireTime?: string;
-  /** When the certificate of the cluster's CA expires. */
-  caExpireTime?: string;
-}
-
-export interface GetRevisionRequest {
-}
-
-export interface GetRevisionResponse {
-  revision?: Int64;
-}
-
-export interface CreateClusterRequest {
-  /** Fields that are not set have their default. */
-  settings?: Settings;
-  /** The certificate and the private key of a CA; PEM. Empty: the node creates a CA. */
-  ca?: string;
-  /** HOST:PORT at which a node without a port opens one. HOST may be a DNS name. */
-  advertise?: string;
-}
-
-/** Settings are the constants that all nodes of a cluster agree on. */
-export interface Settings {
-  /** How often hosts renew their leases (default 3 s). */
-  renew?: string;
-  /** How long a host runs VMs without contact to the cluster (default 15 s). */
-  lease?: string;
-  /** The lease of VMs that stay on their host when it is lost (default 1 h). */
-  longLease?: string;
-  /** The longest time that a guest runs after a SIGKILL (default 5 s). */
-  killTime?: string;
-  /** The largest error of a host's clock, in percent (default 10). */
-  clockDriftPercent?: number;
-  /** vCPUs for each physical CPU (default 4). */
-  vcpuOvercommit?: number;
-  /** How long a repeated request gets the first answer (default 10 min). */
-  requestMemory?: string;
-  /** The features that all members support. It cannot be set. */
-  level?: number;
-  /** How long after the loss of a host its VMs start elsewhere. It follows from the lease. */
-  replaceTime?: string;
-  /** How long after the loss of a host even VMs that stay on it have certainly ended. It follows
-   * from the long lease. */
-  endTime?: string;
-  /** How much larger the writable layers of container images may be than the host's disk
-   * (default 10). */
-  layerOvercommit?: number;
-  /** The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it. */
-  maxVmLease?: string;
-}
-
-export interface JoinClusterRequest {
-  /** An invitation for a node. */
-  token?: string;
-  /** A node without a port opens one, at this HOST:PORT (default: an address of its machine). */
-  advertise?: string;
-}
-
-export interface RemoveNodeRequest {
-  requestId?: string;
-  name?: string;
-  uid?: string;
-  revision?: Int64;
-  /** The node does not respond and will never return. The data that only this node has is lost.
-   * VMs that may still run there are shown on the node, under a new name, until their leases
-   * have ended. */
-  lost?: boolean;
-  /** With lost: the machine is off, so no VM waits for the end of its lease. */
-  off?: boolean;
-  /** Remove the node as lost even if it responds, for example because it is compromised. */
-  evict?: boolean;
-}
-
-export interface GetSettingsRequest {
-}
-
-export interface UpdateSettingsRequest {
-  requestId?: string;
-  /** Fields that are not set stay as they are. */
-  settings?: Settings;
-}
-
-export interface GetPinsRequest {
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-/** Pins are the flake references from which NixOS VMs get their inputs. */
-export interface Pins {
-  /** Empty references have their default. */
-  nixpkgs?: string;
-  flakeParts?: string;
-  microvm?: string;
-  /** The input blixard-modules (default: the modules of the host that builds). */
-  modules?: string;
-  /** A flake.lock with these inputs; unset: the first build of each VM locks them. */
-  lock?: ImageRef;
-}
-
-export interface SetPinsRequest {
-  requestId?: string;
-  pins?: Pins;
-}
-
-export interface BackupClusterRequest {
-  /** Back up the local copy of the server, which may be out of date. It needs no quorum. */
-  stale?: boolean;
-}
-
-export interface BackupClusterResponse {
-  data?: string;
-}
-
-export interface RejoinClusterRequest {
-  /** HOST:PORT of any server of the restored cluster. */
-  server?: string;
-}
-
-export interface ConfirmClusterOffRequest {
-  requestId?: string;
-  /** Change nothing, and return which machines must be off. */
-  validateOnly?: boolean;
-  /** The uids of the nodes that the operator has checked: all of ConfirmClusterOffResponse.off. */
-  nodeUids?: string[];
-}
-
-export interface ConfirmClusterOffResponse {
-  /** Hosts that do not respond: their machines must be off. */
-  off?: Node[];
-  /** Hosts that respond. Their VMs continue there, or end before they start elsewhere. */
-  responding?: Node[];
-}
-
-export interface ListEventsRequest {
-  /** At most 1000 (default 1000). */
-  pageSize?: number;
-  pageToken?: string;
-  /** Only events about the VM with this name. */
-  vm?: string;
-  /** Only events about the VM with this uid. */
-  vmUid?: string;
-  /** Only events about the node with this name. */
-  node?: string;
-  /** Only events after this revision. */
-  afterRevision?: Int64;
-  /** Return the local copy of the server, which may be out of date. */
-  stale?: boolean;
-}
-
-export interface ListEventsResponse {
-  events?: Event[];
-  /** Empty on the last page. */
-  nextPageToken?: string;
-  /** The revision of the first page. */
-  revision?: Int64;
-}
-
-/** Event records a change in the cluster. */
-export interface Event {
-  /** The revision of the cluster at which it happened. */
-  revision?: Int64;
-  time?: string;
-  /** One word for programs, such as VMPlaced or HostFenced. */
-  type?: string;
-  /** The VM that the event is about; empty: none. */
-  vm?: string;
-  vmUid?: string;
-  /** The name of the node that the event is about; empty: none. */
-  node?: string;
-  /** A sentence for people. */
-  message?: string;
-  /** The user who requested the change; empty: the cluster itself. */
-  principal?: string;
-}
-
-export interface EvaluateFlakeRequest {
-  /** With an attribute: only that VM. Without: all VMs. */
-  flake?: Flake;
-  /** A host with these labels is preferred. The result is for the architecture of the host. */
-  require?: Record<string, string>;
-}
-
-/** EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat. */
-export interface EvaluateFlakeResponse {
-  /** The output blixard.fleet of the flake. */
-  fleet?: string;
-  vm?: FlakeVM;
-}
-
-/** FlakeVM is a VM in a flake. */
-export interface FlakeVM {
-  name?: string;
-  /** With the options of blixard.vms. Without an attribute in the request, the reference is locked. */
-  spec?: VMSpec;
-  /** The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
-   * Empty with an attribute in the request. */
-  buildInputs?: string[];
 }
 
 export interface EnsureHostKeyRequest {
@@ -1978,6 +1434,94 @@ export interface DeleteNetworkRequest {
   revision?: Int64;
 }
 
+export interface GetNodeRequest {
+  name?: string;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListNodesRequest {
+  /** At most 1000 (default 1000). */
+  pageSize?: number;
+  pageToken?: string;
+  /** Only nodes with all of these labels. */
+  labels?: Record<string, string>;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListNodesResponse {
+  nodes?: Node[];
+  /** Empty on the last page. */
+  nextPageToken?: string;
+  /** The revision of the first page. */
+  revision?: Int64;
+}
+
+export interface UpdateNodeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  /** As in UpdateVMRequest. */
+  updateMask?: string[];
+}
+
+export interface CordonNodeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+}
+
+export interface UncordonNodeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+}
+
+export interface DrainNodeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** The number of VMs that move at a time, 1 to 1000 (default 2). */
+  parallel?: number;
+  /** Stop the VMs that cannot move. */
+  stopLocal?: boolean;
+}
+
+export interface RestoreNodeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+}
+
+export interface PlanNodeDrainRequest {
+  /** The names of the nodes, at least one. */
+  names?: string[];
+  /** As in DrainNodeRequest. */
+  stopLocal?: boolean;
+}
+
+export interface PlanNodeDrainResponse {
+  moves?: DrainMove[];
+}
+
+export interface ConfirmNodeOffRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** NodeStatus.unreachable_since that the operator has seen. The confirmation does not count if
+   * the host has responded since. Unset: any. */
+  unreachableSince?: string;
+}
+
 export interface CreateSessionRequest {
   requestId?: string;
 }
@@ -2100,6 +1644,151 @@ export interface RestoreSnapshotRequest {
   revision?: Int64;
 }
 
+/** VM is a virtual machine. */
+export interface VM {
+  name?: string;
+  /** Never used twice. */
+  uid?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  /** The revision of the cluster at which the VM last changed. */
+  revision?: Int64;
+  createTime?: string;
+  /** The spec as the user wrote it. */
+  spec?: VMSpec;
+  /** The spec with the defaults that were chosen when the spec last changed. */
+  effectiveSpec?: VMSpec;
+  /** Counts the specs, from 1. */
+  generation?: number;
+  desiredState?: DesiredState;
+  status?: VMStatus;
+  /** The revision at which the VM was paused; 0: it is not paused. The VM was not resumed in
+   * between if the revision is still the same. */
+  pauseRevision?: Int64;
+}
+
+/** VMStatus is the state of a VM, as its host last reported it. */
+export interface VMStatus {
+  phase?: VMPhase;
+  /** One word for programs, such as Placed, NoHostFits, Crashed or BootFailed. */
+  reason?: string;
+  /** A sentence for people. */
+  message?: string;
+  changeTime?: string;
+  /** The status reflects all changes up to this revision. */
+  observedRevision?: Int64;
+  /** The name of the VM's host; empty: none. */
+  node?: string;
+  hypervisor?: Hypervisor;
+  /** The generation of the spec with which the VM was last started. */
+  generation?: number;
+  /** Starts on this host. */
+  startCount?: number;
+  /** Failures in a row. */
+  failureCount?: number;
+  /** Set when the VM has ended. */
+  exitCode?: number;
+  /** The last end that the user did not ask for. */
+  lastFailure?: VMFailure;
+  health?: HealthState;
+  healthMessage?: string;
+  /** The memory that the guest has now; unset: unknown. */
+  memoryBytes?: Int64;
+  interfaces?: VMInterface[];
+  volumes?: VMVolume[];
+  devices?: VMDevice[];
+  migration?: VMMigration;
+  build?: VMBuild;
+  disks?: VMDisk[];
+  /** The newest generation for which the host has everything that a start needs. */
+  readyGeneration?: number;
+  /** The VM restarts as soon as its newest generation is ready. */
+  restartPending?: boolean;
+  /** The VM was started from its saved first boot. */
+  warm?: boolean;
+  /** Why the guest does not have the memory of the spec; empty: it has. */
+  memoryMessage?: string;
+  /** The memory of the running guest is being changed. */
+  resizing?: boolean;
+  /** The snapshot from which the VM starts next; empty: none. */
+  restoreSnapshot?: string;
+}
+
+/** VMFailure is an end that the user did not ask for, or a start that failed. */
+export interface VMFailure {
+  /** The start that failed, as VMStatus.start_count. */
+  start?: number;
+  reason?: string;
+  message?: string;
+  exitCode?: number;
+  time?: string;
+}
+
+/** VMInterface is a network interface of a VM. */
+export interface VMInterface {
+  /** The name of the network; empty: the hypervisor's own NAT. */
+  network?: string;
+  address?: string;
+  mac?: string;
+}
+
+/** VMVolume is a volume that is attached to a VM. */
+export interface VMVolume {
+  volume?: string;
+  uid?: string;
+  readOnly?: boolean;
+  /** The newest spec does not have the volume. The VM releases it at its next start. */
+  detaching?: boolean;
+}
+
+/** VMMigration is the current migration of a VM, or the last one. */
+export interface VMMigration {
+  id?: Int64;
+  state?: MigrationState;
+  /** The VM is stopped on its host and started on the target. */
+  offline?: boolean;
+  /** Names of nodes. */
+  from?: string;
+  to?: string;
+  message?: string;
+  startTime?: string;
+  endTime?: string;
+  sentBytes?: Int64;
+  remainingBytes?: Int64;
+  /** How long no guest ran. */
+  downtime?: string;
+}
+
+/** VMBuild is the result of building a NixOS VM. */
+export interface VMBuild {
+  /** The newest generation that was built. */
+  generation?: number;
+  /** In the Nix store. */
+  path?: string;
+  sizeBytes?: Int64;
+  /** Why the newest generation could not be built. */
+  message?: string;
+  /** The names of the nodes that have the result. */
+  nodes?: string[];
+  /** The names of the other nodes that should have the result. */
+  prebuildNodes?: string[];
+}
+
+/** VMDisk is a disk that belongs to one VM. */
+export interface VMDisk {
+  /** Disk.name, NixosDisk.path, or "directory" for the directory of another VM. */
+  name?: string;
+  /** Never used twice. */
+  uid?: string;
+  /** The name of the node that has the disk, or creates it. */
+  node?: string;
+  /** The disk exists. */
+  created?: boolean;
+  /** Why the disk cannot be used; empty: it can. The VM does not start without it: see
+   * StartVMRequest.new_disks. */
+  missing?: string;
+}
+
 export interface CloneSnapshotRequest {
   requestId?: string;
   name?: string;
@@ -2123,6 +1812,317 @@ export interface ReadSnapshotResponse {
   snapshot?: Snapshot;
   /** Unset in a heartbeat. */
   data?: DiskData;
+}
+
+export interface CreateVMRequest {
+  requestId?: string;
+  /** Lowercase letters, digits and hyphens, at most 63. */
+  name?: string;
+  /** With an empty name: the server appends characters that make the name unique. */
+  namePrefix?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  spec?: VMSpec;
+  /** Check the request and change nothing. */
+  validateOnly?: boolean;
+  /** Only with a flake. */
+  takeOver?: TakeOver;
+}
+
+/** TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
+ * host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled. */
+export interface TakeOver {
+  /** The name of the host. */
+  node?: string;
+  /** In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME). */
+  directory?: string;
+}
+
+export interface GetVMRequest {
+  name?: string;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListVMsRequest {
+  /** At most 1000 (default 1000). */
+  pageSize?: number;
+  /** ListVMsResponse.next_page_token of the previous page. */
+  pageToken?: string;
+  /** Only VMs with all of these labels. */
+  labels?: Record<string, string>;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+  /** Only VMs on the node with this name. */
+  node?: string;
+}
+
+export interface ListVMsResponse {
+  vms?: VM[];
+  /** Empty on the last page. */
+  nextPageToken?: string;
+  /** The revision of the first page. A Watch from here returns everything that changed since. */
+  revision?: Int64;
+}
+
+export interface UpdateVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  spec?: VMSpec;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  /** The fields to change, such as spec.vcpus, spec.boot.disks or labels.env. A field that
+   * is listed here and not set is removed. Without a mask, the fields that are set change.
+   * A change that replaces a list, the whole spec or all labels requires revision. */
+  updateMask?: string[];
+  /** Check the request and change nothing. */
+  validateOnly?: boolean;
+  /** Restart the VM when the new spec is ready. */
+  restart?: boolean;
+}
+
+export interface DeleteVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** Also delete the volumes that only this VM uses. */
+  deleteVolumes?: boolean;
+}
+
+export interface StartVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** Names of missing disks that may be replaced by empty ones. */
+  newDisks?: string[];
+}
+
+export interface StopVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+}
+
+export interface RestartVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+}
+
+export interface PauseVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** Resume the VM at the end of this session; 0: when a user does. */
+  session?: Int64;
+}
+
+export interface ResumeVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+}
+
+export interface RollbackVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** One of ListVMGenerations (default: the one before). */
+  generation?: number;
+  /** Restart the VM when the spec is ready. */
+  restart?: boolean;
+}
+
+export interface BuildVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** Build again, from the newest version of all inputs. */
+  refresh?: boolean;
+  /** The number of other hosts that also get the result. */
+  prebuild?: number;
+  /** Restart the VM when the build is ready. */
+  restart?: boolean;
+}
+
+export interface MigrateVMRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** The name of the target (default: the host with the most free resources). */
+  node?: string;
+  /** Stop the VM and start it on the target. The disks of a NixOS VM that stays on a lost host are
+   * copied in between. */
+  offline?: boolean;
+  /** 1 s to 24 h (default 10 min). */
+  timeout?: string;
+  /** Check the request and change nothing. */
+  validateOnly?: boolean;
+}
+
+export interface CancelVMMigrationRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** VMMigration.id (default: the current migration). */
+  migrationId?: Int64;
+}
+
+export interface WaitVMRequest {
+  name?: string;
+  /** The VM to wait for; empty: whichever VM has the name. */
+  uid?: string;
+  /** The status must reflect this revision: VM.revision in the answer to a change. */
+  revision?: Int64;
+  condition?: VMCondition;
+  /** At most 10 min (default 30 s). 0: check the condition once. */
+  timeout?: string;
+}
+
+export interface ListVMGenerationsRequest {
+  name?: string;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListVMGenerationsResponse {
+  /** At most 6. */
+  generations?: VMGeneration[];
+}
+
+/** VMGeneration is a spec that a VM has or had. */
+export interface VMGeneration {
+  generation?: number;
+  spec?: VMSpec;
+  /** The packages of the build, as "NAME VERSION", sorted. */
+  packages?: string[];
+  /** When the next generation replaced it. */
+  replaceTime?: string;
+  build?: VMBuild;
+  /** As VM.effective_spec. Only set for the generation with which the VM was last started. */
+  effectiveSpec?: VMSpec;
+}
+
+export interface ExplainVMRequest {
+  name?: string;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ExplainVMResponse {
+  /** A sentence that explains where the VM is, and why. */
+  summary?: string;
+  verdicts?: PlacementVerdict[];
+}
+
+/** PlacementVerdict shows whether a host can run a VM. */
+export interface PlacementVerdict {
+  node?: string;
+  fits?: boolean;
+  chosen?: boolean;
+  /** Why the host cannot run the VM, a sentence each. */
+  reasons?: string[];
+  /** The most used of the host's resources, in percent. Less is preferred. */
+  loadPercent?: number;
+}
+
+export interface StreamVMLogsRequest {
+  name?: string;
+  /** Continue with new output. */
+  follow?: boolean;
+  /** Only the end of the log; 0: all of it. */
+  tailBytes?: Int64;
+  /** The log of the newest build. */
+  build?: boolean;
+  /** Continue at the position of an earlier response instead. If the VM is on another host now,
+   * its log there follows from the beginning. If the VM was deleted, the stream ends. */
+  position?: string;
+}
+
+export interface StreamVMLogsResponse {
+  /** Empty in a heartbeat. */
+  data?: string;
+  /** Where the log continues after these data. Empty in a heartbeat. When a stream with follow
+   * ends with UNAVAILABLE, continue it with a request for the last position. */
+  position?: string;
+}
+
+export interface CreateVolumeRequest {
+  requestId?: string;
+  name?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  spec?: VolumeSpec;
+  /** The name of the host (default: that of the first VM that uses the volume). */
+  node?: string;
+}
+
+export interface GetVolumeRequest {
+  name?: string;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListVolumesRequest {
+  /** At most 1000 (default 1000). */
+  pageSize?: number;
+  pageToken?: string;
+  /** Only volumes with all of these labels. */
+  labels?: Record<string, string>;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListVolumesResponse {
+  volumes?: Volume[];
+  /** Volumes on hosts that the cluster has no record of. Only on the last page. */
+  unknownVolumes?: UnknownVolume[];
+  /** Empty on the last page. */
+  nextPageToken?: string;
+  /** The revision of the first page. */
+  revision?: Int64;
+}
+
+/** UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
+ * volume of it. */
+export interface UnknownVolume {
+  id?: string;
+  /** The name that the volume had on its host; empty: unknown. */
+  name?: string;
+  node?: string;
+  sizeBytes?: Int64;
+}
+
+export interface UpdateVolumeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** Only size_bytes can change. */
+  spec?: VolumeSpec;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  /** As in UpdateVMRequest. */
+  updateMask?: string[];
+}
+
+export interface DeleteVolumeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
 }
 
 export interface WatchRequest {
@@ -2185,16 +2185,35 @@ export interface Methods {
   /** ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
    * certificates. Clients need the certificate of the new CA. */
   replaceAuthority(request?: ReplaceAuthorityRequest): Promise<Authority>;
-  /** CreateVolume creates a volume on a host, or on the host of the first VM that uses it. */
-  createVolume(request?: CreateVolumeRequest): Promise<Volume>;
-  getVolume(request?: GetVolumeRequest): Promise<Volume>;
-  /** ListVolumes returns volumes in the order of their names. */
-  listVolumes(request?: ListVolumesRequest): Promise<ListVolumesResponse>;
-  /** UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
-   * uses the volume sees the new size at its next start. */
-  updateVolume(request?: UpdateVolumeRequest): Promise<Volume>;
-  /** DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it. */
-  deleteVolume(request?: DeleteVolumeRequest): Promise<Volume>;
+  /** GetCluster returns the called node's view of its cluster. It needs no quorum. */
+  getCluster(request?: GetClusterRequest): Promise<Cluster>;
+  /** GetRevision returns the newest revision that the called server has applied. Request ids
+   * begin with such a revision. */
+  getRevision(request?: GetRevisionRequest): Promise<GetRevisionResponse>;
+  /** CreateCluster makes the called node the only member of a new cluster. */
+  createCluster(request?: CreateClusterRequest): Promise<Cluster>;
+  /** JoinCluster makes the called node a member of an existing cluster. */
+  joinCluster(request?: JoinClusterRequest): Promise<Cluster>;
+  /** RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
+   * node, or it is the last server. */
+  removeNode(request?: RemoveNodeRequest): Promise<Node>;
+  /** GetSettings returns the settings as the called server has applied them. It needs no quorum. */
+  getSettings(request?: GetSettingsRequest): Promise<Settings>;
+  /** UpdateSettings changes the settings that are set in the request. VMs keep running. A
+   * shorter lease applies to a VM as soon as its host has confirmed it. */
+  updateSettings(request?: UpdateSettingsRequest): Promise<Settings>;
+  /** GetPins returns where new NixOS VMs get their flake inputs. */
+  getPins(request?: GetPinsRequest): Promise<Pins>;
+  /** SetPins replaces the pins. Existing VMs keep theirs until they are updated, or built with
+   * refresh. */
+  setPins(request?: SetPinsRequest): Promise<Pins>;
+  /** RejoinCluster makes the called node, which was in the old cluster, a member of the restored
+   * one. The files of its VMs are kept. */
+  rejoinCluster(request?: RejoinClusterRequest): Promise<Cluster>;
+  /** ConfirmClusterOff records that the machines of the old cluster are off, except those that
+   * respond. The VMs of a restored cluster then start at once. FAILED_PRECONDITION: a machine
+   * responds that has not rejoined. */
+  confirmClusterOff(request?: ConfirmClusterOffRequest): Promise<ConfirmClusterOffResponse>;
   /** ListLeftDisks asks every host for its left-behind disks. */
   listLeftDisks(request?: ListLeftDisksRequest): Promise<ListLeftDisksResponse>;
   /** AttachLeftDisk makes a volume of a left-behind disk, on the host that has the disk.
@@ -2202,6 +2221,75 @@ export interface Methods {
   attachLeftDisk(request?: AttachLeftDiskRequest): Promise<Volume>;
   /** DeleteLeftDisk deletes a left-behind disk and its content. */
   deleteLeftDisk(request?: DeleteLeftDiskRequest): Promise<LeftDisk>;
+  /** ListEvents returns events, the oldest first. */
+  listEvents(request?: ListEventsRequest): Promise<ListEventsResponse>;
+  /** EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
+   * necessary. The VM need not exist. The key is deleted with the VM. */
+  ensureHostKey(request?: EnsureHostKeyRequest): Promise<HostKey>;
+  /** WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows. */
+  writeVMConsole(request?: WriteVMConsoleRequest): Promise<WriteVMConsoleResponse>;
+  /** ListVMStats returns what running VMs use of their hosts, in the order of their names. */
+  listVMStats(request?: ListVMStatsRequest): Promise<ListVMStatsResponse>;
+  getImage(request?: GetImageRequest): Promise<Image>;
+  /** ListImages returns images in the order of their digests. */
+  listImages(request?: ListImagesRequest): Promise<ListImagesResponse>;
+  /** NameImage gives an image a name. Images with a name are kept; others are deleted an
+   * hour after their last use. */
+  nameImage(request?: NameImageRequest): Promise<Image>;
+  /** DeleteImage deletes an image, or only a name of an image with several.
+   * FAILED_PRECONDITION: a VM uses the image. */
+  deleteImage(request?: DeleteImageRequest): Promise<Image>;
+  /** ListKernels returns the kernels for VMs with container images. New VMs get the first one. */
+  listKernels(request?: ListKernelsRequest): Promise<ListKernelsResponse>;
+  /** SetKernel chooses the kernel for new VMs with container images. */
+  setKernel(request?: SetKernelRequest): Promise<GuestKernel>;
+  createNetwork(request?: CreateNetworkRequest): Promise<Network>;
+  getNetwork(request?: GetNetworkRequest): Promise<Network>;
+  /** ListNetworks returns networks in the order of their names. */
+  listNetworks(request?: ListNetworksRequest): Promise<ListNetworksResponse>;
+  /** UpdateNetwork changes a network's labels and annotations. */
+  updateNetwork(request?: UpdateNetworkRequest): Promise<Network>;
+  /** DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses. */
+  deleteNetwork(request?: DeleteNetworkRequest): Promise<Network>;
+  getNode(request?: GetNodeRequest): Promise<Node>;
+  /** ListNodes returns nodes in the order of their names. */
+  listNodes(request?: ListNodesRequest): Promise<ListNodesResponse>;
+  /** UpdateNode changes a node's labels and annotations. */
+  updateNode(request?: UpdateNodeRequest): Promise<Node>;
+  /** CordonNode keeps new VMs off a node. Its VMs continue to run. */
+  cordonNode(request?: CordonNodeRequest): Promise<Node>;
+  /** UncordonNode allows new VMs on a node. */
+  uncordonNode(request?: UncordonNodeRequest): Promise<Node>;
+  /** DrainNode moves a node's VMs to other hosts, a few at a time. */
+  drainNode(request?: DrainNodeRequest): Promise<Node>;
+  /** RestoreNode ends a drain. VMs that have moved stay where they are. */
+  restoreNode(request?: RestoreNodeRequest): Promise<Node>;
+  /** PlanNodeDrain returns what would happen to each VM if nodes were drained together. */
+  planNodeDrain(request?: PlanNodeDrainRequest): Promise<PlanNodeDrainResponse>;
+  /** ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
+   * The VMs of the host start elsewhere without waiting for the end of their leases. If the
+   * machine was not off, they run twice. FAILED_PRECONDITION: the host responds. */
+  confirmNodeOff(request?: ConfirmNodeOffRequest): Promise<Node>;
+  /** CreateSession begins a session. The session ends 20 s after its last renewal. */
+  createSession(request?: CreateSessionRequest): Promise<Session>;
+  /** RenewSession keeps a session. FAILED_PRECONDITION: the session has ended. */
+  renewSession(request?: RenewSessionRequest): Promise<Session>;
+  /** DeleteSession ends a session. A session that has already ended is not an error. */
+  deleteSession(request?: DeleteSessionRequest): Promise<Session>;
+  /** CreateSnapshot saves a running or paused VM. The guest is paused meanwhile. */
+  createSnapshot(request?: CreateSnapshotRequest): Promise<Snapshot>;
+  getSnapshot(request?: GetSnapshotRequest): Promise<Snapshot>;
+  /** ListSnapshots returns snapshots in the order of their names. */
+  listSnapshots(request?: ListSnapshotsRequest): Promise<ListSnapshotsResponse>;
+  /** UpdateSnapshot changes a snapshot's labels and annotations. */
+  updateSnapshot(request?: UpdateSnapshotRequest): Promise<Snapshot>;
+  /** DeleteSnapshot deletes a snapshot and its files. */
+  deleteSnapshot(request?: DeleteSnapshotRequest): Promise<Snapshot>;
+  /** RestoreSnapshot returns a VM to the state of its snapshot. Later changes of its disks
+   * are lost. */
+  restoreSnapshot(request?: RestoreSnapshotRequest): Promise<VM>;
+  /** CloneSnapshot creates a VM from a snapshot, on the host that has the snapshot. */
+  cloneSnapshot(request?: CloneSnapshotRequest): Promise<VM>;
   /** CreateVM stores a VM and chooses its host. The VM starts by itself.
    * ALREADY_EXISTS: another VM has the name, or is still being deleted. */
   createVM(request?: CreateVMRequest): Promise<VM>;
@@ -2239,102 +2327,14 @@ export interface Methods {
   listVMGenerations(request?: ListVMGenerationsRequest): Promise<ListVMGenerationsResponse>;
   /** ExplainVM returns for every host why the VM is there, or why it is not. */
   explainVM(request?: ExplainVMRequest): Promise<ExplainVMResponse>;
-  getNode(request?: GetNodeRequest): Promise<Node>;
-  /** ListNodes returns nodes in the order of their names. */
-  listNodes(request?: ListNodesRequest): Promise<ListNodesResponse>;
-  /** UpdateNode changes a node's labels and annotations. */
-  updateNode(request?: UpdateNodeRequest): Promise<Node>;
-  /** CordonNode keeps new VMs off a node. Its VMs continue to run. */
-  cordonNode(request?: CordonNodeRequest): Promise<Node>;
-  /** UncordonNode allows new VMs on a node. */
-  uncordonNode(request?: UncordonNodeRequest): Promise<Node>;
-  /** DrainNode moves a node's VMs to other hosts, a few at a time. */
-  drainNode(request?: DrainNodeRequest): Promise<Node>;
-  /** RestoreNode ends a drain. VMs that have moved stay where they are. */
-  restoreNode(request?: RestoreNodeRequest): Promise<Node>;
-  /** PlanNodeDrain returns what would happen to each VM if nodes were drained together. */
-  planNodeDrain(request?: PlanNodeDrainRequest): Promise<PlanNodeDrainResponse>;
-  /** ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
-   * The VMs of the host start elsewhere without waiting for the end of their leases. If the
-   * machine was not off, they run twice. FAILED_PRECONDITION: the host responds. */
-  confirmNodeOff(request?: ConfirmNodeOffRequest): Promise<Node>;
-  /** GetCluster returns the called node's view of its cluster. It needs no quorum. */
-  getCluster(request?: GetClusterRequest): Promise<Cluster>;
-  /** GetRevision returns the newest revision that the called server has applied. Request ids
-   * begin with such a revision. */
-  getRevision(request?: GetRevisionRequest): Promise<GetRevisionResponse>;
-  /** CreateCluster makes the called node the only member of a new cluster. */
-  createCluster(request?: CreateClusterRequest): Promise<Cluster>;
-  /** JoinCluster makes the called node a member of an existing cluster. */
-  joinCluster(request?: JoinClusterRequest): Promise<Cluster>;
-  /** RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
-   * node, or it is the last server. */
-  removeNode(request?: RemoveNodeRequest): Promise<Node>;
-  /** GetSettings returns the settings as the called server has applied them. It needs no quorum. */
-  getSettings(request?: GetSettingsRequest): Promise<Settings>;
-  /** UpdateSettings changes the settings that are set in the request. VMs keep running. A
-   * shorter lease applies to a VM as soon as its host has confirmed it. */
-  updateSettings(request?: UpdateSettingsRequest): Promise<Settings>;
-  /** GetPins returns where new NixOS VMs get their flake inputs. */
-  getPins(request?: GetPinsRequest): Promise<Pins>;
-  /** SetPins replaces the pins. Existing VMs keep theirs until they are updated, or built with
-   * refresh. */
-  setPins(request?: SetPinsRequest): Promise<Pins>;
-  /** RejoinCluster makes the called node, which was in the old cluster, a member of the restored
-   * one. The files of its VMs are kept. */
-  rejoinCluster(request?: RejoinClusterRequest): Promise<Cluster>;
-  /** ConfirmClusterOff records that the machines of the old cluster are off, except those that
-   * respond. The VMs of a restored cluster then start at once. FAILED_PRECONDITION: a machine
-   * responds that has not rejoined. */
-  confirmClusterOff(request?: ConfirmClusterOffRequest): Promise<ConfirmClusterOffResponse>;
-  /** ListEvents returns events, the oldest first. */
-  listEvents(request?: ListEventsRequest): Promise<ListEventsResponse>;
-  /** EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
-   * necessary. The VM need not exist. The key is deleted with the VM. */
-  ensureHostKey(request?: EnsureHostKeyRequest): Promise<HostKey>;
-  /** WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows. */
-  writeVMConsole(request?: WriteVMConsoleRequest): Promise<WriteVMConsoleResponse>;
-  /** ListVMStats returns what running VMs use of their hosts, in the order of their names. */
-  listVMStats(request?: ListVMStatsRequest): Promise<ListVMStatsResponse>;
-  getImage(request?: GetImageRequest): Promise<Image>;
-  /** ListImages returns images in the order of their digests. */
-  listImages(request?: ListImagesRequest): Promise<ListImagesResponse>;
-  /** NameImage gives an image a name. Images with a name are kept; others are deleted an
-   * hour after their last use. */
-  nameImage(request?: NameImageRequest): Promise<Image>;
-  /** DeleteImage deletes an image, or only a name of an image with several.
-   * FAILED_PRECONDITION: a VM uses the image. */
-  deleteImage(request?: DeleteImageRequest): Promise<Image>;
-  /** ListKernels returns the kernels for VMs with container images. New VMs get the first one. */
-  listKernels(request?: ListKernelsRequest): Promise<ListKernelsResponse>;
-  /** SetKernel chooses the kernel for new VMs with container images. */
-  setKernel(request?: SetKernelRequest): Promise<GuestKernel>;
-  createNetwork(request?: CreateNetworkRequest): Promise<Network>;
-  getNetwork(request?: GetNetworkRequest): Promise<Network>;
-  /** ListNetworks returns networks in the order of their names. */
-  listNetworks(request?: ListNetworksRequest): Promise<ListNetworksResponse>;
-  /** UpdateNetwork changes a network's labels and annotations. */
-  updateNetwork(request?: UpdateNetworkRequest): Promise<Network>;
-  /** DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses. */
-  deleteNetwork(request?: DeleteNetworkRequest): Promise<Network>;
-  /** CreateSession begins a session. The session ends 20 s after its last renewal. */
-  createSession(request?: CreateSessionRequest): Promise<Session>;
-  /** RenewSession keeps a session. FAILED_PRECONDITION: the session has ended. */
-  renewSession(request?: RenewSessionRequest): Promise<Session>;
-  /** DeleteSession ends a session. A session that has already ended is not an error. */
-  deleteSession(request?: DeleteSessionRequest): Promise<Session>;
-  /** CreateSnapshot saves a running or paused VM. The guest is paused meanwhile. */
-  createSnapshot(request?: CreateSnapshotRequest): Promise<Snapshot>;
-  getSnapshot(request?: GetSnapshotRequest): Promise<Snapshot>;
-  /** ListSnapshots returns snapshots in the order of their names. */
-  listSnapshots(request?: ListSnapshotsRequest): Promise<ListSnapshotsResponse>;
-  /** UpdateSnapshot changes a snapshot's labels and annotations. */
-  updateSnapshot(request?: UpdateSnapshotRequest): Promise<Snapshot>;
-  /** DeleteSnapshot deletes a snapshot and its files. */
-  deleteSnapshot(request?: DeleteSnapshotRequest): Promise<Snapshot>;
-  /** RestoreSnapshot returns a VM to the state of its snapshot. Later changes of its disks
-   * are lost. */
-  restoreSnapshot(request?: RestoreSnapshotRequest): Promise<VM>;
-  /** CloneSnapshot creates a VM from a snapshot, on the host that has the snapshot. */
-  cloneSnapshot(request?: CloneSnapshotRequest): Promise<VM>;
+  /** CreateVolume creates a volume on a host, or on the host of the first VM that uses it. */
+  createVolume(request?: CreateVolumeRequest): Promise<Volume>;
+  getVolume(request?: GetVolumeRequest): Promise<Volume>;
+  /** ListVolumes returns volumes in the order of their names. */
+  listVolumes(request?: ListVolumesRequest): Promise<ListVolumesResponse>;
+  /** UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
+   * uses the volume sees the new size at its next start. */
+  updateVolume(request?: UpdateVolumeRequest): Promise<Volume>;
+  /** DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it. */
+  deleteVolume(request?: DeleteVolumeRequest): Promise<Volume>;
 }

@@ -19,7 +19,7 @@ func TestErrorsHaveDocumentedExitCodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	refusal := func(code logv1.ErrorCode) error { return apierr.Wire(apierr.Refuse(code, "", "refused", ""), "") }
+	refusal := func(code logv1.ErrorCode) error { return apierr.Wire(apierr.Refuse(code, "", "refused", "")) }
 	for meaning, list := range map[string][]error{
 		"done":                            {nil},
 		"error":                           {errors.New("broken")},

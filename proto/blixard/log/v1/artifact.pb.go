@@ -418,163 +418,6 @@ func (x *GuestKernels) GetKernels() []*GuestKernel {
 	return nil
 }
 
-type UploadHeader struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Digest string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	Size   uint64                 `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`
-	// If set, the artifact also gets this name.
-	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UploadHeader) Reset() {
-	*x = UploadHeader{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UploadHeader) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UploadHeader) ProtoMessage() {}
-
-func (x *UploadHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UploadHeader.ProtoReflect.Descriptor instead.
-func (*UploadHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *UploadHeader) GetDigest() string {
-	if x != nil {
-		return x.Digest
-	}
-	return ""
-}
-
-func (x *UploadHeader) GetSize() uint64 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
-}
-
-func (x *UploadHeader) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-type DownloadRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Digest        string                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
-	Offset        uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DownloadRequest) Reset() {
-	*x = DownloadRequest{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DownloadRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DownloadRequest) ProtoMessage() {}
-
-func (x *DownloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DownloadRequest.ProtoReflect.Descriptor instead.
-func (*DownloadRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *DownloadRequest) GetDigest() string {
-	if x != nil {
-		return x.Digest
-	}
-	return ""
-}
-
-func (x *DownloadRequest) GetOffset() uint64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-type DownloadResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Data          []byte                 `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DownloadResponse) Reset() {
-	*x = DownloadResponse{}
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DownloadResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DownloadResponse) ProtoMessage() {}
-
-func (x *DownloadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_artifact_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DownloadResponse.ProtoReflect.Descriptor instead.
-func (*DownloadResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_artifact_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *DownloadResponse) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
 var File_blixard_log_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_artifact_proto_rawDesc = "" +
@@ -627,18 +470,7 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"createTime\x12\x16\n" +
 	"\x06pinned\x18\x06 \x01(\bR\x06pinned\"E\n" +
 	"\fGuestKernels\x125\n" +
-	"\akernels\x18\x01 \x03(\v2\x1b.blixard.log.v1.GuestKernelR\akernels\"N\n" +
-	"\fUploadHeader\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x12\n" +
-	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"A\n" +
-	"\x0fDownloadRequest\x12\x16\n" +
-	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"&\n" +
-	"\x10DownloadResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2b\n" +
-	"\x0fArtifactService\x12O\n" +
-	"\bDownload\x12\x1f.blixard.log.v1.DownloadRequest\x1a .blixard.log.v1.DownloadResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\akernels\x18\x01 \x03(\v2\x1b.blixard.log.v1.GuestKernelR\akernelsB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_artifact_proto_rawDescOnce sync.Once
@@ -652,36 +484,31 @@ func file_blixard_log_v1_artifact_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_artifact_proto_rawDescData
 }
 
-var file_blixard_log_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_blixard_log_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_blixard_log_v1_artifact_proto_goTypes = []any{
 	(*ArtifactRecord)(nil),        // 0: blixard.log.v1.ArtifactRecord
 	(*ContainerConfig)(nil),       // 1: blixard.log.v1.ContainerConfig
 	(*GuestKernel)(nil),           // 2: blixard.log.v1.GuestKernel
 	(*GuestKernels)(nil),          // 3: blixard.log.v1.GuestKernels
-	(*UploadHeader)(nil),          // 4: blixard.log.v1.UploadHeader
-	(*DownloadRequest)(nil),       // 5: blixard.log.v1.DownloadRequest
-	(*DownloadResponse)(nil),      // 6: blixard.log.v1.DownloadResponse
-	nil,                           // 7: blixard.log.v1.ContainerConfig.EnvEntry
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
-	(*Tags)(nil),                  // 9: blixard.log.v1.Tags
-	(*Artifact)(nil),              // 10: blixard.log.v1.Artifact
+	nil,                           // 4: blixard.log.v1.ContainerConfig.EnvEntry
+	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
+	(*Tags)(nil),                  // 6: blixard.log.v1.Tags
+	(*Artifact)(nil),              // 7: blixard.log.v1.Artifact
 }
 var file_blixard_log_v1_artifact_proto_depIdxs = []int32{
-	8,  // 0: blixard.log.v1.ArtifactRecord.create_time:type_name -> google.protobuf.Timestamp
-	9,  // 1: blixard.log.v1.ArtifactRecord.tags:type_name -> blixard.log.v1.Tags
-	1,  // 2: blixard.log.v1.ArtifactRecord.container:type_name -> blixard.log.v1.ContainerConfig
-	7,  // 3: blixard.log.v1.ContainerConfig.env:type_name -> blixard.log.v1.ContainerConfig.EnvEntry
-	10, // 4: blixard.log.v1.GuestKernel.kernel:type_name -> blixard.log.v1.Artifact
-	10, // 5: blixard.log.v1.GuestKernel.initrd:type_name -> blixard.log.v1.Artifact
-	8,  // 6: blixard.log.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
-	2,  // 7: blixard.log.v1.GuestKernels.kernels:type_name -> blixard.log.v1.GuestKernel
-	5,  // 8: blixard.log.v1.ArtifactService.Download:input_type -> blixard.log.v1.DownloadRequest
-	6,  // 9: blixard.log.v1.ArtifactService.Download:output_type -> blixard.log.v1.DownloadResponse
-	9,  // [9:10] is the sub-list for method output_type
-	8,  // [8:9] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	5, // 0: blixard.log.v1.ArtifactRecord.create_time:type_name -> google.protobuf.Timestamp
+	6, // 1: blixard.log.v1.ArtifactRecord.tags:type_name -> blixard.log.v1.Tags
+	1, // 2: blixard.log.v1.ArtifactRecord.container:type_name -> blixard.log.v1.ContainerConfig
+	4, // 3: blixard.log.v1.ContainerConfig.env:type_name -> blixard.log.v1.ContainerConfig.EnvEntry
+	7, // 4: blixard.log.v1.GuestKernel.kernel:type_name -> blixard.log.v1.Artifact
+	7, // 5: blixard.log.v1.GuestKernel.initrd:type_name -> blixard.log.v1.Artifact
+	5, // 6: blixard.log.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
+	2, // 7: blixard.log.v1.GuestKernels.kernels:type_name -> blixard.log.v1.GuestKernel
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_artifact_proto_init() }
@@ -696,9 +523,9 @@ func file_blixard_log_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_artifact_proto_rawDesc), len(file_blixard_log_v1_artifact_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   5,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   0,
 		},
 		GoTypes:           file_blixard_log_v1_artifact_proto_goTypes,
 		DependencyIndexes: file_blixard_log_v1_artifact_proto_depIdxs,

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-1634) + uint(1634-len(file_blixard_log_v1_artifact_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-1347) + uint(1347-len(file_blixard_log_v1_artifact_proto_rawDesc))
 
 func (x *ArtifactRecord) sizeWire() (n int) {
 	if x == nil {
@@ -316,97 +316,6 @@ func (x *GuestKernels) writeWire(b []byte, i int) int {
 			i = x.Kernels[k].writeWire(b, i)
 			i = putVarint(b, i, uint64(end-i))
 		}
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *UploadHeader) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Digest) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Digest))
-	}
-	if x.Size != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Size))
-	}
-	if len(x.Name) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Name))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *UploadHeader) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.Name) > 0 {
-		i = putString(b, i, x.Name)
-		i = putVarint(b, i, 26)
-	}
-	if x.Size != 0 {
-		i = putVarint(b, i, uint64(x.Size))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Digest) > 0 {
-		i = putString(b, i, x.Digest)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *DownloadRequest) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Digest) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Digest))
-	}
-	if x.Offset != 0 {
-		n += 1 + protowire.SizeVarint(uint64(x.Offset))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DownloadRequest) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Offset != 0 {
-		i = putVarint(b, i, uint64(x.Offset))
-		i = putVarint(b, i, 16)
-	}
-	if len(x.Digest) > 0 {
-		i = putString(b, i, x.Digest)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *DownloadResponse) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if len(x.Data) > 0 {
-		n += 1 + protowire.SizeBytes(len(x.Data))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *DownloadResponse) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if len(x.Data) > 0 {
-		i = putBytes(b, i, x.Data)
-		i = putVarint(b, i, uint64(len(x.Data)))
 		i = putVarint(b, i, 10)
 	}
 	return i

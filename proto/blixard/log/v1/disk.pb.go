@@ -155,51 +155,6 @@ func (x *LeftDisk) GetPath() string {
 	return ""
 }
 
-// LeftDisks lists the left-behind disks of one host.
-type LeftDisks struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Disks         []*LeftDisk            `protobuf:"bytes,1,rep,name=disks,proto3" json:"disks,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *LeftDisks) Reset() {
-	*x = LeftDisks{}
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *LeftDisks) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*LeftDisks) ProtoMessage() {}
-
-func (x *LeftDisks) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_disk_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use LeftDisks.ProtoReflect.Descriptor instead.
-func (*LeftDisks) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_disk_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *LeftDisks) GetDisks() []*LeftDisk {
-	if x != nil {
-		return x.Disks
-	}
-	return nil
-}
-
 var File_blixard_log_v1_disk_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_disk_proto_rawDesc = "" +
@@ -218,9 +173,7 @@ const file_blixard_log_v1_disk_proto_rawDesc = "" +
 	"\x06format\x18\t \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x19\n" +
 	"\bsize_mib\x18\n" +
 	" \x01(\x04R\asizeMib\x12\x12\n" +
-	"\x04path\x18\v \x01(\tR\x04path\";\n" +
-	"\tLeftDisks\x12.\n" +
-	"\x05disks\x18\x01 \x03(\v2\x18.blixard.log.v1.LeftDiskR\x05disksB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x04path\x18\v \x01(\tR\x04pathB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_disk_proto_rawDescOnce sync.Once
@@ -234,22 +187,20 @@ func file_blixard_log_v1_disk_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_disk_proto_rawDescData
 }
 
-var file_blixard_log_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_blixard_log_v1_disk_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
 var file_blixard_log_v1_disk_proto_goTypes = []any{
 	(*LeftDisk)(nil),              // 0: blixard.log.v1.LeftDisk
-	(*LeftDisks)(nil),             // 1: blixard.log.v1.LeftDisks
-	(*timestamppb.Timestamp)(nil), // 2: google.protobuf.Timestamp
-	(VolumeFormat)(0),             // 3: blixard.log.v1.VolumeFormat
+	(*timestamppb.Timestamp)(nil), // 1: google.protobuf.Timestamp
+	(VolumeFormat)(0),             // 2: blixard.log.v1.VolumeFormat
 }
 var file_blixard_log_v1_disk_proto_depIdxs = []int32{
-	2, // 0: blixard.log.v1.LeftDisk.left_time:type_name -> google.protobuf.Timestamp
-	3, // 1: blixard.log.v1.LeftDisk.format:type_name -> blixard.log.v1.VolumeFormat
-	0, // 2: blixard.log.v1.LeftDisks.disks:type_name -> blixard.log.v1.LeftDisk
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	1, // 0: blixard.log.v1.LeftDisk.left_time:type_name -> google.protobuf.Timestamp
+	2, // 1: blixard.log.v1.LeftDisk.format:type_name -> blixard.log.v1.VolumeFormat
+	2, // [2:2] is the sub-list for method output_type
+	2, // [2:2] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_disk_proto_init() }
@@ -264,7 +215,7 @@ func file_blixard_log_v1_disk_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_disk_proto_rawDesc), len(file_blixard_log_v1_disk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   1,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

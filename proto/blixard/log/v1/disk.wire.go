@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_disk_proto_rawDesc)-552) + uint(552-len(file_blixard_log_v1_disk_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_disk_proto_rawDesc)-491) + uint(491-len(file_blixard_log_v1_disk_proto_rawDesc))
 
 func (x *LeftDisk) sizeWire() (n int) {
 	if x == nil {
@@ -101,33 +101,6 @@ func (x *LeftDisk) writeWire(b []byte, i int) int {
 	}
 	if len(x.Id) > 0 {
 		i = putString(b, i, x.Id)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *LeftDisks) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	for _, v := range x.Disks {
-		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *LeftDisks) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	for k := len(x.Disks) - 1; k >= 0; k-- {
-		{
-			end := i
-			i = x.Disks[k].writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
 		i = putVarint(b, i, 10)
 	}
 	return i

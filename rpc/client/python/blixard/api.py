@@ -32,6 +32,36 @@ NodeRole = Literal[
     "NODE_ROLE_HOST",
 ]
 
+# NodePhase is the phase of a node's life.
+NodePhase = Literal[
+    "NODE_PHASE_UNSPECIFIED",
+    "NODE_PHASE_JOINING",
+    "NODE_PHASE_READY",
+    "NODE_PHASE_UNREACHABLE",
+    "NODE_PHASE_LOST",
+    "NODE_PHASE_LEAVING",
+]
+
+# Hypervisor is the program that runs a VM.
+Hypervisor = Literal[
+    "HYPERVISOR_UNSPECIFIED",
+    "HYPERVISOR_QEMU",
+    "HYPERVISOR_CLOUD_HYPERVISOR",
+    "HYPERVISOR_FIRECRACKER",
+    "HYPERVISOR_PROCESS",
+]
+
+# DrainStep is what a drain does with a VM.
+DrainStep = Literal[
+    "DRAIN_STEP_UNSPECIFIED",
+    "DRAIN_STEP_MOVING",
+    "DRAIN_STEP_NEXT",
+    "DRAIN_STEP_WAITS",
+    "DRAIN_STEP_STAYS",
+    "DRAIN_STEP_STOPPING",
+    "DRAIN_STEP_STOPPED",
+]
+
 # VolumeFormat is the format of a volume's file.
 VolumeFormat = Literal[
     "VOLUME_FORMAT_UNSPECIFIED",
@@ -48,15 +78,6 @@ VolumePhase = Literal[
     "VOLUME_PHASE_FAILED",
     "VOLUME_PHASE_LOST",
     "VOLUME_PHASE_DELETING",
-]
-
-# Hypervisor is the program that runs a VM.
-Hypervisor = Literal[
-    "HYPERVISOR_UNSPECIFIED",
-    "HYPERVISOR_QEMU",
-    "HYPERVISOR_CLOUD_HYPERVISOR",
-    "HYPERVISOR_FIRECRACKER",
-    "HYPERVISOR_PROCESS",
 ]
 
 # Protocol is the protocol of a port.
@@ -93,6 +114,23 @@ OnUpdate = Literal[
     "ON_UPDATE_UNSPECIFIED",
     "ON_UPDATE_NEXT_START",
     "ON_UPDATE_RESTART",
+]
+
+# PullPolicy says when a registry is asked for an image.
+PullPolicy = Literal[
+    "PULL_POLICY_UNSPECIFIED",
+    "PULL_POLICY_MISSING",
+    "PULL_POLICY_ALWAYS",
+    "PULL_POLICY_NEVER",
+]
+
+# SnapshotPhase is the phase of a snapshot's life.
+SnapshotPhase = Literal[
+    "SNAPSHOT_PHASE_UNSPECIFIED",
+    "SNAPSHOT_PHASE_CREATING",
+    "SNAPSHOT_PHASE_READY",
+    "SNAPSHOT_PHASE_FAILED",
+    "SNAPSHOT_PHASE_DELETING",
 ]
 
 # DesiredState is the state that the user has asked for.
@@ -154,44 +192,6 @@ VMCondition = Literal[
     "VM_CONDITION_RESIZED",
     "VM_CONDITION_MIGRATED",
     "VM_CONDITION_NOT_MIGRATING",
-]
-
-# NodePhase is the phase of a node's life.
-NodePhase = Literal[
-    "NODE_PHASE_UNSPECIFIED",
-    "NODE_PHASE_JOINING",
-    "NODE_PHASE_READY",
-    "NODE_PHASE_UNREACHABLE",
-    "NODE_PHASE_LOST",
-    "NODE_PHASE_LEAVING",
-]
-
-# DrainStep is what a drain does with a VM.
-DrainStep = Literal[
-    "DRAIN_STEP_UNSPECIFIED",
-    "DRAIN_STEP_MOVING",
-    "DRAIN_STEP_NEXT",
-    "DRAIN_STEP_WAITS",
-    "DRAIN_STEP_STAYS",
-    "DRAIN_STEP_STOPPING",
-    "DRAIN_STEP_STOPPED",
-]
-
-# PullPolicy says when a registry is asked for an image.
-PullPolicy = Literal[
-    "PULL_POLICY_UNSPECIFIED",
-    "PULL_POLICY_MISSING",
-    "PULL_POLICY_ALWAYS",
-    "PULL_POLICY_NEVER",
-]
-
-# SnapshotPhase is the phase of a snapshot's life.
-SnapshotPhase = Literal[
-    "SNAPSHOT_PHASE_UNSPECIFIED",
-    "SNAPSHOT_PHASE_CREATING",
-    "SNAPSHOT_PHASE_READY",
-    "SNAPSHOT_PHASE_FAILED",
-    "SNAPSHOT_PHASE_DELETING",
 ]
 
 # Kind is a kind of resource.
@@ -319,110 +319,287 @@ class ReplaceAuthorityRequest(TypedDict, total=False):
     ca: str
 
 
-class CreateVolumeRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    labels: dict[str, str]
-    annotations: dict[str, str]
-    spec: VolumeSpec
-    # The name of the host (default: that of the first VM that uses the volume).
+class GetClusterRequest(TypedDict, total=False):
+    pass
+
+
+class Cluster(TypedDict, total=False):
+    """Cluster is one node's view of its cluster."""
+    # Empty: the node is not in a cluster.
+    id: str
+    # Counts the restores of the cluster, from 1.
+    generation: Int64
+    # The newest revision that the node has applied; 0 for a node that is not a server.
+    revision: Int64
+    status: ClusterStatus
+
+
+class ClusterStatus(TypedDict, total=False):
+    """ClusterStatus is the state of a cluster, seen from one node."""
+    # The name of the node that was called.
     node: str
+    # The name of the server that leads; empty: none is known.
+    leader: str
+    # A majority of the servers agree, so that changes are possible.
+    quorum: bool
+    # Sentences for people: whether there is a quorum, and what to do next.
+    message: str
+    # The version of the node that was called.
+    version: str
+    # The newest revision that a majority has stored.
+    committedRevision: Int64
+    # The hash of the state, in hexadecimal. It is equal on all servers at equal revisions.
+    stateHash: str
+    # The members. A node that is not a server lists only the servers.
+    nodes: list[Node]
+    # When the certificate of the called node expires. The node renews it before.
+    certificateExpireTime: str
+    # When the certificate of the cluster's CA expires.
+    caExpireTime: str
 
 
-class VolumeSpec(TypedDict, total=False):
-    """VolumeSpec describes a volume."""
-    # A multiple of 1 MiB, at most 64 TiB. A volume never becomes smaller.
-    sizeBytes: Int64
-    # Never changes.
-    format: VolumeFormat
-
-
-class Volume(TypedDict, total=False):
-    """Volume is a disk that exists independently of any VM."""
+class Node(TypedDict, total=False):
+    """Node is a machine of the cluster."""
     name: str
     # Never used twice.
     uid: str
+    # The labels that the node was started with, and those that users have set.
     labels: dict[str, str]
     annotations: dict[str, str]
-    # The revision of the cluster at which the volume last changed.
+    # The revision of the cluster at which the node last changed.
     revision: Int64
     createTime: str
-    spec: VolumeSpec
-    status: VolumeStatus
+    spec: NodeSpec
+    status: NodeStatus
 
 
-class VolumeStatus(TypedDict, total=False):
-    """VolumeStatus is the state of a volume, as its host last reported it."""
-    phase: VolumePhase
+class NodeSpec(TypedDict, total=False):
+    """NodeSpec is the desired state of a node."""
+    # The node gets no new VMs.
+    cordoned: bool
+    # Set while the node is drained.
+    drain: NodeDrain
+
+
+class NodeDrain(TypedDict, total=False):
+    """NodeDrain moves VMs away from a node."""
+    # The number of VMs that move at a time.
+    parallel: int
+    # VMs that cannot move are stopped.
+    stopLocal: bool
+
+
+class NodeStatus(TypedDict, total=False):
+    """NodeStatus is the state of a node."""
+    phase: NodePhase
+    # HOST:PORT of the node's API.
+    address: str
+    # The node is a server: it stores the state of the cluster.
+    server: bool
+    # The node is a host: it runs VMs.
+    host: bool
+    version: str
+    # Unset for a node that is not a host.
+    capacity: NodeResources
+    # The resources that are reserved for VMs.
+    allocated: NodeResources
+    vmCount: int
+    hypervisors: list[NodeHypervisor]
+    devices: list[VMDevice]
+    # Unset: the node responds.
+    unreachableSince: str
+    # Set while the node is drained.
+    drain: NodeDrainStatus
+    # Why the node gets no new VMs; empty: it can get some.
+    message: str
+    # One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
+    # Removed. Empty: none of them.
+    reason: str
+    # The server votes. A new server first copies the state of the cluster.
+    voter: bool
+    # Sentences for people about what the host can run. Only GetNode returns them.
+    details: list[str]
+
+
+class NodeResources(TypedDict, total=False):
+    """NodeResources are resources of a host."""
+    vcpus: int
+    memoryBytes: Int64
+    diskBytes: Int64
+
+
+class NodeHypervisor(TypedDict, total=False):
+    """NodeHypervisor is a hypervisor that is installed on a host."""
+    hypervisor: Hypervisor
+    version: str
+    # The hypervisor uses hardware virtualisation.
+    kvm: bool
+
+
+class VMDevice(TypedDict, total=False):
+    """VMDevice is a PCI device of the host that a VM uses."""
+    kind: str
+    # 0000:65:00.0
+    address: str
+
+
+class NodeDrainStatus(TypedDict, total=False):
+    """NodeDrainStatus is the progress of a drain."""
+    startTime: str
+    movedVms: int
+    # No VM is left that can move.
+    done: bool
+    # The VMs that are left, in the order in which they move. Only GetNode returns them.
+    moves: list[DrainMove]
+
+
+class DrainMove(TypedDict, total=False):
+    """DrainMove is a VM of a node that is drained."""
+    vm: str
+    step: DrainStep
+    # The node that is drained.
+    node: str
+    # The node to which the VM moves; empty: none yet.
+    target: str
     # A sentence for people.
     message: str
-    # The name of the volume's host; empty: none yet.
-    node: str
-    # The present size: less than VolumeSpec.size_bytes until the host has made it larger.
-    sizeBytes: Int64
-    users: list[VolumeUser]
 
 
-class VolumeUser(TypedDict, total=False):
-    """VolumeUser is a VM that uses a volume."""
-    vm: str
-    readOnly: bool
+class GetRevisionRequest(TypedDict, total=False):
+    pass
 
 
-class GetVolumeRequest(TypedDict, total=False):
-    name: str
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class ListVolumesRequest(TypedDict, total=False):
-    # At most 1000 (default 1000).
-    pageSize: int
-    pageToken: str
-    # Only volumes with all of these labels.
-    labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class ListVolumesResponse(TypedDict, total=False):
-    volumes: list[Volume]
-    # Volumes on hosts that the cluster has no record of. Only on the last page.
-    unknownVolumes: list[UnknownVolume]
-    # Empty on the last page.
-    nextPageToken: str
-    # The revision of the first page.
+class GetRevisionResponse(TypedDict, total=False):
     revision: Int64
 
 
-class UnknownVolume(TypedDict, total=False):
-    """UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
-    volume of it."""
-    id: str
-    # The name that the volume had on its host; empty: unknown.
-    name: str
-    node: str
-    sizeBytes: Int64
+class CreateClusterRequest(TypedDict, total=False):
+    # Fields that are not set have their default.
+    settings: Settings
+    # The certificate and the private key of a CA; PEM. Empty: the node creates a CA.
+    ca: str
+    # HOST:PORT at which a node without a port opens one. HOST may be a DNS name.
+    advertise: str
 
 
-class UpdateVolumeRequest(TypedDict, total=False):
+class Settings(TypedDict, total=False):
+    """Settings are the constants that all nodes of a cluster agree on."""
+    # How often hosts renew their leases (default 3 s).
+    renew: str
+    # How long a host runs VMs without contact to the cluster (default 15 s).
+    lease: str
+    # The lease of VMs that stay on their host when it is lost (default 1 h).
+    longLease: str
+    # The longest time that a guest runs after a SIGKILL (default 5 s).
+    killTime: str
+    # The largest error of a host's clock, in percent (default 10).
+    clockDriftPercent: float
+    # vCPUs for each physical CPU (default 4).
+    vcpuOvercommit: float
+    # How long a repeated request gets the first answer (default 10 min).
+    requestMemory: str
+    # The features that all members support. It cannot be set.
+    level: int
+    # How long after the loss of a host its VMs start elsewhere. It follows from the lease.
+    replaceTime: str
+    # How long after the loss of a host even VMs that stay on it have certainly ended. It follows
+    # from the long lease.
+    endTime: str
+    # How much larger the writable layers of container images may be than the host's disk
+    # (default 10).
+    layerOvercommit: float
+    # The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
+    maxVmLease: str
+
+
+class JoinClusterRequest(TypedDict, total=False):
+    # An invitation for a node.
+    token: str
+    # A node without a port opens one, at this HOST:PORT (default: an address of its machine).
+    advertise: str
+
+
+class RemoveNodeRequest(TypedDict, total=False):
     requestId: str
     name: str
     uid: str
     revision: Int64
-    # Only size_bytes can change.
-    spec: VolumeSpec
-    labels: dict[str, str]
-    annotations: dict[str, str]
-    # As in UpdateVMRequest.
-    updateMask: list[str]
+    # The node does not respond and will never return. The data that only this node has is lost.
+    # VMs that may still run there are shown on the node, under a new name, until their leases
+    # have ended.
+    lost: bool
+    # With lost: the machine is off, so no VM waits for the end of its lease.
+    off: bool
+    # Remove the node as lost even if it responds, for example because it is compromised.
+    evict: bool
 
 
-class DeleteVolumeRequest(TypedDict, total=False):
+class GetSettingsRequest(TypedDict, total=False):
+    pass
+
+
+class UpdateSettingsRequest(TypedDict, total=False):
     requestId: str
-    name: str
-    uid: str
-    revision: Int64
+    # Fields that are not set stay as they are.
+    settings: Settings
+
+
+class GetPinsRequest(TypedDict, total=False):
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class Pins(TypedDict, total=False):
+    """Pins are the flake references from which NixOS VMs get their inputs."""
+    # Empty references have their default.
+    nixpkgs: str
+    flakeParts: str
+    microvm: str
+    # The input blixard-modules (default: the modules of the host that builds).
+    modules: str
+    # A flake.lock with these inputs; unset: the first build of each VM locks them.
+    lock: ImageRef
+
+
+class ImageRef(TypedDict, total=False):
+    """ImageRef refers to an uploaded file, such as a kernel, by its content."""
+    # The SHA-256 of the content, 64 lowercase hexadecimal digits.
+    digest: str
+    sizeBytes: Int64
+
+
+class SetPinsRequest(TypedDict, total=False):
+    requestId: str
+    pins: Pins
+
+
+class BackupClusterRequest(TypedDict, total=False):
+    # Back up the local copy of the server, which may be out of date. It needs no quorum.
+    stale: bool
+
+
+class BackupClusterResponse(TypedDict, total=False):
+    data: str
+
+
+class RejoinClusterRequest(TypedDict, total=False):
+    # HOST:PORT of any server of the restored cluster.
+    server: str
+
+
+class ConfirmClusterOffRequest(TypedDict, total=False):
+    requestId: str
+    # Change nothing, and return which machines must be off.
+    validateOnly: bool
+    # The uids of the nodes that the operator has checked: all of ConfirmClusterOffResponse.off.
+    nodeUids: list[str]
+
+
+class ConfirmClusterOffResponse(TypedDict, total=False):
+    # Hosts that do not respond: their machines must be off.
+    off: list[Node]
+    # Hosts that respond. Their VMs continue there, or end before they start elsewhere.
+    responding: list[Node]
 
 
 class ReadDiskRequest(TypedDict, total=False):
@@ -514,24 +691,159 @@ class AttachLeftDiskRequest(TypedDict, total=False):
     volume: str
 
 
+class Volume(TypedDict, total=False):
+    """Volume is a disk that exists independently of any VM."""
+    name: str
+    # Never used twice.
+    uid: str
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    # The revision of the cluster at which the volume last changed.
+    revision: Int64
+    createTime: str
+    spec: VolumeSpec
+    status: VolumeStatus
+
+
+class VolumeSpec(TypedDict, total=False):
+    """VolumeSpec describes a volume."""
+    # A multiple of 1 MiB, at most 64 TiB. A volume never becomes smaller.
+    sizeBytes: Int64
+    # Never changes.
+    format: VolumeFormat
+
+
+class VolumeStatus(TypedDict, total=False):
+    """VolumeStatus is the state of a volume, as its host last reported it."""
+    phase: VolumePhase
+    # A sentence for people.
+    message: str
+    # The name of the volume's host; empty: none yet.
+    node: str
+    # The present size: less than VolumeSpec.size_bytes until the host has made it larger.
+    sizeBytes: Int64
+    users: list[VolumeUser]
+
+
+class VolumeUser(TypedDict, total=False):
+    """VolumeUser is a VM that uses a volume."""
+    vm: str
+    readOnly: bool
+
+
 class DeleteLeftDiskRequest(TypedDict, total=False):
     # LeftDisk.id
     id: str
 
 
-class CreateVMRequest(TypedDict, total=False):
-    requestId: str
-    # Lowercase letters, digits and hyphens, at most 63.
+class ListEventsRequest(TypedDict, total=False):
+    # At most 1000 (default 1000).
+    pageSize: int
+    pageToken: str
+    # Only events about the VM with this name.
+    vm: str
+    # Only events about the VM with this uid.
+    vmUid: str
+    # Only events about the node with this name.
+    node: str
+    # Only events after this revision.
+    afterRevision: Int64
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListEventsResponse(TypedDict, total=False):
+    events: list[Event]
+    # Empty on the last page.
+    nextPageToken: str
+    # The revision of the first page.
+    revision: Int64
+
+
+class Event(TypedDict, total=False):
+    """Event records a change in the cluster."""
+    # The revision of the cluster at which it happened.
+    revision: Int64
+    time: str
+    # One word for programs, such as VMPlaced or HostFenced.
+    type: str
+    # The VM that the event is about; empty: none.
+    vm: str
+    vmUid: str
+    # The name of the node that the event is about; empty: none.
+    node: str
+    # A sentence for people.
+    message: str
+    # The user who requested the change; empty: the cluster itself.
+    principal: str
+
+
+class EvaluateFlakeRequest(TypedDict, total=False):
+    # With an attribute: only that VM. Without: all VMs.
+    flake: Flake
+    # A host with these labels is preferred. The result is for the architecture of the host.
+    require: dict[str, str]
+
+
+class Flake(TypedDict, total=False):
+    """Flake is a flake that contains a microvm.nix VM."""
+    # A reference such as github:me/infra, which every host can read.
+    ref: str
+    # A directory with a flake.nix as a tar file, at most 64 MiB.
+    packed: ImageRef
+    # The runner at store_path with all dependencies: the output of nix-store --export,
+    # compressed with zstd. Hosts evaluate and build nothing.
+    closure: ImageRef
+    # The name of a nixosConfiguration or of a package (default: the VM's name).
+    attribute: str
+    # The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it.
+    storePath: str
+    # The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
+    # The build fails if the flake has other values. Unset for a package that is a runner.
+    config: MicrovmConfig
+
+
+class MicrovmConfig(TypedDict, total=False):
+    """MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by."""
+    hypervisor: Hypervisor
+    vcpus: int
+    # With microvm.hotplugMem.
+    memoryBytes: Int64
+    # The size of the volumes that are created in the VM's directory.
+    diskBytes: Int64
+    # Shares and volumes with an absolute path outside of the Nix store. The host must allow them.
+    hostPaths: list[str]
+    # Names of tap and macvtap interfaces. One VM of a host has a name.
+    hostInterfaces: list[str]
+    # Addresses of PCI devices. The host must offer them (serve --device).
+    pciDevices: list[str]
+    ports: list[PortForward]
+
+
+class PortForward(TypedDict, total=False):
+    """PortForward forwards a port of the host to a port of the guest."""
+    # An address of the host (default: all).
+    address: str
+    hostPort: int
+    guestPort: int
+    protocol: Protocol
+
+
+class EvaluateFlakeResponse(TypedDict, total=False):
+    """EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat."""
+    # The output blixard.fleet of the flake.
+    fleet: str
+    vm: FlakeVM
+
+
+class FlakeVM(TypedDict, total=False):
+    """FlakeVM is a VM in a flake."""
     name: str
-    # With an empty name: the server appends characters that make the name unique.
-    namePrefix: str
-    labels: dict[str, str]
-    annotations: dict[str, str]
+    # With the options of blixard.vms. Without an attribute in the request, the reference is locked.
     spec: VMSpec
-    # Check the request and change nothing.
-    validateOnly: bool
-    # Only with a flake.
-    takeOver: TakeOver
+    # The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
+    # Empty with an attribute in the request.
+    buildInputs: list[str]
 
 
 class VMSpec(TypedDict, total=False):
@@ -625,13 +937,6 @@ class BootImage(TypedDict, total=False):
     program: Program
 
 
-class ImageRef(TypedDict, total=False):
-    """ImageRef refers to an uploaded file, such as a kernel, by its content."""
-    # The SHA-256 of the content, 64 lowercase hexadecimal digits.
-    digest: str
-    sizeBytes: Int64
-
-
 class Disk(TypedDict, total=False):
     """Disk is a disk that belongs to one VM."""
     # Unique in the VM, at most 20 characters. The guest finds it as the disk's serial.
@@ -721,50 +1026,6 @@ class Kernel(TypedDict, total=False):
     package: str
     # Arguments, at most 64.
     params: list[str]
-
-
-class Flake(TypedDict, total=False):
-    """Flake is a flake that contains a microvm.nix VM."""
-    # A reference such as github:me/infra, which every host can read.
-    ref: str
-    # A directory with a flake.nix as a tar file, at most 64 MiB.
-    packed: ImageRef
-    # The runner at store_path with all dependencies: the output of nix-store --export,
-    # compressed with zstd. Hosts evaluate and build nothing.
-    closure: ImageRef
-    # The name of a nixosConfiguration or of a package (default: the VM's name).
-    attribute: str
-    # The path of the runner, as evaluated. Required with closure; otherwise hosts ignore it.
-    storePath: str
-    # The result of FlakeService.EvaluateFlake. It provides hypervisor, vcpus and memory of the spec.
-    # The build fails if the flake has other values. Unset for a package that is a runner.
-    config: MicrovmConfig
-
-
-class MicrovmConfig(TypedDict, total=False):
-    """MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by."""
-    hypervisor: Hypervisor
-    vcpus: int
-    # With microvm.hotplugMem.
-    memoryBytes: Int64
-    # The size of the volumes that are created in the VM's directory.
-    diskBytes: Int64
-    # Shares and volumes with an absolute path outside of the Nix store. The host must allow them.
-    hostPaths: list[str]
-    # Names of tap and macvtap interfaces. One VM of a host has a name.
-    hostInterfaces: list[str]
-    # Addresses of PCI devices. The host must offer them (serve --device).
-    pciDevices: list[str]
-    ports: list[PortForward]
-
-
-class PortForward(TypedDict, total=False):
-    """PortForward forwards a port of the host to a port of the guest."""
-    # An address of the host (default: all).
-    address: str
-    hostPort: int
-    guestPort: int
-    protocol: Protocol
 
 
 class Interface(TypedDict, total=False):
@@ -884,809 +1145,6 @@ class HTTPProbe(TypedDict, total=False):
     path: str
     # Default: any from 200 to 399.
     status: int
-
-
-class TakeOver(TypedDict, total=False):
-    """TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
-    host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled."""
-    # The name of the host.
-    node: str
-    # In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME).
-    directory: str
-
-
-class VM(TypedDict, total=False):
-    """VM is a virtual machine."""
-    name: str
-    # Never used twice.
-    uid: str
-    labels: dict[str, str]
-    annotations: dict[str, str]
-    # The revision of the cluster at which the VM last changed.
-    revision: Int64
-    createTime: str
-    # The spec as the user wrote it.
-    spec: VMSpec
-    # The spec with the defaults that were chosen when the spec last changed.
-    effectiveSpec: VMSpec
-    # Counts the specs, from 1.
-    generation: int
-    desiredState: DesiredState
-    status: VMStatus
-    # The revision at which the VM was paused; 0: it is not paused. The VM was not resumed in
-    # between if the revision is still the same.
-    pauseRevision: Int64
-
-
-class VMStatus(TypedDict, total=False):
-    """VMStatus is the state of a VM, as its host last reported it."""
-    phase: VMPhase
-    # One word for programs, such as Placed, NoHostFits, Crashed or BootFailed.
-    reason: str
-    # A sentence for people.
-    message: str
-    changeTime: str
-    # The status reflects all changes up to this revision.
-    observedRevision: Int64
-    # The name of the VM's host; empty: none.
-    node: str
-    hypervisor: Hypervisor
-    # The generation of the spec with which the VM was last started.
-    generation: int
-    # Starts on this host.
-    startCount: int
-    # Failures in a row.
-    failureCount: int
-    # Set when the VM has ended.
-    exitCode: int
-    # The last end that the user did not ask for.
-    lastFailure: VMFailure
-    health: HealthState
-    healthMessage: str
-    # The memory that the guest has now; unset: unknown.
-    memoryBytes: Int64
-    interfaces: list[VMInterface]
-    volumes: list[VMVolume]
-    devices: list[VMDevice]
-    migration: VMMigration
-    build: VMBuild
-    disks: list[VMDisk]
-    # The newest generation for which the host has everything that a start needs.
-    readyGeneration: int
-    # The VM restarts as soon as its newest generation is ready.
-    restartPending: bool
-    # The VM was started from its saved first boot.
-    warm: bool
-    # Why the guest does not have the memory of the spec; empty: it has.
-    memoryMessage: str
-    # The memory of the running guest is being changed.
-    resizing: bool
-    # The snapshot from which the VM starts next; empty: none.
-    restoreSnapshot: str
-
-
-class VMFailure(TypedDict, total=False):
-    """VMFailure is an end that the user did not ask for, or a start that failed."""
-    # The start that failed, as VMStatus.start_count.
-    start: int
-    reason: str
-    message: str
-    exitCode: int
-    time: str
-
-
-class VMInterface(TypedDict, total=False):
-    """VMInterface is a network interface of a VM."""
-    # The name of the network; empty: the hypervisor's own NAT.
-    network: str
-    address: str
-    mac: str
-
-
-class VMVolume(TypedDict, total=False):
-    """VMVolume is a volume that is attached to a VM."""
-    volume: str
-    uid: str
-    readOnly: bool
-    # The newest spec does not have the volume. The VM releases it at its next start.
-    detaching: bool
-
-
-class VMDevice(TypedDict, total=False):
-    """VMDevice is a PCI device of the host that a VM uses."""
-    kind: str
-    # 0000:65:00.0
-    address: str
-
-
-# VMMigration is the current migration of a VM, or the last one.
-VMMigration = TypedDict("VMMigration", {
-    "id": "Int64",
-    "state": "MigrationState",
-    "offline": "bool",
-    "from": "str",
-    "to": "str",
-    "message": "str",
-    "startTime": "str",
-    "endTime": "str",
-    "sentBytes": "Int64",
-    "remainingBytes": "Int64",
-    "downtime": "str",
-}, total=False)
-
-
-class VMBuild(TypedDict, total=False):
-    """VMBuild is the result of building a NixOS VM."""
-    # The newest generation that was built.
-    generation: int
-    # In the Nix store.
-    path: str
-    sizeBytes: Int64
-    # Why the newest generation could not be built.
-    message: str
-    # The names of the nodes that have the result.
-    nodes: list[str]
-    # The names of the other nodes that should have the result.
-    prebuildNodes: list[str]
-
-
-class VMDisk(TypedDict, total=False):
-    """VMDisk is a disk that belongs to one VM."""
-    # Disk.name, NixosDisk.path, or "directory" for the directory of another VM.
-    name: str
-    # Never used twice.
-    uid: str
-    # The name of the node that has the disk, or creates it.
-    node: str
-    # The disk exists.
-    created: bool
-    # Why the disk cannot be used; empty: it can. The VM does not start without it: see
-    # StartVMRequest.new_disks.
-    missing: str
-
-
-class GetVMRequest(TypedDict, total=False):
-    name: str
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class ListVMsRequest(TypedDict, total=False):
-    # At most 1000 (default 1000).
-    pageSize: int
-    # ListVMsResponse.next_page_token of the previous page.
-    pageToken: str
-    # Only VMs with all of these labels.
-    labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-    # Only VMs on the node with this name.
-    node: str
-
-
-class ListVMsResponse(TypedDict, total=False):
-    vms: list[VM]
-    # Empty on the last page.
-    nextPageToken: str
-    # The revision of the first page. A Watch from here returns everything that changed since.
-    revision: Int64
-
-
-class UpdateVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    spec: VMSpec
-    labels: dict[str, str]
-    annotations: dict[str, str]
-    # The fields to change, such as spec.vcpus, spec.boot.disks or labels.env. A field that
-    # is listed here and not set is removed. Without a mask, the fields that are set change.
-    # A change that replaces a list, the whole spec or all labels requires revision.
-    updateMask: list[str]
-    # Check the request and change nothing.
-    validateOnly: bool
-    # Restart the VM when the new spec is ready.
-    restart: bool
-
-
-class DeleteVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # Also delete the volumes that only this VM uses.
-    deleteVolumes: bool
-
-
-class StartVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # Names of missing disks that may be replaced by empty ones.
-    newDisks: list[str]
-
-
-class StopVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-
-
-class RestartVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-
-
-class PauseVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # Resume the VM at the end of this session; 0: when a user does.
-    session: Int64
-
-
-class ResumeVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-
-
-class RollbackVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # One of ListVMGenerations (default: the one before).
-    generation: int
-    # Restart the VM when the spec is ready.
-    restart: bool
-
-
-class BuildVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # Build again, from the newest version of all inputs.
-    refresh: bool
-    # The number of other hosts that also get the result.
-    prebuild: int
-    # Restart the VM when the build is ready.
-    restart: bool
-
-
-class MigrateVMRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # The name of the target (default: the host with the most free resources).
-    node: str
-    # Stop the VM and start it on the target. The disks of a NixOS VM that stays on a lost host are
-    # copied in between.
-    offline: bool
-    # 1 s to 24 h (default 10 min).
-    timeout: str
-    # Check the request and change nothing.
-    validateOnly: bool
-
-
-class CancelVMMigrationRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # VMMigration.id (default: the current migration).
-    migrationId: Int64
-
-
-class WaitVMRequest(TypedDict, total=False):
-    name: str
-    # The VM to wait for; empty: whichever VM has the name.
-    uid: str
-    # The status must reflect this revision: VM.revision in the answer to a change.
-    revision: Int64
-    condition: VMCondition
-    # At most 10 min (default 30 s). 0: check the condition once.
-    timeout: str
-
-
-class ListVMGenerationsRequest(TypedDict, total=False):
-    name: str
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class ListVMGenerationsResponse(TypedDict, total=False):
-    # At most 6.
-    generations: list[VMGeneration]
-
-
-class VMGeneration(TypedDict, total=False):
-    """VMGeneration is a spec that a VM has or had."""
-    generation: int
-    spec: VMSpec
-    # The packages of the build, as "NAME VERSION", sorted.
-    packages: list[str]
-    # When the next generation replaced it.
-    replaceTime: str
-    build: VMBuild
-    # As VM.effective_spec. Only set for the generation with which the VM was last started.
-    effectiveSpec: VMSpec
-
-
-class ExplainVMRequest(TypedDict, total=False):
-    name: str
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class ExplainVMResponse(TypedDict, total=False):
-    # A sentence that explains where the VM is, and why.
-    summary: str
-    verdicts: list[PlacementVerdict]
-
-
-class PlacementVerdict(TypedDict, total=False):
-    """PlacementVerdict shows whether a host can run a VM."""
-    node: str
-    fits: bool
-    chosen: bool
-    # Why the host cannot run the VM, a sentence each.
-    reasons: list[str]
-    # The most used of the host's resources, in percent. Less is preferred.
-    loadPercent: float
-
-
-class StreamVMLogsRequest(TypedDict, total=False):
-    name: str
-    # Continue with new output.
-    follow: bool
-    # Only the end of the log; 0: all of it.
-    tailBytes: Int64
-    # The log of the newest build.
-    build: bool
-    # Continue at the position of an earlier response instead. If the VM is on another host now,
-    # its log there follows from the beginning. If the VM was deleted, the stream ends.
-    position: str
-
-
-class StreamVMLogsResponse(TypedDict, total=False):
-    # Empty in a heartbeat.
-    data: str
-    # Where the log continues after these data. Empty in a heartbeat. When a stream with follow
-    # ends with UNAVAILABLE, continue it with a request for the last position.
-    position: str
-
-
-class GetNodeRequest(TypedDict, total=False):
-    name: str
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class Node(TypedDict, total=False):
-    """Node is a machine of the cluster."""
-    name: str
-    # Never used twice.
-    uid: str
-    # The labels that the node was started with, and those that users have set.
-    labels: dict[str, str]
-    annotations: dict[str, str]
-    # The revision of the cluster at which the node last changed.
-    revision: Int64
-    createTime: str
-    spec: NodeSpec
-    status: NodeStatus
-
-
-class NodeSpec(TypedDict, total=False):
-    """NodeSpec is the desired state of a node."""
-    # The node gets no new VMs.
-    cordoned: bool
-    # Set while the node is drained.
-    drain: NodeDrain
-
-
-class NodeDrain(TypedDict, total=False):
-    """NodeDrain moves VMs away from a node."""
-    # The number of VMs that move at a time.
-    parallel: int
-    # VMs that cannot move are stopped.
-    stopLocal: bool
-
-
-class NodeStatus(TypedDict, total=False):
-    """NodeStatus is the state of a node."""
-    phase: NodePhase
-    # HOST:PORT of the node's API.
-    address: str
-    # The node is a server: it stores the state of the cluster.
-    server: bool
-    # The node is a host: it runs VMs.
-    host: bool
-    version: str
-    # Unset for a node that is not a host.
-    capacity: NodeResources
-    # The resources that are reserved for VMs.
-    allocated: NodeResources
-    vmCount: int
-    hypervisors: list[NodeHypervisor]
-    devices: list[VMDevice]
-    # Unset: the node responds.
-    unreachableSince: str
-    # Set while the node is drained.
-    drain: NodeDrainStatus
-    # Why the node gets no new VMs; empty: it can get some.
-    message: str
-    # One word for programs, with more detail than the phase: DiskFull, MachineOff, NoLease or
-    # Removed. Empty: none of them.
-    reason: str
-    # The server votes. A new server first copies the state of the cluster.
-    voter: bool
-    # Sentences for people about what the host can run. Only GetNode returns them.
-    details: list[str]
-
-
-class NodeResources(TypedDict, total=False):
-    """NodeResources are resources of a host."""
-    vcpus: int
-    memoryBytes: Int64
-    diskBytes: Int64
-
-
-class NodeHypervisor(TypedDict, total=False):
-    """NodeHypervisor is a hypervisor that is installed on a host."""
-    hypervisor: Hypervisor
-    version: str
-    # The hypervisor uses hardware virtualisation.
-    kvm: bool
-
-
-class NodeDrainStatus(TypedDict, total=False):
-    """NodeDrainStatus is the progress of a drain."""
-    startTime: str
-    movedVms: int
-    # No VM is left that can move.
-    done: bool
-    # The VMs that are left, in the order in which they move. Only GetNode returns them.
-    moves: list[DrainMove]
-
-
-class DrainMove(TypedDict, total=False):
-    """DrainMove is a VM of a node that is drained."""
-    vm: str
-    step: DrainStep
-    # The node that is drained.
-    node: str
-    # The node to which the VM moves; empty: none yet.
-    target: str
-    # A sentence for people.
-    message: str
-
-
-class ListNodesRequest(TypedDict, total=False):
-    # At most 1000 (default 1000).
-    pageSize: int
-    pageToken: str
-    # Only nodes with all of these labels.
-    labels: dict[str, str]
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class ListNodesResponse(TypedDict, total=False):
-    nodes: list[Node]
-    # Empty on the last page.
-    nextPageToken: str
-    # The revision of the first page.
-    revision: Int64
-
-
-class UpdateNodeRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    labels: dict[str, str]
-    annotations: dict[str, str]
-    # As in UpdateVMRequest.
-    updateMask: list[str]
-
-
-class CordonNodeRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-
-
-class UncordonNodeRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-
-
-class DrainNodeRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # The number of VMs that move at a time, 1 to 1000 (default 2).
-    parallel: int
-    # Stop the VMs that cannot move.
-    stopLocal: bool
-
-
-class RestoreNodeRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-
-
-class PlanNodeDrainRequest(TypedDict, total=False):
-    # The names of the nodes, at least one.
-    names: list[str]
-    # As in DrainNodeRequest.
-    stopLocal: bool
-
-
-class PlanNodeDrainResponse(TypedDict, total=False):
-    moves: list[DrainMove]
-
-
-class ConfirmNodeOffRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # NodeStatus.unreachable_since that the operator has seen. The confirmation does not count if
-    # the host has responded since. Unset: any.
-    unreachableSince: str
-
-
-class GetClusterRequest(TypedDict, total=False):
-    pass
-
-
-class Cluster(TypedDict, total=False):
-    """Cluster is one node's view of its cluster."""
-    # Empty: the node is not in a cluster.
-    id: str
-    # Counts the restores of the cluster, from 1.
-    generation: Int64
-    # The newest revision that the node has applied; 0 for a node that is not a server.
-    revision: Int64
-    status: ClusterStatus
-
-
-class ClusterStatus(TypedDict, total=False):
-    """ClusterStatus is the state of a cluster, seen from one node."""
-    # The name of the node that was called.
-    node: str
-    # The name of the server that leads; empty: none is known.
-    leader: str
-    # A majority of the servers agree, so that changes are possible.
-    quorum: bool
-    # Sentences for people: whether there is a quorum, and what to do next.
-    message: str
-    # The version of the node that was called.
-    version: str
-    # The newest revision that a majority has stored.
-    committedRevision: Int64
-    # The hash of the state, in hexadecimal. It is equal on all servers at equal revisions.
-    stateHash: str
-    # The members. A node that is not a server lists only the servers.
-    nodes: list[Node]
-    # When the certificate of the called node expires. The node renews it before.
-    certificateExpireTime: str
-    # When the certificate of the cluster's CA expires.
-    caExpireTime: str
-
-
-class GetRevisionRequest(TypedDict, total=False):
-    pass
-
-
-class GetRevisionResponse(TypedDict, total=False):
-    revision: Int64
-
-
-class CreateClusterRequest(TypedDict, total=False):
-    # Fields that are not set have their default.
-    settings: Settings
-    # The certificate and the private key of a CA; PEM. Empty: the node creates a CA.
-    ca: str
-    # HOST:PORT at which a node without a port opens one. HOST may be a DNS name.
-    advertise: str
-
-
-class Settings(TypedDict, total=False):
-    """Settings are the constants that all nodes of a cluster agree on."""
-    # How often hosts renew their leases (default 3 s).
-    renew: str
-    # How long a host runs VMs without contact to the cluster (default 15 s).
-    lease: str
-    # The lease of VMs that stay on their host when it is lost (default 1 h).
-    longLease: str
-    # The longest time that a guest runs after a SIGKILL (default 5 s).
-    killTime: str
-    # The largest error of a host's clock, in percent (default 10).
-    clockDriftPercent: float
-    # vCPUs for each physical CPU (default 4).
-    vcpuOvercommit: float
-    # How long a repeated request gets the first answer (default 10 min).
-    requestMemory: str
-    # The features that all members support. It cannot be set.
-    level: int
-    # How long after the loss of a host its VMs start elsewhere. It follows from the lease.
-    replaceTime: str
-    # How long after the loss of a host even VMs that stay on it have certainly ended. It follows
-    # from the long lease.
-    endTime: str
-    # How much larger the writable layers of container images may be than the host's disk
-    # (default 10).
-    layerOvercommit: float
-    # The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
-    maxVmLease: str
-
-
-class JoinClusterRequest(TypedDict, total=False):
-    # An invitation for a node.
-    token: str
-    # A node without a port opens one, at this HOST:PORT (default: an address of its machine).
-    advertise: str
-
-
-class RemoveNodeRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    uid: str
-    revision: Int64
-    # The node does not respond and will never return. The data that only this node has is lost.
-    # VMs that may still run there are shown on the node, under a new name, until their leases
-    # have ended.
-    lost: bool
-    # With lost: the machine is off, so no VM waits for the end of its lease.
-    off: bool
-    # Remove the node as lost even if it responds, for example because it is compromised.
-    evict: bool
-
-
-class GetSettingsRequest(TypedDict, total=False):
-    pass
-
-
-class UpdateSettingsRequest(TypedDict, total=False):
-    requestId: str
-    # Fields that are not set stay as they are.
-    settings: Settings
-
-
-class GetPinsRequest(TypedDict, total=False):
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class Pins(TypedDict, total=False):
-    """Pins are the flake references from which NixOS VMs get their inputs."""
-    # Empty references have their default.
-    nixpkgs: str
-    flakeParts: str
-    microvm: str
-    # The input blixard-modules (default: the modules of the host that builds).
-    modules: str
-    # A flake.lock with these inputs; unset: the first build of each VM locks them.
-    lock: ImageRef
-
-
-class SetPinsRequest(TypedDict, total=False):
-    requestId: str
-    pins: Pins
-
-
-class BackupClusterRequest(TypedDict, total=False):
-    # Back up the local copy of the server, which may be out of date. It needs no quorum.
-    stale: bool
-
-
-class BackupClusterResponse(TypedDict, total=False):
-    data: str
-
-
-class RejoinClusterRequest(TypedDict, total=False):
-    # HOST:PORT of any server of the restored cluster.
-    server: str
-
-
-class ConfirmClusterOffRequest(TypedDict, total=False):
-    requestId: str
-    # Change nothing, and return which machines must be off.
-    validateOnly: bool
-    # The uids of the nodes that the operator has checked: all of ConfirmClusterOffResponse.off.
-    nodeUids: list[str]
-
-
-class ConfirmClusterOffResponse(TypedDict, total=False):
-    # Hosts that do not respond: their machines must be off.
-    off: list[Node]
-    # Hosts that respond. Their VMs continue there, or end before they start elsewhere.
-    responding: list[Node]
-
-
-class ListEventsRequest(TypedDict, total=False):
-    # At most 1000 (default 1000).
-    pageSize: int
-    pageToken: str
-    # Only events about the VM with this name.
-    vm: str
-    # Only events about the VM with this uid.
-    vmUid: str
-    # Only events about the node with this name.
-    node: str
-    # Only events after this revision.
-    afterRevision: Int64
-    # Return the local copy of the server, which may be out of date.
-    stale: bool
-
-
-class ListEventsResponse(TypedDict, total=False):
-    events: list[Event]
-    # Empty on the last page.
-    nextPageToken: str
-    # The revision of the first page.
-    revision: Int64
-
-
-class Event(TypedDict, total=False):
-    """Event records a change in the cluster."""
-    # The revision of the cluster at which it happened.
-    revision: Int64
-    time: str
-    # One word for programs, such as VMPlaced or HostFenced.
-    type: str
-    # The VM that the event is about; empty: none.
-    vm: str
-    vmUid: str
-    # The name of the node that the event is about; empty: none.
-    node: str
-    # A sentence for people.
-    message: str
-    # The user who requested the change; empty: the cluster itself.
-    principal: str
-
-
-class EvaluateFlakeRequest(TypedDict, total=False):
-    # With an attribute: only that VM. Without: all VMs.
-    flake: Flake
-    # A host with these labels is preferred. The result is for the architecture of the host.
-    require: dict[str, str]
-
-
-class EvaluateFlakeResponse(TypedDict, total=False):
-    """EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat."""
-    # The output blixard.fleet of the flake.
-    fleet: str
-    vm: FlakeVM
-
-
-class FlakeVM(TypedDict, total=False):
-    """FlakeVM is a VM in a flake."""
-    name: str
-    # With the options of blixard.vms. Without an attribute in the request, the reference is locked.
-    spec: VMSpec
-    # The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
-    # Empty with an attribute in the request.
-    buildInputs: list[str]
 
 
 class EnsureHostKeyRequest(TypedDict, total=False):
@@ -2011,6 +1469,94 @@ class DeleteNetworkRequest(TypedDict, total=False):
     revision: Int64
 
 
+class GetNodeRequest(TypedDict, total=False):
+    name: str
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListNodesRequest(TypedDict, total=False):
+    # At most 1000 (default 1000).
+    pageSize: int
+    pageToken: str
+    # Only nodes with all of these labels.
+    labels: dict[str, str]
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListNodesResponse(TypedDict, total=False):
+    nodes: list[Node]
+    # Empty on the last page.
+    nextPageToken: str
+    # The revision of the first page.
+    revision: Int64
+
+
+class UpdateNodeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    # As in UpdateVMRequest.
+    updateMask: list[str]
+
+
+class CordonNodeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
+class UncordonNodeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
+class DrainNodeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # The number of VMs that move at a time, 1 to 1000 (default 2).
+    parallel: int
+    # Stop the VMs that cannot move.
+    stopLocal: bool
+
+
+class RestoreNodeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
+class PlanNodeDrainRequest(TypedDict, total=False):
+    # The names of the nodes, at least one.
+    names: list[str]
+    # As in DrainNodeRequest.
+    stopLocal: bool
+
+
+class PlanNodeDrainResponse(TypedDict, total=False):
+    moves: list[DrainMove]
+
+
+class ConfirmNodeOffRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # NodeStatus.unreachable_since that the operator has seen. The confirmation does not count if
+    # the host has responded since. Unset: any.
+    unreachableSince: str
+
+
 class CreateSessionRequest(TypedDict, total=False):
     requestId: str
 
@@ -2133,6 +1679,149 @@ class RestoreSnapshotRequest(TypedDict, total=False):
     revision: Int64
 
 
+class VM(TypedDict, total=False):
+    """VM is a virtual machine."""
+    name: str
+    # Never used twice.
+    uid: str
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    # The revision of the cluster at which the VM last changed.
+    revision: Int64
+    createTime: str
+    # The spec as the user wrote it.
+    spec: VMSpec
+    # The spec with the defaults that were chosen when the spec last changed.
+    effectiveSpec: VMSpec
+    # Counts the specs, from 1.
+    generation: int
+    desiredState: DesiredState
+    status: VMStatus
+    # The revision at which the VM was paused; 0: it is not paused. The VM was not resumed in
+    # between if the revision is still the same.
+    pauseRevision: Int64
+
+
+class VMStatus(TypedDict, total=False):
+    """VMStatus is the state of a VM, as its host last reported it."""
+    phase: VMPhase
+    # One word for programs, such as Placed, NoHostFits, Crashed or BootFailed.
+    reason: str
+    # A sentence for people.
+    message: str
+    changeTime: str
+    # The status reflects all changes up to this revision.
+    observedRevision: Int64
+    # The name of the VM's host; empty: none.
+    node: str
+    hypervisor: Hypervisor
+    # The generation of the spec with which the VM was last started.
+    generation: int
+    # Starts on this host.
+    startCount: int
+    # Failures in a row.
+    failureCount: int
+    # Set when the VM has ended.
+    exitCode: int
+    # The last end that the user did not ask for.
+    lastFailure: VMFailure
+    health: HealthState
+    healthMessage: str
+    # The memory that the guest has now; unset: unknown.
+    memoryBytes: Int64
+    interfaces: list[VMInterface]
+    volumes: list[VMVolume]
+    devices: list[VMDevice]
+    migration: VMMigration
+    build: VMBuild
+    disks: list[VMDisk]
+    # The newest generation for which the host has everything that a start needs.
+    readyGeneration: int
+    # The VM restarts as soon as its newest generation is ready.
+    restartPending: bool
+    # The VM was started from its saved first boot.
+    warm: bool
+    # Why the guest does not have the memory of the spec; empty: it has.
+    memoryMessage: str
+    # The memory of the running guest is being changed.
+    resizing: bool
+    # The snapshot from which the VM starts next; empty: none.
+    restoreSnapshot: str
+
+
+class VMFailure(TypedDict, total=False):
+    """VMFailure is an end that the user did not ask for, or a start that failed."""
+    # The start that failed, as VMStatus.start_count.
+    start: int
+    reason: str
+    message: str
+    exitCode: int
+    time: str
+
+
+class VMInterface(TypedDict, total=False):
+    """VMInterface is a network interface of a VM."""
+    # The name of the network; empty: the hypervisor's own NAT.
+    network: str
+    address: str
+    mac: str
+
+
+class VMVolume(TypedDict, total=False):
+    """VMVolume is a volume that is attached to a VM."""
+    volume: str
+    uid: str
+    readOnly: bool
+    # The newest spec does not have the volume. The VM releases it at its next start.
+    detaching: bool
+
+
+# VMMigration is the current migration of a VM, or the last one.
+VMMigration = TypedDict("VMMigration", {
+    "id": "Int64",
+    "state": "MigrationState",
+    "offline": "bool",
+    "from": "str",
+    "to": "str",
+    "message": "str",
+    "startTime": "str",
+    "endTime": "str",
+    "sentBytes": "Int64",
+    "remainingBytes": "Int64",
+    "downtime": "str",
+}, total=False)
+
+
+class VMBuild(TypedDict, total=False):
+    """VMBuild is the result of building a NixOS VM."""
+    # The newest generation that was built.
+    generation: int
+    # In the Nix store.
+    path: str
+    sizeBytes: Int64
+    # Why the newest generation could not be built.
+    message: str
+    # The names of the nodes that have the result.
+    nodes: list[str]
+    # The names of the other nodes that should have the result.
+    prebuildNodes: list[str]
+
+
+class VMDisk(TypedDict, total=False):
+    """VMDisk is a disk that belongs to one VM."""
+    # Disk.name, NixosDisk.path, or "directory" for the directory of another VM.
+    name: str
+    # Never used twice.
+    uid: str
+    # The name of the node that has the disk, or creates it.
+    node: str
+    # The disk exists.
+    created: bool
+    # Why the disk cannot be used; empty: it can. The VM does not start without it: see
+    # StartVMRequest.new_disks.
+    missing: str
+
+
 class CloneSnapshotRequest(TypedDict, total=False):
     requestId: str
     name: str
@@ -2156,6 +1845,317 @@ class ReadSnapshotResponse(TypedDict, total=False):
     snapshot: Snapshot
     # Unset in a heartbeat.
     data: DiskData
+
+
+class CreateVMRequest(TypedDict, total=False):
+    requestId: str
+    # Lowercase letters, digits and hyphens, at most 63.
+    name: str
+    # With an empty name: the server appends characters that make the name unique.
+    namePrefix: str
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    spec: VMSpec
+    # Check the request and change nothing.
+    validateOnly: bool
+    # Only with a flake.
+    takeOver: TakeOver
+
+
+class TakeOver(TypedDict, total=False):
+    """TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
+    host, with a copy of the directory. It does not start while the service microvm@NAME runs or is enabled."""
+    # The name of the host.
+    node: str
+    # In /var/lib/microvms, or in a directory that the host allows (default: /var/lib/microvms/NAME).
+    directory: str
+
+
+class GetVMRequest(TypedDict, total=False):
+    name: str
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListVMsRequest(TypedDict, total=False):
+    # At most 1000 (default 1000).
+    pageSize: int
+    # ListVMsResponse.next_page_token of the previous page.
+    pageToken: str
+    # Only VMs with all of these labels.
+    labels: dict[str, str]
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+    # Only VMs on the node with this name.
+    node: str
+
+
+class ListVMsResponse(TypedDict, total=False):
+    vms: list[VM]
+    # Empty on the last page.
+    nextPageToken: str
+    # The revision of the first page. A Watch from here returns everything that changed since.
+    revision: Int64
+
+
+class UpdateVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    spec: VMSpec
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    # The fields to change, such as spec.vcpus, spec.boot.disks or labels.env. A field that
+    # is listed here and not set is removed. Without a mask, the fields that are set change.
+    # A change that replaces a list, the whole spec or all labels requires revision.
+    updateMask: list[str]
+    # Check the request and change nothing.
+    validateOnly: bool
+    # Restart the VM when the new spec is ready.
+    restart: bool
+
+
+class DeleteVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # Also delete the volumes that only this VM uses.
+    deleteVolumes: bool
+
+
+class StartVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # Names of missing disks that may be replaced by empty ones.
+    newDisks: list[str]
+
+
+class StopVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
+class RestartVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
+class PauseVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # Resume the VM at the end of this session; 0: when a user does.
+    session: Int64
+
+
+class ResumeVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
+class RollbackVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # One of ListVMGenerations (default: the one before).
+    generation: int
+    # Restart the VM when the spec is ready.
+    restart: bool
+
+
+class BuildVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # Build again, from the newest version of all inputs.
+    refresh: bool
+    # The number of other hosts that also get the result.
+    prebuild: int
+    # Restart the VM when the build is ready.
+    restart: bool
+
+
+class MigrateVMRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # The name of the target (default: the host with the most free resources).
+    node: str
+    # Stop the VM and start it on the target. The disks of a NixOS VM that stays on a lost host are
+    # copied in between.
+    offline: bool
+    # 1 s to 24 h (default 10 min).
+    timeout: str
+    # Check the request and change nothing.
+    validateOnly: bool
+
+
+class CancelVMMigrationRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # VMMigration.id (default: the current migration).
+    migrationId: Int64
+
+
+class WaitVMRequest(TypedDict, total=False):
+    name: str
+    # The VM to wait for; empty: whichever VM has the name.
+    uid: str
+    # The status must reflect this revision: VM.revision in the answer to a change.
+    revision: Int64
+    condition: VMCondition
+    # At most 10 min (default 30 s). 0: check the condition once.
+    timeout: str
+
+
+class ListVMGenerationsRequest(TypedDict, total=False):
+    name: str
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListVMGenerationsResponse(TypedDict, total=False):
+    # At most 6.
+    generations: list[VMGeneration]
+
+
+class VMGeneration(TypedDict, total=False):
+    """VMGeneration is a spec that a VM has or had."""
+    generation: int
+    spec: VMSpec
+    # The packages of the build, as "NAME VERSION", sorted.
+    packages: list[str]
+    # When the next generation replaced it.
+    replaceTime: str
+    build: VMBuild
+    # As VM.effective_spec. Only set for the generation with which the VM was last started.
+    effectiveSpec: VMSpec
+
+
+class ExplainVMRequest(TypedDict, total=False):
+    name: str
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ExplainVMResponse(TypedDict, total=False):
+    # A sentence that explains where the VM is, and why.
+    summary: str
+    verdicts: list[PlacementVerdict]
+
+
+class PlacementVerdict(TypedDict, total=False):
+    """PlacementVerdict shows whether a host can run a VM."""
+    node: str
+    fits: bool
+    chosen: bool
+    # Why the host cannot run the VM, a sentence each.
+    reasons: list[str]
+    # The most used of the host's resources, in percent. Less is preferred.
+    loadPercent: float
+
+
+class StreamVMLogsRequest(TypedDict, total=False):
+    name: str
+    # Continue with new output.
+    follow: bool
+    # Only the end of the log; 0: all of it.
+    tailBytes: Int64
+    # The log of the newest build.
+    build: bool
+    # Continue at the position of an earlier response instead. If the VM is on another host now,
+    # its log there follows from the beginning. If the VM was deleted, the stream ends.
+    position: str
+
+
+class StreamVMLogsResponse(TypedDict, total=False):
+    # Empty in a heartbeat.
+    data: str
+    # Where the log continues after these data. Empty in a heartbeat. When a stream with follow
+    # ends with UNAVAILABLE, continue it with a request for the last position.
+    position: str
+
+
+class CreateVolumeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    spec: VolumeSpec
+    # The name of the host (default: that of the first VM that uses the volume).
+    node: str
+
+
+class GetVolumeRequest(TypedDict, total=False):
+    name: str
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListVolumesRequest(TypedDict, total=False):
+    # At most 1000 (default 1000).
+    pageSize: int
+    pageToken: str
+    # Only volumes with all of these labels.
+    labels: dict[str, str]
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListVolumesResponse(TypedDict, total=False):
+    volumes: list[Volume]
+    # Volumes on hosts that the cluster has no record of. Only on the last page.
+    unknownVolumes: list[UnknownVolume]
+    # Empty on the last page.
+    nextPageToken: str
+    # The revision of the first page.
+    revision: Int64
+
+
+class UnknownVolume(TypedDict, total=False):
+    """UnknownVolume is a volume on a host that the cluster has no record of. AttachLeftDisk makes a
+    volume of it."""
+    id: str
+    # The name that the volume had on its host; empty: unknown.
+    name: str
+    node: str
+    sizeBytes: Int64
+
+
+class UpdateVolumeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # Only size_bytes can change.
+    spec: VolumeSpec
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    # As in UpdateVMRequest.
+    updateMask: list[str]
+
+
+class DeleteVolumeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
 
 
 class WatchRequest(TypedDict, total=False):
@@ -2241,25 +2241,56 @@ class Methods:
         certificates. Clients need the certificate of the new CA."""
         return self.call("AccessService", "ReplaceAuthority", request, False)
 
-    def create_volume(self, **request: Unpack[CreateVolumeRequest]) -> Volume:
-        """CreateVolume creates a volume on a host, or on the host of the first VM that uses it."""
-        return self.call("VolumeService", "CreateVolume", request, True)
+    def get_cluster(self, **request: Unpack[GetClusterRequest]) -> Cluster:
+        """GetCluster returns the called node's view of its cluster. It needs no quorum."""
+        return self.call("ClusterService", "GetCluster", request, False)
 
-    def get_volume(self, **request: Unpack[GetVolumeRequest]) -> Volume:
-        return self.call("VolumeService", "GetVolume", request, False)
+    def get_revision(self, **request: Unpack[GetRevisionRequest]) -> GetRevisionResponse:
+        """GetRevision returns the newest revision that the called server has applied. Request ids
+        begin with such a revision."""
+        return self.call("ClusterService", "GetRevision", request, False)
 
-    def list_volumes(self, **request: Unpack[ListVolumesRequest]) -> ListVolumesResponse:
-        """ListVolumes returns volumes in the order of their names."""
-        return self.call("VolumeService", "ListVolumes", request, False)
+    def create_cluster(self, **request: Unpack[CreateClusterRequest]) -> Cluster:
+        """CreateCluster makes the called node the only member of a new cluster."""
+        return self.call("ClusterService", "CreateCluster", request, False)
 
-    def update_volume(self, **request: Unpack[UpdateVolumeRequest]) -> Volume:
-        """UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
-        uses the volume sees the new size at its next start."""
-        return self.call("VolumeService", "UpdateVolume", request, True)
+    def join_cluster(self, **request: Unpack[JoinClusterRequest]) -> Cluster:
+        """JoinCluster makes the called node a member of an existing cluster."""
+        return self.call("ClusterService", "JoinCluster", request, False)
 
-    def delete_volume(self, **request: Unpack[DeleteVolumeRequest]) -> Volume:
-        """DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it."""
-        return self.call("VolumeService", "DeleteVolume", request, True)
+    def remove_node(self, **request: Unpack[RemoveNodeRequest]) -> Node:
+        """RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
+        node, or it is the last server."""
+        return self.call("ClusterService", "RemoveNode", request, True)
+
+    def get_settings(self, **request: Unpack[GetSettingsRequest]) -> Settings:
+        """GetSettings returns the settings as the called server has applied them. It needs no quorum."""
+        return self.call("ClusterService", "GetSettings", request, False)
+
+    def update_settings(self, **request: Unpack[UpdateSettingsRequest]) -> Settings:
+        """UpdateSettings changes the settings that are set in the request. VMs keep running. A
+        shorter lease applies to a VM as soon as its host has confirmed it."""
+        return self.call("ClusterService", "UpdateSettings", request, True)
+
+    def get_pins(self, **request: Unpack[GetPinsRequest]) -> Pins:
+        """GetPins returns where new NixOS VMs get their flake inputs."""
+        return self.call("ClusterService", "GetPins", request, False)
+
+    def set_pins(self, **request: Unpack[SetPinsRequest]) -> Pins:
+        """SetPins replaces the pins. Existing VMs keep theirs until they are updated, or built with
+        refresh."""
+        return self.call("ClusterService", "SetPins", request, True)
+
+    def rejoin_cluster(self, **request: Unpack[RejoinClusterRequest]) -> Cluster:
+        """RejoinCluster makes the called node, which was in the old cluster, a member of the restored
+        one. The files of its VMs are kept."""
+        return self.call("ClusterService", "RejoinCluster", request, False)
+
+    def confirm_cluster_off(self, **request: Unpack[ConfirmClusterOffRequest]) -> ConfirmClusterOffResponse:
+        """ConfirmClusterOff records that the machines of the old cluster are off, except those that
+        respond. The VMs of a restored cluster then start at once. FAILED_PRECONDITION: a machine
+        responds that has not rejoined."""
+        return self.call("ClusterService", "ConfirmClusterOff", request, True)
 
     def list_left_disks(self, **request: Unpack[ListLeftDisksRequest]) -> ListLeftDisksResponse:
         """ListLeftDisks asks every host for its left-behind disks."""
@@ -2273,6 +2304,143 @@ class Methods:
     def delete_left_disk(self, **request: Unpack[DeleteLeftDiskRequest]) -> LeftDisk:
         """DeleteLeftDisk deletes a left-behind disk and its content."""
         return self.call("DiskService", "DeleteLeftDisk", request, False)
+
+    def list_events(self, **request: Unpack[ListEventsRequest]) -> ListEventsResponse:
+        """ListEvents returns events, the oldest first."""
+        return self.call("EventService", "ListEvents", request, False)
+
+    def ensure_host_key(self, **request: Unpack[EnsureHostKeyRequest]) -> HostKey:
+        """EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
+        necessary. The VM need not exist. The key is deleted with the VM."""
+        return self.call("FlakeService", "EnsureHostKey", request, False)
+
+    def write_vm_console(self, **request: Unpack[WriteVMConsoleRequest]) -> WriteVMConsoleResponse:
+        """WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows."""
+        return self.call("GuestService", "WriteVMConsole", request, False)
+
+    def list_vm_stats(self, **request: Unpack[ListVMStatsRequest]) -> ListVMStatsResponse:
+        """ListVMStats returns what running VMs use of their hosts, in the order of their names."""
+        return self.call("GuestService", "ListVMStats", request, False)
+
+    def get_image(self, **request: Unpack[GetImageRequest]) -> Image:
+        return self.call("ImageService", "GetImage", request, False)
+
+    def list_images(self, **request: Unpack[ListImagesRequest]) -> ListImagesResponse:
+        """ListImages returns images in the order of their digests."""
+        return self.call("ImageService", "ListImages", request, False)
+
+    def name_image(self, **request: Unpack[NameImageRequest]) -> Image:
+        """NameImage gives an image a name. Images with a name are kept; others are deleted an
+        hour after their last use."""
+        return self.call("ImageService", "NameImage", request, True)
+
+    def delete_image(self, **request: Unpack[DeleteImageRequest]) -> Image:
+        """DeleteImage deletes an image, or only a name of an image with several.
+        FAILED_PRECONDITION: a VM uses the image."""
+        return self.call("ImageService", "DeleteImage", request, True)
+
+    def list_kernels(self, **request: Unpack[ListKernelsRequest]) -> ListKernelsResponse:
+        """ListKernels returns the kernels for VMs with container images. New VMs get the first one."""
+        return self.call("ImageService", "ListKernels", request, False)
+
+    def set_kernel(self, **request: Unpack[SetKernelRequest]) -> GuestKernel:
+        """SetKernel chooses the kernel for new VMs with container images."""
+        return self.call("ImageService", "SetKernel", request, True)
+
+    def create_network(self, **request: Unpack[CreateNetworkRequest]) -> Network:
+        return self.call("NetworkService", "CreateNetwork", request, True)
+
+    def get_network(self, **request: Unpack[GetNetworkRequest]) -> Network:
+        return self.call("NetworkService", "GetNetwork", request, False)
+
+    def list_networks(self, **request: Unpack[ListNetworksRequest]) -> ListNetworksResponse:
+        """ListNetworks returns networks in the order of their names."""
+        return self.call("NetworkService", "ListNetworks", request, False)
+
+    def update_network(self, **request: Unpack[UpdateNetworkRequest]) -> Network:
+        """UpdateNetwork changes a network's labels and annotations."""
+        return self.call("NetworkService", "UpdateNetwork", request, True)
+
+    def delete_network(self, **request: Unpack[DeleteNetworkRequest]) -> Network:
+        """DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses."""
+        return self.call("NetworkService", "DeleteNetwork", request, True)
+
+    def get_node(self, **request: Unpack[GetNodeRequest]) -> Node:
+        return self.call("NodeService", "GetNode", request, False)
+
+    def list_nodes(self, **request: Unpack[ListNodesRequest]) -> ListNodesResponse:
+        """ListNodes returns nodes in the order of their names."""
+        return self.call("NodeService", "ListNodes", request, False)
+
+    def update_node(self, **request: Unpack[UpdateNodeRequest]) -> Node:
+        """UpdateNode changes a node's labels and annotations."""
+        return self.call("NodeService", "UpdateNode", request, True)
+
+    def cordon_node(self, **request: Unpack[CordonNodeRequest]) -> Node:
+        """CordonNode keeps new VMs off a node. Its VMs continue to run."""
+        return self.call("NodeService", "CordonNode", request, True)
+
+    def uncordon_node(self, **request: Unpack[UncordonNodeRequest]) -> Node:
+        """UncordonNode allows new VMs on a node."""
+        return self.call("NodeService", "UncordonNode", request, True)
+
+    def drain_node(self, **request: Unpack[DrainNodeRequest]) -> Node:
+        """DrainNode moves a node's VMs to other hosts, a few at a time."""
+        return self.call("NodeService", "DrainNode", request, True)
+
+    def restore_node(self, **request: Unpack[RestoreNodeRequest]) -> Node:
+        """RestoreNode ends a drain. VMs that have moved stay where they are."""
+        return self.call("NodeService", "RestoreNode", request, True)
+
+    def plan_node_drain(self, **request: Unpack[PlanNodeDrainRequest]) -> PlanNodeDrainResponse:
+        """PlanNodeDrain returns what would happen to each VM if nodes were drained together."""
+        return self.call("NodeService", "PlanNodeDrain", request, False)
+
+    def confirm_node_off(self, **request: Unpack[ConfirmNodeOffRequest]) -> Node:
+        """ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
+        The VMs of the host start elsewhere without waiting for the end of their leases. If the
+        machine was not off, they run twice. FAILED_PRECONDITION: the host responds."""
+        return self.call("NodeService", "ConfirmNodeOff", request, True)
+
+    def create_session(self, **request: Unpack[CreateSessionRequest]) -> Session:
+        """CreateSession begins a session. The session ends 20 s after its last renewal."""
+        return self.call("SessionService", "CreateSession", request, True)
+
+    def renew_session(self, **request: Unpack[RenewSessionRequest]) -> Session:
+        """RenewSession keeps a session. FAILED_PRECONDITION: the session has ended."""
+        return self.call("SessionService", "RenewSession", request, True)
+
+    def delete_session(self, **request: Unpack[DeleteSessionRequest]) -> Session:
+        """DeleteSession ends a session. A session that has already ended is not an error."""
+        return self.call("SessionService", "DeleteSession", request, True)
+
+    def create_snapshot(self, **request: Unpack[CreateSnapshotRequest]) -> Snapshot:
+        """CreateSnapshot saves a running or paused VM. The guest is paused meanwhile."""
+        return self.call("SnapshotService", "CreateSnapshot", request, True)
+
+    def get_snapshot(self, **request: Unpack[GetSnapshotRequest]) -> Snapshot:
+        return self.call("SnapshotService", "GetSnapshot", request, False)
+
+    def list_snapshots(self, **request: Unpack[ListSnapshotsRequest]) -> ListSnapshotsResponse:
+        """ListSnapshots returns snapshots in the order of their names."""
+        return self.call("SnapshotService", "ListSnapshots", request, False)
+
+    def update_snapshot(self, **request: Unpack[UpdateSnapshotRequest]) -> Snapshot:
+        """UpdateSnapshot changes a snapshot's labels and annotations."""
+        return self.call("SnapshotService", "UpdateSnapshot", request, True)
+
+    def delete_snapshot(self, **request: Unpack[DeleteSnapshotRequest]) -> Snapshot:
+        """DeleteSnapshot deletes a snapshot and its files."""
+        return self.call("SnapshotService", "DeleteSnapshot", request, True)
+
+    def restore_snapshot(self, **request: Unpack[RestoreSnapshotRequest]) -> VM:
+        """RestoreSnapshot returns a VM to the state of its snapshot. Later changes of its disks
+        are lost."""
+        return self.call("SnapshotService", "RestoreSnapshot", request, True)
+
+    def clone_snapshot(self, **request: Unpack[CloneSnapshotRequest]) -> VM:
+        """CloneSnapshot creates a VM from a snapshot, on the host that has the snapshot."""
+        return self.call("SnapshotService", "CloneSnapshot", request, True)
 
     def create_vm(self, **request: Unpack[CreateVMRequest]) -> VM:
         """CreateVM stores a VM and chooses its host. The VM starts by itself.
@@ -2345,190 +2513,22 @@ class Methods:
         """ExplainVM returns for every host why the VM is there, or why it is not."""
         return self.call("VMService", "ExplainVM", request, False)
 
-    def get_node(self, **request: Unpack[GetNodeRequest]) -> Node:
-        return self.call("NodeService", "GetNode", request, False)
+    def create_volume(self, **request: Unpack[CreateVolumeRequest]) -> Volume:
+        """CreateVolume creates a volume on a host, or on the host of the first VM that uses it."""
+        return self.call("VolumeService", "CreateVolume", request, True)
 
-    def list_nodes(self, **request: Unpack[ListNodesRequest]) -> ListNodesResponse:
-        """ListNodes returns nodes in the order of their names."""
-        return self.call("NodeService", "ListNodes", request, False)
+    def get_volume(self, **request: Unpack[GetVolumeRequest]) -> Volume:
+        return self.call("VolumeService", "GetVolume", request, False)
 
-    def update_node(self, **request: Unpack[UpdateNodeRequest]) -> Node:
-        """UpdateNode changes a node's labels and annotations."""
-        return self.call("NodeService", "UpdateNode", request, True)
+    def list_volumes(self, **request: Unpack[ListVolumesRequest]) -> ListVolumesResponse:
+        """ListVolumes returns volumes in the order of their names."""
+        return self.call("VolumeService", "ListVolumes", request, False)
 
-    def cordon_node(self, **request: Unpack[CordonNodeRequest]) -> Node:
-        """CordonNode keeps new VMs off a node. Its VMs continue to run."""
-        return self.call("NodeService", "CordonNode", request, True)
+    def update_volume(self, **request: Unpack[UpdateVolumeRequest]) -> Volume:
+        """UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
+        uses the volume sees the new size at its next start."""
+        return self.call("VolumeService", "UpdateVolume", request, True)
 
-    def uncordon_node(self, **request: Unpack[UncordonNodeRequest]) -> Node:
-        """UncordonNode allows new VMs on a node."""
-        return self.call("NodeService", "UncordonNode", request, True)
-
-    def drain_node(self, **request: Unpack[DrainNodeRequest]) -> Node:
-        """DrainNode moves a node's VMs to other hosts, a few at a time."""
-        return self.call("NodeService", "DrainNode", request, True)
-
-    def restore_node(self, **request: Unpack[RestoreNodeRequest]) -> Node:
-        """RestoreNode ends a drain. VMs that have moved stay where they are."""
-        return self.call("NodeService", "RestoreNode", request, True)
-
-    def plan_node_drain(self, **request: Unpack[PlanNodeDrainRequest]) -> PlanNodeDrainResponse:
-        """PlanNodeDrain returns what would happen to each VM if nodes were drained together."""
-        return self.call("NodeService", "PlanNodeDrain", request, False)
-
-    def confirm_node_off(self, **request: Unpack[ConfirmNodeOffRequest]) -> Node:
-        """ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
-        The VMs of the host start elsewhere without waiting for the end of their leases. If the
-        machine was not off, they run twice. FAILED_PRECONDITION: the host responds."""
-        return self.call("NodeService", "ConfirmNodeOff", request, True)
-
-    def get_cluster(self, **request: Unpack[GetClusterRequest]) -> Cluster:
-        """GetCluster returns the called node's view of its cluster. It needs no quorum."""
-        return self.call("ClusterService", "GetCluster", request, False)
-
-    def get_revision(self, **request: Unpack[GetRevisionRequest]) -> GetRevisionResponse:
-        """GetRevision returns the newest revision that the called server has applied. Request ids
-        begin with such a revision."""
-        return self.call("ClusterService", "GetRevision", request, False)
-
-    def create_cluster(self, **request: Unpack[CreateClusterRequest]) -> Cluster:
-        """CreateCluster makes the called node the only member of a new cluster."""
-        return self.call("ClusterService", "CreateCluster", request, False)
-
-    def join_cluster(self, **request: Unpack[JoinClusterRequest]) -> Cluster:
-        """JoinCluster makes the called node a member of an existing cluster."""
-        return self.call("ClusterService", "JoinCluster", request, False)
-
-    def remove_node(self, **request: Unpack[RemoveNodeRequest]) -> Node:
-        """RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
-        node, or it is the last server."""
-        return self.call("ClusterService", "RemoveNode", request, True)
-
-    def get_settings(self, **request: Unpack[GetSettingsRequest]) -> Settings:
-        """GetSettings returns the settings as the called server has applied them. It needs no quorum."""
-        return self.call("ClusterService", "GetSettings", request, False)
-
-    def update_settings(self, **request: Unpack[UpdateSettingsRequest]) -> Settings:
-        """UpdateSettings changes the settings that are set in the request. VMs keep running. A
-        shorter lease applies to a VM as soon as its host has confirmed it."""
-        return self.call("ClusterService", "UpdateSettings", request, True)
-
-    def get_pins(self, **request: Unpack[GetPinsRequest]) -> Pins:
-        """GetPins returns where new NixOS VMs get their flake inputs."""
-        return self.call("ClusterService", "GetPins", request, False)
-
-    def set_pins(self, **request: Unpack[SetPinsRequest]) -> Pins:
-        """SetPins replaces the pins. Existing VMs keep theirs until they are updated, or built with
-        refresh."""
-        return self.call("ClusterService", "SetPins", request, True)
-
-    def rejoin_cluster(self, **request: Unpack[RejoinClusterRequest]) -> Cluster:
-        """RejoinCluster makes the called node, which was in the old cluster, a member of the restored
-        one. The files of its VMs are kept."""
-        return self.call("ClusterService", "RejoinCluster", request, False)
-
-    def confirm_cluster_off(self, **request: Unpack[ConfirmClusterOffRequest]) -> ConfirmClusterOffResponse:
-        """ConfirmClusterOff records that the machines of the old cluster are off, except those that
-        respond. The VMs of a restored cluster then start at once. FAILED_PRECONDITION: a machine
-        responds that has not rejoined."""
-        return self.call("ClusterService", "ConfirmClusterOff", request, True)
-
-    def list_events(self, **request: Unpack[ListEventsRequest]) -> ListEventsResponse:
-        """ListEvents returns events, the oldest first."""
-        return self.call("EventService", "ListEvents", request, False)
-
-    def ensure_host_key(self, **request: Unpack[EnsureHostKeyRequest]) -> HostKey:
-        """EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
-        necessary. The VM need not exist. The key is deleted with the VM."""
-        return self.call("FlakeService", "EnsureHostKey", request, False)
-
-    def write_vm_console(self, **request: Unpack[WriteVMConsoleRequest]) -> WriteVMConsoleResponse:
-        """WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows."""
-        return self.call("GuestService", "WriteVMConsole", request, False)
-
-    def list_vm_stats(self, **request: Unpack[ListVMStatsRequest]) -> ListVMStatsResponse:
-        """ListVMStats returns what running VMs use of their hosts, in the order of their names."""
-        return self.call("GuestService", "ListVMStats", request, False)
-
-    def get_image(self, **request: Unpack[GetImageRequest]) -> Image:
-        return self.call("ImageService", "GetImage", request, False)
-
-    def list_images(self, **request: Unpack[ListImagesRequest]) -> ListImagesResponse:
-        """ListImages returns images in the order of their digests."""
-        return self.call("ImageService", "ListImages", request, False)
-
-    def name_image(self, **request: Unpack[NameImageRequest]) -> Image:
-        """NameImage gives an image a name. Images with a name are kept; others are deleted an
-        hour after their last use."""
-        return self.call("ImageService", "NameImage", request, True)
-
-    def delete_image(self, **request: Unpack[DeleteImageRequest]) -> Image:
-        """DeleteImage deletes an image, or only a name of an image with several.
-        FAILED_PRECONDITION: a VM uses the image."""
-        return self.call("ImageService", "DeleteImage", request, True)
-
-    def list_kernels(self, **request: Unpack[ListKernelsRequest]) -> ListKernelsResponse:
-        """ListKernels returns the kernels for VMs with container images. New VMs get the first one."""
-        return self.call("ImageService", "ListKernels", request, False)
-
-    def set_kernel(self, **request: Unpack[SetKernelRequest]) -> GuestKernel:
-        """SetKernel chooses the kernel for new VMs with container images."""
-        return self.call("ImageService", "SetKernel", request, True)
-
-    def create_network(self, **request: Unpack[CreateNetworkRequest]) -> Network:
-        return self.call("NetworkService", "CreateNetwork", request, True)
-
-    def get_network(self, **request: Unpack[GetNetworkRequest]) -> Network:
-        return self.call("NetworkService", "GetNetwork", request, False)
-
-    def list_networks(self, **request: Unpack[ListNetworksRequest]) -> ListNetworksResponse:
-        """ListNetworks returns networks in the order of their names."""
-        return self.call("NetworkService", "ListNetworks", request, False)
-
-    def update_network(self, **request: Unpack[UpdateNetworkRequest]) -> Network:
-        """UpdateNetwork changes a network's labels and annotations."""
-        return self.call("NetworkService", "UpdateNetwork", request, True)
-
-    def delete_network(self, **request: Unpack[DeleteNetworkRequest]) -> Network:
-        """DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses."""
-        return self.call("NetworkService", "DeleteNetwork", request, True)
-
-    def create_session(self, **request: Unpack[CreateSessionRequest]) -> Session:
-        """CreateSession begins a session. The session ends 20 s after its last renewal."""
-        return self.call("SessionService", "CreateSession", request, True)
-
-    def renew_session(self, **request: Unpack[RenewSessionRequest]) -> Session:
-        """RenewSession keeps a session. FAILED_PRECONDITION: the session has ended."""
-        return self.call("SessionService", "RenewSession", request, True)
-
-    def delete_session(self, **request: Unpack[DeleteSessionRequest]) -> Session:
-        """DeleteSession ends a session. A session that has already ended is not an error."""
-        return self.call("SessionService", "DeleteSession", request, True)
-
-    def create_snapshot(self, **request: Unpack[CreateSnapshotRequest]) -> Snapshot:
-        """CreateSnapshot saves a running or paused VM. The guest is paused meanwhile."""
-        return self.call("SnapshotService", "CreateSnapshot", request, True)
-
-    def get_snapshot(self, **request: Unpack[GetSnapshotRequest]) -> Snapshot:
-        return self.call("SnapshotService", "GetSnapshot", request, False)
-
-    def list_snapshots(self, **request: Unpack[ListSnapshotsRequest]) -> ListSnapshotsResponse:
-        """ListSnapshots returns snapshots in the order of their names."""
-        return self.call("SnapshotService", "ListSnapshots", request, False)
-
-    def update_snapshot(self, **request: Unpack[UpdateSnapshotRequest]) -> Snapshot:
-        """UpdateSnapshot changes a snapshot's labels and annotations."""
-        return self.call("SnapshotService", "UpdateSnapshot", request, True)
-
-    def delete_snapshot(self, **request: Unpack[DeleteSnapshotRequest]) -> Snapshot:
-        """DeleteSnapshot deletes a snapshot and its files."""
-        return self.call("SnapshotService", "DeleteSnapshot", request, True)
-
-    def restore_snapshot(self, **request: Unpack[RestoreSnapshotRequest]) -> VM:
-        """RestoreSnapshot returns a VM to the state of its snapshot. Later changes of its disks
-        are lost."""
-        return self.call("SnapshotService", "RestoreSnapshot", request, True)
-
-    def clone_snapshot(self, **request: Unpack[CloneSnapshotRequest]) -> VM:
-        """CloneSnapshot creates a VM from a snapshot, on the host that has the snapshot."""
-        return self.call("SnapshotService", "CloneSnapshot", request, True)
+    def delete_volume(self, **request: Unpack[DeleteVolumeRequest]) -> Volume:
+        """DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it."""
+        return self.call("VolumeService", "DeleteVolume", request, True)

@@ -1,0 +1,104 @@
+package daemon
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/nix"
+)
+
+var errNoNix = errors.New("this node is not a host with Nix")
+
+// ExportClosure implements hostapi.Nix.
+func (l localHost) ExportClosure(ctx context.Context, storePath string, to io.Writer) error {
+	w := l.daemon.world.Load()
+	if w == nil || w.builder == nil {
+		return fs.ErrNotExist
+	}
+	err := w.builder.Export(ctx, storePath, to)
+	if errors.Is(err, nix.ErrNotHeld) {
+		return fs.ErrNotExist
+	}
+	return err
+}
+
+// EvaluateFlake implements hostapi.Nix.
+func (l localHost) EvaluateFlake(ctx context.Context, flake *logv1.Flake, addresses []string) ([]*blixardv1.EvaluateFlakeResponse, error) {
+	d := l.daemon
+	w := d.world.Load()
+	if w == nil || w.builder == nil {
+		return nil, errNoNix
+	}
+	fleet, err := w.builder.Evaluate(ctx, flake, func(digest string) (io.ReadCloser, error) {
+		if err := d.store.Ensure(ctx, d.server.Hosts, &logv1.ArtifactSource{Artifact: flake.GetPacked(), Addresses: addresses}); err != nil {
+			return nil, err
+		}
+		return d.store.Open(ctx, digest)
+	})
+	if err != nil {
+		return nil, err
+	}
+	vms, err := FlakeVMs(flake, fleet)
+	results := []*blixardv1.EvaluateFlakeResponse{{Fleet: fleet.Name}}
+	for _, vm := range vms {
+		results = append(results, &blixardv1.EvaluateFlakeResponse{Vm: vm})
+	}
+	return results, err
+}
+
+// FlakeVMs returns the specs of the VMs of an evaluated flake.
+func FlakeVMs(flake *logv1.Flake, fleet *nix.Fleet) (list []*blixardv1.FlakeVM, err error) {
+	for _, vm := range fleet.VMs {
+		f := &logv1.Flake{From: flake.From, Attribute: vm.Attribute, StorePath: vm.StorePath}
+		if fleet.LockedRef != "" {
+			f.From = &logv1.Flake_Ref{Ref: fleet.LockedRef}
+		}
+		if f.Config, err = vm.Config.Record(); err != nil {
+			return nil, fmt.Errorf("the VM %s: %w", vm.Name, err)
+		}
+		spec := resource.Spec(&logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: f}})
+		for name, value := range vm.Options {
+			if err := setOption(spec, name, value); err != nil {
+				return nil, fmt.Errorf("blixard.vms.%s.%s: %w", vm.Name, name, err)
+			}
+		}
+		list = append(list, &blixardv1.FlakeVM{Name: vm.Name, Spec: spec, BuildInputs: vm.BuildInputs})
+	}
+	return list, nil
+}
+
+// deployOptions are the options in nixflake/modules/core/deploy-options.nix, with the prefixes of their enums.
+var deployOptions = map[string]string{
+	"require": "", "priority": "", "prebuild": "", "health": "", "restartPolicy": "RESTART_POLICY_", "onHostLoss": "ON_HOST_LOSS_",
+}
+
+func setOption(spec *blixardv1.VMSpec, name string, value any) error {
+	prefix, known := deployOptions[name]
+	if !known {
+		return errors.New("unknown option; without Blixard's flake module, a VM has require, priority, restartPolicy, onHostLoss, prebuild and health")
+	}
+	if word, ok := value.(string); ok {
+		value = prefix + strings.ToUpper(strings.ReplaceAll(word, "-", "_"))
+	}
+	encoded, err := json.Marshal(map[string]any{name: value})
+	if err != nil {
+		return err
+	}
+	option := &blixardv1.VMSpec{}
+	if err := protojson.Unmarshal(encoded, option); err != nil {
+		return err
+	}
+	proto.Merge(spec, option)
+	return nil
+}

@@ -1,0 +1,170 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// Restore implements api.Membership. The node must be in no cluster, or be a member in the backup. A
+// member keeps its identity and the data of its VMs.
+func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error) {
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
+	id, was, err := d.checkRestore(backup)
+	if err != nil {
+		return 0, err
+	}
+	if alive := d.oldServers(ctx, backup, id.ID); len(alive) > 0 {
+		return 0, failedPrecondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
+			"stop all of its servers permanently first: as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
+	}
+	id, batch, err := core.Restore(id, backup, hostsOff, cluster.Level, readTime(bootClock{}))
+	if err != nil {
+		return 0, failedPrecondition(err.Error(), "give this node another --name, or another --role")
+	}
+	var wait time.Duration
+	if backup.Meta().GetUnsettled() {
+		wait = time.Duration(backup.SettledAfter()).Truncate(time.Millisecond)
+	}
+	if err := d.reenterCluster(was, batch); err != nil {
+		return 0, err
+	}
+	return wait, d.awaitLeader(ctx)
+}
+
+// checkRestore checks that this node can restore a backup. checkRestore returns the node's identity,
+// and its running world or nil.
+func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *world, error) {
+	id, was := d.self, d.world.Load()
+	if d.ended {
+		return id, nil, context.Canceled
+	}
+	if !id.Server {
+		return id, nil, failedPrecondition("a cluster can only be restored on a server, and this node is not one", "serve --role server --role host")
+	}
+	m := backup.Meta()
+	if level := m.GetSettings().GetLevel(); level > cluster.Level {
+		return id, nil, failedPrecondition(fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level), "upgrade blixard on this node")
+	}
+	if was == nil {
+		return id, nil, nil
+	}
+	id = was.loop.status.Load().Identity
+	id.Server, id.Address = true, d.self.Address
+	switch n := backup.Node(id.ID); {
+	case id.ClusterID != m.GetClusterId() || n == nil:
+		return id, nil, failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, and is not in the backup", id.Name, id.ClusterID),
+			"restore on a node that is in the backup, or on a new one with an empty data directory")
+	case id.Generation > m.GetGeneration():
+		return id, nil, failedPrecondition(fmt.Sprintf("this node already has generation %d, and the backup has generation %d", id.Generation, m.GetGeneration()),
+			"the cluster has been restored already: 'blixard cluster status' shows it")
+	}
+	return id, was, nil
+}
+
+// oldServers returns a sentence for each server of an earlier generation that responds, except this node.
+func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uint64) []string {
+	var servers []*logv1.Node
+	backup.Servers(func(n *logv1.Node) bool {
+		servers = append(servers, n)
+		return true
+	})
+	return d.probeNodes(ctx, servers, self, func(r mtls.Subject) bool { return r.Cluster == backup.Meta().GetClusterId() })
+}
+
+// UnrestoredNodes implements api.Membership.
+func (d *daemon) UnrestoredNodes(ctx context.Context, state *cluster.State) []string {
+	silent, _ := state.OldHosts()
+	m := state.Meta()
+	return d.probeNodes(ctx, silent, 0, func(r mtls.Subject) bool {
+		return r.Cluster == m.GetClusterId() && r.Generation < m.GetGeneration()
+	})
+}
+
+// probeNodes contacts the nodes other than self in parallel. probeNodes returns a sentence for each
+// whose response satisfies listed.
+func (d *daemon) probeNodes(ctx context.Context, nodes []*logv1.Node, self uint64, listed func(mtls.Subject) bool) (alive []string) {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	for _, n := range nodes {
+		if n.Id == self {
+			continue
+		}
+		all.Go(func() {
+			r, err := d.tls.Probe(ctx, n.Address, n.Key)
+			if err != nil || !listed(r) {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			alive = append(alive, fmt.Sprintf("%s responds at %s, with generation %d", n.Name, n.Address, r.Generation))
+		})
+	}
+	all.Wait()
+	return alive
+}
+
+// Rejoin implements api.Membership.
+func (d *daemon) Rejoin(ctx context.Context, server string) error {
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
+	was := d.world.Load()
+	if was == nil || d.ended {
+		return failedPrecondition("this node is not in a cluster", "blixard cluster join TOKEN")
+	}
+	id := was.loop.status.Load().Identity
+	c := client.Dial([]string{server}, d.tls.WithToken(nil)) // the server may be new, so the CA verifies it
+	defer c.Close()
+	r, err := client.Service(c, logv1connect.NewMemberServiceClient).Readmit(ctx, &logv1.ReadmitRequest{
+		ClusterId: id.ClusterID, NodeId: id.ID, Generation: id.Generation,
+		Member: &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address, Server: id.Server, Host: id.Host, Level: cluster.Level},
+	})
+	if connect.CodeOf(err) == connect.CodeUnauthenticated {
+		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, id.ID, id.Generation)}
+	}
+	if err != nil {
+		return notAdmitted(server, err)
+	}
+	id.Address = d.self.Address
+	batch, err := d.takeAdmission(id, r.GetMember())
+	if err != nil {
+		return err
+	}
+	return d.reenterCluster(was, batch)
+}
+
+// reenterCluster shuts down the old world, if any, and starts the node with a new first batch. VMs
+// keep running.
+func (d *daemon) reenterCluster(was *world, first core.Batch) error {
+	if was != nil {
+		d.world.Store(nil)
+		was.stopNode()
+		was.close()
+		err := d.disk.Close()
+		d.disk = nil
+		if err == nil {
+			_, _, err = d.openDisk()
+		}
+		if err != nil {
+			d.reportFatal(err)
+			return err
+		}
+	}
+	return d.enterCluster(first)
+}

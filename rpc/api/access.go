@@ -1,0 +1,173 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+type accessService struct {
+	editor
+	membership Membership
+}
+
+// NewAccessService returns AccessService of the public API.
+func NewAccessService(store backend.Store, changes *gate.Submitter, membership Membership) blixardv1connect.AccessServiceHandler {
+	return accessService{editor{store, changes}, membership}
+}
+
+var defaultLifetimes = map[blixardv1.TokenKind]time.Duration{
+	blixardv1.TokenKind_TOKEN_KIND_NODE: time.Hour,
+	blixardv1.TokenKind_TOKEN_KIND_USER: 24 * time.Hour,
+	blixardv1.TokenKind_TOKEN_KIND_API:  90 * 24 * time.Hour,
+}
+
+func (s accessService) CreateToken(ctx context.Context, req *blixardv1.CreateTokenRequest) (*blixardv1.Token, error) {
+	lifetime := defaultLifetimes[req.Kind]
+	if req.Lifetime != nil {
+		lifetime = max(0, req.Lifetime.AsDuration())
+	}
+	op := &logv1.CreateTokenOp{
+		Kind: logv1.TokenKind(req.Kind), Name: req.Name, Role: logv1.Role(req.Role), NodeRole: logv1.NodeRole(req.NodeRole),
+		LifetimeMs: uint64(lifetime.Milliseconds()),
+	}
+	if err := cmp.Or(s.store.CheckMember(), apierr.From(cluster.ValidateToken(op)), checkAdvertise(req.Advertise)); err != nil {
+		return nil, err
+	}
+	if err := s.checkInvitedRole(ctx, op); err != nil {
+		return nil, err
+	}
+	if err := s.membership.OpenPort(ctx, req.Advertise); err != nil {
+		return nil, err
+	}
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	st := core.Status{Leader: s.store.Identity().ID, Servers: backend.Servers(view)} // this one responds
+	token := mtls.NewToken(gate.AuthorityOf(view), backend.ServerAddresses(st))
+	op.Hash = token.Hash()
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: op}})
+	if err != nil {
+		return nil, err
+	}
+	out := resource.Token(resp.GetToken())
+	out.Secret = token.String()
+	return out, nil
+}
+
+// checkInvitedRole rejects an invitation that would change the role of an existing user.
+func (s accessService) checkInvitedRole(ctx context.Context, op *logv1.CreateTokenOp) error {
+	if op.Kind != logv1.TokenKind_TOKEN_KIND_USER {
+		return nil
+	}
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return err
+	}
+	if u := view.User(op.Name); u != nil && u.Role != op.Role {
+		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "role", "the user "+u.Name+" exists, and has another role",
+			"run 'blixard user set-role' to change the role, or leave out --role to replace only the key")
+	}
+	return nil
+}
+
+func (s accessService) ListTokens(ctx context.Context, _ *blixardv1.ListTokensRequest) (*blixardv1.ListTokensResponse, error) {
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	list := resource.Each(view.Tokens(), resource.Token)
+	slices.SortFunc(list, func(a, b *blixardv1.Token) int { return cmp.Compare(a.Id, b.Id) })
+	return &blixardv1.ListTokensResponse{Tokens: list}, nil
+}
+
+func (s accessService) DeleteToken(ctx context.Context, req *blixardv1.DeleteTokenRequest) (*blixardv1.Token, error) {
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteToken{DeleteToken: &logv1.DeleteTokenOp{Id: req.Id}}},
+		func(resp *logv1.Response) *blixardv1.Token { return resource.Token(resp.GetToken()) })
+}
+
+func (s accessService) Login(ctx context.Context, _ *blixardv1.LoginRequest) (*blixardv1.LoginResponse, error) {
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Login{Login: &logv1.LoginOp{}}})
+	if err != nil {
+		return nil, err
+	}
+	id := s.store.Identity()
+	certificates, err := gate.Certify(ctx, s.store, mtls.Subject{Kind: mtls.User, Name: resp.GetUser().GetName(), Cluster: id.ClusterID, Generation: id.Generation})
+	return &blixardv1.LoginResponse{User: userOf(resp), Certificates: string(certificates), ClusterId: id.ClusterID}, err
+}
+
+func userOf(resp *logv1.Response) *blixardv1.User { return resource.User(resp.GetUser()) }
+
+func (s accessService) ListUsers(ctx context.Context, _ *blixardv1.ListUsersRequest) (*blixardv1.ListUsersResponse, error) {
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.ListUsersResponse{Users: resource.Each(view.Users(), resource.User)}, nil
+}
+
+func (s accessService) SetUserRole(ctx context.Context, req *blixardv1.SetUserRoleRequest) (*blixardv1.User, error) {
+	op := &logv1.SetRoleOp{Name: gate.Truncate(req.Name), Role: logv1.Role(req.Role)}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_SetRole{SetRole: op}}, userOf)
+}
+
+func (s accessService) DeleteUser(ctx context.Context, req *blixardv1.DeleteUserRequest) (*blixardv1.User, error) {
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: gate.Truncate(req.Name)}}}, userOf)
+}
+
+func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAccessRequest) (*blixardv1.CheckAccessResponse, error) {
+	right := cluster.Right(req.Verb)
+	if right.Role() == logv1.Role_ROLE_UNSPECIFIED {
+		return nil, apierr.Invalid("verb",
+			fmt.Sprintf("%.40q is not a right", right), "use view, operate, edit, exec, reach-host or administer")
+	}
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	p := view.Principal(gate.CallerOf(ctx).Credential)
+	return &blixardv1.CheckAccessResponse{
+		Principal: p.Name, Role: blixardv1.Role(p.Role), Allowed: p.Allowed(right) == nil, RequiredRole: blixardv1.Role(right.Role()),
+	}, apierr.From(p.Allowed(cluster.Known))
+}
+
+func (s accessService) GetAuthority(ctx context.Context, _ *blixardv1.GetAuthorityRequest) (*blixardv1.Authority, error) {
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	ca := gate.AuthorityOf(view)
+	certificate, err := x509.ParseCertificate(ca.Certificate)
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.Authority{Certificate: string(ca.PEM()), ExpireTime: timestamppb.New(certificate.NotAfter)}, nil
+}
+
+func (s accessService) ReplaceAuthority(ctx context.Context, req *blixardv1.ReplaceAuthorityRequest) (*blixardv1.Authority, error) {
+	ca, err := gate.NewAuthority(req.Ca)
+	if err == nil {
+		_, err = s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: ca}}})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.GetAuthority(ctx, nil)
+}

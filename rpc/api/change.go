@@ -1,0 +1,173 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// editor is the part of a service that reads and changes the state.
+type editor struct {
+	store   backend.Store
+	changes *gate.Submitter
+}
+
+// submitChange submits an operation for a request of the public API, and returns the resource
+// in the response. A request for an existing resource has a uid and a revision.
+func submitChange[T any](
+	ctx context.Context, changes *gate.Submitter, req interface{ GetRequestId() string }, cmd *logv1.Command, convert func(*logv1.Response) *T,
+) (*T, error) {
+	if req, ok := req.(interface {
+		GetUid() string
+		GetRevision() uint64
+	}); ok {
+		cmd.IfUid, cmd.IfRevision = req.GetUid(), req.GetRevision()
+	}
+	resp, err := changes.Submit(ctx, req.GetRequestId(), cmd)
+	if err != nil {
+		return nil, err
+	}
+	return convert(resp), nil
+}
+
+// namedRequest is a request that changes an existing resource.
+type namedRequest interface {
+	GetRequestId() string
+	GetName() string
+}
+
+// changeVM is submitChange for an existing VM.
+func (s editor) changeVM(ctx context.Context, req namedRequest, cmd *logv1.Command) (*blixardv1.VM, error) {
+	if err := apierr.From(vmspec.ValidateName(req.GetName())); err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, cmd, s.vmOf(ctx))
+}
+
+func (s editor) vmOf(ctx context.Context) func(*logv1.Response) *blixardv1.VM {
+	return func(resp *logv1.Response) *blixardv1.VM { return resource.VM(resp.GetVm(), nodeNames(ctx, s.store)) }
+}
+
+// changeNode is submitChange for an existing node.
+func (s editor) changeNode(ctx context.Context, req namedRequest, cmd *logv1.Command) (*blixardv1.Node, error) {
+	if err := apierr.From(vmspec.ValidateName(req.GetName())); err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Node {
+		message := ""
+		if view, err := s.store.State(ctx, true); err == nil {
+			message = view.Unready(resp.GetNode())
+		}
+		return resource.Node(resp.GetNode(), message)
+	})
+}
+
+// nodeNames returns a function that returns the name of a node. The first call of that function
+// reads the local state.
+func nodeNames(ctx context.Context, store backend.Store) func(uint64) string {
+	var view *cluster.State
+	return func(id uint64) string {
+		if view == nil {
+			var err error
+			if view, err = store.State(ctx, true); err != nil {
+				return ""
+			}
+		}
+		return view.Node(id).GetName()
+	}
+}
+
+// tagsOf returns the labels and annotations of a new resource.
+func tagsOf(labels, annotations map[string]string) *logv1.TagChange {
+	if len(labels) == 0 && len(annotations) == 0 {
+		return nil
+	}
+	return &logv1.TagChange{Labels: labels, Annotations: annotations}
+}
+
+// updateRequest is a request that changes fields of a resource.
+type updateRequest interface {
+	GetRevision() uint64
+	GetLabels() map[string]string
+	GetAnnotations() map[string]string
+	GetUpdateMask() []string
+}
+
+// splitUpdate splits an update into the change of labels and annotations, and the fields of the
+// spec in its mask. spec reports whether the spec changes at all.
+func splitUpdate(req updateRequest, hasSpec bool) (tags *logv1.TagChange, fields []string, spec bool, err error) {
+	if len(req.GetUpdateMask()) == 0 {
+		return tagsOf(req.GetLabels(), req.GetAnnotations()), nil, hasSpec, nil
+	}
+	tags = &logv1.TagChange{Labels: map[string]string{}, Annotations: map[string]string{}}
+	for _, path := range req.GetUpdateMask() {
+		field, rest, hasField := strings.Cut(path, ".")
+		switch {
+		case field == "labels":
+			tags.RemoveLabels = append(tags.RemoveLabels, setTags(tags.Labels, req.GetLabels(), rest))
+		case field == "annotations":
+			tags.RemoveAnnotations = append(tags.RemoveAnnotations, setTags(tags.Annotations, req.GetAnnotations(), rest))
+		case field == "spec" && hasField:
+			fields = append(fields, rest)
+		case field == "spec":
+			fields = append(fields, "*")
+		default:
+			return nil, nil, false, apierr.Invalid("update_mask", fmt.Sprintf("%.100q can't be changed", path),
+				"use labels, annotations or spec, or a field of them such as labels.env")
+		}
+	}
+	if (slices.Contains(tags.RemoveLabels, "*") || slices.Contains(tags.RemoveAnnotations, "*")) && req.GetRevision() == 0 {
+		return nil, nil, false, apierr.Invalid("revision", "a change that replaces all labels or annotations needs the revision that it replaces",
+			"send the revision that you have read, or change single ones, such as labels.env")
+	}
+	return tags, fields, len(fields) > 0, nil
+}
+
+// setTags copies one label, or all of them without a name, and returns what to remove first.
+func setTags(to, from map[string]string, name string) (remove string) {
+	for k, v := range from {
+		if name == "" || k == name {
+			to[k] = v
+		}
+	}
+	if name == "" {
+		return "*"
+	}
+	return name
+}
+
+// tagOnly is a command that changes nothing but labels and annotations.
+func tagOnly(kind logv1.Kind, name string, tags *logv1.TagChange) *logv1.Command {
+	return &logv1.Command{Tags: tags, Op: &logv1.Command_TagOnly{TagOnly: &logv1.TagOnlyOp{Kind: kind, Name: name}}}
+}
+
+// tagCommand returns the command for a request that may change only labels and annotations.
+func tagCommand(kind logv1.Kind, req interface {
+	namedRequest
+	updateRequest
+}) (*logv1.Command, error) {
+	tags, _, spec, err := splitUpdate(req, false)
+	if err == nil && spec {
+		err = apierr.Invalid("update_mask", "the spec can't be changed", "change labels or annotations")
+	}
+	if err == nil {
+		err = apierr.From(vmspec.ValidateName(req.GetName()))
+	}
+	return tagOnly(kind, req.GetName(), tags), err
+}
+
+func nameIn(view *cluster.State) func(uint64) string {
+	return func(id uint64) string { return view.Node(id).GetName() }
+}
+
+func isNotFound(err error) bool { return apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_NOT_FOUND }

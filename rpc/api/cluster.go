@@ -1,0 +1,302 @@
+package api
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// Membership changes which cluster a node belongs to. All methods are safe for concurrent use.
+type Membership interface {
+	// Init creates a cluster with this node as its only member.
+	Init(ctx context.Context, settings *logv1.Settings, ca *logv1.Authority) error
+	// Join makes this node a member of the cluster that has issued an invitation.
+	Join(ctx context.Context, invitation *mtls.Token, advertise string) error
+	// OpenPort makes a server reachable from other machines, unless it has a port.
+	OpenPort(ctx context.Context, advertise string) error
+	// Restore starts the next generation of a cluster on this node, and takes ownership of backup. The
+	// result is how long VMs must wait before they start.
+	Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error)
+	// UnrestoredNodes describes each responding node that still belongs to an earlier generation of
+	// the cluster.
+	UnrestoredNodes(ctx context.Context, state *cluster.State) []string
+	// Rejoin makes this node a member of the present generation of its cluster, by
+	// Readmit at server.
+	Rejoin(ctx context.Context, server string) error
+}
+
+type clusterService struct {
+	editor
+	membership Membership
+	tls        *mtls.TLS
+	version    string
+}
+
+// NewClusterService returns ClusterService of the public API. version is that of the program.
+func NewClusterService(
+	store backend.Store, changes *gate.Submitter, membership Membership, tls *mtls.TLS, version string,
+) blixardv1connect.ClusterServiceHandler {
+	return clusterService{editor{store, changes}, membership, tls, version}
+}
+
+func (s clusterService) GetCluster(ctx context.Context, _ *blixardv1.GetClusterRequest) (*blixardv1.Cluster, error) {
+	return s.describeCluster(), s.checkLocalViewer(ctx)
+}
+
+// statusTimeout limits the check of a role, because the status is most needed when servers don't respond.
+const statusTimeout = time.Second
+
+// checkLocalViewer returns why a caller at the Unix socket may not view the cluster. The owner of
+// the node needs no decision of a server.
+func (s clusterService) checkLocalViewer(ctx context.Context) (err error) {
+	c, st := gate.CallerOf(ctx), s.store.Status()
+	if !c.Local || st.Identity.ClusterID == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	if st.Identity.Server {
+		var view *cluster.State
+		if view, err = s.store.State(ctx, true); err == nil {
+			err = apierr.From(view.Allowed(c.Credential, cluster.View))
+		}
+	} else {
+		err = s.checkViewerAtServer(ctx, c.Credential.LocalUser)
+	}
+	if detail, _ := apierr.Refused(err); c.Owner && detail.GetCode() != logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED {
+		return nil
+	}
+	return err
+}
+
+func (s clusterService) checkViewerAtServer(ctx context.Context, localUser string) error {
+	servers := client.Dial(backend.ServerAddresses(s.store.Status()), s.tls)
+	defer servers.Close()
+	servers.Silent = statusTimeout / 2
+	ctx, call := connect.NewClientContext(ctx)
+	call.RequestHeader().Set(gate.LocalUserHeader, localUser)
+	r, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(cluster.View)})
+	if err != nil {
+		return apierr.FailedPrecondition("this host can't ask a server about your role", "run the command as root")
+	}
+	return apierr.From(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(cluster.View))
+}
+
+// describeCluster returns this node's view of its cluster.
+func (s clusterService) describeCluster() *blixardv1.Cluster {
+	st := s.store.Status()
+	status := &blixardv1.ClusterStatus{Node: st.Identity.Name, Quorum: st.Quorum, Version: s.version}
+	out := &blixardv1.Cluster{Id: st.Identity.ClusterID, Generation: st.Identity.Generation, Status: status}
+	nodes, unready, unsettled := st.Servers, func(*logv1.Node) string { return "" }, ""
+	if st.Identity.Server && out.Id != "" {
+		out.Revision, status.CommittedRevision = st.Applied, st.Committed
+		// A node that is stopping has no state to show.
+		if view, err := s.store.Read(context.Background(), true); err == nil && view != nil {
+			nodes, unready, unsettled = nodesOf(view), view.Unready, view.UnsettledUntil()
+			out.Revision, status.StateHash = view.Revision(), fmt.Sprintf("%016x", view.Hash())
+		}
+	}
+	if ca := s.tls.CA(); ca != nil {
+		status.CertificateExpireTime, status.CaExpireTime = timestamppb.New(s.tls.Certificate().NotAfter), timestamppb.New(ca.NotAfter)
+	}
+	status.Message = clusterSummary(st, nodes)
+	if unsettled != "" {
+		status.Message += " The cluster was restored from a backup: " + unsettled + "."
+	}
+	for _, n := range nodes {
+		status.Nodes = append(status.Nodes, resource.Node(n, unready(n)))
+		if n.Id == st.Leader {
+			status.Leader = n.Name
+		}
+	}
+	return out
+}
+
+func (s clusterService) GetRevision(context.Context, *blixardv1.GetRevisionRequest) (*blixardv1.GetRevisionResponse, error) {
+	return &blixardv1.GetRevisionResponse{Revision: s.store.Status().Applied}, s.store.CheckMember()
+}
+
+func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.CreateClusterRequest) (*blixardv1.Cluster, error) {
+	settings, refusal := resource.SettingsRecord(req.Settings)
+	if err := cmp.Or(apierr.From(refusal), s.checkNotMember(), checkAdvertise(req.Advertise)); err != nil {
+		return nil, err
+	}
+	if _, err := cluster.CompleteSettings(settings); err != nil {
+		return nil, apierr.Invalid("settings", err.Error(), "leave a field empty for its default")
+	}
+	ca, err := gate.NewAuthority(req.Ca)
+	if err == nil && req.Advertise != "" {
+		err = s.membership.OpenPort(ctx, req.Advertise)
+	}
+	if err == nil {
+		err = s.membership.Init(ctx, settings, ca)
+	}
+	return s.describeCluster(), err
+}
+
+func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClusterRequest) (*blixardv1.Cluster, error) {
+	invitation, err := mtls.ParseToken(req.Token)
+	if err != nil {
+		err = apierr.Invalid("token", err.Error(), "copy the whole line that 'blixard node invite' prints")
+	}
+	if err = cmp.Or(s.checkNotMember(), err, checkAdvertise(req.Advertise)); err == nil {
+		err = s.membership.Join(ctx, invitation, req.Advertise)
+	}
+	return s.describeCluster(), err
+}
+
+func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.RejoinClusterRequest) (*blixardv1.Cluster, error) {
+	err := backend.CheckAddress("server", req.Server)
+	if err == nil {
+		err = s.membership.Rejoin(ctx, req.Server)
+	}
+	return s.describeCluster(), err
+}
+
+func (s clusterService) RemoveNode(ctx context.Context, req *blixardv1.RemoveNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RemoveNode{
+		RemoveNode: &logv1.RemoveNodeOp{Name: req.Name, Lost: req.Lost || req.Evict, Off: req.Off, Evict: req.Evict}}})
+}
+
+func (s clusterService) GetSettings(ctx context.Context, _ *blixardv1.GetSettingsRequest) (*blixardv1.Settings, error) {
+	view, err := s.store.State(ctx, true) // also without a quorum
+	if err != nil {
+		return nil, err
+	}
+	return resource.Settings(view.Settings()), nil
+}
+
+func (s clusterService) UpdateSettings(ctx context.Context, req *blixardv1.UpdateSettingsRequest) (*blixardv1.Settings, error) {
+	settings, refusal := resource.SettingsRecord(req.Settings)
+	if refusal != nil {
+		return nil, apierr.From(refusal)
+	}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: settings}}},
+		func(resp *logv1.Response) *blixardv1.Settings { return resource.Settings(resp.GetSettings()) })
+}
+
+func (s clusterService) GetPins(ctx context.Context, req *blixardv1.GetPinsRequest) (*blixardv1.Pins, error) {
+	view, err := s.store.State(ctx, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	return resource.Pins(view.Meta().GetPins()), nil
+}
+
+func (s clusterService) SetPins(ctx context.Context, req *blixardv1.SetPinsRequest) (*blixardv1.Pins, error) {
+	pins := resource.PinsRecord(req.Pins)
+	if err := apierr.From(vmspec.ValidatePins(pins)); err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_SetPins{SetPins: &logv1.SetPinsOp{Pins: pins}}},
+		func(*logv1.Response) *blixardv1.Pins { return resource.Pins(pins) })
+}
+
+func (s clusterService) ConfirmClusterOff(ctx context.Context, req *blixardv1.ConfirmClusterOffRequest) (*blixardv1.ConfirmClusterOffResponse, error) {
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	// A machine that responds and has not rejoined may still run its VMs.
+	if responding := s.membership.UnrestoredNodes(ctx, view); len(responding) > 0 {
+		return nil, apierr.FailedPrecondition(strings.Join(responding, "; "),
+			"run 'blixard cluster rejoin' there, or switch the machine off; then repeat the command")
+	}
+	off, responding := view.OldHosts()
+	node := func(n *logv1.Node) *blixardv1.Node { return resource.Node(n, view.Unready(n)) }
+	out := &blixardv1.ConfirmClusterOffResponse{Off: resource.Each(off, node), Responding: resource.Each(responding, node)}
+	if req.ValidateOnly {
+		return out, nil
+	}
+	op := &logv1.ConfirmOldOffOp{}
+	for _, n := range nodesOf(view) {
+		if slices.Contains(req.NodeUids, cluster.UIDOf(n)) {
+			op.NodeIds = append(op.NodeIds, n.Id)
+		}
+	}
+	_, err = s.changes.Submit(ctx, req.RequestId, &logv1.Command{Op: &logv1.Command_ConfirmOldOff{ConfirmOldOff: op}})
+	return out, err
+}
+
+// checkNotMember returns an error if this node is in a cluster.
+func (s clusterService) checkNotMember() error {
+	id := s.store.Identity()
+	if id.ClusterID == "" {
+		return nil
+	}
+	if s.store.Status().Removed {
+		return backend.ErrRemoved(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION)
+	}
+	return apierr.FailedPrecondition(
+		fmt.Sprintf("this node is in a cluster already (%s, as %s)", id.ClusterID, id.Name),
+		"to move it, remove it there with 'blixard cluster remove' and start it with an empty data directory")
+}
+
+func checkAdvertise(address string) error {
+	if address == "" {
+		return nil
+	}
+	return backend.CheckAddress("advertise", address)
+}
+
+func (s clusterService) BackupCluster(
+	ctx context.Context, req *blixardv1.BackupClusterRequest, stream *connect.ServerStream[blixardv1.BackupClusterResponse],
+) error {
+	view, err := s.store.State(ctx, req.Stale)
+	if err != nil {
+		return err
+	}
+	w := bufio.NewWriterSize(chunk.Writer(func(data []byte) error { return stream.Send(&blixardv1.BackupClusterResponse{Data: data}) }), chunk.Size)
+	header := &logv1.BackupHeader{CreateTime: timestamppb.Now(), Version: s.version}
+	return errors.Join(view.WriteBackup(w, header), w.Flush())
+}
+
+// RestoreCluster reads a backup, and makes this node the first server of its cluster.
+func (s clusterService) RestoreCluster(ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest]) (*blixardv1.RestoreClusterResponse, error) {
+	defer chunk.Drain(ctx, stream)
+	hostsOff := false
+	r := chunk.NewReader(func() ([]byte, error) {
+		m, err := chunk.Receive(stream)
+		hostsOff = hostsOff || m.GetHostsOff()
+		return m.GetData(), err
+	})
+	_, state, err := cluster.ReadBackup(r)
+	switch {
+	case r.Err() != nil:
+		return nil, r.Err()
+	case err != nil:
+		return nil, apierr.Invalid("data", err.Error(), "use a complete file written by 'blixard cluster backup'")
+	}
+	vms := uint32(0)
+	state.VMs("", func(*logv1.VM) bool {
+		vms++
+		return true
+	})
+	wait, err := s.membership.Restore(ctx, state, hostsOff)
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.RestoreClusterResponse{Cluster: s.describeCluster(), VmCount: vms, Wait: durationpb.New(wait)}, nil
+}

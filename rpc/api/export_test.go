@@ -1,0 +1,5 @@
+package api
+
+const MaxWatchItems = maxWatchItems
+
+var MayReachHost = mayReachHost

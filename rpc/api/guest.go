@@ -1,0 +1,246 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/guest/agent"
+)
+
+// guestService finds a VM's host in the local state, so that guests can be reached without a quorum.
+// The server then calls the same procedure on that host, with the VM's uid.
+type guestService struct {
+	store  backend.Store
+	hosts  *hostapi.Client
+	guests Guests
+}
+
+// NewGuestService returns GuestService of the public API.
+func NewGuestService(store backend.Store, hosts *hostapi.Client, guests Guests) blixardv1connect.GuestServiceHandler {
+	return guestService{store, hosts, guests}
+}
+
+// Guests reaches the VMs on this host. Users see the texts of the errors, also on a node that is not a host.
+type Guests interface {
+	// Stats lists the running VMs, without their names.
+	Stats(ctx context.Context) []*blixardv1.VMStats
+	// WithAgent waits until the agent of a VM responds, and calls do with its connection.
+	WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error
+	WriteConsole(ctx context.Context, uid string, data []byte) error
+}
+
+// allGuests is the uid in a forwarded call of ListVMStats.
+const allGuests = "all"
+
+// forwardedUID returns the VM's uid if a server has forwarded the call to this host.
+func forwardedUID(ctx context.Context) string {
+	call, _ := connect.CallInfoForHandlerContext(ctx)
+	return gate.ForwardedUID(ctx, call.RequestHeader())
+}
+
+const maxConsoleInput = 64 << 10
+
+func (s guestService) WriteVMConsole(ctx context.Context, req *blixardv1.WriteVMConsoleRequest) (*blixardv1.WriteVMConsoleResponse, error) {
+	if n := len(req.Data); n > maxConsoleInput {
+		return nil, apierr.Invalid("data", fmt.Sprintf("%d bytes are too many", n), "send at most 65536 at a time")
+	}
+	return &blixardv1.WriteVMConsoleResponse{}, s.callGuest(ctx, guestCall{
+		name:  req.Name,
+		local: func(ctx context.Context, uid string) error { return s.guests.WriteConsole(ctx, uid, req.Data) },
+		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
+			_, err := host.WriteVMConsole(ctx, req)
+			return err
+		},
+	})
+}
+
+// checkNotPaused rejects a paused VM, because a call to its agent would only time out. The local
+// state may lag, so a linearizable read confirms the pause.
+func (s guestService) checkNotPaused(ctx context.Context, vm *logv1.VM) error {
+	if !isPaused(vm) {
+		return nil
+	}
+	if now, err := s.store.VM(ctx, vm.Name, false); err != nil || !isPaused(now.VM) {
+		return nil // the call itself reports any error
+	}
+	return apierr.FailedPrecondition(fmt.Sprintf("the VM %s is paused, so nothing in it can answer", vm.Name), "'blixard vm resume "+vm.Name+"' first")
+}
+
+func isPaused(vm *logv1.VM) bool {
+	return vm.GetPaused() && vm.GetStatus().GetPhase() == logv1.Phase_PHASE_PAUSED
+}
+
+// guestCall is a call that the host of a VM carries out.
+type guestCall struct {
+	name, uid string // an empty uid matches each VM
+	// One of local and withAgent is set, and is called on the host.
+	local     func(ctx context.Context, uid string) error
+	withAgent func(context.Context, *agent.Client) error
+	// remote is called on other nodes.
+	remote func(context.Context, blixardv1connect.GuestServiceClient) error
+}
+
+// callGuest carries out a call on the VM's host, and returns an error for the client.
+func (s guestService) callGuest(ctx context.Context, call guestCall) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if uid := forwardedUID(ctx); uid != "" {
+		return s.callLocally(ctx, uid, call)
+	}
+	vm, host, err := s.findGuest(ctx, call.name, call.uid)
+	if err == nil && call.withAgent != nil {
+		err = s.checkNotPaused(ctx, vm)
+	}
+	if err != nil {
+		return err
+	}
+	if host.Id == s.store.Identity().ID {
+		return s.callLocally(ctx, vm.Uid, call)
+	}
+	err = call.remote(ctx, s.hosts.Guest(host, vm.Uid))
+	if err != nil && !connect.IsWireError(err) && ctx.Err() == nil {
+		return apierr.Unavailable(fmt.Sprintf("the VM %s is on the host %s (%s), which does not respond: %v", vm.Name, host.Name, host.Address, errors.Unwrap(err)),
+			"see 'blixard node get "+host.Name+"'; repeat the command when the VM has moved")
+	}
+	return err
+}
+
+func (s guestService) callLocally(ctx context.Context, uid string, call guestCall) (err error) {
+	if call.local != nil {
+		err = call.local(ctx, uid)
+	} else {
+		err = s.guests.WithAgent(ctx, uid, func(c *agent.Client) error { return call.withAgent(ctx, c) })
+	}
+	switch {
+	case err == nil || ctx.Err() != nil || apierr.Code(err) != 0 || errors.As(err, new(*connect.Error)):
+		return err
+	case errors.As(err, new(agent.Error)):
+		return apierr.FailedPrecondition(fmt.Sprintf("in the VM %s: %v", call.name, err), "")
+	}
+	return guestUnavailable(call.name, err.Error())
+}
+
+func guestUnavailable(name, reason string) error {
+	return apierr.FailedPrecondition(fmt.Sprintf("the VM %s: %s", name, reason), "'blixard vm get "+name+"' shows its state")
+}
+
+// findGuest returns a VM and its host.
+func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.VM, *logv1.Node, error) {
+	one, err := s.store.VM(ctx, name, true)
+	if err != nil || one.Node == nil || uid != "" && uid != one.VM.Uid { // our own copy may lag
+		if one, err = s.store.VM(ctx, name, false); err != nil {
+			return nil, nil, err
+		}
+	}
+	if uid != "" && uid != one.VM.Uid {
+		return nil, nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "uid", "the VM "+name+" has another uid", "")
+	}
+	if one.Node == nil {
+		return nil, nil, apierr.FailedPrecondition(fmt.Sprintf("the VM %s has no host", name), "'blixard vm explain "+name+"' shows the reason")
+	}
+	if mayReachHost(one) {
+		err = gate.Require(ctx, cluster.ReachHost)
+	}
+	return one.VM, one.Node, err
+}
+
+// mayReachHost reports whether a VM reaches its host with any spec since the one that it was started
+// with. A spec that is no longer in the history counts as one that does.
+func mayReachHost(one *cluster.One) bool {
+	running := one.VM.GetStatus().GetSpecGeneration()
+	known := running == 0 || running == one.VM.SpecGeneration
+	for _, g := range one.History {
+		if g.SpecGeneration >= running && cluster.ReachesHost(g.Spec) {
+			return true
+		}
+		known = known || g.SpecGeneration == running
+	}
+	return !known || cluster.ReachesHost(one.VM.Spec)
+}
+
+// statsTimeout limits the wait for hosts that don't respond.
+const statsTimeout = 3 * time.Second
+
+func (s guestService) ListVMStats(ctx context.Context, req *blixardv1.ListVMStatsRequest) (*blixardv1.ListVMStatsResponse, error) {
+	if forwardedUID(ctx) != "" {
+		return &blixardv1.ListVMStatsResponse{Vms: s.guests.Stats(ctx)}, nil
+	}
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	return s.collectStats(ctx, view, req.Names)
+}
+
+// collectStats queries the hosts of the named VMs, or of all VMs if names is empty.
+func (s guestService) collectStats(ctx context.Context, view *cluster.State, names []string) (*blixardv1.ListVMStatsResponse, error) {
+	for _, n := range names {
+		if view.VM(n) == nil {
+			return nil, backend.NotFound(text.VMNotFound, n)
+		}
+	}
+	hosts := map[uint64]bool{}
+	view.VMs("", func(vm *logv1.VM) bool {
+		if id := vm.GetPlacement().GetNodeId(); id != 0 && (len(names) == 0 || slices.Contains(names, vm.Name)) {
+			hosts[id] = true
+		}
+		return true
+	})
+	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
+	defer cancel()
+	var wait sync.WaitGroup
+	var mu sync.Mutex
+	out := &blixardv1.ListVMStatsResponse{}
+	for id := range hosts {
+		host := view.Node(id)
+		if host == nil {
+			continue
+		}
+		wait.Go(func() {
+			list, err := s.statsOf(ctx, host)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				out.UnreachableNodes = append(out.UnreachableNodes, host.Name)
+				return
+			}
+			for _, u := range list {
+				vm := view.VMByUID(u.Uid)
+				if vm == nil || len(names) > 0 && !slices.Contains(names, vm.Name) {
+					continue
+				}
+				u.Name, u.Node = vm.Name, host.Name
+				u.Vcpus, u.MemoryBytes = max(vm.GetPlacement().GetVcpus(), 1), vm.GetPlacement().GetMemoryMib()<<20
+				out.Vms = append(out.Vms, u)
+			}
+		})
+	}
+	wait.Wait()
+	slices.Sort(out.UnreachableNodes)
+	slices.SortFunc(out.Vms, func(a, b *blixardv1.VMStats) int { return strings.Compare(a.Name+" "+a.Node, b.Name+" "+b.Node) })
+	return out, nil
+}
+
+func (s guestService) statsOf(ctx context.Context, host *logv1.Node) ([]*blixardv1.VMStats, error) {
+	if host.Id == s.store.Identity().ID {
+		return s.guests.Stats(ctx), nil
+	}
+	r, err := s.hosts.Guest(host, allGuests).ListVMStats(ctx, &blixardv1.ListVMStatsRequest{})
+	return r.GetVms(), err
+}

@@ -1,0 +1,157 @@
+package api
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"sync"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// Images stores uploads, container images and kernels on a server.
+type Images struct {
+	editor
+	hosts      *hostapi.Client
+	artifacts  hostapi.Artifacts
+	containers *Containers
+	log        *slog.Logger
+
+	kernelMu      sync.Mutex
+	kernelOffered bool // by this process
+}
+
+// NewImages returns the Images of a node. containers may be nil on a node that stores no container images.
+func NewImages(
+	store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, artifacts hostapi.Artifacts, containers *Containers, log *slog.Logger,
+) *Images {
+	return &Images{editor: editor{store, changes}, hosts: hosts, artifacts: artifacts, containers: containers, log: log}
+}
+
+type imageService struct{ *Images }
+
+// NewImageService returns ImageService of the public API.
+func NewImageService(images *Images) blixardv1connect.ImageServiceHandler {
+	return imageService{images}
+}
+
+// maxImageUsers is how many VMs the status of an image names.
+const maxImageUsers = 100
+
+func (s imageService) GetImage(ctx context.Context, req *blixardv1.GetImageRequest) (*blixardv1.Image, error) {
+	view, a, err := s.findImage(ctx, req.Name, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	image := resource.Image(a, nameIn(view))
+	image.Status.Vms = view.ImageUsers(maxImageUsers)[a.Digest]
+	return image, nil
+}
+
+// findImage returns the image with a name or digest.
+func (s *Images) findImage(ctx context.Context, name string, stale bool) (*cluster.State, *logv1.ArtifactRecord, error) {
+	view, err := s.store.State(ctx, stale)
+	if err != nil {
+		return nil, nil, err
+	}
+	found := view.Artifact(name)
+	if found == nil {
+		found = view.Image(name)
+	}
+	if found == nil {
+		return nil, nil, apierr.NotFound("no image has this name or digest", "'blixard image list' shows the existing ones")
+	}
+	return view, found, nil
+}
+
+func (s imageService) ListImages(ctx context.Context, req *blixardv1.ListImagesRequest) (*blixardv1.ListImagesResponse, error) {
+	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Image) bool) {
+		users := view.ImageUsers(maxImageUsers)
+		view.Artifacts(func(a *logv1.ArtifactRecord) bool {
+			if a.Digest <= after || !matchesLabels(a.GetTags().GetLabels(), req.Labels) {
+				return true
+			}
+			image := resource.Image(a, nameIn(view))
+			image.Status.Vms = users[a.Digest]
+			return add(a.Digest, image)
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.ListImagesResponse{Images: p.items, NextPageToken: p.next, Revision: p.revision}, nil
+}
+
+func (s imageService) NameImage(ctx context.Context, req *blixardv1.NameImageRequest) (*blixardv1.Image, error) {
+	err := apierr.From(vmspec.ValidateDigest("uid", req.Uid))
+	if err == nil && req.Name != "" {
+		err = apierr.From(vmspec.ValidateImageName(req.Name))
+	}
+	if err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}},
+		func(resp *logv1.Response) *blixardv1.Image {
+			return resource.Image(resp.GetArtifact(), nodeNames(ctx, s.store))
+		})
+}
+
+func (s imageService) DeleteImage(ctx context.Context, req *blixardv1.DeleteImageRequest) (*blixardv1.Image, error) {
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: req.Name}}},
+		func(resp *logv1.Response) *blixardv1.Image {
+			return resource.Image(resp.GetArtifact(), nodeNames(ctx, s.store))
+		})
+}
+
+func (s imageService) ListKernels(ctx context.Context, req *blixardv1.ListKernelsRequest) (*blixardv1.ListKernelsResponse, error) {
+	view, err := s.store.State(ctx, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.ListKernelsResponse{Kernels: resource.Each(view.Kernels(), resource.GuestKernel)}, nil
+}
+
+func (s imageService) SetKernel(ctx context.Context, req *blixardv1.SetKernelRequest) (*blixardv1.GuestKernel, error) {
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Version}}}},
+		func(resp *logv1.Response) *blixardv1.GuestKernel { return resource.GuestKernel(resp.GetKernel()) })
+}
+
+// DownloadImage streams an image from this node, or from another one that has it.
+func (s imageService) DownloadImage(ctx context.Context, req *blixardv1.DownloadImageRequest, stream *connect.ServerStream[blixardv1.DownloadImageResponse]) error {
+	return s.sendImage(ctx, req, func(b []byte) error {
+		return stream.Send(&blixardv1.DownloadImageResponse{Data: b})
+	})
+}
+
+func (s *Images) sendImage(ctx context.Context, req *blixardv1.DownloadImageRequest, send func([]byte) error) error {
+	view, a, err := s.findImage(ctx, req.Name, false)
+	if err != nil {
+		return err
+	}
+	if _, local := s.artifacts.Has(a.Digest); local || req.Offset > a.Size {
+		return hostapi.SendArtifact(ctx, s.artifacts, a.Digest, req.Offset, send)
+	}
+	source := &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: a.Digest, Size: a.Size}, Addresses: backend.Addresses(view, a.Nodes)}
+	r, err := s.hosts.Fetch(ctx, source)
+	if err != nil {
+		return apierr.Unavailable("no node that responds has the image: "+err.Error(), "'blixard image list -o json' shows which nodes have it")
+	}
+	defer r.Close()
+	if _, err := io.CopyN(io.Discard, r, int64(req.Offset)); err != nil {
+		return err
+	}
+	_, err = io.Copy(chunk.Writer(send), r)
+	return err
+}

@@ -1,0 +1,224 @@
+package api
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/storage/diskimage"
+)
+
+// uploadHolders is how many servers must store an upload before it is acknowledged.
+const uploadHolders = 2
+
+type uploadStream = connect.ClientStream[blixardv1.UploadImageRequest]
+
+func (s imageService) UploadImage(ctx context.Context, stream *uploadStream) (*blixardv1.Image, error) {
+	out, err := s.receiveUpload(ctx, stream)
+	chunk.Drain(ctx, stream)
+	if err != nil {
+		return nil, err
+	}
+	return resource.Image(out, nodeNames(ctx, s.store)), nil
+}
+
+func (s *Images) receiveUpload(ctx context.Context, stream *uploadStream) (*logv1.ArtifactRecord, error) {
+	if !stream.Receive() {
+		if err := stream.Err(); err != nil {
+			return nil, err
+		}
+		return nil, apierr.Invalid("header", "the upload is empty", "send a header first, then the data")
+	}
+	h := stream.Msg().GetHeader()
+	if h == nil {
+		return nil, apierr.Invalid("header", "the first message has no header", "send a header first, then the data")
+	}
+	if err := apierr.From(vmspec.ValidateArtifact("header", h.Digest, h.SizeBytes)); err != nil {
+		return nil, err
+	}
+	if h.Name != "" {
+		if err := apierr.From(vmspec.ValidateImageName(h.Name)); err != nil {
+			return nil, err
+		}
+	}
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	record := view.Artifact(h.Digest)
+	exists := len(record.GetNodes()) > 0
+	if exists && record.Size != h.SizeBytes {
+		return nil, apierr.Invalid("header.size_bytes",
+			fmt.Sprintf("this digest has %d bytes in the cluster, not %d", record.Size, h.SizeBytes), "use the size of the content in bytes")
+	}
+	if !exists {
+		if err := s.changes.AdmitImage(ctx); err != nil {
+			return nil, err
+		}
+		if err := s.storeUpload(ctx, h, stream); err != nil {
+			return nil, err
+		}
+		if record, err = s.announceAndWait(ctx, h.Digest, h.SizeBytes); err != nil {
+			return nil, err
+		}
+	} else if h.Name == "" && record.References == 0 {
+		return s.postponeCollection(ctx, view, record)
+	}
+	if h.Name != "" && record.Name != h.Name {
+		resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: h.Digest, Name: h.Name}}})
+		if err != nil {
+			return nil, err
+		}
+		record = resp.GetArtifact()
+	}
+	return record, nil
+}
+
+// postponeCollection restarts the hour for which an unused artifact is kept. This server may have no
+// copy, so it repeats the announcement of a node that has one.
+func (s *Images) postponeCollection(ctx context.Context, view *cluster.State, r *logv1.ArtifactRecord) (*logv1.ArtifactRecord, error) {
+	for _, id := range r.Nodes {
+		if view.Node(id) != nil {
+			return s.store.Announce(ctx, &logv1.AnnounceOp{Digest: r.Digest, Size: r.Size, NodeId: id, DiskBytes: r.DiskBytes})
+		}
+	}
+	return r, nil
+}
+
+// storeUpload writes an upload to the local store, atomically.
+func (s *Images) storeUpload(ctx context.Context, h *blixardv1.UploadImageHeader, stream *uploadStream) error {
+	u := &upload{ctx: ctx, stream: stream, header: h, sum: sha256.New()}
+	r := chunk.NewReader(u.receiveChunk)
+	err := s.artifacts.Put(ctx, r, h.Digest, h.SizeBytes)
+	switch {
+	case r.Err() != nil:
+		return r.Err() // more specific than the store's error
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	}
+	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", fmt.Sprintf("this server could not store the artifact: %v", err),
+		"free some of its disk space, or upload to another server")
+}
+
+// upload receives the data of an upload, and fails if their size or digest differs from the header.
+type upload struct {
+	ctx           context.Context
+	stream        *uploadStream
+	header        *blixardv1.UploadImageHeader
+	sum           hash.Hash
+	receivedBytes uint64
+}
+
+func (u *upload) receiveChunk() ([]byte, error) {
+	if u.ctx.Err() != nil {
+		return nil, context.Cause(u.ctx)
+	}
+	if !u.stream.Receive() {
+		if err := u.stream.Err(); err != nil {
+			return nil, err
+		}
+		return nil, u.checkComplete()
+	}
+	data := u.stream.Msg().GetData()
+	if u.stream.Msg().GetHeader() != nil {
+		return nil, apierr.Invalid("header", "the stream has a second header", "send one artifact with each upload")
+	}
+	if u.receivedBytes += uint64(len(data)); u.receivedBytes > u.header.SizeBytes {
+		return nil, apierr.Invalid("header.size_bytes", fmt.Sprintf("the upload has more than the announced %d bytes", u.header.SizeBytes), "use the size of the content in bytes")
+	}
+	u.sum.Write(data)
+	return data, nil
+}
+
+func (u *upload) checkComplete() error {
+	if u.receivedBytes < u.header.SizeBytes {
+		return apierr.Invalid("header.size_bytes", fmt.Sprintf("the upload ended after %d of %d bytes", u.receivedBytes, u.header.SizeBytes), "upload it again")
+	}
+	if got := hex.EncodeToString(u.sum.Sum(nil)); got != u.header.Digest {
+		return apierr.Invalid("header.digest", "the uploaded data have the SHA-256 "+got, "use the digest of the content; the file may have changed during the upload")
+	}
+	return io.EOF
+}
+
+// diskBytes is the size of the disk in a qcow2 image; 0 for everything else. Only a disk has
+// to be an image that can be used, so the host of a VM refuses the others.
+func (s *Images) diskBytes(ctx context.Context, digest string) (uint64, error) {
+	f, err := s.artifacts.Open(ctx, digest)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	head := make([]byte, diskimage.Head)
+	n, err := io.ReadFull(f, head)
+	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+		return 0, err
+	}
+	size, _ := diskimage.Recognise(head[:n])
+	return size, nil
+}
+
+// announceAndWait records a new artifact in the cluster, and waits until enough servers have a copy
+// to survive the loss of one.
+func (s *Images) announceAndWait(ctx context.Context, digest string, size uint64) (*logv1.ArtifactRecord, error) {
+	diskBytes, err := s.diskBytes(ctx, digest)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := s.store.Announce(ctx, &logv1.AnnounceOp{Digest: digest, Size: size, NodeId: s.store.Identity().ID, DiskBytes: diskBytes}); err != nil {
+		return nil, err
+	}
+	deadline := time.Now().Add(client.UploadWait)
+	for {
+		view, err := s.store.State(ctx, true)
+		if err != nil {
+			return nil, err
+		}
+		record := view.Artifact(digest)
+		have, want := countHolders(view, record)
+		if record != nil && have >= want {
+			return record, nil
+		}
+		if time.Now().After(deadline) {
+			return nil, apierr.Unavailable(
+				fmt.Sprintf("the file is stored here, but after %s only %d of %d servers have it", client.UploadWait, have, want),
+				"check 'blixard cluster status', then upload the file again; this server has it already")
+		}
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-time.After(25 * time.Millisecond):
+		}
+	}
+}
+
+// countHolders returns how many voters have an artifact, and how many must have it.
+func countHolders(view *cluster.State, r *logv1.ArtifactRecord) (have, want int) {
+	view.Nodes(func(n *logv1.Node) bool {
+		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
+			want++
+			if slices.Contains(r.GetNodes(), n.Id) {
+				have++
+			}
+		}
+		return true
+	})
+	return have, min(want, uploadHolders)
+}

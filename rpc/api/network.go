@@ -1,0 +1,88 @@
+package api
+
+import (
+	"context"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+type networkService struct{ editor }
+
+// NewNetworkService returns NetworkService of the public API.
+func NewNetworkService(store backend.Store, changes *gate.Submitter) blixardv1connect.NetworkServiceHandler {
+	return networkService{editor{store, changes}}
+}
+
+func (s networkService) CreateNetwork(ctx context.Context, req *blixardv1.CreateNetworkRequest) (*blixardv1.Network, error) {
+	spec := &logv1.NetworkSpec{Cidr: req.GetSpec().GetCidr(), Gateway: req.GetSpec().GetGateway(), Bridge: req.GetSpec().GetBridge(), Dns: req.GetSpec().GetDns()}
+	if err := apierr.From(vmspec.ValidateNetwork(req.Name, spec)); err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateNetwork{
+		CreateNetwork: &logv1.CreateNetworkOp{Name: req.Name, Spec: spec}}}, s.networkOf(ctx))
+}
+
+func (s networkService) networkOf(ctx context.Context) func(*logv1.Response) *blixardv1.Network {
+	return func(resp *logv1.Response) *blixardv1.Network {
+		view, err := s.store.State(ctx, true)
+		if err != nil {
+			return resource.Network(resp.GetNetwork(), 0, 0)
+		}
+		return networkIn(view, resp.GetNetwork())
+	}
+}
+
+func networkIn(view *cluster.State, n *logv1.ClusterNetwork) *blixardv1.Network {
+	size, used := view.NetworkUse(n.Name)
+	return resource.Network(n, size, used)
+}
+
+func (s networkService) GetNetwork(ctx context.Context, req *blixardv1.GetNetworkRequest) (*blixardv1.Network, error) {
+	view, record, err := backend.Find(ctx, s.store, req.Name, req.Stale, (*cluster.State).Network, text.NetworkNotFound)
+	if err != nil {
+		return nil, err
+	}
+	n := networkIn(view, record)
+	view.Addresses(n.Name, func(address, vm string) bool {
+		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{Address: address, Vm: vm})
+		return len(n.Status.Addresses) < maxPage
+	})
+	return n, nil
+}
+
+func (s networkService) ListNetworks(ctx context.Context, req *blixardv1.ListNetworksRequest) (*blixardv1.ListNetworksResponse, error) {
+	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Network) bool) {
+		view.Networks(func(n *logv1.ClusterNetwork) bool {
+			return n.Name <= after || !matchesLabels(n.GetTags().GetLabels(), req.Labels) || add(n.Name, networkIn(view, n))
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.ListNetworksResponse{Networks: p.items, NextPageToken: p.next, Revision: p.revision}, nil
+}
+
+func (s networkService) UpdateNetwork(ctx context.Context, req *blixardv1.UpdateNetworkRequest) (*blixardv1.Network, error) {
+	cmd, err := tagCommand(logv1.Kind_KIND_NETWORK, req)
+	if err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, cmd, s.networkOf(ctx))
+}
+
+func (s networkService) DeleteNetwork(ctx context.Context, req *blixardv1.DeleteNetworkRequest) (*blixardv1.Network, error) {
+	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteNetwork{
+		DeleteNetwork: &logv1.DeleteNetworkOp{Name: req.Name}}}, s.networkOf(ctx))
+}

@@ -1,0 +1,151 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+type nodeService struct{ editor }
+
+// NewNodeService returns NodeService of the public API.
+func NewNodeService(store backend.Store, changes *gate.Submitter) blixardv1connect.NodeServiceHandler {
+	return nodeService{editor{store, changes}}
+}
+
+func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest) (*blixardv1.Node, error) {
+	view, record, err := backend.Find(ctx, s.store, req.Name, req.Stale, (*cluster.State).NodeByName, text.NodeNotFound)
+	if err != nil {
+		return nil, err
+	}
+	n := resource.Node(record, view.Unready(record))
+	n.Status.Details = resource.NodeDetails(record.GetHost().GetFacts())
+	if n.Status.Drain != nil {
+		n.Status.Drain.Moves = resource.Each(view.DrainMoves(false, record), resource.DrainMove)
+	}
+	return n, nil
+}
+
+func (s nodeService) ListNodes(ctx context.Context, req *blixardv1.ListNodesRequest) (*blixardv1.ListNodesResponse, error) {
+	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Node) bool) {
+		all := nodesOf(view)
+		slices.SortFunc(all, func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) })
+		for _, n := range all {
+			if n.Name > after && matchesLabels(cluster.LabelsOf(n), req.Labels) && !add(n.Name, resource.Node(n, view.Unready(n))) {
+				return
+			}
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.ListNodesResponse{Nodes: p.items, NextPageToken: p.next, Revision: p.revision}, nil
+}
+
+func (s nodeService) UpdateNode(ctx context.Context, req *blixardv1.UpdateNodeRequest) (*blixardv1.Node, error) {
+	cmd, err := tagCommand(logv1.Kind_KIND_NODE, req)
+	if err == nil {
+		err = s.checkLabelRemoval(ctx, req)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.changeNode(ctx, req, cmd)
+}
+
+func (s nodeService) CordonNode(ctx context.Context, req *blixardv1.CordonNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: req.Name, Cordoned: true}}})
+}
+
+func (s nodeService) UncordonNode(ctx context.Context, req *blixardv1.UncordonNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: req.Name}}})
+}
+
+func (s nodeService) DrainNode(ctx context.Context, req *blixardv1.DrainNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel, StopLocal: req.StopLocal}}})
+}
+
+func (s nodeService) RestoreNode(ctx context.Context, req *blixardv1.RestoreNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: req.Name}}})
+}
+
+func nodesOf(view *cluster.State) (list []*logv1.Node) {
+	view.Nodes(func(n *logv1.Node) bool {
+		list = append(list, n)
+		return true
+	})
+	return list
+}
+
+// PlanNodeDrain returns what a drain would do with the VMs of nodes.
+func (s nodeService) PlanNodeDrain(ctx context.Context, req *blixardv1.PlanNodeDrainRequest) (*blixardv1.PlanNodeDrainResponse, error) {
+	if len(req.Names) == 0 {
+		return nil, apierr.Invalid("names", "the request names no node", "name at least one")
+	}
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	var nodes []*logv1.Node
+	for _, name := range req.Names {
+		if refusal := cmp.Or(vmspec.ValidateName(name), view.MayDrain(&logv1.DrainOp{Name: name, StopLocal: req.StopLocal})); refusal != nil {
+			return nil, apierr.From(refusal)
+		}
+		if n := view.NodeByName(name); !slices.Contains(nodes, n) {
+			nodes = append(nodes, n)
+		}
+	}
+	return &blixardv1.PlanNodeDrainResponse{Moves: resource.Each(view.DrainMoves(req.StopLocal, nodes...), resource.DrainMove)}, nil
+}
+
+func (s nodeService) ConfirmNodeOff(ctx context.Context, req *blixardv1.ConfirmNodeOffRequest) (*blixardv1.Node, error) {
+	op := &logv1.ConfirmOffOp{Name: req.Name}
+	view, err := s.store.State(ctx, false)
+	if err == nil {
+		n := view.NodeByName(req.Name)
+		op.Epoch = n.GetHost().GetEpoch() // the confirmation covers no later one
+		since := req.UnreachableSince
+		if n != nil && since != nil && !since.AsTime().Equal(n.GetHost().GetSilentSince().AsTime()) {
+			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since", req.Name+" has responded in the meantime", "'blixard node get "+req.Name+"' shows its state")
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: op}})
+}
+
+// checkLabelRemoval refuses to remove labels that a host was fromFlag with: they would remain.
+func (s nodeService) checkLabelRemoval(ctx context.Context, req *blixardv1.UpdateNodeRequest) error {
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return err
+	}
+	n := view.NodeByName(req.Name)
+	for _, path := range req.UpdateMask {
+		key, ok := strings.CutPrefix(path, "labels.")
+		if _, set := req.Labels[key]; !ok || set {
+			continue
+		}
+		value, fromFlag := n.GetHost().GetFacts().GetLabels()[key]
+		if _, changed := n.GetTags().GetLabels()[key]; fromFlag && !changed {
+			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, path,
+				fmt.Sprintf("the label %s of node %s cannot be removed: the node was fromFlag with --label %s=%s", key, req.Name, key, value),
+				fmt.Sprintf("restart the node without this label, or change its value: blixard node label %s %s=VALUE", req.Name, key))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package api
+
+import (
+	"context"
+
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/gate"
+)
+
+type sessionService struct {
+	changes *gate.Submitter
+}
+
+// NewSessionService returns SessionService of the public API.
+func NewSessionService(changes *gate.Submitter) blixardv1connect.SessionServiceHandler {
+	return sessionService{changes}
+}
+
+func (s sessionService) CreateSession(ctx context.Context, req *blixardv1.CreateSessionRequest) (*blixardv1.Session, error) {
+	return submitChange(ctx, s.changes, req, sessionCommand(0, false), sessionOf)
+}
+
+func sessionOf(resp *logv1.Response) *blixardv1.Session {
+	return &blixardv1.Session{Id: resp.GetSession().GetId()}
+}
+
+func (s sessionService) RenewSession(ctx context.Context, req *blixardv1.RenewSessionRequest) (*blixardv1.Session, error) {
+	if err := checkSessionID(req.Id); err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, sessionCommand(req.Id, false), sessionOf)
+}
+
+func (s sessionService) DeleteSession(ctx context.Context, req *blixardv1.DeleteSessionRequest) (*blixardv1.Session, error) {
+	if err := checkSessionID(req.Id); err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, sessionCommand(req.Id, true), func(*logv1.Response) *blixardv1.Session {
+		return &blixardv1.Session{Id: req.Id}
+	})
+}
+
+func sessionCommand(id uint64, end bool) *logv1.Command {
+	return &logv1.Command{Op: &logv1.Command_SessionOp{SessionOp: &logv1.SessionOp{Id: id, End: end}}}
+}
+
+func checkSessionID(id uint64) error {
+	if id != 0 {
+		return nil
+	}
+	return apierr.From(vmspec.Invalid("id", "the session is missing", "use the id that CreateSession returned"))
+}

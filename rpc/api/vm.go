@@ -1,0 +1,275 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// SpecCheck runs further checks on a valid spec that need a program such as Nix. An *apierr.Refusal rejects the spec.
+type SpecCheck func(context.Context, *logv1.VMSpec) error
+
+type vmService struct {
+	editor
+	hosts   *hostapi.Client
+	checkVM SpecCheck
+}
+
+// NewVMService returns VMService of the public API. checkVM may be nil.
+func NewVMService(store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, checkVM SpecCheck) blixardv1connect.VMServiceHandler {
+	return vmService{editor{store, changes}, hosts, checkVM}
+}
+
+func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest) (*blixardv1.VM, error) {
+	name := req.Name
+	if name == "" && req.NamePrefix != "" {
+		name = req.NamePrefix + "0123456789" // about as long as what is appended
+	}
+	spec, refusal := resource.SpecRecord(req.Spec, false)
+	err := apierr.From(refusal)
+	if err == nil {
+		err = s.validateSpec(ctx, name, spec)
+	}
+	if err != nil {
+		return nil, err
+	}
+	var takeOver *logv1.TakeOver
+	if t := req.TakeOver; t != nil {
+		takeOver = &logv1.TakeOver{Node: t.Node, Directory: t.Directory}
+	}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{
+		CreateVm: &logv1.CreateVMOp{Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, ValidateOnly: req.ValidateOnly, TakeOver: takeOver}}}, s.vmOf(ctx))
+}
+
+func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
+	one, err := s.store.VM(ctx, req.Name, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	return resource.VM(one.VM, nodeNames(ctx, s.store)), nil
+}
+
+func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
+	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.VM) bool) {
+		view.VMs(after, func(vm *logv1.VM) bool {
+			if !matchesLabels(vm.GetTags().GetLabels(), req.Labels) || req.Node != "" && vm.GetPlacement().GetNode() != req.Node {
+				return true
+			}
+			return add(vm.Name, resource.VM(view.Shown(vm), nameIn(view)))
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.ListVMsResponse{Vms: p.items, NextPageToken: p.next, Revision: p.revision}, nil
+}
+
+func (s vmService) UpdateVM(ctx context.Context, req *blixardv1.UpdateVMRequest) (*blixardv1.VM, error) {
+	tags, fields, changesSpec, err := splitUpdate(req, req.Spec != nil)
+	if err != nil {
+		return nil, err
+	}
+	if !changesSpec && !req.ValidateOnly {
+		return s.changeVM(ctx, req, tagOnly(logv1.Kind_KIND_VM, req.Name, tags))
+	}
+	spec, fields, err := s.validateUpdate(ctx, req, fields)
+	if err != nil {
+		return nil, err
+	}
+	return s.changeVM(ctx, req, &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
+		Name: req.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: req.ValidateOnly, Restart: req.Restart}}})
+}
+
+// validateUpdate converts the change of a spec, and rejects an invalid one early. The final check is
+// in Apply, which merges the change with the newest spec.
+func (s vmService) validateUpdate(ctx context.Context, req *blixardv1.UpdateVMRequest, fields []string) (*logv1.VMSpec, []string, error) {
+	old := &logv1.VMSpec{}
+	one, err := s.store.VM(ctx, req.Name, false)
+	if err != nil && !isNotFound(err) {
+		return nil, nil, err
+	}
+	exists := err == nil // otherwise the request may still have been executed before
+	if exists {
+		old = cluster.WrittenSpec(one.VM)
+	}
+	nixos := old.GetNixos() != nil
+	for i, path := range fields {
+		ok := false
+		if fields[i], ok = resource.RecordPath(path, nixos); !ok {
+			return nil, nil, apierr.Invalid("update_mask", fmt.Sprintf("a spec has no field %.100q", path), "use names such as spec.vcpus or spec.boot.disks")
+		}
+	}
+	if slices.Contains(fields, "nixos.networks") {
+		fields = append(fields, "networks") // the interface with the ports
+	}
+	spec, refusal := resource.SpecRecord(req.Spec, nixos)
+	if refusal != nil || !exists {
+		return spec, fields, apierr.From(refusal)
+	}
+	merged, _, refusal := vmspec.Merge(old, spec, fields)
+	if refusal != nil {
+		return nil, nil, apierr.From(refusal)
+	}
+	return spec, fields, s.validateSpec(ctx, req.Name, merged)
+}
+
+func (s vmService) DeleteVM(ctx context.Context, req *blixardv1.DeleteVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_DeleteVm{
+		DeleteVm: &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes}}})
+}
+
+func (s vmService) StartVM(ctx context.Context, req *blixardv1.StartVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, NewDisks: req.NewDisks}))
+}
+
+func (s vmService) StopVM(ctx context.Context, req *blixardv1.StopVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name}))
+}
+
+func (s vmService) RestartVM(ctx context.Context, req *blixardv1.RestartVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, Restart: true}))
+}
+
+func powerCommand(op *logv1.PowerOp) *logv1.Command {
+	return &logv1.Command{Op: &logv1.Command_Power{Power: op}}
+}
+
+func (s vmService) PauseVM(ctx context.Context, req *blixardv1.PauseVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Session: req.Session, Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: req.Name, Paused: true}}})
+}
+
+func (s vmService) ResumeVM(ctx context.Context, req *blixardv1.ResumeVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: req.Name}}})
+}
+
+func (s vmService) RollbackVM(ctx context.Context, req *blixardv1.RollbackVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_RollbackVm{
+		RollbackVm: &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}}})
+}
+
+func (s vmService) BuildVM(ctx context.Context, req *blixardv1.BuildVMRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_BuildVm{
+		BuildVm: &logv1.BuildVMOp{Name: req.Name, Refresh: req.Refresh, Prebuild: req.Prebuild, Restart: req.Restart}}})
+}
+
+func (s vmService) MigrateVM(ctx context.Context, req *blixardv1.MigrateVMRequest) (*blixardv1.VM, error) {
+	timeout := req.GetTimeout().AsDuration().Milliseconds()
+	if timeout < 0 || timeout > 86_400_000 {
+		return nil, apierr.Invalid("timeout", "the value is out of range", "use 1 s to 24 h")
+	}
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{
+		Name: req.Name, To: req.Node, Offline: req.Offline, TimeoutMs: uint32(timeout), ValidateOnly: req.ValidateOnly}}})
+}
+
+func (s vmService) CancelVMMigration(ctx context.Context, req *blixardv1.CancelVMMigrationRequest) (*blixardv1.VM, error) {
+	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_CancelMigration{
+		CancelMigration: &logv1.CancelMigrationOp{Name: req.Name, Id: req.MigrationId}}})
+}
+
+func (s vmService) ListVMGenerations(ctx context.Context, req *blixardv1.ListVMGenerationsRequest) (*blixardv1.ListVMGenerationsResponse, error) {
+	one, err := s.store.VM(ctx, req.Name, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.ListVMGenerationsResponse{Generations: resource.Generations(one.VM, one.History, nodeNames(ctx, s.store))}, nil
+}
+
+func (s vmService) ExplainVM(ctx context.Context, req *blixardv1.ExplainVMRequest) (*blixardv1.ExplainVMResponse, error) {
+	view, vm, err := backend.Find(ctx, s.store, req.Name, req.Stale, (*cluster.State).VM, text.VMNotFound)
+	if err != nil {
+		return nil, err
+	}
+	out, refusal := view.Explain(vm.Name)
+	return &blixardv1.ExplainVMResponse{Summary: out.GetSummary(), Verdicts: resource.Verdicts(out.GetVerdicts())}, apierr.From(refusal)
+}
+
+// validateSpec rejects a spec before it is proposed, with the checks of Apply and with checkVM.
+func (s vmService) validateSpec(ctx context.Context, name string, spec *logv1.VMSpec) error {
+	if err := apierr.From(vmspec.ValidateVM(name, spec)); err != nil || s.checkVM == nil {
+		return err
+	}
+	if err := gate.Require(ctx, cluster.ReachHost); err != nil && cluster.ReachesHost(spec) { // before Nix reads it
+		return err
+	}
+	return s.checkVM(ctx, spec)
+}
+
+const (
+	defaultWait = 30 * time.Second
+	maxWait     = 10 * time.Minute
+)
+
+func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*blixardv1.VM, error) {
+	timeout := defaultWait
+	if req.Timeout != nil {
+		timeout = req.Timeout.AsDuration()
+	}
+	if timeout < 0 || timeout > maxWait {
+		return nil, apierr.Invalid("timeout", "the value is out of range", "use at most 10 min, and wait again")
+	}
+	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+		return nil, err
+	}
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	waiting, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	last := &blixardv1.VM{Name: req.Name, Uid: req.Uid}
+	for ; err == nil; view, err = s.awaitChange(waiting, view) {
+		vm := view.VM(req.Name)
+		if vm == nil || req.Uid != "" && req.Uid != vm.Uid {
+			if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED {
+				return last, nil
+			}
+			return nil, apierr.NotFound("the VM "+req.Name+" does not exist, or has another uid", "")
+		}
+		vm = view.Shown(vm)
+		last = resource.VM(vm, nameIn(view))
+		if view.Revision() < req.Revision {
+			continue
+		}
+		if done, refusal := resource.Fulfils(vm, req.Condition, req.Revision); done || refusal != nil {
+			return last, apierr.From(refusal)
+		}
+	}
+	if ctx.Err() != nil || waiting.Err() == nil && !errors.Is(err, context.DeadlineExceeded) {
+		return nil, err
+	}
+	return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_TIMED_OUT, "",
+		fmt.Sprintf("the VM %s did not reach the condition within %s: %s, %s", req.Name, timeout, last.Status.Phase, last.Status.Message), "wait again")
+}
+
+// awaitChange returns the local state once it has changed.
+func (s vmService) awaitChange(ctx context.Context, from *cluster.State) (*cluster.State, error) {
+	select {
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-time.After(watchPause):
+	}
+	for {
+		view, err := s.store.Await(ctx, from.Revision())
+		if err != nil || ctx.Err() != nil {
+			return nil, errors.Join(err, ctx.Err())
+		}
+		if view.Revision() > from.Revision() {
+			return view, nil
+		}
+	}
+}

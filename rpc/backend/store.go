@@ -1,0 +1,174 @@
+// Package backend connects the handlers of a node with its state machine.
+//
+// Handlers own no state. A change becomes one logv1.Command. A read becomes a frozen view of the
+// state, and the response is made from it outside of the node's loop. The daemon implements Node,
+// and handlers use it through a Store.
+package backend
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/client"
+)
+
+// Node is the node behind the handlers. All methods are safe for concurrent use. An *apierr.Refusal
+// reaches the client unchanged, a context error with the matching code, and any other error as
+// INTERNAL.
+type Node interface {
+	// Do submits one mutation as a core.Request and waits for its core.Reply.
+	// request_id, principal, payload_hash and op are filled in. A refusal by
+	// Apply is in Response.Error, not in the error.
+	Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error)
+	// Read returns a frozen state: linearizable, or the local copy if stale is set. Only servers call
+	// it.
+	Read(ctx context.Context, stale bool) (*cluster.State, error)
+	// One is a cheaper Read for a single VM. Only servers call it.
+	One(ctx context.Context, name string, stale bool) (*cluster.One, error)
+	// Await returns the local state once its revision exceeds after, or shortly before ctx ends. Only
+	// servers call it.
+	Await(ctx context.Context, after uint64) (*cluster.State, error)
+	// Status must answer at any time, also before the node is in a cluster:
+	// Identity.ClusterID is then empty.
+	Status() core.Status
+}
+
+// Store reads and changes the state of the cluster through a node.
+type Store struct{ Node }
+
+// Identity returns the identity of the node.
+func (s Store) Identity() core.Identity { return s.Status().Identity }
+
+// CheckMember returns an error unless the node is in a cluster.
+func (s Store) CheckMember() error {
+	if s.Identity().ClusterID != "" {
+		return nil
+	}
+	return apierr.FailedPrecondition("this node is not in a cluster yet",
+		"create one with 'blixard cluster init', or join one with 'blixard cluster join TOKEN'")
+}
+
+// State returns a frozen state: linearizable, or the local copy if stale is set.
+func (s Store) State(ctx context.Context, stale bool) (*cluster.State, error) {
+	if err := s.CheckMember(); err != nil {
+		return nil, err
+	}
+	return s.Read(ctx, stale)
+}
+
+// VM returns the VM with a name, with its host and history.
+func (s Store) VM(ctx context.Context, name string, stale bool) (*cluster.One, error) {
+	if err := cmp.Or(apierr.From(vmspec.ValidateName(name)), s.CheckMember()); err != nil {
+		return nil, err
+	}
+	one, err := s.One(ctx, name, stale)
+	if err == nil && one.VM == nil {
+		err = NotFound(text.VMNotFound, name)
+	}
+	return one, err
+}
+
+// Find returns the record with a name, and the state that has it.
+func Find[T any](
+	ctx context.Context, s Store, name string, stale bool, get func(*cluster.State, string) *T, missing *text.Template,
+) (*cluster.State, *T, error) {
+	if err := apierr.From(vmspec.ValidateName(name)); err != nil {
+		return nil, nil, err
+	}
+	view, err := s.State(ctx, stale)
+	if err != nil {
+		return nil, nil, err
+	}
+	record := get(view, name)
+	if record == nil {
+		return nil, nil, NotFound(missing, name)
+	}
+	return view, record, nil
+}
+
+// NotFound returns the error of core/cluster for a resource that does not exist.
+func NotFound(t *text.Template, name string) error {
+	return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", t, name)}
+}
+
+// DecisionTimeout bounds the wait for a current state, or for the decision of a server.
+const DecisionTimeout = 4 * time.Second
+
+// Decide returns the result of ask for the local state. That copy may lack a new user or role, so a refusal
+// is checked against the current state.
+func (s Store) Decide(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
+	view, err := s.State(ctx, true)
+	if err != nil || ask(view) == nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, DecisionTimeout)
+	defer cancel()
+	if view, err = s.State(ctx, false); err != nil {
+		return err
+	}
+	return apierr.From(ask(view))
+}
+
+// Execute runs a command, and returns a refusal as an error. A command without a request id gets
+// one. If that id has expired because this server lags, the command is retried with a new id.
+func (s Store) Execute(ctx context.Context, cmd *logv1.Command) (resp *logv1.Response, id string, err error) {
+	if err := setPayloadHash(cmd); err != nil {
+		return nil, cmd.RequestId, err
+	}
+	given, revision := cmd.RequestId != "", s.Status().Applied
+	for {
+		if !given { // the backend may still be reading the previous command
+			cmd = proto.CloneOf(cmd)
+			cmd.RequestId = client.NewRequestID(revision)
+		}
+		resp, err := s.Do(ctx, cmd)
+		switch {
+		case err != nil || resp.GetError() == nil:
+			return resp, cmd.RequestId, err
+		case given || resp.Error.Code != logv1.ErrorCode_ERROR_CODE_REQUEST_ID_EXPIRED || resp.Revision <= revision:
+			return resp, cmd.RequestId, &apierr.Refusal{Detail: resp.Error}
+		}
+		revision = resp.Revision
+	}
+}
+
+// setPayloadHash hashes the operation, to detect a request id that is reused for another operation.
+// The revision is left out: a client that reads the resource again before a retry sends the revision
+// of its own change.
+func setPayloadHash(cmd *logv1.Command) error {
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, Tags: cmd.Tags})
+	if err != nil {
+		return err
+	}
+	h := sha256.Sum256(b)
+	cmd.PayloadHash = h[:]
+	return nil
+}
+
+// Announce records that a node has an artifact, and retries while the cluster has no leader.
+func (s Store) Announce(ctx context.Context, op *logv1.AnnounceOp) (*logv1.ArtifactRecord, error) {
+	for {
+		resp, _, err := s.Execute(ctx, &logv1.Command{
+			Principal: fmt.Sprintf("node %d", op.NodeId), Op: &logv1.Command_Announce{Announce: op},
+		})
+		if apierr.Code(err) != logv1.ErrorCode_ERROR_CODE_NO_QUORUM {
+			return resp.GetArtifact(), err
+		}
+		select {
+		case <-ctx.Done():
+			return nil, err
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}

@@ -1,0 +1,126 @@
+package gate
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+)
+
+// The paths that are not procedures of a Connect service.
+const (
+	HealthPath  = "/healthz"
+	MetricsPath = "/metrics"
+	// WatchPath serves Watch as JSON, with one message per line.
+	WatchPath = "/v1/watch"
+	// MigrationPath is upgraded to the stream of a live migration.
+	MigrationPath = "/blixard.migration/v1"
+)
+
+const grpcHealthPath = "/grpc.health.v1.Health/Check"
+
+// methodRights has the right that each method of the public API requires at least. A change may
+// require more: see cluster.State.AllowedCommand.
+var methodRights = invertRights(map[cluster.Right][]string{
+	cluster.Login: {"Login"},
+	cluster.Known: {"CheckAccess", "GetAuthority", "GetRevision"},
+	cluster.View: {
+		"GetVM", "ListVMs", "WaitVM", "ListVMGenerations", "ExplainVM", "StreamVMLogs", "ListVMStats",
+		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
+		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain",
+		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListLeftDisks",
+		"EnsureHostKey", // a new key requires more
+	},
+	cluster.Operate: {
+		"StartVM", "StopVM", "RestartVM", "PauseVM", "ResumeVM", "MigrateVM", "CancelVMMigration",
+		"CordonNode", "UncordonNode", "DrainNode", "RestoreNode", "CreateSession", "RenewSession", "DeleteSession",
+	},
+	cluster.Edit: {
+		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM",
+		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "DeleteImage",
+		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
+		"CreateVolume", "UpdateVolume", "DeleteVolume", "ReadDisk", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
+	},
+	cluster.Exec: {"ExecVM", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
+	// A hypervisor trusts the device state in a snapshot.
+	cluster.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
+	cluster.Administer: {
+		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster", "RestoreCluster", "ConfirmClusterOff",
+		"RemoveNode", "UpdateNode", "ConfirmNodeOff", "UpdateSettings", "SetPins", "SetKernel",
+		"CreateNetwork", "UpdateNetwork", "DeleteNetwork",
+		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority",
+	},
+})
+
+// pathRights has the rights for all other paths, except those that only servers may call.
+var pathRights = invertRights(map[cluster.Right][]string{
+	cluster.View: {WatchPath, MetricsPath},
+	cluster.Join: {logv1connect.MemberServiceAddMemberProcedure},
+	cluster.AsNode: {
+		logv1connect.MemberServiceReadmitProcedure, logv1connect.MemberServiceRenewCertificateProcedure,
+		logv1connect.MemberServiceIssueTicketProcedure, hostv1connect.HostServiceGetHostKeyProcedure,
+		hostv1connect.HostServiceReadArtifactProcedure, hostv1connect.HostServiceReadClosureProcedure,
+		hostv1connect.HostServiceReadDirectoryProcedure, MigrationPath,
+	},
+})
+
+func invertRights(lists map[cluster.Right][]string) map[string]cluster.Right {
+	rights := map[string]cluster.Right{}
+	for right, names := range lists {
+		for _, name := range names {
+			rights[name] = right
+		}
+	}
+	return rights
+}
+
+// rightFor returns the right that a path requires.
+func rightFor(path string) cluster.Right {
+	switch {
+	case strings.HasPrefix(path, "/blixard.v1."):
+		return cmp.Or(methodRights[Method(path)], cluster.Administer)
+	case strings.HasPrefix(path, "/grpc.reflection."):
+		return cluster.Known
+	}
+	return cmp.Or(pathRights[path], cluster.AsServer)
+}
+
+// recoveryPaths are open to the owner of a server, who can read its disk anyway. They help after
+// the loss of all admins, or of the quorum.
+var recoveryPaths = map[string]bool{
+	blixardv1connect.AccessServiceSetUserRoleProcedure:    true,
+	blixardv1connect.ClusterServiceBackupClusterProcedure: true,
+}
+
+// localProcedures concern the called node itself.
+var localProcedures = map[string]bool{
+	hostv1connect.HostServiceReadArtifactProcedure: true,
+
+	blixardv1connect.ClusterServiceGetClusterProcedure:     true,
+	blixardv1connect.ClusterServiceCreateClusterProcedure:  true,
+	blixardv1connect.ClusterServiceJoinClusterProcedure:    true,
+	blixardv1connect.ClusterServiceRejoinClusterProcedure:  true,
+	blixardv1connect.ClusterServiceRestoreClusterProcedure: true,
+}
+
+// NeedsServer reports whether a host must forward the requests for a path to a server.
+func NeedsServer(path string) bool {
+	return !localProcedures[path] && (IsPublic(path) || strings.HasPrefix(path, "/blixard.log.v1."))
+}
+
+// IsPublic reports whether a path belongs to the public API.
+func IsPublic(path string) bool {
+	return strings.HasPrefix(path, "/blixard.v1.") || path == WatchPath
+}
+
+// Method returns the short name of a procedure: CreateVM, or Member.AddMember between nodes.
+func Method(procedure string) string {
+	service, method, _ := strings.Cut(procedure, "Service/")
+	if IsPublic(procedure) {
+		return method
+	}
+	return service[strings.LastIndexByte(service, '.')+1:] + "." + method
+}

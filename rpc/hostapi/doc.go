@@ -1,0 +1,11 @@
+// Package hostapi is the calls between nodes: both their handlers and their client.
+//
+//	api, vmm/runner ──► Client ── HostService, with a ticket ──► gate ──► service ──► Host
+//	                       └───────────── this node itself ───────────────────────────┘
+//
+// Each file has one subject with both of its sides: logs, disks, artifacts, Nix builds, SSH host keys
+// and migrations. members.go admits nodes to a cluster.
+//
+// All calls are Connect procedures, except the stream of a live migration: see migration.go. Raft
+// messages and leases travel through package peer.
+package hostapi

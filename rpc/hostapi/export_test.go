@@ -1,0 +1,26 @@
+package hostapi
+
+import (
+	"context"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+)
+
+const IdleTimeout = idleTimeout
+
+var CheckStorePath = checkStorePath
+
+// SetIntervals shortens the times of a replicator.
+func (r *Replicator) SetIntervals(verify, grace time.Duration) {
+	r.verifyInterval, r.grace = verify, grace
+}
+
+// FetchMissing makes one pass as the node with id 1, and returns when an artifact is tried again.
+func (r *Replicator) FetchMissing(ctx context.Context, view *cluster.State, digest string) time.Time {
+	if r.retryAt == nil {
+		r.retryAt = map[string]time.Time{}
+	}
+	r.fetchMissing(ctx, view, 1)
+	return r.retryAt[digest]
+}

@@ -1,0 +1,94 @@
+package hostapi
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// memberService implements MemberService.
+type memberService struct {
+	store   backend.Store
+	changes *gate.Submitter
+	gate    *gate.Gate
+	tls     *mtls.TLS
+}
+
+// NewMemberService returns the service that admits nodes, and issues their certificates and tickets.
+func NewMemberService(store backend.Store, changes *gate.Submitter, g *gate.Gate, tls *mtls.TLS) logv1connect.MemberServiceHandler {
+	return memberService{store, changes, g, tls}
+}
+
+func (s memberService) AddMember(ctx context.Context, req *logv1.AddMemberRequest) (*logv1.AddMemberResponse, error) {
+	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+		return nil, err
+	}
+	if err := backend.CheckAddress("address", req.Address); err != nil {
+		return nil, err
+	}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
+		Name: req.Name, Address: req.Address, Server: req.Server, Host: req.Host, Level: req.Level, AnyName: req.AnyName}}})
+	if err != nil {
+		return nil, err
+	}
+	return s.admissionResponse(ctx, resp.GetNode())
+}
+
+// admissionResponse returns the identity and the servers for a node that was just admitted. A stale
+// read suffices, because this server has applied the admission.
+func (s memberService) admissionResponse(ctx context.Context, n *logv1.Node) (*logv1.AddMemberResponse, error) {
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	out := &logv1.AddMemberResponse{
+		ClusterId: view.Meta().GetClusterId(), Generation: view.Meta().GetGeneration(), NodeId: n.GetId(), Name: n.GetName(),
+	}
+	out.Server, out.Servers = cluster.IsServer(n), backend.Servers(view)
+	out.Certificates, err = gate.Certify(ctx, s.store, gate.NodeSubject(s.store.Identity(), n))
+	if err == nil && out.Server {
+		out.Endorsements, err = s.tls.Endorse(out.ClusterId, out.Generation, n.Id, n.ServerSince, n.Key)
+	}
+	return out, err
+}
+
+func (s memberService) RenewCertificate(ctx context.Context, _ *logv1.RenewCertificateRequest) (*logv1.RenewCertificateResponse, error) {
+	certificates, err := gate.Certify(ctx, s.store, gate.NodeSubject(s.store.Identity(), gate.CallerOf(ctx).Node))
+	return &logv1.RenewCertificateResponse{Certificates: certificates}, err
+}
+
+func (s memberService) Readmit(ctx context.Context, req *logv1.ReadmitRequest) (*logv1.ReadmitResponse, error) {
+	if err := backend.CheckAddress("member.address", req.GetMember().GetAddress()); err != nil {
+		return nil, err
+	}
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	if own := view.Meta().GetClusterId(); own != req.ClusterId {
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "cluster_id",
+			fmt.Sprintf("this is cluster %s, and the node belongs to %s", own, req.ClusterId), "use the address of a server of the restored cluster")
+	}
+	n := req.Member
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
+		NodeId: req.NodeId, Generation: req.Generation,
+		Node: &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: n.Server, Host: n.Host, Level: n.Level},
+	}}})
+	if err != nil {
+		return nil, err
+	}
+	out, err := s.admissionResponse(ctx, resp.GetNode())
+	return &logv1.ReadmitResponse{Member: out}, err
+}
+
+func (s memberService) IssueTicket(ctx context.Context, req *logv1.IssueTicketRequest) (*logv1.IssueTicketResponse, error) {
+	return s.gate.IssueTicket(ctx, gate.CallerOf(ctx).Credential.Key, req)
+}

@@ -1,0 +1,133 @@
+package rpc
+
+import (
+	"context"
+	"strings"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/gate"
+)
+
+// wireErrors is an interceptor that converts the errors of handlers into those of Connect. The
+// interceptor also ends streams and waits at a shutdown, and reports why a call was ended from outside.
+type wireErrors struct{ stopping context.Context }
+
+// waitingProcedures are the unary calls that may block for long, and so end at a shutdown as streams do.
+var waitingProcedures = map[string]bool{
+	blixardv1connect.VMServiceWaitVMProcedure:            true,
+	blixardv1connect.GuestServiceWriteVMConsoleProcedure: true,
+}
+
+func (w wireErrors) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+		spec := req.Spec()
+		waits := waitingProcedures[spec.Procedure]
+		if waits {
+			var cancel context.CancelFunc
+			ctx, cancel = untilShutdown(ctx, w.stopping)
+			defer cancel()
+		}
+		resp, err := next(ctx, req)
+		if err != nil && (waits || spec.IdempotencyLevel == connect.IdempotencyNoSideEffects) { // a change may have been executed
+			err = apierr.Cause(ctx, err)
+		}
+		return resp, gate.WireError(spec.Procedure, err)
+	}
+}
+
+func (wireErrors) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+func (w wireErrors) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
+		running, cancel := untilShutdown(ctx, w.stopping)
+		defer cancel()
+		err := next(running, conn)
+		if err != nil {
+			err = apierr.Cause(running, err)
+		}
+		// A stream that has lost its right may look complete to its handler.
+		return gate.WireError(conn.Spec().Procedure, apierr.Cause(ctx, err))
+	}
+}
+
+// rejectUnknown is an interceptor that rejects messages with unknown fields. They mean
+// something to the client, and would otherwise be ignored without an error.
+type rejectUnknown struct{}
+
+func (rejectUnknown) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+		if err := checkNoUnknown(req.Any()); err != nil {
+			return nil, err
+		}
+		return next(ctx, req)
+	}
+}
+
+func (rejectUnknown) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+func (rejectUnknown) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
+		return next(ctx, strictStream{conn})
+	}
+}
+
+// strictStream is a stream that rejects messages with unknown fields.
+type strictStream struct{ connect.StreamingHandlerConn }
+
+func (c strictStream) Receive(m any) error {
+	if err := c.StreamingHandlerConn.Receive(m); err != nil {
+		return err
+	}
+	return checkNoUnknown(m)
+}
+
+func checkNoUnknown(m any) error {
+	msg, ok := m.(proto.Message)
+	if !ok {
+		return nil
+	}
+	if path, found := findUnknownField(msg.ProtoReflect()); found {
+		return apierr.Invalid(path,
+			"the message has a field that this server does not support", "use a client of this server's version, or upgrade the server")
+	}
+	return nil
+}
+
+// findUnknownField returns the path of the first nested message that has unknown fields.
+func findUnknownField(m protoreflect.Message) (path string, found bool) {
+	if len(m.GetUnknown()) > 0 {
+		return "", true
+	}
+	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case f.IsMap():
+			if f.MapValue().Message() != nil {
+				v.Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
+					path, found = findUnknownField(v.Message())
+					return !found
+				})
+			}
+		case f.Message() == nil:
+		case f.IsList():
+			for i := 0; i < v.List().Len() && !found; i++ {
+				path, found = findUnknownField(v.List().Get(i).Message())
+			}
+		default:
+			path, found = findUnknownField(v.Message())
+		}
+		if found {
+			path = strings.TrimSuffix(string(f.Name())+"."+path, ".")
+		}
+		return !found
+	})
+	return path, found
+}

@@ -1,0 +1,237 @@
+package rpctest
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/guest/agent"
+)
+
+// Artifacts is the simplest hostapi.Artifacts.
+type Artifacts struct{ dir string }
+
+func (d Artifacts) Put(_ context.Context, r io.Reader, digest string, size uint64) error {
+	b, err := io.ReadAll(r)
+	if err != nil {
+		return err
+	}
+	if DigestOf(b) != digest || uint64(len(b)) != size {
+		return errors.New("corrupt")
+	}
+	return os.WriteFile(filepath.Join(d.dir, digest), b, 0o600)
+}
+
+func (d Artifacts) Open(_ context.Context, digest string) (*os.File, error) {
+	return os.Open(filepath.Join(d.dir, digest))
+}
+
+func (d Artifacts) Has(digest string) (uint64, bool) {
+	st, err := os.Stat(filepath.Join(d.dir, digest))
+	if err != nil {
+		return 0, false
+	}
+	return uint64(st.Size()), true
+}
+
+func (d Artifacts) Delete(digest string) error { return os.Remove(filepath.Join(d.dir, digest)) }
+
+// List returns the stored digests.
+func (d Artifacts) List() ([]string, error) {
+	es, err := os.ReadDir(d.dir)
+	var out []string
+	for _, e := range es {
+		out = append(out, e.Name())
+	}
+	return out, err
+}
+
+// DigestOf returns the digest of an artifact.
+func DigestOf(b []byte) string {
+	h := sha256.Sum256(b)
+	return hex.EncodeToString(h[:])
+}
+
+// Logs has the same console for every VM, which exists once it is written to.
+type Logs struct {
+	mu   sync.Mutex
+	text string
+	file int // counts the logs that were removed
+	// Build is the log of builds.
+	Build *Logs
+}
+
+func (l *Logs) OpenLog(ctx context.Context, q *hostv1.ReadLogRequest) (hostapi.Log, error) {
+	if q.Build {
+		l = l.Build
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.text == "" {
+		return nil, fs.ErrNotExist
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	r := &logReader{logs: l, ctx: ctx, cancel: cancel, follow: q.Follow, file: l.file}
+	if q.TailBytes != 0 {
+		r.at = max(0, len(l.text)-int(q.TailBytes))
+	}
+	var file, at int
+	if n, _ := fmt.Sscanf(q.Position, "%d.%d", &file, &at); n == 2 && file == l.file {
+		r.at = at
+	}
+	return r, nil
+}
+
+// Append writes to the log.
+func (l *Logs) Append(s string) {
+	l.mu.Lock()
+	l.text += s
+	l.mu.Unlock()
+}
+
+// Remove ends the log, as when its VM leaves the host.
+func (l *Logs) Remove() {
+	l.mu.Lock()
+	l.text, l.file = "", l.file+1
+	l.mu.Unlock()
+}
+
+type logReader struct {
+	logs     *Logs
+	ctx      context.Context
+	cancel   context.CancelFunc
+	follow   bool
+	file, at int
+}
+
+func (r *logReader) Read(b []byte) (int, error) {
+	for {
+		r.logs.mu.Lock()
+		gone, rest := r.logs.file != r.file, r.logs.text
+		r.logs.mu.Unlock()
+		switch {
+		case !gone && r.at < len(rest):
+			n := copy(b, rest[r.at:])
+			r.at += n
+			return n, nil
+		case gone || !r.follow:
+			return 0, io.EOF
+		}
+		select {
+		case <-r.ctx.Done():
+			return 0, r.ctx.Err()
+		case <-time.After(5 * time.Millisecond):
+		}
+	}
+}
+
+func (r *logReader) Position() string { return fmt.Sprintf("%d.%d", r.file, r.at) }
+
+func (r *logReader) Close() error {
+	r.cancel()
+	return nil
+}
+
+// Guests returns fixed stats, and records console input.
+type Guests struct {
+	node string
+	// Running is the result of Stats.
+	Running []*blixardv1.VMStats
+	// Typed has the uid and the data of each WriteConsole.
+	Typed []string
+}
+
+func (g *Guests) Stats(context.Context) []*blixardv1.VMStats { return g.Running }
+
+// WithAgent connects to a real agent, which runs programs on this machine.
+func (g *Guests) WithAgent(_ context.Context, uid string, do func(*agent.Client) error) error {
+	host, guest := net.Pipe()
+	go (&agent.Server{Defaults: agent.Command{Env: []string{"GUEST=" + g.node + " " + uid}}}).Serve(guest)
+	c := agent.NewClient(host)
+	defer c.Close()
+	return do(c)
+}
+
+func (g *Guests) WriteConsole(_ context.Context, uid string, data []byte) error {
+	g.Typed = append(g.Typed, uid+" "+string(data))
+	return nil
+}
+
+// StorePath is a valid path in a Nix store.
+const StorePath = "/nix/store/0123456789abcdfghijklmnpqrsvwxyz-microvm-run"
+
+// Closures maps store paths to their export functions.
+type Closures map[string]func(ctx context.Context, w io.Writer) error
+
+func (f Closures) ExportClosure(ctx context.Context, path string, w io.Writer) error {
+	if export := f[path]; export != nil {
+		return export(ctx, w)
+	}
+	return fmt.Errorf("the path has no root: %w", fs.ErrNotExist)
+}
+
+// Flakes evaluates flakes.
+type Flakes func(*logv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error)
+
+func (f Flakes) EvaluateFlake(_ context.Context, flake *logv1.Flake, _ []string) ([]*blixardv1.EvaluateFlakeResponse, error) {
+	return f(flake)
+}
+
+type nix struct {
+	Closures
+	Flakes
+}
+
+// EchoMigrations answers each transfer with its input in upper case. A nil value is a node that does not run VMs.
+type EchoMigrations struct {
+	// Refuse, if set, is the result of AdmitTransfer.
+	Refuse error
+	// Admitted gets each transfer, and Ended its result.
+	Admitted chan hostapi.Transfer
+	Ended    chan error
+}
+
+// NewEchoMigrations returns a host that admits each transfer.
+func NewEchoMigrations() *EchoMigrations {
+	return &EchoMigrations{Admitted: make(chan hostapi.Transfer, 10), Ended: make(chan error, 10)}
+}
+
+func (m *EchoMigrations) AdmitTransfer(_ context.Context, t hostapi.Transfer) (func(context.Context, hostapi.Stream) error, error) {
+	if m == nil {
+		return nil, errors.New("this node does not run VMs")
+	}
+	m.Admitted <- t
+	if m.Refuse != nil {
+		return nil, m.Refuse
+	}
+	return func(ctx context.Context, source hostapi.Stream) error {
+		defer source.Close()
+		defer context.AfterFunc(ctx, func() { source.Close() })()
+		all, err := io.ReadAll(source)
+		if err == nil {
+			_, err = source.Write(bytes.ToUpper(all))
+		}
+		m.Ended <- err
+		return err
+	}, nil
+}
+
+// ExportDirectory writes its arguments.
+func (*EchoMigrations) ExportDirectory(_ context.Context, uid string, migration uint64, w io.Writer) error {
+	_, err := fmt.Fprint(w, uid, " ", migration)
+	return err
+}

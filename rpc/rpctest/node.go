@@ -1,0 +1,226 @@
+package rpctest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc"
+	"github.com/blixard/blixard/rpc/api"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/rpc/hostkey"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// Node is one node of a World. Set the fields of the first group, and call StartCluster.
+type Node struct {
+	// Name defaults to n1, n2 and so on.
+	Name string
+	// HostOnly means that the node is not a server.
+	HostOnly bool
+	// Outside means that the node reports to be in no cluster.
+	Outside    bool
+	Closures   Closures
+	Flakes     Flakes
+	Disks      hostapi.Disks
+	Migrations *EchoMigrations
+	Containers *api.Containers
+	CheckVM    api.SpecCheck
+	OnStream   func(string) func(error)
+	Log        *slog.Logger
+
+	*World
+	ID        uint64
+	Address   string
+	TLS       *mtls.TLS
+	Key       string
+	Servers   []*logv1.Node
+	Server    *rpc.Server
+	Keyring   *hostkey.Keyring
+	Artifacts Artifacts
+	Logs      *Logs
+	Guests    *Guests
+}
+
+// Do and the next four methods implement backend.Node.
+func (n *Node) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error) {
+	n.Lock()
+	defer n.Unlock()
+	if n.Down {
+		return &logv1.Response{Error: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_NO_QUORUM, Message: "no leader", Advice: "retry"}}, nil
+	}
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	if len(n.Refusals) > 0 {
+		code := n.Refusals[0]
+		n.Refusals = n.Refusals[1:]
+		n.index++
+		return &logv1.Response{Revision: n.index, Error: &logv1.Error{Code: code, Message: "refused by the test"}}, nil
+	}
+	return n.Apply(cmd), nil
+}
+
+func (n *Node) Read(_ context.Context, stale bool) (*cluster.State, error) {
+	n.Lock()
+	defer n.Unlock()
+	if n.Down && !stale {
+		return nil, &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_NO_QUORUM, Message: "no leader"}}
+	}
+	return n.State.Freeze(), nil
+}
+
+func (n *Node) One(ctx context.Context, name string, stale bool) (*cluster.One, error) {
+	view, err := n.Read(ctx, stale)
+	if err != nil {
+		return nil, err
+	}
+	return view.One(name), nil
+}
+
+func (n *Node) Await(ctx context.Context, after uint64) (*cluster.State, error) {
+	for {
+		n.Lock()
+		view := n.State.Freeze()
+		n.Unlock()
+		if view.Revision() > after {
+			return view, nil
+		}
+		select {
+		case <-ctx.Done():
+			return view, ctx.Err()
+		case <-time.After(5 * time.Millisecond):
+		}
+	}
+}
+
+func (n *Node) Status() core.Status {
+	st := core.Status{Servers: n.Servers}
+	if !n.Outside {
+		st.Identity = core.Identity{ClusterID: "test", Generation: 1, ID: n.ID, Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Key: n.Key}
+		st.Quorum, st.Leader = true, 1
+		if n.World != nil && !n.HostOnly {
+			n.Lock()
+			st.Applied = n.State.Revision()
+			n.Unlock()
+		}
+		if n.World != nil && n.TLS != nil {
+			n.Lock()
+			st.Leading, st.Granted, st.Quorum = n.ID == 1 && !n.Down, !n.Down, !n.Down
+			st.LeaderTime = cluster.LeaderTime{Term: 1, Logged: n.Passed}
+			n.Unlock()
+		}
+	}
+	return st
+}
+
+// Init and the next five methods implement api.Membership.
+func (n *Node) Init(context.Context, *logv1.Settings, *logv1.Authority) error {
+	n.Outside = false
+	return nil
+}
+
+func (n *Node) Restore(_ context.Context, _ *cluster.State, hostsOff bool) (time.Duration, error) {
+	if hostsOff {
+		return 0, nil
+	}
+	return time.Hour, nil
+}
+
+func (n *Node) UnrestoredNodes(context.Context, *cluster.State) []string { return nil }
+
+func (n *Node) Rejoin(context.Context, string) error { return nil }
+
+func (n *Node) OpenPort(context.Context, string) error { return nil }
+
+func (n *Node) Join(context.Context, *mtls.Token, string) error {
+	return errors.New("a test node can't join")
+}
+
+// StartCluster starts nodes as one cluster. tlsOf returns the key of a node, and may be NoTLS.
+func StartCluster(t testing.TB, tlsOf func(name string) *mtls.TLS, nodes ...*Node) *World {
+	t.Helper()
+	listeners := make([]net.Listener, len(nodes))
+	for i, n := range nodes {
+		n.Name = cmp.Or(n.Name, fmt.Sprintf("n%d", i+1))
+		if n.TLS, n.Key = tlsOf(n.Name), n.Name; n.TLS != nil {
+			n.Key = n.TLS.Key()
+		}
+		l, err := n.listen()
+		if err != nil {
+			t.Fatal(err)
+		}
+		listeners[i], n.Address = l, l.Addr().String()
+	}
+	w := newWorld(t, nodes...)
+	for _, n := range nodes {
+		w.State.Servers(func(server *logv1.Node) bool {
+			n.Servers = append(n.Servers, server)
+			return true
+		})
+	}
+	for i, n := range nodes {
+		n.newServer(t, nodes[0].Key)
+		go n.Server.Serve(listeners[i])
+		t.Cleanup(func() {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			_ = n.Server.Shutdown(ctx)
+		})
+	}
+	return w
+}
+
+func (n *Node) listen() (net.Listener, error) {
+	if n.TLS == nil {
+		return net.Listen("tcp", "127.0.0.1:0")
+	}
+	return mtls.Listen("127.0.0.1:0", n.TLS, func() []string {
+		if n.HostOnly {
+			return backend.ServerAddresses(n.Status())
+		}
+		return nil
+	})
+}
+
+// newServer creates the server and its fakes. Without TLS, each caller has callerKey.
+func (n *Node) newServer(t testing.TB, callerKey string) {
+	n.Artifacts, n.Logs, n.Guests = Artifacts{t.TempDir()}, &Logs{Build: &Logs{}}, &Guests{node: n.Name}
+	n.Keyring = hostkey.NewKeyring(t.TempDir())
+	n.Server = rpc.NewServer(rpc.Config{
+		Node: n, Membership: n, Guests: n.Guests, Containers: n.Containers, CheckVM: n.CheckVM, Keyring: n.Keyring, TLS: n.TLS,
+		Host:  hostapi.Host{Artifacts: n.Artifacts, Logs: n.Logs, Disks: n.Disks, Nix: nix{n.Closures, n.Flakes}, Migrations: n.Migrations},
+		Peers: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), OnStream: n.OnStream, Version: "test", Log: n.Log,
+	})
+	if n.TLS == nil {
+		n.Server.ConnContext = func(ctx context.Context, _ net.Conn) context.Context {
+			n.Lock()
+			defer n.Unlock()
+			return gate.WithCaller(ctx, gate.Caller{Credential: &logv1.Credential{Key: callerKey}, Local: n.Outside})
+		}
+	}
+}
+
+// StartReplicator copies artifacts to a node until the test ends.
+func StartReplicator(t testing.TB, n *Node, configure ...func(*hostapi.Replicator)) {
+	r := &hostapi.Replicator{Client: n.Server.Hosts, List: n.Artifacts.List, Log: slog.Default()}
+	for _, f := range configure {
+		f(r)
+	}
+	var running sync.WaitGroup
+	running.Go(func() { r.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+}

@@ -1,0 +1,107 @@
+// Package rpctest runs real servers of package rpc on loopback, for the tests of rpc and its packages.
+//
+// The nodes of a test share one World: a cluster.State that applies each command at once, without
+// Raft. Their hosts are fakes that a test can fill and inspect.
+package rpctest
+
+import (
+	"fmt"
+	"math"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// World is a cluster without Raft: one state that its nodes share. Hold its lock to use the fields
+// while nodes run.
+type World struct {
+	sync.Mutex
+	State *cluster.State
+	// Commands lists the applied commands.
+	Commands []*logv1.Command
+	// Down means that there is no quorum.
+	Down bool
+	// Passed is added to the logged time, in nanoseconds.
+	Passed uint64
+	// Refusals are the results of the next commands, one for each.
+	Refusals []logv1.ErrorCode
+
+	index uint64
+}
+
+func newWorld(t testing.TB, nodes ...*Node) *World {
+	w := &World{State: cluster.New()}
+	settings := cluster.DefaultSettings()
+	for i, n := range nodes {
+		add := &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Level: cluster.Level, Key: n.Key}
+		cmd := &logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}
+		if i == 0 {
+			cmd.Op = &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "test", Generation: 1, Settings: settings, Authority: &logv1.Authority{Certificate: CA.Certificate, PrivateKey: CA.PrivateKey}, Node: add}}
+		}
+		resp := w.Apply(cmd)
+		if resp.GetError() != nil {
+			t.Fatal(resp.Error)
+		}
+		n.World = w
+		w.State.Nodes(func(x *logv1.Node) bool {
+			if x.Name == n.Name {
+				n.ID = x.Id
+			}
+			return true
+		})
+	}
+	var voters []uint64
+	for _, n := range nodes {
+		if !n.HostOnly {
+			voters = append(voters, n.ID)
+		}
+	}
+	w.index++
+	w.State.Reconfigure(w.index, 1, voters, nil)
+	return w
+}
+
+// Apply applies a command. The caller holds the lock.
+func (w *World) Apply(cmd *logv1.Command) *logv1.Response {
+	w.index++
+	cmd = proto.Clone(cmd).(*logv1.Command)
+	cmd.LoggedTime, cmd.WallTime = w.index*1e6+w.Passed, time.Now().UnixNano()
+	w.Commands = append(w.Commands, cmd)
+	return w.State.Apply(w.index, 1, cmd)
+}
+
+// BootHost makes a node a host that VMs can be placed on.
+func (w *World) BootHost(id uint64) {
+	w.Lock()
+	defer w.Unlock()
+	w.Apply(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
+		NodeId: id, BootId: fmt.Sprint("boot", id),
+		Facts: &logv1.HostFacts{
+			Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
+			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}, {Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}},
+			HoldsForks:  true, Nix: true,
+		}}}})
+}
+
+// FenceHost ends the epoch of a host, whose VMs go to others.
+func (w *World) FenceHost(id uint64) {
+	w.Lock()
+	defer w.Unlock()
+	for _, long := range []bool{false, true} {
+		w.Apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: &logv1.FenceOp{
+			NodeId: id, Epoch: w.State.Node(id).Host.Epoch, Term: 1, WaitedNs: math.MaxInt64, Long: long,
+		}}})
+	}
+}
+
+// CreateVM creates a small VM, whose program has further arguments.
+func (w *World) CreateVM(name string, arguments ...string) {
+	spec := ProcessSpec()
+	spec.GetProcess().Argv = append(spec.GetProcess().Argv, arguments...)
+	w.Apply(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
+}

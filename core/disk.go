@@ -188,7 +188,7 @@ func readDisk(image Image) (*disk, error) {
 		return nil, err
 	}
 	if !ok {
-		return nil, fmt.Errorf("%w: it has no identity of a node", ErrDisk)
+		return nil, fmt.Errorf("%w: the node's identity is missing", ErrDisk)
 	}
 	d.identity = id
 	var hello logv1.Hello

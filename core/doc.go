@@ -38,7 +38,7 @@
 //	server.go                     Raft and Apply
 //	request.go, watchers.go       client requests
 //	round.go                      confirmation of leadership (ReadIndex)
-//	leader.go, mover.go           the duties of a leader
+//	leader.go, migration.go       the duties of a leader
 //	granter.go, host.go           the leader's and the host's side of leases
 //	counts.go                     counters for metrics
 package core

@@ -407,12 +407,12 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	if !g.Granted || g.Epoch < h.epoch || g.Epoch == 0 {
 		return
 	}
-	went := h.hasAssignments && g.Epoch == h.epoch
-	if went {
+	sameEpoch := h.hasAssignments && g.Epoch == h.epoch
+	if sameEpoch {
 		h.countRenewal()
 	}
 	// A late Grant extends nothing, and its settings could bring back a lease length that is about to expire.
-	late := went && sent < h.grantedSyncAt
+	late := sameEpoch && sent < h.grantedSyncAt
 	if g.Epoch > h.epoch {
 		h.enterEpoch(g.Epoch)
 	}
@@ -428,7 +428,7 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 		h.settings = g.Settings
 		h.extendLeases(sent)
 	}
-	if went {
+	if sameEpoch {
 		h.planMatching((*vmm.Unit).Starved)
 	} else {
 		h.planAll()

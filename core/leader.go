@@ -234,7 +234,7 @@ func (l *leader) reconcileConfig() {
 		switch {
 		case n.Server == logv1.ServerState_SERVER_STATE_JOINING && !in:
 			change = newConfChange(raftpb.ConfChangeAddLearnerNode, n.Id)
-		case n.Server == logv1.ServerState_SERVER_STATE_LEARNER && l.caughtUp(n.Id) && !l.standsBy(n):
+		case n.Server == logv1.ServerState_SERVER_STATE_LEARNER && l.caughtUp(n.Id) && !l.waitsForThirdServer(n):
 			change = newConfChange(raftpb.ConfChangeAddNode, n.Id)
 		case n.Server == logv1.ServerState_SERVER_STATE_LEAVING && l.canRemoveServer(n.Id, n.Revision):
 			// Also remove a server that is not in the configuration yet. The removal deletes it from the state,
@@ -253,8 +253,8 @@ func (l *leader) reconcileConfig() {
 	_ = l.raft.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{change}})
 }
 
-// standsBy reports whether a learner waits for a third server: two voters stop when either is lost.
-func (l *leader) standsBy(n *logv1.Node) bool {
+// waitsForThirdServer reports whether a learner waits for a third server: two voters stop when either is lost.
+func (l *leader) waitsForThirdServer(n *logv1.Node) bool {
 	meta := l.state.Meta()
 	return n.Standby && len(meta.Voters) == 1 && l.state.Node(l.id.ID).GetServer() != logv1.ServerState_SERVER_STATE_LEAVING &&
 		!slices.ContainsFunc(meta.Learners, func(id uint64) bool { return id != n.Id && l.caughtUp(id) })

@@ -212,7 +212,7 @@ func (n *Node) handleMessage(in Receive) {
 	}
 	if in.Raft != nil {
 		if n.server != nil {
-			n.server.heardKeys[e.From] = in.Sender.Key
+			n.server.senderKeys[e.From] = in.Sender.Key
 			n.server.stepRaft(e, in.Raft)
 		}
 		return

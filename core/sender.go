@@ -81,8 +81,8 @@ func (n *Node) keyOf(id uint64) string {
 	if p := n.peer(id); p != nil {
 		return p.Key
 	}
-	if n.server != nil && n.server.heardKeys[id] != "" {
-		return n.server.heardKeys[id]
+	if n.server != nil && n.server.senderKeys[id] != "" {
+		return n.server.senderKeys[id]
 	}
 	if i := slices.IndexFunc(n.servers, func(s *logv1.Node) bool { return s.Id == id }); i >= 0 {
 		return n.servers[i].Key

@@ -28,7 +28,7 @@ type server struct {
 	// peerAddresses holds the sender addresses of received Raft requests. The state of a lagging server
 	// lacks recently added servers, and one of those may be the leader.
 	peerAddresses map[uint64]string
-	heardKeys     map[uint64]string
+	senderKeys    map[uint64]string
 
 	starts        starts
 	clients       clients
@@ -48,7 +48,7 @@ const (
 )
 
 func newServer(n *Node, d *disk) (*server, error) {
-	s := &server{Node: n, state: d.state, peerAddresses: map[uint64]string{}, heardKeys: map[uint64]string{}}
+	s := &server{Node: n, state: d.state, peerAddresses: map[uint64]string{}, senderKeys: map[uint64]string{}}
 	s.clients.init()
 	s.rounds.init(n.cfg.Seed)
 	s.log = &storage{raft.NewMemoryStorage(), s}

@@ -71,7 +71,7 @@ func Open(path string, opts Options) (*Disk, core.Image, error) {
 func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
 		if err := createDatabase(path); err != nil {
-			return nil, core.Image{}, fmt.Errorf("create it: %w", err)
+			return nil, core.Image{}, fmt.Errorf("create the file: %w", err)
 		}
 	} else if err != nil {
 		return nil, core.Image{}, err
@@ -94,7 +94,7 @@ func openDisk(path string, opts Options) (_ *Disk, _ core.Image, err error) {
 		return nil, core.Image{}, err
 	}
 	if !info.Mode().IsRegular() {
-		return nil, core.Image{}, fmt.Errorf("it is not a regular file (%s)", info.Mode())
+		return nil, core.Image{}, fmt.Errorf("the path is not a regular file (%s)", info.Mode())
 	}
 	image, found, err := loadImage(f, info.Size())
 	if err != nil {
@@ -147,7 +147,7 @@ func lockFile(f *os.File, wait time.Duration) error {
 			return nil
 		case errors.Is(err, syscall.EINTR):
 		case !errors.Is(err, syscall.EWOULDBLOCK):
-			return fmt.Errorf("lock it: %w", err)
+			return fmt.Errorf("lock the file: %w", err)
 		case time.Now().After(until):
 			return ErrInUse
 		}

@@ -289,7 +289,7 @@ func (d *driver) randomStep(t *rapid.T) {
 func (d *driver) checkDrainLimit(t *rapid.T, before []string) {
 	fresh := map[uint64]bool{}
 	d.idx.LeavingVMs.Scan(func(k, name string) bool {
-		if !slices.Contains(before, k) && !isMovingOffline(d.VM(name)) {
+		if !slices.Contains(before, k) && !isMigratingOffline(d.VM(name)) {
 			fresh[d.VM(name).Placement.NodeId] = true
 		}
 		return true

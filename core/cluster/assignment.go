@@ -31,7 +31,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		Hypervisor: p.Hypervisor,
 	}
 	if isStandbyOn(vm, node) {
-		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !isMovingLive(vm)
+		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !isMigrating(vm)
 		a.Run = false
 	}
 	if a.Remove {
@@ -40,9 +40,9 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 			return a
 		}
 	}
-	if isMovingLive(vm) {
+	if isMigrating(vm) {
 		a.Migration = s.migrationOrder(vm, node)
-		a.Run = a.Run && !StoppedForMove(vm)
+		a.Run = a.Run && !StoppedForMigration(vm)
 	}
 	a.Paused = vm.Paused
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)

@@ -73,11 +73,11 @@ const maxRecordBytes = 64 << 20
 func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 	r := NewSummed(from)
 	if !r.Begins(backupMagic) {
-		return nil, nil, fmt.Errorf("%w: it does not begin with the header of this version", ErrBackup)
+		return nil, nil, fmt.Errorf("%w: the file does not begin with the header of this version", ErrBackup)
 	}
 	h := &logv1.BackupHeader{}
 	if err := r.Message(h, maxRecordBytes); err != nil {
-		return nil, nil, fmt.Errorf("%w: decode its header: %w", ErrBackup, err)
+		return nil, nil, fmt.Errorf("%w: decode the header: %w", ErrBackup, err)
 	}
 	var failed error
 	read := uint64(0)
@@ -95,13 +95,13 @@ func ReadBackup(from io.Reader) (*logv1.BackupHeader, *State, error) {
 		return nil, nil, fmt.Errorf("%w: decode record %d of %d: %w", ErrBackup, read+1, h.Records, failed)
 	}
 	if !r.Ends() {
-		return nil, nil, fmt.Errorf("%w: its checksum does not match its content", ErrBackup)
+		return nil, nil, fmt.Errorf("%w: the checksum does not match the content", ErrBackup)
 	}
 	if err != nil {
 		return nil, nil, err
 	}
 	if m := state.meta; m.GetClusterId() == "" || m.ClusterId != h.ClusterId || m.Applied != h.Revision {
-		return nil, nil, fmt.Errorf("%w: its header does not match its records", ErrBackup)
+		return nil, nil, fmt.Errorf("%w: the header does not match the records", ErrBackup)
 	}
 	return h, state, nil
 }

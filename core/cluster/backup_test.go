@@ -123,13 +123,13 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 		return &logv1.BackupHeader{ClusterId: cluster, Revision: revision, Records: records}
 	}
 	meta := &logv1.Record{Key: []byte(metaKey), Value: logv1.Encode(&logv1.Meta{ClusterId: "c", Applied: 9})}
-	const damaged, mismatch = "this is not a complete backup: ", "its header does not match its records"
+	const damaged, mismatch = "this is not a complete backup: ", "the header does not match the records"
 	for content, want := range map[string]string{
-		"blixard backup 2\n":                   damaged + "it does not begin with the header of this version",
-		file():                                 damaged + "decode its header: the file ends here",
-		file() + "\x01\xff":                    damaged + "decode its header: proto",
+		"blixard backup 2\n":                   damaged + "the file does not begin with the header of this version",
+		file():                                 damaged + "decode the header: the file ends here",
+		file() + "\x01\xff":                    damaged + "decode the header: proto",
 		file(header("c", 9, 3), meta) + "\x05": damaged + "decode record 2 of 3: the file ends here",
-		file(header("c", 9, 1), meta):          damaged + "its checksum does not match its content",
+		file(header("c", 9, 1), meta):          damaged + "the checksum does not match the content",
 		summed(file(header("d", 9, 1), meta)):  damaged + mismatch,
 		summed(file(header("c", 8, 1), meta)):  damaged + mismatch,
 		summed(file(header("", 0, 0))):         damaged + mismatch,

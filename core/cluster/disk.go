@@ -72,7 +72,7 @@ func (tx *tx) newDisk(name string) *logv1.VMDisk {
 	return &logv1.VMDisk{Name: name, Uid: fmt.Sprintf("%d-%d/%s", tx.meta.Generation, tx.index, name)}
 }
 
-// hasContent reports whether a VM has written a disk. After a live move, a disk counts as made
+// hasContent reports whether a VM has written a disk. After a live migration, a disk counts as made
 // only when the new host has reported it.
 func hasContent(d *logv1.VMDisk) bool { return d.Made || d.WrittenBy != nil }
 
@@ -226,7 +226,7 @@ func (tx *tx) loseStranded(n *logv1.Node) {
 	}
 }
 
-// moveDisks records that a VM's disks are on its new host after a live move. The old host
+// moveDisks records that a VM's disks are on its new host after a live migration. The old host
 // keeps its copies until the new one has reported the disks. A disk that the spec does not
 // name has stayed behind.
 func moveDisks(vm *logv1.VM, from *logv1.Node) {

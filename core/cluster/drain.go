@@ -139,15 +139,15 @@ func (tx *tx) advanceDrains() {
 // host gets no new moves, and its drain completes when a fence releases its VMs.
 func (tx *tx) drainNode(n *logv1.Node, r *room) {
 	placed := tx.placedByPriority(n.Id)
-	under, left := tx.countLeaving(n.Id), 0
+	leaving, left := tx.countLeaving(n.Id), 0
 	for _, vm := range placed {
-		if isMovingLive(vm) && isStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER { // cancel a migration to this node
+		if isMigrating(vm) && isStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER { // cancel a migration to this node
 			vm = copyVM(vm)
 			tx.abortMigration(vm, nil, text.IsDrained.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
 		}
 		if vm.GetMigration().GetOther() != nil {
-			under++
+			leaving++
 		}
 	}
 	for _, vm := range placed {
@@ -156,14 +156,14 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			tx.holdStopped(n, vm)
 		case logv1.DrainStep_DRAIN_STEP_NEXT:
 			left++
-			if isUnresponsive(n) || under >= int(n.Drain.Parallel) || len(tx.snapshotOrders(vm)) > 0 {
+			if isUnresponsive(n) || leaving >= int(n.Drain.Parallel) || len(tx.snapshotOrders(vm)) > 0 {
 				continue // try again later
 			}
 			if tx.drainLive(n, vm, r) {
-				under++
+				leaving++
 				continue
 			}
-			if waitsForHost(vm) { // such a VM can only move live
+			if waitsForHost(vm) { // such a VM can only migrate live
 				if left--; n.Drain.StopLocal {
 					tx.holdStopped(n, vm)
 				}
@@ -174,14 +174,14 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 					continue
 				}
 			}
-			under++
+			leaving++
 			vm = copyVM(vm)
 			vm.Placement.Leaving, vm.Placement.Held = true, false
 			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
 			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMDrained.With())
 		}
 	}
-	if done := under == 0 && left == 0; done != n.Drain.Done {
+	if done := leaving == 0 && left == 0; done != n.Drain.Done {
 		m := copyNode(tx.Node(n.Id))
 		m.Drain = clone(m.Drain)
 		m.Drain.Done = done
@@ -221,7 +221,7 @@ func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
 	if m.GetState() == logv1.MigrationState_MIGRATION_STATE_FAILED && n.GetDrain() != nil && m.Id >= n.Drain.Begun {
 		return false
 	}
-	if why, _ := s.whyNotMovable(vm); why != "" {
+	if why, _ := s.whyNotMigratable(vm); why != "" {
 		return false
 	}
 	why, _ := s.whyNotLive(vm)
@@ -231,7 +231,7 @@ func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
 // whyLeft returns the reason for which a VM leaves its host.
 func whyLeft(vm *logv1.VM) string {
 	switch {
-	case isMovingOffline(vm):
+	case isMigratingOffline(vm):
 		return text.ToStartElsewhere.With()
 	case vm.Placement.GetUnlessRun():
 		return text.WhereItDidNotStart.With()
@@ -435,9 +435,9 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 				m.Message = text.PlanDeleting.With(lost)
 			case vm.GetMigration().GetOther() != nil && isStandbyOn(vm, n.Id):
 				m.Message = text.PlanLeftovers.With(lost)
-			case vm.GetMigration().GetOther() != nil && !isMovingLive(vm): // migrated to n; the source is still cleaning up
+			case vm.GetMigration().GetOther() != nil && !isMigrating(vm): // migrated to n; the source is still cleaning up
 				m.Message = text.SourceCleansUp.With(s.Node(vm.Migration.Other.NodeId).GetName())
-			case isMovingLive(vm) && vm.Migration.Offline:
+			case isMigrating(vm) && vm.Migration.Offline:
 				m.Node, m.Message = vm.Migration.To, vm.Migration.Message+lost
 			case vm.GetMigration().GetOther() != nil:
 				m.Node, m.Message = vm.Migration.To, text.PlanLive.With(vm.Migration.To, lost)
@@ -524,10 +524,10 @@ func (s *State) explainStop(n *logv1.Node, vm *logv1.VM, st *logv1.VMStatus) {
 	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
 		st.Phase, st.Reason = logv1.Phase_PHASE_STOPPING, "Moving"
 		st.Message = text.LeavesDrained.With(n.Name)
-		if isMovingOffline(vm) || p.UnlessRun {
+		if isMigratingOffline(vm) || p.UnlessRun {
 			st.Message = text.Leaves.With(n.Name)
 		}
-	case StoppedForMove(vm) && st.Phase == logv1.Phase_PHASE_STOPPING:
+	case StoppedForMigration(vm) && st.Phase == logv1.Phase_PHASE_STOPPING:
 		st.Reason, st.Message = "Moving", text.Leaves.With(n.Name)
 	case p.Held && vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED:
 		st.Reason, st.Message = "HostDrained", text.HeldByDrain.With(n.Name)

@@ -94,9 +94,9 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why = s.explainHostWait(vm, node)
 	case lacksData != "":
 		why += "; " + text.But.With(lacksData)
-	case isMovingLive(vm):
-		why += "; " + text.BeingMoved.With(s.movingText(vm), vm.Migration.Message)
-	case isMovingOffline(vm) && p.Leaving:
+	case isMigrating(vm):
+		why += "; " + text.BeingMoved.With(s.describeMigration(vm), vm.Migration.Message)
+	case isMigratingOffline(vm) && p.Leaving:
 		why += "; " + text.LeavesIt.With()
 	case p.Leaving && p.UnlessRun:
 		why += "; " + text.TriedElsewhere.With()

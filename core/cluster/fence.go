@@ -47,7 +47,7 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 		tx.addEvent("HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
 	}
 	for _, vm := range tx.placedOn(n.Id) {
-		if isMovingLive(vm) {
+		if isMigrating(vm) {
 			vm = copyVM(vm)
 			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)

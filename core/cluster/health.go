@@ -37,11 +37,11 @@ func completeHealth(s *logv1.VMSpec) {
 
 // recordHealthChange adds an event when a VM becomes unhealthy or recovers.
 func (tx *tx) recordHealthChange(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
-	const well, ill = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
+	const healthy, unhealthy = logv1.HealthState_HEALTH_STATE_HEALTHY, logv1.HealthState_HEALTH_STATE_UNHEALTHY
 	switch was := vm.GetStatus().GetHealth(); {
-	case o.Health == ill && was != ill:
+	case o.Health == unhealthy && was != unhealthy:
 		tx.addEvent("VMUnhealthy", vm.Name, n.Name, o.HealthMessage)
-	case o.Health == well && was == ill:
+	case o.Health == healthy && was == unhealthy:
 		tx.addEvent("VMHealthy", vm.Name, n.Name, text.VMHealthy.With())
 	}
 }

@@ -30,5 +30,5 @@ func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 
 // RunsOn reports whether a node runs a VM, or is the target of its move.
 func RunsOn(vm *logv1.VM, node uint64) bool {
-	return placementOn(vm, node) != nil && (!isStandbyOn(vm, node) || isMovingLive(vm))
+	return placementOn(vm, node) != nil && (!isStandbyOn(vm, node) || isMigrating(vm))
 }

@@ -90,7 +90,7 @@ func (tx *tx) loseNode(n *logv1.Node, off bool) {
 	tx.raiseLevel()
 	tx.propagateNodeName(n)
 	for _, vm := range tx.placedOn(n.Id) {
-		if isMovingLive(vm) && isStandbyOn(vm, n.Id) { // the migration must not switch to this node
+		if isMigrating(vm) && isStandbyOn(vm, n.Id) { // the migration must not switch to this node
 			vm = copyVM(vm)
 			tx.abortMigration(vm, n, text.RemovedAsLost.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)

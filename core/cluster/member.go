@@ -156,7 +156,7 @@ func (tx *tx) resendAddresses() {
 	}
 	tx.notifyPrebuildHosts(preparing)
 	for _, key := range tx.idx.PlacedVMs.Keys() {
-		if vm := tx.VMByUID(key[8:]); isMovingLive(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
+		if vm := tx.VMByUID(key[8:]); isMigrating(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
 			tx.putAssignmentOn(clone(vm), copyNode(tx.Node(binary.BigEndian.Uint64([]byte(key)))))
 		}
 	}

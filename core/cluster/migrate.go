@@ -40,9 +40,9 @@ const (
 	maxMigrationMs     = 86_400_000
 )
 
-// isMovingLive reports whether a VM has a live migration that has not yet switched or been
+// isMigrating reports whether a VM has a live migration that has not yet switched or been
 // cancelled.
-func isMovingLive(vm *logv1.VM) bool {
+func isMigrating(vm *logv1.VM) bool {
 	m := vm.GetMigration()
 	switch m.GetState() {
 	case logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING, logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
@@ -51,8 +51,8 @@ func isMovingLive(vm *logv1.VM) bool {
 	return false
 }
 
-// isMovingOffline reports whether an offline move is in progress.
-func isMovingOffline(vm *logv1.VM) bool {
+// isMigratingOffline reports whether an offline move is in progress.
+func isMigratingOffline(vm *logv1.VM) bool {
 	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING
 }
 
@@ -114,7 +114,7 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.AlreadyThere, op.Name, op.To)
 		}
 	}
-	why, advice := tx.whyNotMovable(vm)
+	why, advice := tx.whyNotMigratable(vm)
 	if why == "" && !op.Offline {
 		why, advice = tx.whyNotLive(vm)
 	} else if why == "" {
@@ -138,9 +138,9 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	return vmResponse(vm)
 }
 
-// whyNotMovable returns why a VM can't move at all in its current state, and the remedy. why is ""
+// whyNotMigratable returns why a VM can't move at all in its current state, and the remedy. why is ""
 // if it can.
-func (s *State) whyNotMovable(vm *logv1.VM) (why, advice string) {
+func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 	p := vm.Placement
 	switch {
 	case vm.Deleting:
@@ -149,8 +149,8 @@ func (s *State) whyNotMovable(vm *logv1.VM) (why, advice string) {
 		return text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With()
 	case len(s.snapshotOrders(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
-	case isMovingLive(vm), vm.GetMigration().GetOther() != nil, isMovingOffline(vm):
-		return text.IsBeingMoved.With(s.movingText(vm)), text.WatchOrCancelMove.With(vm.Name)
+	case isMigrating(vm), vm.GetMigration().GetOther() != nil, isMigratingOffline(vm):
+		return text.IsBeingMoved.With(s.describeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
 	case NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
 	case p == nil, !vm.Run, HasFinished(vm):
@@ -177,7 +177,7 @@ func (s *State) whyNotOffline(vm *logv1.VM) (why, advice string) {
 		return whyDisksStay(vm)
 	}
 	why = text.DisksOnHost.With(vm.Placement.Node)
-	if hinders, _ := s.whyNotLive(vm); hinders == "" {
+	if obstacle, _ := s.whyNotLive(vm); obstacle == "" {
 		return why, text.MoveLiveWithDisks.With(vm.Name)
 	}
 	return why, offlineAdvice(vm)
@@ -263,13 +263,13 @@ func whyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
 	a, b := hypervisorFact(from, vm.Placement.Hypervisor), hypervisorFact(to, vm.Placement.Hypervisor)
 	name := hypervisor.NameOf(vm.Placement.Hypervisor)
 	ka, kb := from.GetHost().GetFacts().GetKvm(), to.GetHost().GetFacts().GetKvm()
-	brings := vmspec.NixBuilt(vm.Spec)
+	ownHypervisor := vmspec.NixBuilt(vm.Spec)
 	switch {
-	case (a == nil || b == nil) && !brings:
+	case (a == nil || b == nil) && !ownHypervisor:
 		return ""
-	case !brings && a.Version != b.Version:
+	case !ownHypervisor && a.Version != b.Version:
 		return text.VersionsDiffer.With(name, b.Version, from.Name, a.Version)
-	case !brings && a.Kvm != b.Kvm, ka != nil && kb != nil && ka.Usable != kb.Usable:
+	case !ownHypervisor && a.Kvm != b.Kvm, ka != nil && kb != nil && ka.Usable != kb.Usable:
 		return text.KVMDiffers.With(from.Name)
 	}
 	return ""
@@ -410,9 +410,9 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 	switch {
 	case op.Id != 0 && m.GetId() != op.Id:
 		return refuse(code, text.MoveEnded, op.Name)
-	case isMovingOffline(vm):
+	case isMigratingOffline(vm):
 		return refuse(code, text.MoveTooLateOffline, op.Name, m.From)
-	case !isMovingLive(vm):
+	case !isMigrating(vm):
 		return refuse(code, text.NotMoving, op.Name)
 	case op.Expired:
 		if tx.meta.LoggedTime < m.Deadline {
@@ -434,7 +434,7 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 // the source continues or restarts the VM. The caller must store the modified vm. For own, see
 // notifyHost.
 func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
-	if StoppedForMove(vm) && vm.Placement != nil {
+	if StoppedForMigration(vm) && vm.Placement != nil {
 		vm.Placement.Starts++ // whatever its restart policy is
 	}
 	m := clone(vm.Migration)
@@ -476,9 +476,9 @@ func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
-// observeMove applies the migration progress reported by the VM's active host. The caller must store
+// observeMigration applies the migration progress reported by the VM's active host. The caller must store
 // the modified vm and n.
-func (tx *tx) observeMove(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
+func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	r, m := o.Migration, vm.Migration
 	if m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.DowntimeMs == 0 && o.Phase == logv1.Phase_PHASE_RUNNING {
 		m = clone(m)
@@ -487,7 +487,7 @@ func (tx *tx) observeMove(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 		tx.addEvent("VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
 		return
 	}
-	if r == nil || !isMovingLive(vm) || r.Id != m.Id {
+	if r == nil || !isMigrating(vm) || r.Id != m.Id {
 		return
 	}
 	switch r.Step {
@@ -522,13 +522,13 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 	m := clone(vm.Migration)
 	vm.Migration = m
 	if o.Removed {
-		if o.AssignmentRevision >= m.AssignmentRevision && !isMovingLive(vm) {
+		if o.AssignmentRevision >= m.AssignmentRevision && !isMigrating(vm) {
 			tx.releaseStandby(vm, n, text.HostDeletedIt.With())
 		}
 		return
 	}
 	tightenLease(m.Other, m.AssignmentRevision, o)
-	if r := o.Migration; isMovingLive(vm) && r.GetId() == m.Id {
+	if r := o.Migration; isMigrating(vm) && r.GetId() == m.Id {
 		switch r.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_FAILED:
 			tx.abortMigration(vm, n, r.Message)
@@ -586,8 +586,8 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	return vmResponse(vm)
 }
 
-// movingText describes the kind and the hosts of a move.
-func (s *State) movingText(vm *logv1.VM) string {
+// describeMigration describes the kind and the hosts of a move.
+func (s *State) describeMigration(vm *logv1.VM) string {
 	m := vm.Migration
 	if m.GetOffline() {
 		return text.OfflineFrom.With(m.From)
@@ -595,11 +595,11 @@ func (s *State) movingText(vm *logv1.VM) string {
 	return text.LiveFromTo.With(m.GetFrom(), m.GetTo())
 }
 
-// refuseIfMoving returns a refusal if the VM is migrating live. what names the operation, such as
+// refuseIfMigrating returns a refusal if the VM is migrating live. what names the operation, such as
 // "paused".
-func (s *State) refuseIfMoving(vm *logv1.VM, what string) *logv1.Response {
-	if !isMovingLive(vm) {
+func (s *State) refuseIfMigrating(vm *logv1.VM, what string) *logv1.Response {
+	if !isMigrating(vm) {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, s.movingText(vm), what)
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, s.describeMigration(vm), what)
 }

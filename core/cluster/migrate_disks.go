@@ -8,7 +8,7 @@ import (
 )
 
 // An offline move of a NixOS VM with data copies the VM's directory. The move has the states and the two
-// placements of a live move (migrate.go), so failures end it in the same way:
+// placements of a live migration (migrate.go), so failures end it in the same way:
 //
 //	source                      state            target
 //	runs                        PREPARING        reserved; gets the runner
@@ -22,9 +22,9 @@ import (
 // copiesDisks reports whether an offline move of a VM copies its disks.
 func copiesDisks(vm *logv1.VM) bool { return vmspec.NixBuilt(vm.Spec) && staysWithData(vm) }
 
-// StoppedForMove reports whether a VM must not run, because its disks are being copied.
-func StoppedForMove(vm *logv1.VM) bool {
-	return isMovingLive(vm) && vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
+// StoppedForMigration reports whether a VM must not run, because its disks are being copied.
+func StoppedForMigration(vm *logv1.VM) bool {
+	return isMigrating(vm) && vm.Migration.Offline && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_PREPARING
 }
 
 // whyDisksStay returns why a copy of its directory is not enough for a VM on another host, and what to do.

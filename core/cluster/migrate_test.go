@@ -117,11 +117,11 @@ func (d *driver) moveStep(t *rapid.T, kind string, vm *logv1.VM) (released strin
 		if !source && step == 0 {
 			o.Removed, released = true, "ack"
 		}
-		if n := d.Node(node); o.Migration.Id == m.Id && isMovingLive(vm) && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE && was != logv1.MigrationState_MIGRATION_STATE_CANCELLING {
+		if n := d.Node(node); o.Migration.Id == m.Id && isMigrating(vm) && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE && was != logv1.MigrationState_MIGRATION_STATE_CANCELLING {
 			d.moves.handed[m.Id] = d.moves.handed[m.Id] || source && step == logv1.MigrationStep_MIGRATION_STEP_HANDED_OVER
 			d.moves.loaded[m.Id] = d.moves.loaded[m.Id] || !source && step == logv1.MigrationStep_MIGRATION_STEP_LOADED
 		}
-		if o.Removed && isMovingLive(vm) {
+		if o.Removed && isMigrating(vm) {
 			released = "" // an unrequested removal releases nothing
 		}
 		d.sendReport(node, o)
@@ -162,7 +162,7 @@ func (d *driver) checkRightToRun(t *rapid.T) {
 		if p, o := vm.Placement, m.GetOther(); p != nil && o != nil && p.NodeId == o.NodeId {
 			t.Fatalf("%s has two placements on %s", vm.Name, p.Node)
 		}
-		if !isMovingLive(vm) && m.GetOther() == nil && m.GetState() == logv1.MigrationState_MIGRATION_STATE_CANCELLING {
+		if !isMigrating(vm) && m.GetOther() == nil && m.GetState() == logv1.MigrationState_MIGRATION_STATE_CANCELLING {
 			t.Fatalf("the move of %s has nothing left, and does not end", vm.Name)
 		}
 		return true
@@ -614,7 +614,7 @@ func TestStopEndsOfflineMove(t *testing.T) {
 	if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}}); r.Error != nil {
 		t.Fatal(r.Error)
 	}
-	if isMovingOffline(d.VM("web")) {
+	if isMigratingOffline(d.VM("web")) {
 		t.Error("it is stopped, and still on its way")
 	}
 }

@@ -30,8 +30,8 @@ func (tx *tx) pauseVM(op *logv1.PauseOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.PausedForBackup, op.Name)
 	case vm.Paused == op.Paused:
 		return vmResponse(vm)
-	case isMovingLive(vm):
-		return tx.refuseIfMoving(vm, "paused")
+	case isMigrating(vm):
+		return tx.refuseIfMigrating(vm, "paused")
 	}
 	if why := tx.whyNotPausable(vm); op.Paused && why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotPause, op.Name, why)

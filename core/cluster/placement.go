@@ -27,7 +27,7 @@ func scheduleHost(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	if d := f.GetDiskShortage(); d != nil {
 		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
 	}
-	host.Bridges, host.Shares, host.SharesWhy, host.Folders = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
+	host.Bridges, host.Shares, host.SharesWhy, host.Directories = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
 	for _, hv := range f.GetHypervisors() {
 		host.Hypervisors = append(host.Hypervisors, schedule.Hypervisor{ID: int32(hv.Hypervisor), Can: uint64(capabilitiesOf(hv))})
 	}
@@ -97,7 +97,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 	for _, w := range spec.GetNetworks() {
 		n.Bridges = n.Bridges || w.GetNetwork() != ""
 	}
-	n.Shares, n.Folders = len(spec.GetShares()) > 0, hostPaths(spec)
+	n.Shares, n.Directories = len(spec.GetShares()) > 0, hostPaths(spec)
 	wants := vmspec.Wanted(spec)
 	for _, c := range wants.List() {
 		n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(c)), Name: hypervisor.Name(c)})
@@ -219,7 +219,7 @@ func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, 
 			}
 		}
 	}
-	if isMovingOffline(vm) { // prefer the requested host, then any except the previous one
+	if isMigratingOffline(vm) { // prefer the requested host, then any except the previous one
 		if w := s.Node(vm.Migration.Wanted); w != nil && isSchedulable(w) {
 			h := scheduleHost(w, s.vcpuOvercommit())
 			s.fillPortsAndDevices(h, n, "")
@@ -298,7 +298,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 	tx.bindDisks(vm)
 	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, tiedToHost)
 	tx.setTargetLease(vm, vm.Placement, node)
-	if isMovingOffline(vm) {
+	if isMigratingOffline(vm) {
 		tx.endOffline(vm, node)
 	}
 	vm.AssignmentRevision = tx.index
@@ -507,7 +507,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	tx.renewRemoval(vm, node)
 	vm.HostLoss = lossOf(vm, node)
 	vm.Placement = nil
-	if isMovingOffline(vm) && !vm.Run {
+	if isMigratingOffline(vm) && !vm.Run {
 		tx.endOffline(vm, nil)
 	}
 	dropOldHolds(vm)

@@ -89,7 +89,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		dropOldHolds(vm)
 	}
 	tx.handleStartFailure(n, vm, o, st)
-	tx.observeMove(n, vm, o)
+	tx.observeMigration(n, vm, o)
 	tx.explainStop(n, vm, st)
 	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil {
 		tx.retryDrains() // a running VM can migrate live
@@ -134,7 +134,7 @@ func (tx *tx) deleteAfterEnd(n *logv1.Node, vm *logv1.VM) {
 	}
 	vm.Deleting, vm.Run = true, false
 	st.Reason, st.Message = "Deleting", text.DeletedAfterEnd.With(st.Message)
-	if isMovingLive(vm) {
+	if isMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasDeleted.With())
 	}
 	vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index

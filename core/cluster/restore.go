@@ -100,7 +100,7 @@ func (tx *tx) resetVMsAfterRestore() {
 		vm = copyVM(vm)
 		vm.RunGeneration += generationGap
 		vm.SpecGeneration += generationGap
-		if isMovingLive(vm) {
+		if isMigrating(vm) {
 			tx.abortMigration(vm, nil, text.ClusterWasRestored.With())
 			vm.Migration.OutcomeUnknown = true
 		}

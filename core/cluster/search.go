@@ -27,7 +27,7 @@ var (
 	maybeLost = text.UnreportedAfterLoss.With()
 	olderCopy = text.LostAfterLiveMove.With()
 
-	maybeMoved = text.LostAfterRestore.With()
+	maybeMigrated = text.LostAfterRestore.With()
 )
 
 // startDiskSearch marks the disks of vm as missing, so that it waits until a host reports them.
@@ -193,9 +193,9 @@ func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
 	}
 }
 
-// mayHaveMovedAway reports whether a host that has not reported may have a VM's newest data, at the end
+// mayHaveMigratedAway reports whether a host that has not reported may have a VM's newest data, at the end
 // of the search. The source of a move can delete the VM's files before its copies of the volumes.
-func mayHaveMovedAway(vm *logv1.VM) bool {
+func mayHaveMigratedAway(vm *logv1.VM) bool {
 	switch {
 	case vm.Found != nil:
 		return vm.FoundHandedOver != vm.FailedMove
@@ -217,7 +217,7 @@ func (tx *tx) setVolumesAside(vm *logv1.VM) {
 		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
 		v.Uid, v.OrderRevision, v.Status.Made = fmt.Sprintf("%s.%d", v.Uid, tx.index), tx.index, true
 		tx.removeCopies(v) // under the new uid, this only ends their reservations
-		tx.loseVolume(v, maybeMoved)
+		tx.loseVolume(v, maybeMigrated)
 		for i, other := range vm.Volumes {
 			if other.Uid == h.Uid {
 				vm.Volumes[i] = clone(other)
@@ -256,7 +256,7 @@ func (tx *tx) endSearch() {
 		vm = copyVM(vm)
 		vm.Searching = false
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMovedAway(vm) {
+			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMigratedAway(vm) {
 				d.Missing = olderCopy
 			}
 			switch {
@@ -273,7 +273,7 @@ func (tx *tx) endSearch() {
 			}
 			return d
 		})
-		if mayHaveMovedAway(vm) && !vm.Deleting {
+		if mayHaveMigratedAway(vm) && !vm.Deleting {
 			tx.setVolumesAside(vm)
 		}
 		for _, d := range missingDisks(vm) {

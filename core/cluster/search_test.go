@@ -199,7 +199,7 @@ func TestVolumeThatMayBeOnUnknownHostIsLost(t *testing.T) {
 		s.reportFound("bee", c.onBee...)
 		s.suspect("ant", false)
 		e, _ := s.Explain("web")
-		if v := s.Volume("store"); (v.Uid != old.Volume("store").Uid) != c.lost || strings.Contains(e.Summary, text.Sentence(maybeMoved)) != c.lost {
+		if v := s.Volume("store"); (v.Uid != old.Volume("store").Uid) != c.lost || strings.Contains(e.Summary, text.Sentence(maybeMigrated)) != c.lost {
 			t.Errorf("%s: %v: %s", name, v, e.Summary)
 		}
 	}

@@ -43,7 +43,7 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 		return
 	}
 	if !o.NeverRun || o.Phase != logv1.Phase_PHASE_FAILED || o.Failures < startTries || !vm.Run || vm.Deleting ||
-		p.Leaving || p.Held || p.HasDisks || n.Drain != nil || vm.Restore != nil || vm.GetMigration().GetOther() != nil || isMovingOffline(vm) {
+		p.Leaving || p.Held || p.HasDisks || n.Drain != nil || vm.Restore != nil || vm.GetMigration().GetOther() != nil || isMigratingOffline(vm) {
 		return
 	}
 	// A disk that is missing, or that was written before, is the VM's data: its owner decides.

@@ -45,16 +45,16 @@ func (s *State) hostNeeds(host, target uint64, u Use) bool {
 	}
 	requires := func(a *logv1.Assignment) bool {
 		m := a.Migration
-		isMove := m.GetPeerNodeId() == target && MoveObject(a.Uid, m.Id) == u.Object
+		isMigration := m.GetPeerNodeId() == target && MoveObject(a.Uid, m.Id) == u.Object
 		switch u.Purpose {
 		case logv1.Purpose_PURPOSE_IMAGE:
 			return slices.ContainsFunc(a.Sources, func(src *logv1.ArtifactSource) bool {
 				return src.Artifact.Digest == u.Object
 			})
 		case logv1.Purpose_PURPOSE_DIRECTORY:
-			return isMove && m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
+			return isMigration && m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_TARGET
 		case logv1.Purpose_PURPOSE_MIGRATION:
-			return isMove && !m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
+			return isMigration && !m.Offline && m.Role == logv1.MigrationRole_MIGRATION_ROLE_SOURCE
 		}
 		return isBuild(a.Runner) || isBuild(a.Fallback.GetRunner())
 	}

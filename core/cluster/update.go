@@ -152,7 +152,7 @@ func (s *State) updatableVM(name string) (*logv1.VM, *logv1.Response) {
 	if vm.Deleting {
 		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, name)
 	}
-	return vm, s.refuseIfMoving(vm, "changed")
+	return vm, s.refuseIfMigrating(vm, "changed")
 }
 
 // change holds the options of replaceSpec.

@@ -320,7 +320,7 @@ func TestUpdateRefusals(t *testing.T) {
 
 	s.reportRunning("web")
 	vm := s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm()
-	refuseAll(codePrecondition, text.BusyMoving, "web", s.movingText(vm), "changed")
+	refuseAll(codePrecondition, text.BusyMoving, "web", s.describeMigration(vm), "changed")
 	s.accept(&logv1.CancelMigrationOp{Name: "web"})
 	s.refuse(updateCmd("web", specWithVolumes("data")), codePrecondition, text.VolumesWhileMoving, "web")
 	s.accept(updateCmd("web", imageSpec()))
@@ -460,7 +460,7 @@ func TestUpdateLetsADrainContinue(t *testing.T) {
 	s.runVM("web", onHost("ant", imageSpec()))
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.accept(updateCmd("web", imageSpec()))
-	wantEqual(t, s.VM("web").Placement.Leaving || isMovingLive(s.VM("web")), true)
+	wantEqual(t, s.VM("web").Placement.Leaving || isMigrating(s.VM("web")), true)
 }
 
 func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {

@@ -134,7 +134,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
 	vm.DeletedBy = tx.cmd.GetPrincipal()
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
-	if isMovingLive(vm) {
+	if isMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
 	if vm.Placement == nil {
@@ -221,7 +221,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "StartAsked", text.StartRequested.With())
 		}
 	}
-	if isMovingLive(vm) { // a stop or restart ends the guest on both hosts
+	if isMigrating(vm) { // a stop or restart ends the guest on both hosts
 		tx.abortMigration(vm, nil, map[bool]string{false: text.WasStopped.With(), true: text.WasRestarted.With()}[op.Run])
 	}
 	switch {
@@ -231,7 +231,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	case op.Run:
 		tx.placeVM(vm)
 	default:
-		if isMovingOffline(vm) {
+		if isMigratingOffline(vm) {
 			tx.endOffline(vm, nil)
 		}
 		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, "Stopped", text.StoppedBeforePlaced.With())

@@ -15,7 +15,7 @@ import (
 )
 
 // A volume is a disk with its own record, and is bound to a host at creation, or when its first VM
-// is placed. Only a live migration moves it (volume_move.go).
+// is placed. Only a live migration moves it (migrate_volumes.go).
 //
 //	waiting ──► making ──► ready ──► deleting ──► (gone)
 //	             │  ▲        │
@@ -192,7 +192,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 		return &logv1.Response{Error: invalidField("size_mib", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
 	case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, v.Name, v.Status.Message)
-	case isVolumeMoving(v):
+	case isVolumeMigrating(v):
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
 	}
 	next := clone(v)
@@ -497,7 +497,7 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 		}
 	case r.Absent && v.Status.GetMade():
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
-		if v.Status.Message == maybeMoved { // the host can't tell why
+		if v.Status.Message == maybeMigrated { // the host can't tell why
 			return v.Status
 		}
 	case r.Error != "":

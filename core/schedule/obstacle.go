@@ -176,9 +176,9 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if need.Shares && !h.Shares {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
-	for _, f := range need.Folders {
-		if !bootspec.Within(f, h.Folders) {
-			to = append(to, Obstacle{Kind: Folder, Want: f, Have: strings.Join(h.Folders, ", ")})
+	for _, f := range need.Directories {
+		if !bootspec.Within(f, h.Directories) {
+			to = append(to, Obstacle{Kind: Folder, Want: f, Have: strings.Join(h.Directories, ", ")})
 		}
 	}
 	for _, l := range need.Local {

@@ -10,11 +10,11 @@ import (
 func exactFit() (*Host, *Need) {
 	return &Host{
 			ID: 7, Capacity: Resources{900_000, 5000, 70_000}, Used: Resources{100_000, 2000, 30_000}, Hypervisors: []Hypervisor{{ID: 3, Can: 4}},
-			Labels: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Folders: []string{"/srv/./", "/data"},
+			Labels: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Directories: []string{"/srv/./", "/data"},
 			Interfaces: map[string]string{"tap1": "db"}, Devices: map[string]int{"gpu": 2},
 		}, &Need{
 			Resources: Resources{800_000, 3000, 40_000}, Accept: []Choice{{ID: 3, Name: "qemu", KVM: true}}, Wants: []Want{{4, "pause"}},
-			Require: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Folders: []string{"/srv/www"}, Ports: []Port{{Number: 80}},
+			Require: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Directories: []string{"/srv/www"}, Ports: []Port{{Number: 80}},
 			Interfaces: []string{"tap0"}, Devices: []Devices{{"gpu", 2}}, Only: 7, Local: []Local{{7, "disk root", "n7"}},
 		}
 }
@@ -46,8 +46,8 @@ func TestEachMismatchIsOneObstacle(t *testing.T) {
 		{func(h *Host, n *Need) { h.Shares = false }, "'blixard node get' shows the reason", true},
 		{func(h *Host, n *Need) { h.Shares, h.SharesWhy = false, "no virtiofsd" }, "with VMs: no virtiofsd", true},
 		{func(h *Host, n *Need) { h.Shares, n.Shares = false, false }, "", false},
-		{func(h *Host, n *Need) { h.Folders = nil }, "shares none of its directories with VMs, not /srv/www", true},
-		{func(h *Host, n *Need) { h.Folders[0] = "/var" }, "shares only /var, /data of its", true},
+		{func(h *Host, n *Need) { h.Directories = nil }, "shares none of its directories with VMs, not /srv/www", true},
+		{func(h *Host, n *Need) { h.Directories[0] = "/var" }, "shares only /var, /data of its", true},
 		{func(h *Host, n *Need) { n.Interfaces[0] = "tap1" }, "the interface tap1 of the VM db", true},
 		{func(h *Host, n *Need) { h.Taken = []Taken{{Port{80, false}, "db", ""}} }, "its port 80/tcp to the VM db", true},
 		{func(h *Host, n *Need) { h.Taken = []Taken{{Port{53, true}, "db", "n8"}} }, "as n8, which forwards port 53/udp to the VM db", true},

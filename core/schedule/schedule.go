@@ -39,8 +39,8 @@ type Host struct {
 	Shares bool
 	// SharesWhy is the reason why Shares is false, if reported.
 	SharesWhy string
-	// Folders lists the directories that VMs may use.
-	Folders []string
+	// Directories lists the directories that VMs may use.
+	Directories []string
 	// Taken lists the needed ports that other VMs use.
 	Taken []Taken
 	// Interfaces are the names of other VMs, by the names of their interfaces on the host.
@@ -117,8 +117,8 @@ type Need struct {
 	Bridges bool
 	// Shares is set if the host must serve shared directories.
 	Shares bool
-	// Folders lists the host paths that the VM uses.
-	Folders []string
+	// Directories lists the host paths that the VM uses.
+	Directories []string
 	// Ports lists the host ports that are forwarded to the VM.
 	Ports []Port
 	// Interfaces are the names of the interfaces that it creates on its host.
@@ -153,7 +153,7 @@ func (n *Need) AtLeast(m *Need) bool {
 		n.Nix == m.Nix && n.Only == m.Only && (n.Bridges || !m.Bridges) && (n.Shares || !m.Shares) &&
 		!slices.ContainsFunc(m.Ports, func(p Port) bool { return !slices.Contains(n.Ports, p) }) &&
 		!slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.deviceCount(d.Kind) < d.Count }) &&
-		!slices.ContainsFunc(m.Folders, func(f string) bool { return !slices.Contains(n.Folders, f) }) &&
+		!slices.ContainsFunc(m.Directories, func(f string) bool { return !slices.Contains(n.Directories, f) }) &&
 		slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
 		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces)
 }

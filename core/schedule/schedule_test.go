@@ -110,20 +110,20 @@ func TestAtLeast(t *testing.T) {
 		need := func(name string) Need {
 			amount := func(what string) uint64 { return rapid.Uint64Range(0, 3).Draw(t, name+" "+what) }
 			return Need{
-				Resources: Resources{amount("cpu"), amount("memory"), amount("disk")},
-				Accept:    rapid.SampledFrom([][]Choice{{{ID: 1}}, {{ID: 1}, {ID: 2}}}).Draw(t, name+" accept"),
-				Wants:     rapid.SliceOfN(rapid.Just(Want{1, "one"}), 0, 1).Draw(t, name+" wants"),
-				Nix:       rapid.Bool().Draw(t, name+" nix"),
-				Bridges:   rapid.Bool().Draw(t, name+" bridges"),
-				Shares:    rapid.Bool().Draw(t, name+" shares"),
-				Folders:   rapid.SliceOfN(rapid.SampledFrom([]string{"/a", "/a/b", "/c"}), 0, 2).Draw(t, name+" folders"),
-				Ports:     ports(name + " needs"),
-				Require:   rapid.MapOfN(rapid.Just("zone"), rapid.SampledFrom([]string{"a", "b"}), 0, 1).Draw(t, name+" require"),
-				Local:     rapid.SliceOfN(rapid.SampledFrom([]Local{{Host: 1}, {Host: 2}}), 0, 1).Draw(t, name+" local"),
+				Resources:   Resources{amount("cpu"), amount("memory"), amount("disk")},
+				Accept:      rapid.SampledFrom([][]Choice{{{ID: 1}}, {{ID: 1}, {ID: 2}}}).Draw(t, name+" accept"),
+				Wants:       rapid.SliceOfN(rapid.Just(Want{1, "one"}), 0, 1).Draw(t, name+" wants"),
+				Nix:         rapid.Bool().Draw(t, name+" nix"),
+				Bridges:     rapid.Bool().Draw(t, name+" bridges"),
+				Shares:      rapid.Bool().Draw(t, name+" shares"),
+				Directories: rapid.SliceOfN(rapid.SampledFrom([]string{"/a", "/a/b", "/c"}), 0, 2).Draw(t, name+" folders"),
+				Ports:       ports(name + " needs"),
+				Require:     rapid.MapOfN(rapid.Just("zone"), rapid.SampledFrom([]string{"a", "b"}), 0, 1).Draw(t, name+" require"),
+				Local:       rapid.SliceOfN(rapid.SampledFrom([]Local{{Host: 1}, {Host: 2}}), 0, 1).Draw(t, name+" local"),
 			}
 		}
 		m, n, h := need("m"), need("n"), genHost(t, 1)
-		h.Capacity, h.Used, h.Folders = Resources{2, 2, 2}, Resources{}, []string{"/a/"}
+		h.Capacity, h.Used, h.Directories = Resources{2, 2, 2}, Resources{}, []string{"/a/"}
 		taken := ports("taken")
 		fits := func(n Need) bool { // fills in Taken like a real caller
 			h.Taken = nil
@@ -272,7 +272,7 @@ func TestAtLeastComparesEachRequirement(t *testing.T) {
 	for ordered, changes := range map[bool][]func(*Need){
 		true: {
 			func(n *Need) { n.MilliCPU-- }, func(n *Need) { n.MemoryMiB-- }, func(n *Need) { n.DiskMiB-- },
-			func(n *Need) { n.Bridges = false }, func(n *Need) { n.Shares = false }, func(n *Need) { n.Ports = nil }, func(n *Need) { n.Folders = nil },
+			func(n *Need) { n.Bridges = false }, func(n *Need) { n.Shares = false }, func(n *Need) { n.Ports = nil }, func(n *Need) { n.Directories = nil },
 			func(n *Need) { n.Devices[0].Count-- }, func(n *Need) { n.Devices = n.Devices[:1] },
 		},
 		false: {

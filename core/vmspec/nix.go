@@ -438,8 +438,8 @@ func ValidatePins(p *logv1.Pins) *logv1.Error {
 			continue
 		}
 		if local, ok := strings.CutPrefix(strings.TrimPrefix(strings.TrimPrefix(f.ref, "git+file://"), "path:"), "/"); ok {
-			folder, _, _ := strings.Cut("/"+local, "?")
-			if err := checkPath(f.field, folder); err != nil {
+			dir, _, _ := strings.Cut("/"+local, "?")
+			if err := checkPath(f.field, dir); err != nil {
 				return err
 			}
 			continue

@@ -56,7 +56,7 @@ func shouldKeepRunning(w *env, m *world.Machine, d *world.Dir) bool {
 	if w.Newest.Nodes[p.GetNodeId()].GetLost() {
 		return false // a host that was removed as lost stops its VMs when it returns
 	}
-	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && !cluster.StoppedForMove(vm) &&
+	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && !cluster.StoppedForMigration(vm) &&
 		requestedRuns(vm) == d.RunGeneration && !w.specs.mayRestartForSpec(vm, d) && w.ByID(p.NodeId) == m &&
 		p.Incarnation.GetIndex() == i.Index && p.Incarnation.GetGeneration() == i.Generation
 }

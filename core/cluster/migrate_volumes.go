@@ -21,8 +21,8 @@ import (
 // the complete data. A copy is removed only by an order with the id of the migration that brought
 // it. Unlike instances, copies survive a fence, and are dropped when their host is permanently lost.
 
-// isVolumeMoving reports whether a volume is being copied to another host.
-func isVolumeMoving(v *logv1.ClusterVolume) bool {
+// isVolumeMigrating reports whether a volume is being copied to another host.
+func isVolumeMigrating(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
 }
 
@@ -159,7 +159,7 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 			return text.ItsVolumeNotReady.With(v.Name, v.Status.GetMessage()), text.SeeVolume.With(v.Name)
 		case v.Status.SizeMib != v.Spec.SizeMib:
 			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
-		case isVolumeMoving(v):
+		case isVolumeMigrating(v):
 			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
 		}
 	}
@@ -200,9 +200,9 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 	}
 }
 
-// updateMovingVolumes lets f modify each volume of the VM's migration and its arriving copy, and
+// updateMigratingVolumes lets f modify each volume of the VM's migration and its arriving copy, and
 // stores the volume.
-func (tx *tx) updateMovingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
+func (tx *tx) updateMigratingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *logv1.VolumeCopy)) {
 	m := vm.Migration
 	for _, h := range vm.Volumes {
 		v := clone(tx.VolumeByUID(h.Uid))
@@ -218,13 +218,13 @@ func (tx *tx) updateMovingVolumes(vm *logv1.VM, f func(*logv1.ClusterVolume, *lo
 
 // abandonVolumes orders the removal of the arriving copies of an aborted migration.
 func (tx *tx) abandonVolumes(vm *logv1.VM) {
-	tx.updateMovingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) { c.Removing, c.OrderRevision = true, tx.index })
+	tx.updateMigratingVolumes(vm, func(_ *logv1.ClusterVolume, c *logv1.VolumeCopy) { c.Removing, c.OrderRevision = true, tx.index })
 }
 
 // switchVolumes makes the target the host of the VM's volumes, and turns the source's data into
 // left-behind copies. Both hosts keep their reservations.
 func (tx *tx) switchVolumes(vm *logv1.VM, to *logv1.Node) {
-	tx.updateMovingVolumes(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
+	tx.updateMigratingVolumes(vm, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) {
 		from := v.Node
 		v.NodeId, c.NodeId, v.Node = c.NodeId, v.NodeId, to.Name
 		v.Copy, c.Copy, c.Arriving = c.Copy, v.Copy, false

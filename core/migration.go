@@ -8,9 +8,9 @@ import (
 // cancels expired ones. The result is true if anything was proposed. Step calls it every time,
 // because the guest is paused until the switch.
 func (l *leader) advanceMigrations() (proposed bool) {
-	under := 0
+	active := 0
 	l.state.Migrating(func(vm *logv1.VM) bool {
-		under++
+		active++
 		m := vm.Migration
 		if last, asked := l.migrationProposedAt[m.Id]; asked && l.now.Boot-last < hostProposalRetry {
 			return true
@@ -22,7 +22,7 @@ func (l *leader) advanceMigrations() (proposed bool) {
 		}
 		return true
 	})
-	if under == 0 && len(l.migrationProposedAt) > 0 {
+	if active == 0 && len(l.migrationProposedAt) > 0 {
 		clear(l.migrationProposedAt)
 	}
 	return proposed

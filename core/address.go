@@ -298,7 +298,9 @@ func (l *leader) sendAdmission(n *logv1.Node) {
 	}
 	c.nextSnapshot = l.now.Boot + admissionRetry
 	snapshot, _ := l.log.Snapshot()
-	l.sendRaft(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), From: proto.Uint64(l.id.ID), To: proto.Uint64(n.Id), Term: proto.Uint64(l.term), Snapshot: snapshot})
+	l.sendRaft(&raftpb.Message{
+		Type: raftpb.MsgSnap.Enum(), From: proto.Uint64(l.id.ID), To: proto.Uint64(n.Id), Term: proto.Uint64(l.term), Snapshot: snapshot,
+	})
 }
 
 func (s *server) handleDirectory(d *logv1.Directory) {

@@ -141,7 +141,8 @@ func (l *leader) proposeReport(v *hostView, h *logv1.HostState, m *logv1.Sync) {
 	}
 	v.reportProposedAt = l.now.Boot
 	if !l.propose(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
-		NodeId: m.NodeId, BootId: m.BootId, Epoch: m.Epoch, Observations: fresh, Facts: facts, Prepared: ready, Volumes: volumes, SnapshotsKept: kept, SnapshotsMissing: missing,
+		NodeId: m.NodeId, BootId: m.BootId, Epoch: m.Epoch, Observations: fresh, Facts: facts, Prepared: ready,
+		Volumes: volumes, SnapshotsKept: kept, SnapshotsMissing: missing,
 	}}}) {
 		return // leave proposedSequence: a later report without these observations would make them stale
 	}
@@ -173,7 +174,8 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		}
 		l.answerSync(m, &logv1.Grant{Refusal: why})
 	case h.BootId != m.BootId:
-		l.answerSync(m, &logv1.Grant{Refusal: "an earlier boot of this host has the leases; this one gets them when they have certainly expired. If both machines are running, one is a clone"})
+		l.answerSync(m, &logv1.Grant{Refusal: "an earlier boot of this host has the leases; this one gets them when they have certainly expired. " +
+			"If both machines are running, one is a clone"})
 	case m.Lapsed && m.Epoch == h.Epoch:
 		l.answerSync(m, &logv1.Grant{Refusal: "the lease has expired; this host gets a new one when all its old leases have certainly expired"})
 	case v.fencingEpoch == h.Epoch:
@@ -264,7 +266,10 @@ func (l *leader) pushAssignments() {
 			h.Revision <= v.assignmentRevision && l.state.VolumeRevision(id) <= v.volumeRevision {
 			continue
 		}
-		g := &logv1.Grant{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Sequence: h.Sequence, From: deltaStart(h, v.assignmentRevision), LeaderId: l.id.ID, SnapshotRevision: h.SnapshotRevision}
+		g := &logv1.Grant{
+			NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Sequence: h.Sequence,
+			From: deltaStart(h, v.assignmentRevision), LeaderId: l.id.ID, SnapshotRevision: h.SnapshotRevision,
+		}
 		g.To, g.Assignments = l.state.Assignments(id, g.From)
 		g.VolumeRevision = l.state.VolumeRevision(id)
 		v.volumeRevision = max(v.volumeRevision, g.VolumeRevision)

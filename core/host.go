@@ -87,7 +87,8 @@ func newHost(n *Node) *host {
 	h := &host{
 		Node: n, leaseDeadlines: map[uint32]int64{}, units: map[string]*vmm.Unit{},
 		pendingSyncs: map[uint64]int64{}, observations: map[string]*logv1.Observation{},
-		lastNonce: n.cfg.Seed, oldestNonce: n.cfg.Seed, lastSyncAt: n.now.Boot - defaultRenew, lastRenewalAt: n.now.Boot - defaultRenew, sequence: uint64(n.now.Boot),
+		lastNonce: n.cfg.Seed, oldestNonce: n.cfg.Seed,
+		lastSyncAt: n.now.Boot - defaultRenew, lastRenewalAt: n.now.Boot - defaultRenew, sequence: uint64(n.now.Boot),
 	}
 	h.planContext = vmm.Context{Host: h.shimIdentity(), Deadline: h.leaseDeadline, NextID: h.nextActionID}
 	return h

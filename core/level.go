@@ -18,7 +18,8 @@ var ErrBehind = errors.New("this version of Blixard is older than the cluster")
 
 func (s *server) checkLevel(state *cluster.State) error {
 	if level := state.Settings().GetLevel(); level > s.cfg.Level {
-		return fmt.Errorf("%w: the cluster is at level %d, and this version of Blixard supports only %d; start the newer version again", ErrBehind, level, s.cfg.Level)
+		return fmt.Errorf("%w: the cluster is at level %d, and this version of Blixard supports only %d; start the newer version again",
+			ErrBehind, level, s.cfg.Level)
 	}
 	return nil
 }

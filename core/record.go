@@ -99,7 +99,10 @@ func (r *record) toInput() (Input, error) {
 	case "Wrote":
 		return Wrote{r.Number}, nil
 	case "Observed":
-		in := Observed{Inventory: r.Flag, Lapsed: r.Number, Reports: r.Reports, Done: r.Done, Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept, Missing: r.Missing}
+		in := Observed{
+			Inventory: r.Flag, Lapsed: r.Number, Reports: r.Reports, Done: r.Done,
+			Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept, Missing: r.Missing,
+		}
 		if len(r.Volumes) > 0 {
 			in.Volumes = &logv1.VolumeInventory{}
 			if err := proto.Unmarshal(r.Volumes[:len(r.Volumes)-1], in.Volumes); err != nil {

@@ -29,7 +29,8 @@ type Options struct {
 	// restart, the old process may still be exiting.
 	LockWait time.Duration
 
-	// Reserve is disk space that the file holds for its next transactions, in bytes. The reserve is useless on file systems that write changes elsewhere, such as btrfs and ZFS.
+	// Reserve is disk space that the file holds for its next transactions, in bytes.
+	// The reserve is useless on file systems that write changes elsewhere, such as btrfs and ZFS.
 	Reserve int64
 
 	// tune changes bbolt's options, in benchmarks.

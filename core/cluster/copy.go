@@ -20,7 +20,8 @@ import (
 
 func copyVM(vm *logv1.VM) *logv1.VM {
 	c := &logv1.VM{
-		Name: vm.Name, Uid: vm.Uid, Spec: vm.Spec, Run: vm.Run, RunGeneration: vm.RunGeneration, FinishedRun: vm.FinishedRun, Deleting: vm.Deleting, DeletedBy: vm.DeletedBy,
+		Name: vm.Name, Uid: vm.Uid, Spec: vm.Spec, Run: vm.Run, RunGeneration: vm.RunGeneration, FinishedRun: vm.FinishedRun,
+		Deleting: vm.Deleting, DeletedBy: vm.DeletedBy,
 		Status: vm.Status, CreateTime: vm.CreateTime, Revision: vm.Revision, AssignmentRevision: vm.AssignmentRevision,
 		SpecGeneration: vm.SpecGeneration, Pins: vm.Pins, RestartWhenBuilt: vm.RestartWhenBuilt, Fresh: vm.Fresh, Paused: vm.Paused,
 		PauseRevision: vm.PauseRevision, PauseSession: vm.PauseSession,
@@ -36,7 +37,8 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 	if p := vm.Placement; p != nil {
 		c.Placement = &logv1.Placement{
 			NodeId: p.NodeId, Epoch: p.Epoch, Incarnation: p.Incarnation, Lease: p.Lease, TargetLease: p.TargetLease,
-			Hypervisor: p.Hypervisor, Vcpus: p.Vcpus, MemoryMib: p.MemoryMib, DiskMib: p.DiskMib, Node: p.Node, LeaseMs: p.LeaseMs, TargetLeaseMs: p.TargetLeaseMs,
+			Hypervisor: p.Hypervisor, Vcpus: p.Vcpus, MemoryMib: p.MemoryMib, DiskMib: p.DiskMib, Node: p.Node,
+			LeaseMs: p.LeaseMs, TargetLeaseMs: p.TargetLeaseMs,
 			Leaving: p.Leaving, Held: p.Held, Starts: p.Starts, HasDisks: p.HasDisks, UnlessRun: p.UnlessRun,
 			Ports: slices.Clone(p.Ports), Devices: slices.Clone(p.Devices),
 		}
@@ -52,10 +54,12 @@ func copyNode(n *logv1.Node) *logv1.Node {
 	}
 	if h := n.Host; h != nil {
 		c.Host = &logv1.HostState{
-			BootId: h.BootId, Epoch: h.Epoch, EpochState: h.EpochState, Suspect: h.Suspect, Off: h.Off, Facts: h.Facts, RefusedBoot: h.RefusedBoot, RefusedMachineIds: slices.Clone(h.RefusedMachineIds),
+			BootId: h.BootId, Epoch: h.Epoch, EpochState: h.EpochState, Suspect: h.Suspect, Off: h.Off, Facts: h.Facts,
+			RefusedBoot: h.RefusedBoot, RefusedMachineIds: slices.Clone(h.RefusedMachineIds),
 			Instances: h.Instances, Revision: h.Revision, Sequence: h.Sequence,
 			PrepareRevision: h.PrepareRevision, RefusedBoots: slices.Clone(h.RefusedBoots), SilentSince: h.SilentSince,
-			HeardRevision: h.HeardRevision, SnapshotRevision: h.SnapshotRevision, VolumeSequence: h.VolumeSequence, OrphanVolumes: slices.Clone(h.OrphanVolumes), Unsearched: h.Unsearched, WithdrawnRevision: h.WithdrawnRevision,
+			HeardRevision: h.HeardRevision, SnapshotRevision: h.SnapshotRevision, VolumeSequence: h.VolumeSequence,
+			OrphanVolumes: slices.Clone(h.OrphanVolumes), Unsearched: h.Unsearched, WithdrawnRevision: h.WithdrawnRevision,
 		}
 		if a := h.Allocated; a != nil {
 			c.Host.Allocated = &logv1.Resources{Vcpus: a.Vcpus, MemoryMib: a.MemoryMib, DiskMib: a.DiskMib}
@@ -69,7 +73,8 @@ func copyMeta(m *logv1.Meta) *logv1.Meta {
 		ClusterId: m.ClusterId, Generation: m.Generation, Settings: m.Settings, LoggedTime: m.LoggedTime,
 		Applied: m.Applied, AppliedTerm: m.AppliedTerm, PlaceMore: m.PlaceMore, PlaceAfter: m.PlaceAfter,
 		PlaceAgain: m.PlaceAgain, Voters: m.Voters, Learners: m.Learners, Pins: m.Pins,
-		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore, Restored: m.Restored, Unsettled: m.Unsettled, OldOff: m.OldOff, SettlesAbout: m.SettlesAbout,
+		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore,
+		Restored: m.Restored, Unsettled: m.Unsettled, OldOff: m.OldOff, SettlesAbout: m.SettlesAbout,
 		OldLeaseMs: m.OldLeaseMs, OldWindowNs: m.OldWindowNs, Known: m.Known,
 	}
 }

@@ -207,7 +207,8 @@ func loseDisks(vm *logv1.VM, node *logv1.Node) {
 // strandedOn returns the unplaced VMs that wait for a node because it has their disks.
 func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 	s.VMs("", func(vm *logv1.VM) bool {
-		if vm.Placement == nil && waitsForHost(vm) && slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && tiedToHost(d) }) {
+		if vm.Placement == nil && waitsForHost(vm) &&
+			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && tiedToHost(d) }) {
 			list = append(list, vm)
 		}
 		return true

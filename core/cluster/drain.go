@@ -141,7 +141,8 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 	placed := tx.placedByPriority(n.Id)
 	leaving, left := tx.countLeaving(n.Id), 0
 	for _, vm := range placed {
-		if isMigrating(vm) && isStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER { // cancel a migration to this node
+		if isMigrating(vm) && isStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
+			// Cancel a migration to this node.
 			vm = copyVM(vm)
 			tx.abortMigration(vm, nil, text.IsDrained.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -422,7 +423,8 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 				continue
 			}
 			if waitsForHost(vm) {
-				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(beside, s.liveNeed(vm), func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }))
+				whyUnfit := func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }
+				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(beside, s.liveNeed(vm), whyUnfit))
 				if stopLocal || n.GetDrain().GetStopLocal() {
 					m.Step = logv1.DrainStep_DRAIN_STEP_STOPPING
 				}

@@ -39,7 +39,8 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 		if why := s.whyAvoided(vm, node.Id); why != "" {
 			v.Reasons = append(v.Reasons, why)
 		}
-		if home := s.Node(vm.Placement.GetNodeId()); home.GetHost() != nil && home.Id != node.Id && isUnresponsive(home) && waitsForHost(vm) && len(vm.Disks) > 0 {
+		if home := s.Node(vm.Placement.GetNodeId()); home.GetHost() != nil && home.Id != node.Id &&
+			isUnresponsive(home) && waitsForHost(vm) && len(vm.Disks) > 0 {
 			v.Reasons = append(v.Reasons, text.Sentence(text.LocalElsewhere.With("disks", home.Name)))
 		}
 		if v.Fits = len(v.Reasons) == 0; v.Fits {

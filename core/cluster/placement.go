@@ -293,7 +293,8 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  logv1.Hypervisor(hv),
-		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB, Ports: hostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
+		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB,
+		Ports: hostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
 	}
 	tx.bindDisks(vm)
 	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, tiedToHost)

@@ -78,7 +78,8 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 		return true
 	})
 	if len(full) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow, abbreviateNames(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow,
+			abbreviateNames(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
 	}
 	return nil
 }

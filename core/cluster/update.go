@@ -193,7 +193,8 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	vm.Spec, vm.Pins, vm.Runner, vm.Fresh, vm.RestartWhenBuilt = next.Spec, next.Pins, next.Runner, c.fresh, c.restart
 	vm.SpecGeneration = old.SpecGeneration + 1
 	vm.SpecRevision = tx.index
-	if r := vm.Spec.Restart; r == logv1.RestartPolicy_RESTART_POLICY_ALWAYS || r == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED {
+	if r := vm.Spec.Restart; r == logv1.RestartPolicy_RESTART_POLICY_ALWAYS ||
+		r == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED {
 		vm.FinishedRun = 0
 	}
 	tx.syncSpecLabels(vm, old.Spec.GetLabels())
@@ -278,7 +279,10 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 // sameBuild reports whether two specs agree in all fields that affect the build.
 func sameBuild(a, b *logv1.VMSpec) bool {
 	built := func(s *logv1.VMSpec) *logv1.VMSpec {
-		return &logv1.VMSpec{Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Source: s.Source, Networks: s.Networks, Devices: s.Devices, Shares: s.Shares}
+		return &logv1.VMSpec{
+			Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Source: s.Source,
+			Networks: s.Networks, Devices: s.Devices, Shares: s.Shares,
+		}
 	}
 	return proto.Equal(built(a), built(b))
 }

@@ -212,7 +212,9 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 		}
 	}
 	if op.Restart {
-		vm.RestartMark = &logv1.RestartMark{Incarnation: vm.GetPlacement().GetIncarnation().GetIndex(), Attempt: vm.GetStatus().GetAttempt(), Revision: tx.index}
+		vm.RestartMark = &logv1.RestartMark{
+			Incarnation: vm.GetPlacement().GetIncarnation().GetIndex(), Attempt: vm.GetStatus().GetAttempt(), Revision: tx.index,
+		}
 	}
 	if op.Restart || op.Run {
 		vm.RunGeneration++

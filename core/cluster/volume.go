@@ -321,7 +321,7 @@ func (s *State) holdVolumes(vm *logv1.VM) *logv1.Response {
 			return refuseField(field, text.VolumeWritten, s.conflictingUser(v, vm.Uid, m.ReadOnly), v.Name)
 		case first != nil && v.NodeId != 0 && v.NodeId != first.NodeId:
 			return refuseField(field, text.VolumesApart, first.Name, first.Node, v.Name, v.Node)
-		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !slices.ContainsFunc(vmspec.Kinds(vm.Spec, vmspec.Wanted(vm.Spec)|vmspec.Qcow2), func(k *hypervisor.Kind) bool { return k.Can().Has(vmspec.Qcow2) }):
+		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !mayUseQcow2(vm.Spec):
 			return refuseField(field, text.Qcow2Unsupported, v.Name)
 		}
 		if v.NodeId != 0 {
@@ -395,7 +395,8 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 
 func volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
-		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, Remove: v.Deleting, Made: v.Status.GetMade(), Written: v.Written, Copy: v.Copy,
+		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib,
+		Remove: v.Deleting, Made: v.Status.GetMade(), Written: v.Written, Copy: v.Copy,
 	}
 }
 
@@ -659,4 +660,9 @@ func (s *State) reindexHolds(o, n *logv1.VM) {
 		reads, also := s.idx.VolumeUsers.Get(key)
 		s.idx.VolumeUsers.Set(key, h.ReadOnly && (!also || reads))
 	}
+}
+
+// mayUseQcow2 reports whether one of the hypervisors that can run the spec supports qcow2 volumes.
+func mayUseQcow2(spec *logv1.VMSpec) bool {
+	return slices.ContainsFunc(vmspec.Kinds(spec, vmspec.Wanted(spec)|vmspec.Qcow2), func(k *hypervisor.Kind) bool { return k.Can().Has(vmspec.Qcow2) })
 }

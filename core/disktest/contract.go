@@ -171,9 +171,18 @@ var scenarios = []struct {
 	{"the last put counts", [][]core.Op{{putOp(core.State, "k", "1"), putOp(core.State, "k", "2"), putOp(core.State, "k", "")}}},
 	{"delete nothing", [][]core.Op{{deleteOp(core.State, "k"), delRange(core.Log, "a", "b")}}},
 	{"a range without its end", [][]core.Op{{putOp(core.Log, "a", "1"), putOp(core.Log, "b", "2"), putOp(core.Log, "c", "3")}, {delRange(core.Log, "a", "c")}}},
-	{"a range to the end of the table", [][]core.Op{{putOp(core.Log, "a", "1"), putOp(core.Log, "b", "2"), putOp(core.Log, "\xff\xff", "3"), putOp(core.State, "z", "4")}, {delRange(core.Log, "b", "")}}},
-	{"a whole table, then a put", [][]core.Op{{putOp(core.State, "a", "1"), putOp(core.State, "b", "2")}, {delRange(core.State, "", ""), putOp(core.State, "b", "3")}}},
+	{"a range to the end of the table", [][]core.Op{
+		{putOp(core.Log, "a", "1"), putOp(core.Log, "b", "2"), putOp(core.Log, "\xff\xff", "3"), putOp(core.State, "z", "4")},
+		{delRange(core.Log, "b", "")},
+	}},
+	{"a whole table, then a put", [][]core.Op{
+		{putOp(core.State, "a", "1"), putOp(core.State, "b", "2")},
+		{delRange(core.State, "", ""), putOp(core.State, "b", "3")},
+	}},
 	{"a backward range", [][]core.Op{{putOp(core.Log, "a", "1"), putOp(core.Log, "b", "2")}, {delRange(core.Log, "b", "a"), delRange(core.Log, "a", "a")}}},
-	{"keys are ordered as bytes", [][]core.Op{{putOp(core.State, "b", ""), putOp(core.State, "a\x00", ""), putOp(core.State, "a", ""), putOp(core.State, "\x00", ""), putOp(core.State, "\xff", ""), putOp(core.State, "B", "")}}},
+	{"keys are ordered as bytes", [][]core.Op{{
+		putOp(core.State, "b", ""), putOp(core.State, "a\x00", ""), putOp(core.State, "a", ""),
+		putOp(core.State, "\x00", ""), putOp(core.State, "\xff", ""), putOp(core.State, "B", ""),
+	}}},
 	{"much in one batch", [][]core.Op{manyPuts(0, 500), manyPuts(250, 700), {delRange(core.State, numberKey(100), numberKey(600))}}},
 }

@@ -3,22 +3,34 @@ package text
 // Refusals and events about users, tokens and keys.
 var (
 	AuthorityReplaced = define("AuthorityReplaced", "the cluster has a new CA, and all tokens are revoked", "")
-	CallerUnknown     = define("CallerUnknown", "the request has no key or token of a user or node of this cluster", "ask an admin for an invitation, and run 'blixard login TOKEN'")
+	CallerUnknown     = define("CallerUnknown",
+		"the request has no key or token of a user or node of this cluster",
+		"ask an admin for an invitation, and run 'blixard login TOKEN'")
 	HostDeniesProcess = define("HostDeniesProcess", "does not allow process VMs (serve --allow process)", "")
-	InvitedAsHost     = define("InvitedAsHost", "the invitation is for a host, and this node does not run VMs", "create another invitation with 'blixard node invite --role server'")
-	KeyInUse          = define("KeyInUse", "another user or node has the same key", "use a new key")
-	NodeAddressInUse  = define("NodeAddressInUse", "the node %[1]s has the address %[2]s", "use another address, or remove that node first: 'blixard cluster remove --lost %[1]s'")
-	NodesOnly         = define("NodesOnly", "only a %[2]s of the cluster may do this, and %[1]s is not one", "")
-	RoleInvalid       = define("RoleInvalid", "the role is missing or unknown", "use viewer, operator, editor or admin")
-	RoleTooLow        = define("RoleTooLow", "%[1]s has the role %[2]s, and the right '%[3]s' requires the role %[4]s", "ask an admin for this role; 'blixard auth can-i --help' lists the rights")
-	StateFull         = define("StateFull", "the records of the cluster use %[1]s MiB, and the limit for the role %[2]s is %[3]s MiB", "delete VMs, snapshots or other resources with large specs or annotations")
+	InvitedAsHost     = define("InvitedAsHost",
+		"the invitation is for a host, and this node does not run VMs",
+		"create another invitation with 'blixard node invite --role server'")
+	KeyInUse         = define("KeyInUse", "another user or node has the same key", "use a new key")
+	NodeAddressInUse = define("NodeAddressInUse",
+		"the node %[1]s has the address %[2]s",
+		"use another address, or remove that node first: 'blixard cluster remove --lost %[1]s'")
+	NodesOnly   = define("NodesOnly", "only a %[2]s of the cluster may do this, and %[1]s is not one", "")
+	RoleInvalid = define("RoleInvalid", "the role is missing or unknown", "use viewer, operator, editor or admin")
+	RoleTooLow  = define("RoleTooLow",
+		"%[1]s has the role %[2]s, and the right '%[3]s' requires the role %[4]s",
+		"ask an admin for this role; 'blixard auth can-i --help' lists the rights")
+	StateFull = define("StateFull",
+		"the records of the cluster use %[1]s MiB, and the limit for the role %[2]s is %[3]s MiB",
+		"delete VMs, snapshots or other resources with large specs or annotations")
 	TokenForAPI       = define("TokenForAPI", "token %[1]s: the API token %[2]s, with the role %[3]s", "")
 	TokenForNode      = define("TokenForNode", "token %[1]s: an invitation for a node, with the role %[2]s", "")
 	TokenForUser      = define("TokenForUser", "token %[1]s: an invitation for the user %[2]s, with the role %[3]s", "")
 	TicketExpired     = define("TicketExpired", "the ticket has expired, or the host has no contact with the leader that issued it", "try again")
 	TicketForOtherUse = define("TicketForOtherUse", "the ticket is for another holder, host, purpose or object", "")
 	TokenCreated      = define("TokenCreated", "token %[1]s, of the kind %[2]s", "")
-	TokenInvalid      = define("TokenInvalid", "the token is not valid here: it has expired, was revoked or used, or has another purpose", "ask an admin for a new token")
+	TokenInvalid      = define("TokenInvalid",
+		"the token is not valid here: it has expired, was revoked or used, or has another purpose",
+		"ask an admin for a new token")
 	TokenKindInvalid  = define("TokenKindInvalid", "the kind of the token is missing or unknown", "create a token for a node, a user or the API")
 	TokenLifetime     = define("TokenLifetime", "the lifetime is not between one second and ten years", "use a time such as 24h")
 	TokenNameInUse    = define("TokenNameInUse", "an API token named %[1]s exists", "use another name, or revoke that token")
@@ -28,6 +40,8 @@ var (
 	UseNotNeeded      = define("UseNotNeeded", "no VM of %[1]s needs the %[2]s %[3]s at %[4]s", "")
 	UseOutsideCluster = define("UseOutsideCluster", "one of the two nodes is not a member of the cluster", "'blixard node list' shows the members")
 	UserHasRole       = define("UserHasRole", "%[1]s has the role %[2]s", "")
-	UserNotFound      = define("UserNotFound", "no user is named %[1]s", "'blixard user list' shows the existing ones; local users are named local/NODE or local/NODE/UID")
-	UserRemoved       = define("UserRemoved", "%[1]s is removed", "")
+	UserNotFound      = define("UserNotFound",
+		"no user is named %[1]s",
+		"'blixard user list' shows the existing ones; local users are named local/NODE or local/NODE/UID")
+	UserRemoved = define("UserRemoved", "%[1]s is removed", "")
 )

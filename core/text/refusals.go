@@ -2,144 +2,280 @@ package text
 
 // Why a request is refused.
 var (
-	AddressInUse          = define("AddressInUse", "%[1]s is already used by %[2]s", "use another, or remove it")
-	AddressIsGateway      = define("AddressIsGateway", "%[1]s is the gateway of the network %[2]s", "use another, or remove it")
-	AddressOutside        = define("AddressOutside", "%[1]s is not a usable address of the network %[2]s (%[3]s)", "use another, or remove it")
-	AlreadyThere          = define("AlreadyThere", "the VM %[1]s is already on %[2]s", "")
-	AnnotationTooLong     = define("AnnotationTooLong", "%[1]s has %[2]s bytes", "use at most 4096 bytes")
-	ArtifactMissing       = define("ArtifactMissing", "the cluster does not have the file sha256:%[1]s", "upload it with 'blixard image push'")
-	ArtifactSizeDiffers   = define("ArtifactSizeDiffers", "the cluster has this digest with another size", "")
-	BusyMoving            = define("BusyMoving", "the VM %[1]s is being moved %[2]s, and can't be %[3]s until then", "wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
-	CannotMove            = define("CannotMove", "the VM %[1]s can't be moved%[2]s: %[3]s", "%[4]s")
-	CannotPause           = define("CannotPause", "the VM %[1]s can't be paused: %[2]s", "'blixard vm stop %[1]s' stops it instead")
-	CannotSnapshot        = define("CannotSnapshot", "a snapshot of the VM %[1]s is not possible: %[2]s", "%[3]s")
-	CloneSharesAddresses  = define("CloneSharesAddresses", "a clone with the memory of %[1]s would use the addresses of the original VM on the network %[2]s, because they are in that memory", "clone it without --memory: the clone boots, and gets its own addresses")
-	ConfirmAllMachines    = define("ConfirmAllMachines", "the cluster was restored, and its VMs may run on other machines than %[1]s", "use 'blixard cluster confirm-off', which covers all machines of the old cluster")
-	ContainerChanged      = define("ContainerChanged", "an update can't change the image: the writable layer of the VM belongs to %[1]s", "create another VM, and keep data in volumes")
+	AddressInUse        = define("AddressInUse", "%[1]s is already used by %[2]s", "use another, or remove it")
+	AddressIsGateway    = define("AddressIsGateway", "%[1]s is the gateway of the network %[2]s", "use another, or remove it")
+	AddressOutside      = define("AddressOutside", "%[1]s is not a usable address of the network %[2]s (%[3]s)", "use another, or remove it")
+	AlreadyThere        = define("AlreadyThere", "the VM %[1]s is already on %[2]s", "")
+	AnnotationTooLong   = define("AnnotationTooLong", "%[1]s has %[2]s bytes", "use at most 4096 bytes")
+	ArtifactMissing     = define("ArtifactMissing", "the cluster does not have the file sha256:%[1]s", "upload it with 'blixard image push'")
+	ArtifactSizeDiffers = define("ArtifactSizeDiffers", "the cluster has this digest with another size", "")
+	BusyMoving          = define("BusyMoving",
+		"the VM %[1]s is being moved %[2]s, and can't be %[3]s until then",
+		"wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
+	CannotMove           = define("CannotMove", "the VM %[1]s can't be moved%[2]s: %[3]s", "%[4]s")
+	CannotPause          = define("CannotPause", "the VM %[1]s can't be paused: %[2]s", "'blixard vm stop %[1]s' stops it instead")
+	CannotSnapshot       = define("CannotSnapshot", "a snapshot of the VM %[1]s is not possible: %[2]s", "%[3]s")
+	CloneSharesAddresses = define("CloneSharesAddresses",
+		"a clone with the memory of %[1]s would use the addresses of the original VM on the network %[2]s, because they are in that memory",
+		"clone it without --memory: the clone boots, and gets its own addresses")
+	ConfirmAllMachines = define("ConfirmAllMachines",
+		"the cluster was restored, and its VMs may run on other machines than %[1]s",
+		"use 'blixard cluster confirm-off', which covers all machines of the old cluster")
+	ContainerChanged = define("ContainerChanged",
+		"an update can't change the image: the writable layer of the VM belongs to %[1]s",
+		"create another VM, and keep data in volumes")
 	ContainerHasNoCommand = define("ContainerHasNoCommand", "the image %[1]s has no default command", "add the program and its arguments")
-	ContainerMissing      = define("ContainerMissing", "the cluster does not have the image %[1]s", "get it with 'blixard image pull %[1]s' or 'blixard image import'")
-	CordonDrained         = define("CordonDrained", "%[1]s is being drained", "'blixard node restore %[1]s' ends the drain and allows new VMs")
-	DigestUnknown         = define("DigestUnknown", "the cluster has no file with this digest", "upload it with 'blixard image push'")
-	DiskBelowImage        = define("DiskBelowImage", "the disk %[1]s would have %[2]s MiB, and the disk in its image has %[3]s MiB", "use a larger size, or remove it")
-	DiskChanged           = define("DiskChanged", "an update can't change or remove the existing disk %[1]q: it can only make it larger", "create another VM, and copy the data")
-	DiskNotMissing        = define("DiskNotMissing", "the VM %[1]s has no missing disk named %[2]q", "name only disks that 'blixard vm get %[1]s' shows as missing")
-	DiskShrinks           = define("DiskShrinks", "the disk %[1]q has %[2]s MiB, and can't be reduced to %[3]s", "create another VM with a smaller disk, and copy the data")
-	DrainNotHost          = define("DrainNotHost", "%[1]s does not run VMs, so there is nothing to drain", "")
-	GenerationNotFound    = define("GenerationNotFound", "spec generation %[2]s of the VM %[1]s does not exist or is no longer kept", "'blixard vm history %[1]s' shows the specs that are kept")
-	GuestKernelMissing    = define("GuestKernelMissing", "the cluster has no kernel for container images", "pull or import an image: the server then stores its kernel")
-	GuestKernelNotFound   = define("GuestKernelNotFound", "the cluster has no kernel %[1]s", "'blixard kernel list' shows the existing ones")
-	HostRangeOverlaps     = define("HostRangeOverlaps", "%[1]s overlaps %[2]s, in which the host %[3]s has an address", "use another range, or the existing bridge of the host that has these addresses (--bridge)")
-	HostReturned          = define("HostReturned", "%[1]s has returned in the meantime", "'blixard node get %[1]s' shows its state")
-	HostUnfitForMove      = define("HostUnfitForMove", "%[1]s can't run the VM %[2]s: it %[3]s", "%[4]s")
-	ImageInUse            = define("ImageInUse", "the image %[1]s is used by %[2]s", "delete these VMs first")
-	ImageNeeded           = define("ImageNeeded", "the image %[1]s is the kernel or the initrd of VMs with container images", "choose another kernel first: 'blixard kernel set'")
-	ImageNotFound         = define("ImageNotFound", "no image is named %[1]s", "'blixard image list' shows the existing ones")
-	Initialised           = define("Initialised", "the cluster is initialised already", "")
-	KindChanged           = define("KindChanged", "an update can't change the kind of a VM", "create another VM")
-	LastServer            = define("LastServer", "%[1]s is the last server", "add another server first")
-	LeaseTooLong          = define("LeaseTooLong", "a lease of %[1]s is longer than the cluster's limit of %[2]s", "use a shorter lease, or raise the limit: 'blixard cluster settings set --max-vm-lease %[1]s'")
-	LeaseTooShort         = define("LeaseTooShort", "a lease of %[1]s ms is too short, because leases are renewed every %[2]s ms", "use at least %[3]s ms, or remove it")
-	LeasesTooLong         = define("LeasesTooLong", "the leases of %[1]s are longer than the new limit (%[2]s)", "give them shorter leases first ('blixard vm update --lease'), or use a longer --max-vm-lease")
-	LeasesTooShort        = define("LeasesTooShort", "the leases of %[1]s are shorter than three times the new renewal interval (%[2]s)", "give them longer leases first ('blixard vm update --lease'), or use a shorter --renew")
-	LevelTooLow           = define("LevelTooLow", "the cluster is at level %[1]s, and this node supports only level %[2]s", "upgrade Blixard on that node")
-	MachineIsOn           = define("MachineIsOn", "%[1]s responds, so its machine is on", "repeat the command: the list of machines has changed")
-	MachineNotListed      = define("MachineNotListed", "%[1]s does not respond, and is not among the machines that are off", "repeat the command: the list of machines has changed")
+	ContainerMissing      = define("ContainerMissing",
+		"the cluster does not have the image %[1]s",
+		"get it with 'blixard image pull %[1]s' or 'blixard image import'")
+	CordonDrained  = define("CordonDrained", "%[1]s is being drained", "'blixard node restore %[1]s' ends the drain and allows new VMs")
+	DigestUnknown  = define("DigestUnknown", "the cluster has no file with this digest", "upload it with 'blixard image push'")
+	DiskBelowImage = define("DiskBelowImage",
+		"the disk %[1]s would have %[2]s MiB, and the disk in its image has %[3]s MiB",
+		"use a larger size, or remove it")
+	DiskChanged = define("DiskChanged",
+		"an update can't change or remove the existing disk %[1]q: it can only make it larger",
+		"create another VM, and copy the data")
+	DiskNotMissing = define("DiskNotMissing",
+		"the VM %[1]s has no missing disk named %[2]q",
+		"name only disks that 'blixard vm get %[1]s' shows as missing")
+	DiskShrinks = define("DiskShrinks",
+		"the disk %[1]q has %[2]s MiB, and can't be reduced to %[3]s",
+		"create another VM with a smaller disk, and copy the data")
+	DrainNotHost       = define("DrainNotHost", "%[1]s does not run VMs, so there is nothing to drain", "")
+	GenerationNotFound = define("GenerationNotFound",
+		"spec generation %[2]s of the VM %[1]s does not exist or is no longer kept",
+		"'blixard vm history %[1]s' shows the specs that are kept")
+	GuestKernelMissing = define("GuestKernelMissing",
+		"the cluster has no kernel for container images",
+		"pull or import an image: the server then stores its kernel")
+	GuestKernelNotFound = define("GuestKernelNotFound", "the cluster has no kernel %[1]s", "'blixard kernel list' shows the existing ones")
+	HostRangeOverlaps   = define("HostRangeOverlaps",
+		"%[1]s overlaps %[2]s, in which the host %[3]s has an address",
+		"use another range, or the existing bridge of the host that has these addresses (--bridge)")
+	HostReturned     = define("HostReturned", "%[1]s has returned in the meantime", "'blixard node get %[1]s' shows its state")
+	HostUnfitForMove = define("HostUnfitForMove", "%[1]s can't run the VM %[2]s: it %[3]s", "%[4]s")
+	ImageInUse       = define("ImageInUse", "the image %[1]s is used by %[2]s", "delete these VMs first")
+	ImageNeeded      = define("ImageNeeded",
+		"the image %[1]s is the kernel or the initrd of VMs with container images",
+		"choose another kernel first: 'blixard kernel set'")
+	ImageNotFound = define("ImageNotFound", "no image is named %[1]s", "'blixard image list' shows the existing ones")
+	Initialised   = define("Initialised", "the cluster is initialised already", "")
+	KindChanged   = define("KindChanged", "an update can't change the kind of a VM", "create another VM")
+	LastServer    = define("LastServer", "%[1]s is the last server", "add another server first")
+	LeaseTooLong  = define("LeaseTooLong",
+		"a lease of %[1]s is longer than the cluster's limit of %[2]s",
+		"use a shorter lease, or raise the limit: 'blixard cluster settings set --max-vm-lease %[1]s'")
+	LeaseTooShort = define("LeaseTooShort",
+		"a lease of %[1]s ms is too short, because leases are renewed every %[2]s ms",
+		"use at least %[3]s ms, or remove it")
+	LeasesTooLong = define("LeasesTooLong",
+		"the leases of %[1]s are longer than the new limit (%[2]s)",
+		"give them shorter leases first ('blixard vm update --lease'), or use a longer --max-vm-lease")
+	LeasesTooShort = define("LeasesTooShort",
+		"the leases of %[1]s are shorter than three times the new renewal interval (%[2]s)",
+		"give them longer leases first ('blixard vm update --lease'), or use a shorter --renew")
+	LevelTooLow      = define("LevelTooLow", "the cluster is at level %[1]s, and this node supports only level %[2]s", "upgrade Blixard on that node")
+	MachineIsOn      = define("MachineIsOn", "%[1]s responds, so its machine is on", "repeat the command: the list of machines has changed")
+	MachineNotListed = define("MachineNotListed",
+		"%[1]s does not respond, and is not among the machines that are off",
+		"repeat the command: the list of machines has changed")
 	MaskUnknown           = define("MaskUnknown", "a spec has no field %[1]q", "use names such as spec.vcpus or spec.boot.disks")
-	MemoryNeedsHypervisor = define("MemoryNeedsHypervisor", "the saved memory needs %[1]s, which %[2]s does not have", "'blixard node get %[2]s' shows its hypervisors")
-	MoveEnded             = define("MoveEnded", "this move of the VM %[1]s has ended", "'blixard vm get %[1]s' shows its last move")
-	MoveTimeOutOfRange    = define("MoveTimeOutOfRange", "%[1]s ms is out of range for a move", "use %[2]s to %[3]s, or remove it")
-	MoveTooLate           = define("MoveTooLate", "the VM %[1]s has left %[2]s, and resumes on %[3]s in a moment", "'blixard vm migrate --to %[2]s %[1]s' moves it back")
-	MoveTooLateOffline    = define("MoveTooLateOffline", "the VM %[1]s is already leaving %[2]s", "it starts elsewhere in a moment; 'blixard vm migrate --offline --to %[2]s %[1]s' moves it back")
-	NetworkExists         = define("NetworkExists", "a network named %[1]s exists", "use another name, or delete the existing network: a network can't be changed")
-	NetworkFull           = define("NetworkFull", "the network %[1]s has no free address: all %[2]s are in use", "delete VMs, or create a larger network; 'blixard network get %[1]s' shows the addresses in use")
-	NetworkInUse          = define("NetworkInUse", "%[1]s addresses of the network %[2]s are in use: %[3]s", "delete the VMs first; a VM keeps its address until it is completely deleted")
-	NetworkNotFound       = define("NetworkNotFound", "found no network named %[1]q", "'blixard network list' shows the networks")
-	NetworkOverlaps       = define("NetworkOverlaps", "%[1]s overlaps the network %[2]s (%[3]s, bridge %[4]s)", "use another range; 'blixard network list' shows the ranges in use")
-	NeverRanVMs           = define("NeverRanVMs", "%[1]s has not run any VM", "")
-	NixVolumeChanged      = define("NixVolumeChanged", "the size of the existing volume %[1]s (%[2]s MiB) can't be changed", "create another VM, and copy the data")
-	NoEarlierSpec         = define("NoEarlierSpec", "the VM %[1]s has no earlier spec", "'blixard vm history %[1]s' shows its specs")
-	NoHostForMove         = define("NoHostForMove", "no other host can run the VM %[1]s now: %[2]s", "%[3]s")
-	NoHostWithHypervisor  = define("NoHostWithHypervisor", "the saved memory needs %[1]s, which no host has", "'blixard node get NODE' shows the hypervisors of a host")
-	NoRoomForSnapshot     = define("NoRoomForSnapshot", "a snapshot of the VM %[1]s needs up to %[2]s MiB, and its host %[3]s has %[4]s MiB of free disk space", "delete other snapshots or VMs on %[3]s; 'blixard snapshot list' shows the snapshots")
-	NoRoomForUpload       = define("NoRoomForUpload", "no host with %[1]s has enough disk space for the snapshot (%[2]s MiB) and for a VM created from it", "free disk space; 'blixard node list -o wide' shows what each host has left")
-	NoRoomForVolume       = define("NoRoomForVolume", "no host has enough free disk space for a volume of %[1]s MiB and for what must be next to it", "free disk space, or choose a host; 'blixard node list -o wide' shows what each has left")
-	NodeExists            = define("NodeExists", "a node named %[1]s exists", "use another name, or remove the old node first: a node that lost its disk returns as a new one")
-	NodeHasCopies         = define("NodeHasCopies", "%[1]s has not yet deleted its old copies of volumes that have moved (%[2]s)", "wait a moment; 'blixard volume get NAME -o json' shows the copies. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
-	NodeHasDisks          = define("NodeHasDisks", "%[1]s still has the disks of %[2]s, which has no host now", "start the VM there and move it, or delete it; 'blixard disk list' shows where disks are. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
-	NodeHasSnapshots      = define("NodeHasSnapshots", "%[1]s still has snapshots: %[2]s", "delete them with 'blixard snapshot delete'. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
-	NodeHasVMs            = define("NodeHasVMs", "%[2]s still has VMs (%[1]s)", "'blixard node drain %[2]s' moves them to other hosts, and lists those that can't move. If the machine is permanently lost: 'blixard cluster remove --lost %[2]s'")
-	NodeHasVolumes        = define("NodeHasVolumes", "%[2]s still has volumes (%[1]s)", "copy their content elsewhere, and delete them; 'blixard volume list' shows them. If the machine is permanently lost: 'blixard cluster remove --lost %[2]s'")
-	NodeIDUnknown         = define("NodeIDUnknown", "no node has this id", "")
-	NodeNotFound          = define("NodeNotFound", "found no node named %[1]q", "'blixard node list' shows the nodes")
-	NodeReplaced          = define("NodeReplaced", "%[1]s is another node now", "'blixard node list' shows the nodes")
-	NodeWithoutRole       = define("NodeWithoutRole", "a node must be a server, a host, or both", "")
-	NotBuiltByNix         = define("NotBuiltByNix", "the VM %[1]s is not built by Nix", "nothing needs to be built for it")
-	NotDrained            = define("NotDrained", "%[1]s is cordoned, but not drained", "'blixard node uncordon %[1]s' allows new VMs on it again")
-	NotEnoughDisk         = define("NotEnoughDisk", "%[1]s has %[2]s MiB of free disk space, and %[3]s are needed", "use a smaller size or another host, or free disk space")
-	NotFound              = define("NotFound", "%[1]q does not exist", "")
-	NotInitialised        = define("NotInitialised", "the cluster is not initialised", "run 'blixard cluster init'")
-	NotMoving             = define("NotMoving", "the VM %[1]s is not being moved", "'blixard vm get %[1]s' shows its last move")
-	NothingToConfirm      = define("NothingToConfirm", "no VM waits for the machines of an earlier cluster", "")
-	OnlyVoter             = define("OnlyVoter", "%[1]s is the only server with a vote", "wait until 'blixard cluster status' shows another voter, then repeat the command")
-	OperationUnknown      = define("OperationUnknown", "this server does not support the operation", "upgrade Blixard on all servers")
-	OvercommitTooLow      = define("OvercommitTooLow", "more vCPUs are placed on %[1]s than an overcommit of %[2]s allows", "move or delete VMs there first")
-	PCIAddressInvalid     = define("PCIAddressInvalid", "%[1]q is not the address of a PCI device", "write it as 'lspci -D' does: 0000:65:00.0")
-	ParallelOutOfRange    = define("ParallelOutOfRange", "%[1]s VMs at the same time are too many", "use 1 to %[2]s")
-	PausedForBackup       = define("PausedForBackup", "the VM %[1]s is paused for another backup", "wait until that backup has ended")
-	Qcow2Unsupported      = define("Qcow2Unsupported", "no hypervisor for this spec can read the volume %[1]s, which has the format qcow2", "use another volume")
-	RejoinAsHost          = define("RejoinAsHost", "the cluster has %[1]s servers, which is the limit", "start the node with --role host, and repeat 'blixard cluster rejoin'")
-	RejoinMember          = define("RejoinMember", "the node and this cluster are both of generation %[1]s", "start the node: it is a member already")
-	RejoinUnknown         = define("RejoinUnknown", "the backup has no node %[1]s of generation %[2]s", "it joined after the backup, or was removed: stop it, delete blixard.db in its data directory, start it and run 'blixard cluster join' there. The disks of its VMs stay, and 'blixard disk list --left' shows them")
-	RequestIDExpired      = define("RequestIDExpired", "the request id is older than the answers that the cluster remembers: the request may have been executed", "check whether the change was made; if not, repeat it without --request-id")
-	RequestIDFromFuture   = define("RequestIDFromFuture", "the request id has a revision that the cluster has not reached: the id is from before a restore", "check whether the change was made; if not, repeat it without --request-id")
-	RequestIDInvalid      = define("RequestIDInvalid", "the request id does not have the form REVISION-RANDOM", "upgrade the server that accepted the request")
-	RequestIDReused       = define("RequestIDReused", "the request id was used before, for another request", "use a new request id")
-	RevisionDiffers       = define("RevisionDiffers", "%[1]s was changed at revision %[2]s, and the request refers to revision %[3]s", "read it again, and repeat the change")
-	RevisionMissing       = define("RevisionMissing", "a change that replaces a list or a whole part of the spec needs the revision that it replaces", "read the VM, change what you have read, and send its revision; otherwise the change could undo that of another client")
-	SessionEnded          = define("SessionEnded", "the session of this command has ended, because the client did not respond for 20 s", "run the command again")
-	SettingsInvalid       = define("SettingsInvalid", "%[1]s", "")
-	SnapshotElsewhere     = define("SnapshotElsewhere", "the snapshot %[1]s is on %[2]s, and the VM %[3]s %[4]s", "'blixard vm clone %[1]s NAME' creates another VM from it")
-	SnapshotExists        = define("SnapshotExists", "a snapshot named %[1]s exists", "use another name, or delete the existing snapshot")
-	SnapshotGone          = define("SnapshotGone", "the snapshot %[1]s is lost, because its host %[2]s was removed from the cluster", "")
-	SnapshotInUse         = define("SnapshotInUse", "VMs are starting from the snapshot %[1]s: %[2]s", "wait until they run, or stop them with 'blixard vm stop'")
-	SnapshotNotFound      = define("SnapshotNotFound", "found no snapshot named %[1]q", "'blixard snapshot list' shows the snapshots")
-	SnapshotNotReady      = define("SnapshotNotReady", "the snapshot %[1]s is not ready: its state is %[2]s", "'blixard snapshot get %[1]s' shows the reason")
-	SnapshotOfDeletedVM   = define("SnapshotOfDeletedVM", "the VM %[1]s of the snapshot %[2]s is deleted", "'blixard vm clone %[2]s NAME' creates another VM from it")
-	SnapshotOfOtherSpec   = define("SnapshotOfOtherSpec", "the VM %[1]s has spec generation %[2]s, and its snapshot %[3]s has %[4]s", "'blixard vm clone %[3]s NAME' creates another VM from it")
-	SnapshotOtherVersion  = define("SnapshotOtherVersion", "the snapshot %[1]s was taken by %[2]s %[3]s, and its host %[4]s now has %[5]s, which may not be able to read it", "'blixard vm clone %[1]s NAME' creates a VM that boots from its disks")
-	SpecNetworkNotFound   = define("SpecNetworkNotFound", "found no network named %[1]q", "create it with 'blixard network create', or use one that 'blixard network list' shows")
-	SpecVolumeNotFound    = define("SpecVolumeNotFound", "found no volume named %[1]q", "create it with 'blixard volume create', or use one that 'blixard volume list' shows")
-	SpecWithoutSnapshots  = define("SpecWithoutSnapshots", "VMs with this spec can't have snapshots: %[1]s", "")
-	StartWithoutDisk      = define("StartWithoutDisk", "the VM %[1]s can't start without its disk %[2]s: %[3]s", "%[4]s")
-	StillResponds         = define("StillResponds", "%[1]s responds, or did so a few seconds ago", "if its machine is off, repeat the command in %[2]s seconds. If it is compromised: 'blixard cluster remove --evict %[1]s'")
-	TargetNotHost         = define("TargetNotHost", "%[1]s does not run VMs", "'blixard node list' shows the hosts")
-	TooManyAddresses      = define("TooManyAddresses", "the VM %[1]s would have %[2]s addresses, including those of its earlier specs; the limit is %[3]s", "create another VM")
-	TooManyAnnotations    = define("TooManyAnnotations", "%[1]s annotations are too many", "use at most 64")
-	TooManyServers        = define("TooManyServers", "the cluster has %[1]s servers, which is the limit", "start the node with --role host")
-	TooManySessions       = define("TooManySessions", "too many clients have a session", "wait until some of them have ended")
-	UIDDiffers            = define("UIDDiffers", "%[1]s was deleted and created again: the uid is %[2]s, not %[3]s", "read it again")
-	UpdateDoesNotFit      = define("UpdateDoesNotFit", "the host %[1]s of the VM %[2]s can't run the new spec: it %[3]s", "use a smaller spec, or free resources on this host")
-	UploadEnded           = define("UploadEnded", "the upload of the snapshot %[1]s has ended already", "start it again")
-	UploadHostRemoved     = define("UploadHostRemoved", "the host %[1]s was removed from the cluster during the upload", "start the upload again")
-	VMChanged             = define("VMChanged", "the VM %[1]s %[2]s", "read it again ('blixard vm get %[1]s'), and repeat the change")
-	VMDeleting            = define("VMDeleting", "the VM %[1]s is being deleted", "")
-	VMExists              = define("VMExists", "a VM named %[1]s exists", "'blixard vm update %[1]s' changes it; or use another name")
-	VMMoving              = define("VMMoving", "the VM %[1]s is moving to another host", "wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
-	VMNotFound            = define("VMNotFound", "found no VM named %[1]q", "'blixard vm list' shows the VMs")
-	VMRestoring           = define("VMRestoring", "the VM %[1]s is starting from the snapshot %[2]s", "wait until it runs")
-	VMStillDeleting       = define("VMStillDeleting", "the old VM %[1]s is still being deleted: %[2]s", "wait until 'blixard vm get %[1]s' does not find it, or use another name")
-	VMStopped             = define("VMStopped", "the VM %[1]s is stopped, so there is nothing to %[2]s", "'blixard vm start %[1]s' starts it")
-	VolumeDeleting        = define("VolumeDeleting", "the volume %[1]s is being deleted", "")
-	VolumeExists          = define("VolumeExists", "a volume named %[1]s exists", "use another name, or delete the existing volume")
-	VolumeHostUnready     = define("VolumeHostUnready", "%[1]s does not run VMs, or has not reported its resources yet", "'blixard node list' shows the hosts")
-	VolumeInUse           = define("VolumeInUse", "%[1]s uses the volume %[2]s", "delete the VM, or detach the volume ('blixard vm update VM --detach %[2]s') and restart the VM")
-	VolumeLost            = define("VolumeLost", "the volume %[1]s is lost: %[2]s", "delete it, and create another one")
-	VolumeMoving          = define("VolumeMoving", "the volume %[1]s is moving to another host with its VM", "wait for the move to end ('blixard volume get %[1]s'), or cancel it")
-	VolumeNotFound        = define("VolumeNotFound", "found no volume named %[1]q", "'blixard volume list' shows the volumes")
-	VolumeShrinks         = define("VolumeShrinks", "the volume %[1]s has %[2]s MiB, and can't be reduced to %[3]s", "create a smaller volume, and copy the data")
-	VolumeStillDeleting   = define("VolumeStillDeleting", "the old volume %[1]s is still being deleted: %[2]s", "wait for the end of the deletion, or use another name")
-	VolumeWritten         = define("VolumeWritten", "%[1]s uses the volume %[2]s", "use another volume: a volume can have one VM that writes, or several that only read")
-	VolumesApart          = define("VolumesApart", "the volume %[1]s is on %[2]s, and %[3]s is on %[4]s", "use another volume: all volumes of a VM must be on one host")
-	VolumesWhileMoving    = define("VolumesWhileMoving", "volumes can't be added to the VM %[1]s while it is being moved", "repeat the command after the move; 'blixard vm get %[1]s' shows its progress")
-	WaitWhileLeaving      = define("WaitWhileLeaving", "the VM %[1]s is leaving %[2]s, so on_host_loss can't be changed to wait", "repeat the command when the VM runs elsewhere")
+	MemoryNeedsHypervisor = define("MemoryNeedsHypervisor",
+		"the saved memory needs %[1]s, which %[2]s does not have",
+		"'blixard node get %[2]s' shows its hypervisors")
+	MoveEnded          = define("MoveEnded", "this move of the VM %[1]s has ended", "'blixard vm get %[1]s' shows its last move")
+	MoveTimeOutOfRange = define("MoveTimeOutOfRange", "%[1]s ms is out of range for a move", "use %[2]s to %[3]s, or remove it")
+	MoveTooLate        = define("MoveTooLate",
+		"the VM %[1]s has left %[2]s, and resumes on %[3]s in a moment",
+		"'blixard vm migrate --to %[2]s %[1]s' moves it back")
+	MoveTooLateOffline = define("MoveTooLateOffline",
+		"the VM %[1]s is already leaving %[2]s",
+		"it starts elsewhere in a moment; 'blixard vm migrate --offline --to %[2]s %[1]s' moves it back")
+	NetworkExists = define("NetworkExists",
+		"a network named %[1]s exists",
+		"use another name, or delete the existing network: a network can't be changed")
+	NetworkFull = define("NetworkFull",
+		"the network %[1]s has no free address: all %[2]s are in use",
+		"delete VMs, or create a larger network; 'blixard network get %[1]s' shows the addresses in use")
+	NetworkInUse = define("NetworkInUse",
+		"%[1]s addresses of the network %[2]s are in use: %[3]s",
+		"delete the VMs first; a VM keeps its address until it is completely deleted")
+	NetworkNotFound = define("NetworkNotFound", "found no network named %[1]q", "'blixard network list' shows the networks")
+	NetworkOverlaps = define("NetworkOverlaps",
+		"%[1]s overlaps the network %[2]s (%[3]s, bridge %[4]s)",
+		"use another range; 'blixard network list' shows the ranges in use")
+	NeverRanVMs      = define("NeverRanVMs", "%[1]s has not run any VM", "")
+	NixVolumeChanged = define("NixVolumeChanged",
+		"the size of the existing volume %[1]s (%[2]s MiB) can't be changed",
+		"create another VM, and copy the data")
+	NoEarlierSpec        = define("NoEarlierSpec", "the VM %[1]s has no earlier spec", "'blixard vm history %[1]s' shows its specs")
+	NoHostForMove        = define("NoHostForMove", "no other host can run the VM %[1]s now: %[2]s", "%[3]s")
+	NoHostWithHypervisor = define("NoHostWithHypervisor",
+		"the saved memory needs %[1]s, which no host has",
+		"'blixard node get NODE' shows the hypervisors of a host")
+	NoRoomForSnapshot = define("NoRoomForSnapshot",
+		"a snapshot of the VM %[1]s needs up to %[2]s MiB, and its host %[3]s has %[4]s MiB of free disk space",
+		"delete other snapshots or VMs on %[3]s; 'blixard snapshot list' shows the snapshots")
+	NoRoomForUpload = define("NoRoomForUpload",
+		"no host with %[1]s has enough disk space for the snapshot (%[2]s MiB) and for a VM created from it",
+		"free disk space; 'blixard node list -o wide' shows what each host has left")
+	NoRoomForVolume = define("NoRoomForVolume",
+		"no host has enough free disk space for a volume of %[1]s MiB and for what must be next to it",
+		"free disk space, or choose a host; 'blixard node list -o wide' shows what each has left")
+	NodeExists = define("NodeExists",
+		"a node named %[1]s exists",
+		"use another name, or remove the old node first: a node that lost its disk returns as a new one")
+	NodeHasCopies = define("NodeHasCopies",
+		"%[1]s has not yet deleted its old copies of volumes that have moved (%[2]s)",
+		"wait a moment; 'blixard volume get NAME -o json' shows the copies. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
+	NodeHasDisks = define("NodeHasDisks",
+		"%[1]s still has the disks of %[2]s, which has no host now",
+		"start the VM there and move it, or delete it; 'blixard disk list' shows where disks are. "+
+			"If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
+	NodeHasSnapshots = define("NodeHasSnapshots",
+		"%[1]s still has snapshots: %[2]s",
+		"delete them with 'blixard snapshot delete'. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
+	NodeHasVMs = define("NodeHasVMs",
+		"%[2]s still has VMs (%[1]s)",
+		"'blixard node drain %[2]s' moves them to other hosts, and lists those that can't move. "+
+			"If the machine is permanently lost: 'blixard cluster remove --lost %[2]s'")
+	NodeHasVolumes = define("NodeHasVolumes",
+		"%[2]s still has volumes (%[1]s)",
+		"copy their content elsewhere, and delete them; 'blixard volume list' shows them. "+
+			"If the machine is permanently lost: 'blixard cluster remove --lost %[2]s'")
+	NodeIDUnknown   = define("NodeIDUnknown", "no node has this id", "")
+	NodeNotFound    = define("NodeNotFound", "found no node named %[1]q", "'blixard node list' shows the nodes")
+	NodeReplaced    = define("NodeReplaced", "%[1]s is another node now", "'blixard node list' shows the nodes")
+	NodeWithoutRole = define("NodeWithoutRole", "a node must be a server, a host, or both", "")
+	NotBuiltByNix   = define("NotBuiltByNix", "the VM %[1]s is not built by Nix", "nothing needs to be built for it")
+	NotDrained      = define("NotDrained", "%[1]s is cordoned, but not drained", "'blixard node uncordon %[1]s' allows new VMs on it again")
+	NotEnoughDisk   = define("NotEnoughDisk",
+		"%[1]s has %[2]s MiB of free disk space, and %[3]s are needed",
+		"use a smaller size or another host, or free disk space")
+	NotFound         = define("NotFound", "%[1]q does not exist", "")
+	NotInitialised   = define("NotInitialised", "the cluster is not initialised", "run 'blixard cluster init'")
+	NotMoving        = define("NotMoving", "the VM %[1]s is not being moved", "'blixard vm get %[1]s' shows its last move")
+	NothingToConfirm = define("NothingToConfirm", "no VM waits for the machines of an earlier cluster", "")
+	OnlyVoter        = define("OnlyVoter",
+		"%[1]s is the only server with a vote",
+		"wait until 'blixard cluster status' shows another voter, then repeat the command")
+	OperationUnknown   = define("OperationUnknown", "this server does not support the operation", "upgrade Blixard on all servers")
+	OvercommitTooLow   = define("OvercommitTooLow", "more vCPUs are placed on %[1]s than an overcommit of %[2]s allows", "move or delete VMs there first")
+	PCIAddressInvalid  = define("PCIAddressInvalid", "%[1]q is not the address of a PCI device", "write it as 'lspci -D' does: 0000:65:00.0")
+	ParallelOutOfRange = define("ParallelOutOfRange", "%[1]s VMs at the same time are too many", "use 1 to %[2]s")
+	PausedForBackup    = define("PausedForBackup", "the VM %[1]s is paused for another backup", "wait until that backup has ended")
+	Qcow2Unsupported   = define("Qcow2Unsupported",
+		"no hypervisor for this spec can read the volume %[1]s, which has the format qcow2",
+		"use another volume")
+	RejoinAsHost = define("RejoinAsHost",
+		"the cluster has %[1]s servers, which is the limit",
+		"start the node with --role host, and repeat 'blixard cluster rejoin'")
+	RejoinMember  = define("RejoinMember", "the node and this cluster are both of generation %[1]s", "start the node: it is a member already")
+	RejoinUnknown = define("RejoinUnknown",
+		"the backup has no node %[1]s of generation %[2]s",
+		"it joined after the backup, or was removed: stop it, delete blixard.db in its data directory, "+
+			"start it and run 'blixard cluster join' there. The disks of its VMs stay, and 'blixard disk list --left' shows them")
+	RequestIDExpired = define("RequestIDExpired",
+		"the request id is older than the answers that the cluster remembers: the request may have been executed",
+		"check whether the change was made; if not, repeat it without --request-id")
+	RequestIDFromFuture = define("RequestIDFromFuture",
+		"the request id has a revision that the cluster has not reached: the id is from before a restore",
+		"check whether the change was made; if not, repeat it without --request-id")
+	RequestIDInvalid = define("RequestIDInvalid", "the request id does not have the form REVISION-RANDOM", "upgrade the server that accepted the request")
+	RequestIDReused  = define("RequestIDReused", "the request id was used before, for another request", "use a new request id")
+	RevisionDiffers  = define("RevisionDiffers",
+		"%[1]s was changed at revision %[2]s, and the request refers to revision %[3]s",
+		"read it again, and repeat the change")
+	RevisionMissing = define("RevisionMissing",
+		"a change that replaces a list or a whole part of the spec needs the revision that it replaces",
+		"read the VM, change what you have read, and send its revision; otherwise the change could undo that of another client")
+	SessionEnded = define("SessionEnded",
+		"the session of this command has ended, because the client did not respond for 20 s",
+		"run the command again")
+	SettingsInvalid   = define("SettingsInvalid", "%[1]s", "")
+	SnapshotElsewhere = define("SnapshotElsewhere",
+		"the snapshot %[1]s is on %[2]s, and the VM %[3]s %[4]s",
+		"'blixard vm clone %[1]s NAME' creates another VM from it")
+	SnapshotExists = define("SnapshotExists", "a snapshot named %[1]s exists", "use another name, or delete the existing snapshot")
+	SnapshotGone   = define("SnapshotGone", "the snapshot %[1]s is lost, because its host %[2]s was removed from the cluster", "")
+	SnapshotInUse  = define("SnapshotInUse",
+		"VMs are starting from the snapshot %[1]s: %[2]s",
+		"wait until they run, or stop them with 'blixard vm stop'")
+	SnapshotNotFound    = define("SnapshotNotFound", "found no snapshot named %[1]q", "'blixard snapshot list' shows the snapshots")
+	SnapshotNotReady    = define("SnapshotNotReady", "the snapshot %[1]s is not ready: its state is %[2]s", "'blixard snapshot get %[1]s' shows the reason")
+	SnapshotOfDeletedVM = define("SnapshotOfDeletedVM",
+		"the VM %[1]s of the snapshot %[2]s is deleted",
+		"'blixard vm clone %[2]s NAME' creates another VM from it")
+	SnapshotOfOtherSpec = define("SnapshotOfOtherSpec",
+		"the VM %[1]s has spec generation %[2]s, and its snapshot %[3]s has %[4]s",
+		"'blixard vm clone %[3]s NAME' creates another VM from it")
+	SnapshotOtherVersion = define("SnapshotOtherVersion",
+		"the snapshot %[1]s was taken by %[2]s %[3]s, and its host %[4]s now has %[5]s, which may not be able to read it",
+		"'blixard vm clone %[1]s NAME' creates a VM that boots from its disks")
+	SpecNetworkNotFound = define("SpecNetworkNotFound",
+		"found no network named %[1]q",
+		"create it with 'blixard network create', or use one that 'blixard network list' shows")
+	SpecVolumeNotFound = define("SpecVolumeNotFound",
+		"found no volume named %[1]q",
+		"create it with 'blixard volume create', or use one that 'blixard volume list' shows")
+	SpecWithoutSnapshots = define("SpecWithoutSnapshots", "VMs with this spec can't have snapshots: %[1]s", "")
+	StartWithoutDisk     = define("StartWithoutDisk", "the VM %[1]s can't start without its disk %[2]s: %[3]s", "%[4]s")
+	StillResponds        = define("StillResponds",
+		"%[1]s responds, or did so a few seconds ago",
+		"if its machine is off, repeat the command in %[2]s seconds. If it is compromised: 'blixard cluster remove --evict %[1]s'")
+	TargetNotHost    = define("TargetNotHost", "%[1]s does not run VMs", "'blixard node list' shows the hosts")
+	TooManyAddresses = define("TooManyAddresses",
+		"the VM %[1]s would have %[2]s addresses, including those of its earlier specs; the limit is %[3]s",
+		"create another VM")
+	TooManyAnnotations = define("TooManyAnnotations", "%[1]s annotations are too many", "use at most 64")
+	TooManyServers     = define("TooManyServers", "the cluster has %[1]s servers, which is the limit", "start the node with --role host")
+	TooManySessions    = define("TooManySessions", "too many clients have a session", "wait until some of them have ended")
+	UIDDiffers         = define("UIDDiffers", "%[1]s was deleted and created again: the uid is %[2]s, not %[3]s", "read it again")
+	UpdateDoesNotFit   = define("UpdateDoesNotFit",
+		"the host %[1]s of the VM %[2]s can't run the new spec: it %[3]s",
+		"use a smaller spec, or free resources on this host")
+	UploadEnded       = define("UploadEnded", "the upload of the snapshot %[1]s has ended already", "start it again")
+	UploadHostRemoved = define("UploadHostRemoved", "the host %[1]s was removed from the cluster during the upload", "start the upload again")
+	VMChanged         = define("VMChanged", "the VM %[1]s %[2]s", "read it again ('blixard vm get %[1]s'), and repeat the change")
+	VMDeleting        = define("VMDeleting", "the VM %[1]s is being deleted", "")
+	VMExists          = define("VMExists", "a VM named %[1]s exists", "'blixard vm update %[1]s' changes it; or use another name")
+	VMMoving          = define("VMMoving",
+		"the VM %[1]s is moving to another host",
+		"wait for the move to end, or cancel it: 'blixard vm migrate --cancel %[1]s'")
+	VMNotFound      = define("VMNotFound", "found no VM named %[1]q", "'blixard vm list' shows the VMs")
+	VMRestoring     = define("VMRestoring", "the VM %[1]s is starting from the snapshot %[2]s", "wait until it runs")
+	VMStillDeleting = define("VMStillDeleting",
+		"the old VM %[1]s is still being deleted: %[2]s",
+		"wait until 'blixard vm get %[1]s' does not find it, or use another name")
+	VMStopped         = define("VMStopped", "the VM %[1]s is stopped, so there is nothing to %[2]s", "'blixard vm start %[1]s' starts it")
+	VolumeDeleting    = define("VolumeDeleting", "the volume %[1]s is being deleted", "")
+	VolumeExists      = define("VolumeExists", "a volume named %[1]s exists", "use another name, or delete the existing volume")
+	VolumeHostUnready = define("VolumeHostUnready", "%[1]s does not run VMs, or has not reported its resources yet", "'blixard node list' shows the hosts")
+	VolumeInUse       = define("VolumeInUse",
+		"%[1]s uses the volume %[2]s",
+		"delete the VM, or detach the volume ('blixard vm update VM --detach %[2]s') and restart the VM")
+	VolumeLost   = define("VolumeLost", "the volume %[1]s is lost: %[2]s", "delete it, and create another one")
+	VolumeMoving = define("VolumeMoving",
+		"the volume %[1]s is moving to another host with its VM",
+		"wait for the move to end ('blixard volume get %[1]s'), or cancel it")
+	VolumeNotFound = define("VolumeNotFound", "found no volume named %[1]q", "'blixard volume list' shows the volumes")
+	VolumeShrinks  = define("VolumeShrinks",
+		"the volume %[1]s has %[2]s MiB, and can't be reduced to %[3]s",
+		"create a smaller volume, and copy the data")
+	VolumeStillDeleting = define("VolumeStillDeleting",
+		"the old volume %[1]s is still being deleted: %[2]s",
+		"wait for the end of the deletion, or use another name")
+	VolumeWritten = define("VolumeWritten",
+		"%[1]s uses the volume %[2]s",
+		"use another volume: a volume can have one VM that writes, or several that only read")
+	VolumesApart = define("VolumesApart",
+		"the volume %[1]s is on %[2]s, and %[3]s is on %[4]s",
+		"use another volume: all volumes of a VM must be on one host")
+	VolumesWhileMoving = define("VolumesWhileMoving",
+		"volumes can't be added to the VM %[1]s while it is being moved",
+		"repeat the command after the move; 'blixard vm get %[1]s' shows its progress")
+	WaitWhileLeaving = define("WaitWhileLeaving",
+		"the VM %[1]s is leaving %[2]s, so on_host_loss can't be changed to wait",
+		"repeat the command when the VM runs elsewhere")
 )

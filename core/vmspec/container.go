@@ -87,7 +87,8 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	c := spec.GetContainer()
 	p := &logv1.Program{
 		Argv: slices.Concat(config.GetEntrypoint(), config.GetCommand()), Env: map[string]string{},
-		WorkingDir: config.GetWorkingDir(), User: config.GetUser(), StopSignal: config.GetStopSignal(), Terminal: c.GetTerminal(), AwaitClient: c.GetAwaitClient(),
+		WorkingDir: config.GetWorkingDir(), User: config.GetUser(), StopSignal: config.GetStopSignal(),
+		Terminal: c.GetTerminal(), AwaitClient: c.GetAwaitClient(),
 	}
 	if len(c.GetArgs()) > 0 {
 		p.Argv = slices.Concat(config.GetEntrypoint(), c.Args)

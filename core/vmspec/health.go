@@ -50,7 +50,8 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 	case *logv1.Health_Tcp:
 		return checkProbeAddress(s, "spec.health.tcp", p.Tcp.GetHost(), p.Tcp.GetPort())
 	case *logv1.Health_Http:
-		if path := p.Http.GetPath(); path != "" && path[0] != '/' || len(path) > maxProbePath || strings.ContainsFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
+		if path := p.Http.GetPath(); path != "" && path[0] != '/' || len(path) > maxProbePath ||
+			strings.ContainsFunc(path, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
 			return invalidField("spec.health.http.path", text.ProbePathInvalid, path)
 		}
 		if n := p.Http.GetStatus(); n != 0 && (n < 100 || n > 599) {

@@ -201,7 +201,8 @@ func (a *api) writePython(g *protogen.GeneratedFile) {
 		if c := commentLines(m.Comments); c != nil {
 			g.P(`        """`, strings.Join(c, "\n        "), `"""`)
 		}
-		g.P(`        return self.call("`, m.Parent.Desc.Name(), `", "`, m.Desc.Name(), `", request, `, map[bool]string{true: "True", false: "False"}[isMutation(m)], ")")
+		g.P(`        return self.call("`, m.Parent.Desc.Name(), `", "`, m.Desc.Name(), `", request, `,
+			map[bool]string{true: "True", false: "False"}[isMutation(m)], ")")
 	}
 }
 

@@ -62,7 +62,8 @@ func (n *Names) canName(noun, name string) bool { return n.nouns[name] == nil ||
 var (
 	word   = regexp.MustCompile(`^[A-Z][A-Za-z]*$`)
 	places = regexp.MustCompile(`(?:(VM|VMs such as|volume|network|snapshot|host|node)(?: named)? |'blixard (vm|volume|network|snapshot|node) ` +
-		`(?:get|explain|start|stop|restart|resume|history|build|migrate|migrate --offline|migrate --cancel|restore|uncordon|confirm-off) )?%\[(\d)\][sq]( MiB| ms| vCPUs| bytes| seconds| times)?`)
+		`(?:get|explain|start|stop|restart|resume|history|build|migrate|migrate --offline|migrate --cancel|restore|uncordon|confirm-off) )?` +
+		`%\[(\d)\][sq]( MiB| ms| vCPUs| bytes| seconds| times)?`)
 )
 
 // Event returns what is wrong with an event; "" if nothing is.

@@ -110,13 +110,13 @@ func changeDisks(vm *logv1.VM, f func(*logv1.VMDisk) *logv1.VMDisk) {
 }
 
 // addDiskNeeds restricts an unplaced VM to the host with its disks. A VM that allows new disks is
-// not restricted while that host is unschedulable.
+// not restricted while that host is unschedulable, unless the host is about to get its lease.
 func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 	if vm.Placement != nil {
 		return // a placed VM that moves leaves its disks behind or takes them along
 	}
 	for _, d := range vm.Disks {
-		if !tiedToHost(d) || !waitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) {
+		if !tiedToHost(d) || !waitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) && !s.isAboutToGetLease(s.Node(d.NodeId)) {
 			continue
 		}
 		local := schedule.Local{Host: d.NodeId, What: text.DiskNamed.With(d.Name), Where: d.Node}

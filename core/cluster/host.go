@@ -54,6 +54,12 @@ func (s *State) MayNotBoot(n *logv1.Node, boot string, machine []string) string 
 	return s.whyBootRefused(n, machine)
 }
 
+// isAboutToGetLease reports whether a host responds, and the reason for which it got no lease has ended.
+// That holds for each old host at the moment when a restored cluster settles.
+func (s *State) isAboutToGetLease(n *logv1.Node) bool {
+	return n.GetHost().GetRefusedBoot() != "" && !n.Lost && s.Refused(n) == ""
+}
+
 // Refused returns why a host that responds gets no lease; "" for one that does not respond, or has
 // its lease.
 func (s *State) Refused(n *logv1.Node) string {
@@ -177,6 +183,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	if h.RefusedBoot != "" {
 		h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return b == refusedEvent+" "+h.RefusedBoot })
 		h.RefusedBoot, h.RefusedMachineIds = "", nil
+		tx.retryPending() // VMs may have waited for its lease
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	if op.Suspect {

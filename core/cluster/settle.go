@@ -157,8 +157,8 @@ func (tx *tx) settleCluster(op *logv1.SettleOp) *logv1.Response {
 // loosenOldLeases treats each VM that may still live on its host as one without a lease, until the host
 // has reported the lease. The earlier generation may have changed it after the backup.
 func (tx *tx) loosenOldLeases() {
-	_, responding := tx.OldHosts()
-	for _, old := range responding {
+	silent, responding := tx.OldHosts() // a host may have stopped responding since its report
+	for _, old := range slices.Concat(silent, responding) {
 		for _, vm := range tx.placedOn(old.Id) {
 			vm = clone(vm)
 			p := placementOn(vm, old.Id)

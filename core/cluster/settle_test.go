@@ -116,3 +116,45 @@ func TestOwnLeaseStaysWithinSettings(t *testing.T) {
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Spec: tooLong}, codeInvalid, text.LeaseTooLong, "1m1s", "1m")
 	s.refuse(&logv1.RollbackVMOp{Name: "web"}, codeInvalid, text.LeaseTooLong, "10m", "1m")
 }
+
+func TestSettlingLoosensLeasesOfHostThatStoppedResponding(t *testing.T) {
+	s := webScene(t, statefulSpec()).restored()
+	s.suspect("ant", false)
+	s.accept(&logv1.ConfirmOldOffOp{NodeIds: []uint64{s.id("bee")}})
+	s.suspect("ant", true)
+	s.apply(&logv1.SettleOp{Term: s.term, Accounted: true})
+	s.wantVM("web", fields{"Placement.Lease": leaseNone})
+}
+
+func TestPlacedVMJoinsNoNetworkUntilClusterSettles(t *testing.T) {
+	old := webScene(t, statelessSpec())
+	old.accept(networkOp("lan", "10.1.2.0/24"))
+	s := old.restored()
+	s.addHost("cat", func(f *logv1.HostFacts) { f.Bridges = true })
+	s.addVM("new", statelessSpec())
+	s.wantHost("new", "cat")
+	join := &logv1.UpdateVMOp{Name: "new", Spec: statelessSpec(fields{"Networks": []*logv1.Interface{networkInterface("lan")}})}
+	s.refuse(join, codePrecondition, text.NetworkBeforeSettled, "new")
+	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
+	s.accept(join)
+}
+
+func TestReplaceableVMKeepsDisksOnHostThatWaitedForSettling(t *testing.T) {
+	s := webScene(t, withDisks(replace, "data")).restored()
+	disk := s.VM("web").Disks[0].Uid
+	s.reportFound("ant", s.filesOf("web"))
+	s.reportFound("bee")
+	s.fence("ant", epochFenced)
+	s.apply(s.bootOf("ant", "boot-ant"))
+	s.addHost("cat")
+	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
+	s.wantVM("web", fields{"Disks.0.Uid": disk})
+
+	silent := s.fork()
+	silent.suspect("ant", true)
+	silent.wantHost("web", "cat")
+
+	s.apply(s.bootOf("ant", "boot-ant"))
+	s.wantHost("web", "ant")
+	s.wantVM("web", fields{"Disks.0.Uid": disk})
+}

@@ -201,6 +201,9 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	if resp := tx.attachInterfaces(vm); resp != nil {
 		return resp
 	}
+	if node != nil && tx.Unsettled(vm) && !tx.Unsettled(old) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NetworkBeforeSettled, old.Name)
+	}
 	if resp := tx.holdVolumes(vm); resp != nil {
 		return resp
 	}

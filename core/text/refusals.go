@@ -92,6 +92,9 @@ var (
 	MoveTooLateOffline = define("MoveTooLateOffline",
 		"the VM %[1]s is already leaving %[2]s",
 		"it starts elsewhere in a moment; 'blixard vm migrate --offline --to %[2]s %[1]s' moves it back")
+	NetworkBeforeSettled = define("NetworkBeforeSettled",
+		"the VM %[1]s can't join a network yet: the cluster was restored from a backup, and an old VM may still use any address",
+		"repeat the command when the old leases have expired; 'blixard cluster status' shows the time")
 	NetworkExists = define("NetworkExists",
 		"a network named %[1]s exists",
 		"use another name, or delete the existing network: a network can't be changed")

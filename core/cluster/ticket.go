@@ -19,8 +19,8 @@ type Use struct {
 	Object         string
 }
 
-// MoveObject returns the object of a Use that belongs to one move of a VM.
-func MoveObject(uid string, migration uint64) string {
+// MigrationObject returns the object of a Use that belongs to one migration of a VM.
+func MigrationObject(uid string, migration uint64) string {
 	return uid + "/" + strconv.FormatUint(migration, 10)
 }
 
@@ -45,7 +45,7 @@ func (s *State) hostNeeds(host, target uint64, u Use) bool {
 	}
 	requires := func(a *logv1.Assignment) bool {
 		m := a.Migration
-		isMigration := m.GetPeerNodeId() == target && MoveObject(a.Uid, m.Id) == u.Object
+		isMigration := m.GetPeerNodeId() == target && MigrationObject(a.Uid, m.Id) == u.Object
 		switch u.Purpose {
 		case logv1.Purpose_PURPOSE_IMAGE:
 			return slices.ContainsFunc(a.Sources, func(src *logv1.ArtifactSource) bool {

@@ -62,7 +62,7 @@ func evictCmd(name string, off bool) *logv1.Command {
 func TestHostMayReadOnlyTheImagesOfItsVMs(t *testing.T) {
 	d := newKeyedCluster(t, replaceableImageSpec())
 	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c")
-	for _, object := range []string{"", lock1, d.VM("web").Uid, MoveObject(d.VM("web").Uid, 0)} {
+	for _, object := range []string{"", lock1, d.VM("web").Uid, MigrationObject(d.VM("web").Uid, 0)} {
 		d.expectUses(t, object)
 	}
 	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
@@ -75,8 +75,8 @@ func TestOnlyTheSourceOfALiveMoveMaySend(t *testing.T) {
 	vm := d.VM("web")
 	move := fmt.Sprint(vm.Uid, "/", vm.Migration.Id)
 	d.expectUses(t, move, "a MIGRATION b")
-	d.expectUses(t, MoveObject(vm.Uid, vm.Migration.Id+1))
-	d.expectUses(t, MoveObject("other", vm.Migration.Id))
+	d.expectUses(t, MigrationObject(vm.Uid, vm.Migration.Id+1))
+	d.expectUses(t, MigrationObject("other", vm.Migration.Id))
 	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c", "b IMAGE a", "b IMAGE c")
 	wantAccepted(t, d.requestCancel("web", false))
 	d.expectUses(t, move)
@@ -90,11 +90,11 @@ func TestOnlyTheTargetOfAnOfflineMoveMayReadTheDisks(t *testing.T) {
 	d.reportBuilt(d.VM("web"), "/nix/store/a")
 	d.reportDisks("web")
 	vm := d.must(t, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", To: "b", Offline: true}}})
-	d.expectUses(t, MoveObject(vm.Uid, vm.Migration.Id), "b DIRECTORY a")
-	d.expectUses(t, MoveObject(vm.Uid, vm.Migration.Id-1))
+	d.expectUses(t, MigrationObject(vm.Uid, vm.Migration.Id), "b DIRECTORY a")
+	d.expectUses(t, MigrationObject(vm.Uid, vm.Migration.Id-1))
 	d.expectUses(t, "/nix/store/a", "b BUILD a")
 	wantAccepted(t, d.requestCancel("web", false))
-	d.expectUses(t, MoveObject(vm.Uid, vm.Migration.Id))
+	d.expectUses(t, MigrationObject(vm.Uid, vm.Migration.Id))
 }
 
 func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {

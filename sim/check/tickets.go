@@ -46,7 +46,7 @@ func (w *env) requestTickets(leader *world.Machine) {
 	state, now := leader.Daemon.Node.State(), leader.Daemon.Node.Status().LeaderTime
 	var uses []cluster.Use
 	state.VMs("", func(vm *logv1.VM) bool {
-		migration := cluster.MoveObject(vm.Uid, vm.Migration.GetId())
+		migration := cluster.MigrationObject(vm.Uid, vm.Migration.GetId())
 		uses = append(uses,
 			cluster.Use{Purpose: logv1.Purpose_PURPOSE_IMAGE, Object: vm.Spec.GetImage().GetKernel().GetDigest()},
 			cluster.Use{Purpose: logv1.Purpose_PURPOSE_BUILD, Object: vm.Runner.GetStorePath()},
@@ -81,7 +81,7 @@ func needsTicket(state *cluster.State, host uint64, u cluster.Use) (needs bool) 
 	target := state.Member(u.Target).GetId()
 	state.VMs("", func(vm *logv1.VM) bool {
 		from, to := vm.Placement.GetNodeId(), vm.Migration.GetOther().GetNodeId()
-		isMigration := u.Object == cluster.MoveObject(vm.Uid, vm.Migration.GetId())
+		isMigration := u.Object == cluster.MigrationObject(vm.Uid, vm.Migration.GetId())
 		mentions := func() bool {
 			return u.Object != "" && (bytes.Contains(logv1.Encode(vm), []byte(u.Object)) ||
 				slices.ContainsFunc(state.History(vm.Name), func(g *logv1.Generation) bool { return bytes.Contains(logv1.Encode(g), []byte(u.Object)) }))
@@ -122,7 +122,7 @@ func ordersUse(state *cluster.State, u cluster.Use) bool {
 	}
 	_, assignments := state.Assignments(holder.Id, 0)
 	return cluster.IsServer(holder) || slices.ContainsFunc(assignments, func(a *logv1.Assignment) bool {
-		return is(cluster.MoveObject(a.Uid, a.Migration.GetId()), a.Migration.GetPeerAddress()) ||
+		return is(cluster.MigrationObject(a.Uid, a.Migration.GetId()), a.Migration.GetPeerAddress()) ||
 			is(a.Runner.GetStorePath(), a.RunnerAddresses...) || is(a.Fallback.GetRunner().GetStorePath(), a.RunnerAddresses...) ||
 			slices.ContainsFunc(a.Sources, func(s *logv1.ArtifactSource) bool { return is(s.Artifact.Digest, s.Addresses...) })
 	}) || slices.ContainsFunc(state.Preparations(holder.Id), func(p *logv1.Preparation) bool { return is(p.Runner.GetStorePath(), p.Addresses...) })

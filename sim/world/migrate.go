@@ -194,7 +194,7 @@ func (g *Guest) transferPiece(s *Transfer) {
 		why = "nobody takes it there"
 	case breaks, !w.Net.IsConnected(m.Index, to.Machine.Index):
 		why = "the stream broke"
-	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, cluster.MoveObject(g.Instance.UID, s.id)):
+	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, cluster.MigrationObject(g.Instance.UID, s.id)):
 		why = "this host has no ticket"
 	case full:
 		why = "its disk does not fit there"

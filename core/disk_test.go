@@ -88,7 +88,7 @@ func TestFirstBatchRequiresValidIdentity(t *testing.T) {
 	r.expectText(err, "lease")
 	for _, id := range []Identity{{ClusterID: "c", Generation: 3}, {ID: 5, Name: "n", Address: "a", Key: "k"}} {
 		_, err := Join(id, nil)
-		r.expectText(err, "identity is missing")
+		r.expectText(err, "no identity")
 	}
 }
 
@@ -97,7 +97,7 @@ func TestOpenRejectsDamagedDisk(t *testing.T) {
 	entry := func(key, index uint64) Op { return putMessage(Log, indexKey(key), &raftpb.Entry{Index: &index}) }
 	applied := func(index uint64) Op { return putMessage(State, []byte("m"), &logv1.Meta{Applied: index}) }
 	for want, op := range map[string]Op{
-		"identity is missing":                   {Table: Meta, Key: keyIdentity},
+		"the node's identity is missing":        {Table: Meta, Key: keyIdentity},
 		"decode the node's identity":            putOp(Meta, keyIdentity, nil),
 		`decode the record "hardstate"`:         putOp(Meta, keyHardState, garbage),
 		`decode the record "m"`:                 putOp(State, []byte("m"), garbage),

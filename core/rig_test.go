@@ -133,7 +133,7 @@ func isOff(r *rig)        { r.host.Host.Off = true }
 func isLost(r *rig)       { r.host.Lost = true }
 func isUnsearched(r *rig) { r.host.Host.Unsearched = true }
 func isNew(r *rig)        { r.host.Host = &logv1.HostState{} }
-func isRestored(r *rig)   { r.meta.Unsettled, r.meta.Restored = true, 100 }
+func isRestored(r *rig)   { r.meta.Unsettled, r.meta.Restored, r.meta.OldLeaseMs = true, 100, longMs }
 
 func hasLease(class logv1.LeaseClass, ms uint32) func(*rig) {
 	return func(r *rig) {

@@ -55,7 +55,7 @@ func (s *State) MayNotBoot(n *logv1.Node, boot string, machine []string) string 
 }
 
 // isAboutToGetLease reports whether a host responds, and the reason for which it got no lease has ended.
-// That holds for each old host at the moment when a restored cluster settles.
+// Each old host is in this state at the moment when a restored cluster settles.
 func (s *State) isAboutToGetLease(n *logv1.Node) bool {
 	return n.GetHost().GetRefusedBoot() != "" && !n.Lost && s.Refused(n) == ""
 }

@@ -18,7 +18,7 @@
         src = self;
         # Changes with go.sum (go mod vendor -o DIR && nix hash path DIR); nix prints
         # the right one when it is stale.
-        vendorHash = "sha256-BQ0dBVhSI77OhytK+0z1q2FIlZliCXSoq/GzGo/bees=";
+        vendorHash = "sha256-4ZHakkulcVFFwluno/nfQeKBIuGaC+huIJ/9fY9kVKQ=";
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         env.CGO_ENABLED = 0;

@@ -30,13 +30,19 @@ func (w *env) lateMessageWindow() time.Duration {
 }
 
 // convergenceLimit returns how long a healed world may take to converge. The limit adds time for
-// backoff, slow or hung boots and stop grace periods to leaseRecoveryLimit.
-func (w *env) convergenceLimit() time.Duration { return w.leaseRecoveryLimit() + 11*time.Minute }
+// backoff, slow or hung boots and stop grace periods to the recovery of a long lease.
+func (w *env) convergenceLimit() time.Duration {
+	return max(w.recoveryTime(w.Settings.LongLeaseMs)+11*time.Minute, w.leaseRecoveryLimit())
+}
 
-// leaseRecoveryLimit returns how long a connected host may be without a lease. The longest window
-// counts twice, because a new leader starts it again.
+// leaseRecoveryLimit returns how long a connected host may be without a lease.
 func (w *env) leaseRecoveryLimit() time.Duration {
-	return 2*time.Duration(cluster.Window(w.Settings, max(w.Settings.LongLeaseMs, w.clients.LongestOwnLeaseMs))) + time.Minute
+	return w.recoveryTime(max(w.Settings.LongLeaseMs, w.clients.LongestOwnLeaseMs))
+}
+
+// recoveryTime counts the window of a lease twice, because a new leader starts it again.
+func (w *env) recoveryTime(leaseMs uint32) time.Duration {
+	return 2*time.Duration(cluster.Window(w.Settings, leaseMs)) + time.Minute
 }
 
 // placementLimit is how long a VM may wait although a host is suitable.

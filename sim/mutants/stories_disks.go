@@ -220,3 +220,13 @@ func failoverWithoutStart(s *sim.Story) {
 	s.Inject(fault.Isolate{Node: host.Number(), For: 27 * time.Second})
 	s.Wait(time.Minute)
 }
+
+// A program without on_host_loss has written to its directory, and its host is lost.
+func programLosesHost(s *sim.Story) {
+	spec, program := sim.OpenVM(), sim.ReplaceVM()
+	spec.Hypervisor, spec.Source = program.Hypervisor, program.Source
+	s.MustDo(client.Create, "a", spec)
+	_, host := s.AwaitRunning("a")
+	s.Inject(fault.Isolate{Node: host.Number(), For: 2 * time.Minute})
+	s.Wait(2 * time.Minute)
+}

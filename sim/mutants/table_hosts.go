@@ -157,7 +157,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
-		Caught: []string{twoCopies, placed}, Harder: sim.Disasters,
+		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},
 	{
 		Name: "FenceBeforeWindow", What: "a fence counts however long its proposer has waited",
@@ -330,7 +330,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "OnlyImagesKeepData", What: "what a NixOS system or a process has written does not keep it on its host",
-		Caught: []string{newestBytes, volumes}, Harder: sim.Migrations,
+		Caught: []string{newestBytes, volumes}, Story: programLosesHost,
 	},
 	{
 		Name: "RollbackHidesDisk", What: "a rollback takes the disks that were added since",

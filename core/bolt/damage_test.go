@@ -103,10 +103,12 @@ func tryDamaged(t *testing.T, path string, b []byte, image core.Image) (accepted
 func TestRefused(t *testing.T) {
 	whole, image := database(t, 3, 20)
 	used := highWater(t, whole)
-	newer := reseal(t, whole, func(b *bbolt.Bucket) {
-		v, _ := sealValue(ownTable, versionKey, binary.BigEndian.AppendUint32(nil, 7))
-		b.Put(versionKey, v)
-	})
+	withFormat := func(format uint32) []byte {
+		return reseal(t, whole, func(b *bbolt.Bucket) {
+			v, _ := sealValue(ownTable, versionKey, binary.BigEndian.AppendUint32(nil, format))
+			b.Put(versionKey, v)
+		})
+	}
 	foreign := func() []byte {
 		path := filepath.Join(t.TempDir(), "db")
 		db, err := bbolt.Open(path, 0o600, &bbolt.Options{NoFreelistSync: true})
@@ -131,7 +133,8 @@ func TestRefused(t *testing.T) {
 		{"a text", []byte(strings.Repeat("hello, world\n", 5000)), ErrCorrupt, "not a database of blixard"},
 		{"nothing but zeros", make([]byte, 1<<16), ErrCorrupt, "not a database of blixard"},
 		{"a database of someone else", foreign(), ErrCorrupt, "not a database of blixard"},
-		{"a newer version", newer, ErrNewer, "format 7"},
+		{"a newer version", withFormat(7), ErrNewer, "format 7"},
+		{"an older version", withFormat(1), ErrOlder, "format 1"},
 		{"the newest meta page is lost", spoilNewest(t, whole), ErrCorrupt, "meta page"},
 		{"a record is missing", reseal(t, whole, func(b *bbolt.Bucket) {
 			meta := b.Tx().Bucket([]byte("meta"))

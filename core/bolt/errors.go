@@ -13,6 +13,8 @@ var (
 	ErrCorrupt = errors.New("the database is damaged")
 	// ErrNewer means that this version does not support the format of the file.
 	ErrNewer = errors.New("the database was written by a newer version of blixard")
+	// ErrOlder means that the file has a format from before the first release.
+	ErrOlder = errors.New("the database was written by an older version of blixard")
 	// ErrInUse means that another process has the file open.
 	ErrInUse = errors.New("the database is already in use by another daemon")
 )
@@ -29,6 +31,8 @@ func adviceFor(err error) string {
 			"and let this node join again as a new one, which keeps its disks"
 	case errors.Is(err, ErrNewer):
 		return "the file was not changed: start the newer version of blixard again"
+	case errors.Is(err, ErrOlder):
+		return "the file was not changed: start the older version again, or create a new cluster with another --data-dir"
 	case errors.Is(err, ErrInUse):
 		return "stop that daemon, or start this one with another --data-dir"
 	case isErrno(err, syscall.ENOSPC), isErrno(err, syscall.EDQUOT):

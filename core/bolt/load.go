@@ -81,7 +81,7 @@ func (f *file) readSummaries(header []byte) (summaries, error) {
 	if n := binary.BigEndian.Uint32(v); n > version {
 		return summaries{}, fmt.Errorf("%w: the file has format %d, and this version supports formats up to %d", ErrNewer, n, version)
 	} else if n != version {
-		return summaries{}, corruptionError("the file has the unknown format %d", n)
+		return summaries{}, fmt.Errorf("%w: the file has format %d, and this version requires format %d", ErrOlder, n, version)
 	}
 	if len(records) != 2 {
 		return summaries{}, corruptionError("bucket %s has %d records", ownBucket, len(records))

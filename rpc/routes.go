@@ -67,7 +67,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	mux.Handle(logv1connect.NewMemberServiceHandler(hostapi.NewMemberService(store, changes, s.Gate, cfg.TLS), opts))
 	mux.Handle(hostapi.NewHandler(store, cfg.Host, s.Keys, base))
 	mux.Handle(gate.MigrationPath, hostapi.TransferHandler{Store: store, Migrations: cfg.Host.Migrations, Stopping: stopping, Log: cfg.Log})
-	mux.Handle(peer.PeerPath, cfg.Peers)
+	mux.Handle(peer.Path, cfg.Peers)
 
 	health := health{stopping, grpchealth.NewStaticChecker(public...)}
 	mux.Handle(grpchealth.NewHandler(health, connect.WithReadMaxBytes(1<<10)))

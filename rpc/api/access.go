@@ -109,7 +109,8 @@ func (s accessService) Login(ctx context.Context, _ *blixardv1.LoginRequest) (*b
 		return nil, err
 	}
 	id := s.store.Identity()
-	certificates, err := gate.Certify(ctx, s.store, mtls.Subject{Kind: mtls.User, Name: resp.GetUser().GetName(), Cluster: id.ClusterID, Generation: id.Generation})
+	certificates, err := gate.Certify(ctx, s.store,
+		mtls.Subject{Kind: mtls.User, Name: resp.GetUser().GetName(), Cluster: id.ClusterID, Generation: id.Generation})
 	return &blixardv1.LoginResponse{User: userOf(resp), Certificates: string(certificates), ClusterId: id.ClusterID}, err
 }
 
@@ -129,7 +130,8 @@ func (s accessService) SetUserRole(ctx context.Context, req *blixardv1.SetUserRo
 }
 
 func (s accessService) DeleteUser(ctx context.Context, req *blixardv1.DeleteUserRequest) (*blixardv1.User, error) {
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: gate.Truncate(req.Name)}}}, userOf)
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteUser{DeleteUser: &logv1.DeleteUserOp{Name: gate.Truncate(req.Name)}}},
+		userOf)
 }
 
 func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAccessRequest) (*blixardv1.CheckAccessResponse, error) {

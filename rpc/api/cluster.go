@@ -94,7 +94,7 @@ func (s clusterService) checkLocalViewer(ctx context.Context) (err error) {
 func (s clusterService) checkViewerAtServer(ctx context.Context, localUser string) error {
 	servers := client.Dial(backend.ServerAddresses(s.store.Status()), s.tls)
 	defer servers.Close()
-	servers.Silent = statusTimeout / 2
+	servers.ResponseTimeout = statusTimeout / 2
 	ctx, call := connect.NewClientContext(ctx)
 	call.RequestHeader().Set(gate.LocalUserHeader, localUser)
 	r, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(cluster.View)})
@@ -274,7 +274,9 @@ func (s clusterService) BackupCluster(
 }
 
 // RestoreCluster reads a backup, and makes this node the first server of its cluster.
-func (s clusterService) RestoreCluster(ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest]) (*blixardv1.RestoreClusterResponse, error) {
+func (s clusterService) RestoreCluster(
+	ctx context.Context, stream *connect.ClientStream[blixardv1.RestoreClusterRequest],
+) (*blixardv1.RestoreClusterResponse, error) {
 	defer chunk.Drain(ctx, stream)
 	hostsOff := false
 	r := chunk.NewReader(func() ([]byte, error) {

@@ -36,17 +36,21 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	case !st.Identity.Server && st.Refusal != "":
 		return "This host responds, but gets no lease: " + st.Refusal + "."
 	case !st.Identity.Server:
-		return "This host has no lease, because it can't reach the leader. Check 'blixard cluster status' on the servers. If this host and all servers have new addresses, restart it with --servers ADDRESS,..."
+		return "This host has no lease, because it can't reach the leader. Check 'blixard cluster status' on the servers. " +
+			"If this host and all servers have new addresses, restart it with --servers ADDRESS,..."
 	case st.Quorum && voters == 1 && learners == 1:
-		return fmt.Sprintf("There is a quorum, but only one voting server: the loss of %s stops the cluster. The second server votes when a third has joined. %s", leader, thirdServer)
+		return fmt.Sprintf("There is a quorum, but only one voting server: the loss of %s stops the cluster. "+
+			"The second server votes when a third has joined. %s", leader, thirdServer)
 	case st.Quorum && voters == 2:
 		return fmt.Sprintf("There is a quorum of 2 servers; %s leads. The loss of either stops the cluster. %s", leader, thirdServer)
 	case st.Quorum && voters == 1:
-		return "There is a quorum, but only one voting server: its loss stops the cluster. Three servers survive the loss of one: 'blixard node invite' adds a machine."
+		return "There is a quorum, but only one voting server: its loss stops the cluster. Three servers survive the loss of one: " +
+			"'blixard node invite' adds a machine."
 	case st.Quorum:
 		return fmt.Sprintf("There is a quorum of %d servers; %s leads. The cluster survives the loss of %d.", voters, leader, (voters-1)/2)
 	}
-	return fmt.Sprintf("There is no quorum: %d of %d servers must run and reach each other. Start the missing servers. Until then, nothing can be changed, and VMs run only until their leases expire.",
+	return fmt.Sprintf("There is no quorum: %d of %d servers must run and reach each other. Start the missing servers. Until then, "+
+		"nothing can be changed, and VMs run only until their leases expire.",
 		voters/2+1, voters)
 }
 
@@ -54,9 +58,10 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 func DescribeWait(w core.Wait) string {
 	const confirm = "If they have no quorum without it, and its data directory is not a copy, restart it with 'blixard serve --moved'."
 	return "This server has a new address, and does not vote until the other servers have recorded it. " + map[core.Wait]string{
-		core.WaitsForAnswer:   "No other server responds. If they have moved too, add --servers ADDRESS,... with their new addresses. " + confirm,
-		core.WaitsForQuorum:   "The others have no leader: start the missing servers. " + confirm,
-		core.WaitsForCommit:   "The leader does that within seconds, if it reaches the new address.",
-		core.WaitsForOriginal: "The server was just active at its old address. If this lasts, this data directory is a copy: stop this daemon, or it replaces the original at its next outage.",
+		core.WaitsForAnswer: "No other server responds. If they have moved too, add --servers ADDRESS,... with their new addresses. " + confirm,
+		core.WaitsForQuorum: "The others have no leader: start the missing servers. " + confirm,
+		core.WaitsForCommit: "The leader does that within seconds, if it reaches the new address.",
+		core.WaitsForOriginal: "The server was just active at its old address. If this lasts, this data directory is a copy: stop this daemon, " +
+			"or it replaces the original at its next outage.",
 	}[w]
 }

@@ -145,7 +145,9 @@ func diskParts[M any, P interface {
 const volumeReportTimeout = time.Minute
 
 // writeVolume creates a volume with the content that next returns, which begins with a header.
-func (s diskService) writeVolume(ctx context.Context, opts *blixardv1.WriteVolumeOptions, vm *logv1.VMSpec, next func() (*logv1.VolumeData, error)) (*logv1.ClusterVolume, error) {
+func (s diskService) writeVolume(
+	ctx context.Context, opts *blixardv1.WriteVolumeOptions, vm *logv1.VMSpec, next func() (*logv1.VolumeData, error),
+) (*logv1.ClusterVolume, error) {
 	first, err := next()
 	if err != nil {
 		return nil, err
@@ -155,8 +157,9 @@ func (s diskService) writeVolume(ctx context.Context, opts *blixardv1.WriteVolum
 	if err := apierr.From(vmspec.ValidateVolume(opts.Name, spec)); err != nil {
 		return nil, err
 	}
-	resp, err := s.changes.Submit(ctx, opts.RequestId, &logv1.Command{Session: opts.Session, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{
-		Name: opts.Name, Spec: spec, Host: opts.Node, Written: true, Beside: vm}}})
+	resp, err := s.changes.Submit(ctx, opts.RequestId,
+		&logv1.Command{Session: opts.Session, Op: &logv1.Command_CreateVolume{CreateVolume: &logv1.CreateVolumeOp{
+			Name: opts.Name, Spec: spec, Host: opts.Node, Written: true, Beside: vm}}})
 	if err != nil {
 		return nil, err
 	}
@@ -311,7 +314,8 @@ func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLe
 		return nil, err
 	}
 	if d.Format == logv1.VolumeFormat_VOLUME_FORMAT_UNSPECIFIED {
-		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", fmt.Sprintf("%s is a directory and can't become a volume", d.Id), fmt.Sprintf("copy its files from %s on %s", d.Path, d.Node))
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", fmt.Sprintf("%s is a directory and can't become a volume", d.Id),
+			fmt.Sprintf("copy its files from %s on %s", d.Path, d.Node))
 	}
 	spec := &logv1.VolumeSpec{SizeMib: d.SizeMib, Format: d.Format}
 	if err := apierr.From(vmspec.ValidateVolume(req.Volume, spec)); err != nil {
@@ -328,13 +332,15 @@ func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLe
 		// The host has reported a failure, so the volume is empty. Without a response, the volume is kept,
 		// because it may have the only copy.
 		s.rollBackVolume(ctx, v)
-		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", "the disk was not attached: "+err.Error(), "'blixard disk list --left' shows it")
+		return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "id", "the disk was not attached: "+err.Error(),
+			"'blixard disk list --left' shows it")
 	}
 	if err == nil {
 		v, err = s.awaitCreated(ctx, v)
 	}
 	if err != nil {
-		return nil, apierr.Unavailable(fmt.Sprintf("the volume %s may or may not have the disk: %v", req.Volume, err), "'blixard volume get "+req.Volume+"' shows it")
+		return nil, apierr.Unavailable(fmt.Sprintf("the volume %s may or may not have the disk: %v", req.Volume, err),
+			"'blixard volume get "+req.Volume+"' shows it")
 	}
 	return resource.Volume(v, nil), nil
 }

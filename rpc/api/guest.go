@@ -115,7 +115,8 @@ func (s guestService) callGuest(ctx context.Context, call guestCall) error {
 	}
 	err = call.remote(ctx, s.hosts.Guest(host, vm.Uid))
 	if err != nil && !connect.IsWireError(err) && ctx.Err() == nil {
-		return apierr.Unavailable(fmt.Sprintf("the VM %s is on the host %s (%s), which does not respond: %v", vm.Name, host.Name, host.Address, errors.Unwrap(err)),
+		return apierr.Unavailable(fmt.Sprintf("the VM %s is on the host %s (%s), which does not respond: %v", vm.Name, host.Name, host.Address,
+			errors.Unwrap(err)),
 			"see 'blixard node get "+host.Name+"'; repeat the command when the VM has moved")
 	}
 	return err

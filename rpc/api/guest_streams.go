@@ -107,7 +107,8 @@ func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
-	return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: &blixardv1.ExecVMExit{ExitCode: int32(exit.Code), Message: exit.Message}}})
+	return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: &blixardv1.ExecVMExit{ExitCode: int32(exit.Code),
+		Message: exit.Message}}})
 }
 
 // forwardInput passes the messages of a client to its program. Only the client's errors are
@@ -137,7 +138,9 @@ func forwardInput(stream *execStream, session agent.Session) error {
 }
 
 // relayExec copies messages between a client and the host of its VM.
-func relayExec(host *connect.BidiStreamForClientSimple[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse], first *blixardv1.ExecVMRequest, stream *execStream) error {
+func relayExec(
+	host *connect.BidiStreamForClientSimple[blixardv1.ExecVMRequest, blixardv1.ExecVMResponse], first *blixardv1.ExecVMRequest, stream *execStream,
+) error {
 	clientErr := make(chan error, 1)
 	go func() {
 		var err error

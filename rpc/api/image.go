@@ -124,12 +124,15 @@ func (s imageService) ListKernels(ctx context.Context, req *blixardv1.ListKernel
 }
 
 func (s imageService) SetKernel(ctx context.Context, req *blixardv1.SetKernelRequest) (*blixardv1.GuestKernel, error) {
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Version}}}},
+	return submitChange(ctx, s.changes, req,
+		&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: req.Version}}}},
 		func(resp *logv1.Response) *blixardv1.GuestKernel { return resource.GuestKernel(resp.GetKernel()) })
 }
 
 // DownloadImage streams an image from this node, or from another one that has it.
-func (s imageService) DownloadImage(ctx context.Context, req *blixardv1.DownloadImageRequest, stream *connect.ServerStream[blixardv1.DownloadImageResponse]) error {
+func (s imageService) DownloadImage(
+	ctx context.Context, req *blixardv1.DownloadImageRequest, stream *connect.ServerStream[blixardv1.DownloadImageResponse],
+) error {
 	return s.sendImage(ctx, req, func(b []byte) error {
 		return stream.Send(&blixardv1.DownloadImageResponse{Data: b})
 	})

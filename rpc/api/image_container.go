@@ -46,7 +46,9 @@ func (s imageService) PullImage(ctx context.Context, req *blixardv1.PullImageReq
 	return err
 }
 
-func (s imageService) pullImage(ctx context.Context, req *blixardv1.PullImageRequest, stream *connect.ServerStream[blixardv1.PullImageResponse]) (*logv1.ArtifactRecord, error) {
+func (s imageService) pullImage(
+	ctx context.Context, req *blixardv1.PullImageRequest, stream *connect.ServerStream[blixardv1.PullImageResponse],
+) (*logv1.ArtifactRecord, error) {
 	reference, refusal := vmspec.ImageReference("reference", req.Reference)
 	if refusal != nil {
 		return nil, apierr.From(refusal)
@@ -94,13 +96,16 @@ func pullError(name string, err error) error {
 	case err == nil, errors.As(err, &refusal), errors.Is(err, context.Canceled):
 		return err
 	case errors.Is(err, oci.ErrNotFound):
-		return apierr.NotFound("the registry does not have the image "+name+", or requires a login", "check the name; for a private image, run 'docker login' or 'podman login' first")
+		return apierr.NotFound("the registry does not have the image "+name+", or requires a login",
+			"check the name; for a private image, run 'docker login' or 'podman login' first")
 	case errors.Is(err, oci.ErrAddress):
-		return apierr.FailedPrecondition("the image "+name+" is at an address that is not public", "if you trust the registry, start this node with 'blixard serve --registry HOST'")
+		return apierr.FailedPrecondition("the image "+name+" is at an address that is not public",
+			"if you trust the registry, start this node with 'blixard serve --registry HOST'")
 	case errors.Is(err, oci.ErrInvalid), errors.Is(err, oci.ErrLimit):
 		return apierr.Invalid("", fmt.Sprintf("%s: %v", name, err), "use another image")
 	case errors.As(err, new(*net.OpError)):
-		return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be downloaded: %v", name, err), "check the server's network, or use 'blixard image import FILE' with an archive of 'docker save'")
+		return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be downloaded: %v", name, err),
+			"check the server's network, or use 'blixard image import FILE' with an archive of 'docker save'")
 	case errors.Is(err, unix.ENOSPC):
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", "this server has no space for the image "+name, "free some of its disk space")
 	}
@@ -214,10 +219,11 @@ func (s imageService) storeContainer(ctx context.Context, i *oci.Image, referenc
 		return nil, err
 	}
 	c := i.Config
-	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{
-		References: references, ManifestDigest: i.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
-		Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes,
-	}}}})
+	resp, err := s.changes.Submit(ctx, "",
+		&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{
+			References: references, ManifestDigest: i.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
+			Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes,
+		}}}})
 	return resp.GetArtifact(), err
 }
 

@@ -142,7 +142,8 @@ func (u *upload) receiveChunk() ([]byte, error) {
 		return nil, apierr.Invalid("header", "the stream has a second header", "send one artifact with each upload")
 	}
 	if u.receivedBytes += uint64(len(data)); u.receivedBytes > u.header.SizeBytes {
-		return nil, apierr.Invalid("header.size_bytes", fmt.Sprintf("the upload has more than the announced %d bytes", u.header.SizeBytes), "use the size of the content in bytes")
+		return nil, apierr.Invalid("header.size_bytes", fmt.Sprintf("the upload has more than the announced %d bytes", u.header.SizeBytes),
+			"use the size of the content in bytes")
 	}
 	u.sum.Write(data)
 	return data, nil
@@ -153,7 +154,8 @@ func (u *upload) checkComplete() error {
 		return apierr.Invalid("header.size_bytes", fmt.Sprintf("the upload ended after %d of %d bytes", u.receivedBytes, u.header.SizeBytes), "upload it again")
 	}
 	if got := hex.EncodeToString(u.sum.Sum(nil)); got != u.header.Digest {
-		return apierr.Invalid("header.digest", "the uploaded data have the SHA-256 "+got, "use the digest of the content; the file may have changed during the upload")
+		return apierr.Invalid("header.digest", "the uploaded data have the SHA-256 "+got,
+			"use the digest of the content; the file may have changed during the upload")
 	}
 	return io.EOF
 }

@@ -23,7 +23,8 @@ func NewNetworkService(store backend.Store, changes *gate.Submitter) blixardv1co
 }
 
 func (s networkService) CreateNetwork(ctx context.Context, req *blixardv1.CreateNetworkRequest) (*blixardv1.Network, error) {
-	spec := &logv1.NetworkSpec{Cidr: req.GetSpec().GetCidr(), Gateway: req.GetSpec().GetGateway(), Bridge: req.GetSpec().GetBridge(), Dns: req.GetSpec().GetDns()}
+	spec := &logv1.NetworkSpec{Cidr: req.GetSpec().GetCidr(), Gateway: req.GetSpec().GetGateway(), Bridge: req.GetSpec().GetBridge(),
+		Dns: req.GetSpec().GetDns()}
 	if err := apierr.From(vmspec.ValidateNetwork(req.Name, spec)); err != nil {
 		return nil, err
 	}

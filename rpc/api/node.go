@@ -75,7 +75,8 @@ func (s nodeService) UncordonNode(ctx context.Context, req *blixardv1.UncordonNo
 }
 
 func (s nodeService) DrainNode(ctx context.Context, req *blixardv1.DrainNodeRequest) (*blixardv1.Node, error) {
-	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel, StopLocal: req.StopLocal}}})
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: req.Name, Parallel: req.Parallel,
+		StopLocal: req.StopLocal}}})
 }
 
 func (s nodeService) RestoreNode(ctx context.Context, req *blixardv1.RestoreNodeRequest) (*blixardv1.Node, error) {
@@ -119,7 +120,8 @@ func (s nodeService) ConfirmNodeOff(ctx context.Context, req *blixardv1.ConfirmN
 		op.Epoch = n.GetHost().GetEpoch() // the confirmation covers no later one
 		since := req.UnreachableSince
 		if n != nil && since != nil && !since.AsTime().Equal(n.GetHost().GetSilentSince().AsTime()) {
-			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since", req.Name+" has responded in the meantime", "'blixard node get "+req.Name+"' shows its state")
+			err = apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "unreachable_since", req.Name+" has responded in the meantime",
+				"'blixard node get "+req.Name+"' shows its state")
 		}
 	}
 	if err != nil {

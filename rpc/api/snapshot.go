@@ -140,7 +140,9 @@ func (s snapshotService) WriteSnapshot(ctx context.Context, stream *connect.Clie
 }
 
 // writeSnapshot creates a snapshot from the files that next returns.
-func (s snapshotService) writeSnapshot(ctx context.Context, opts *blixardv1.WriteSnapshotOptions, spec *logv1.VMSpec, next func() (*logv1.VolumeData, error)) (*logv1.VMSnapshot, error) {
+func (s snapshotService) writeSnapshot(
+	ctx context.Context, opts *blixardv1.WriteSnapshotOptions, spec *logv1.VMSpec, next func() (*logv1.VolumeData, error),
+) (*logv1.VMSnapshot, error) {
 	err := errors.Join(apierr.From(vmspec.ValidateName(opts.Name)), apierr.From(vmspec.ValidateVM(opts.Vm, spec)))
 	if err == nil && opts.Node != "" {
 		err = apierr.From(vmspec.ValidateName(opts.Node))
@@ -170,7 +172,8 @@ func (s snapshotService) writeSnapshot(ctx context.Context, opts *blixardv1.Writ
 		err = errors.New("the snapshot's host has not reported the result")
 	}
 	if err == nil {
-		resp, err = s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: p.Name, Uid: p.Uid, Image: image}}})
+		resp, err = s.changes.Submit(ctx, "",
+			&logv1.Command{Op: &logv1.Command_SnapshotAdded{SnapshotAdded: &logv1.SnapshotAddedOp{Name: p.Name, Uid: p.Uid, Image: image}}})
 	}
 	if err != nil {
 		return s.abortUpload(ctx, p, err)
@@ -190,5 +193,6 @@ func (s snapshotService) abortUpload(ctx context.Context, p *logv1.VMSnapshot, c
 	if errors.As(cause, new(*apierr.Refusal)) {
 		return nil, cause
 	}
-	return nil, apierr.FailedPrecondition(fmt.Sprintf("%s can't resume from this memory: %v", p.Node, cause), "correct the cause, and run the command again, or use another host")
+	return nil, apierr.FailedPrecondition(fmt.Sprintf("%s can't resume from this memory: %v", p.Node, cause),
+		"correct the cause, and run the command again, or use another host")
 }

@@ -247,7 +247,8 @@ const (
 // revision alone is sent every watchHeartbeat.
 func (s watchService) streamChanges(
 	ctx context.Context, revision uint64, events bool,
-	messages func(after uint64, changes cluster.News, view *cluster.State) (list []*blixardv1.WatchResponse, hasChanges bool), send func(*blixardv1.WatchResponse) error,
+	messages func(after uint64, changes cluster.News, view *cluster.State) (list []*blixardv1.WatchResponse,
+		hasChanges bool), send func(*blixardv1.WatchResponse) error,
 ) error {
 	view, err := s.readWithQuorum(ctx)
 	if err != nil {

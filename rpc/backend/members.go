@@ -57,7 +57,8 @@ func ErrRemoved(code logv1.ErrorCode) error {
 func CheckAddress(field, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if n, perr := strconv.ParseUint(port, 10, 16); err != nil || perr != nil || n == 0 || host == "" || len(address) > cluster.MaxAddress {
-		return apierr.Invalid(field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address), "write it like 10.0.0.1:7946, [fd00::1]:7946 or n1.example.org:7946")
+		return apierr.Invalid(field, fmt.Sprintf("%.80q is not a HOST:PORT that other nodes can use", address),
+			"write it like 10.0.0.1:7946, [fd00::1]:7946 or n1.example.org:7946")
 	}
 	return nil
 }

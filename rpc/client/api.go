@@ -51,15 +51,15 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 	}
 }
 
-// waitPiece is the timeout of one WaitVM call. The value is below responseTimeout, after which the
+// waitTimeout is the timeout of one WaitVM call. The value is below responseTimeout, after which the
 // client would try another server.
-const waitPiece = 3 * time.Second
+const waitTimeout = 3 * time.Second
 
 // WaitVM returns a VM as soon as it fulfils a condition. The timeout in the request is ignored:
 // WaitVM waits until ctx ends.
 func (c *Client) WaitVM(ctx context.Context, m *blixardv1.WaitVMRequest) (*blixardv1.VM, error) {
 	m = proto.CloneOf(m)
-	m.Timeout = durationpb.New(waitPiece)
+	m.Timeout = durationpb.New(waitTimeout)
 	for {
 		resp, err := c.API.VM.WaitVM(ctx, m)
 		if err == nil {

@@ -34,21 +34,21 @@ type Client struct {
 	servers []string
 	cursor  Cursor
 	// revision of the cluster in the last answer; 0: none yet.
-	revision atomic.Uint64
-	scheme   string
-	bearer   string
-	http     *http.Transport
-	duplex   *http.Transport
-	Silent   time.Duration // how long one of several servers may take to respond
-	Stuck    time.Duration // how long a server may accept no data of an upload
-	Quiet    time.Duration // how long an open stream may have no messages
+	revision        atomic.Uint64
+	scheme          string
+	bearer          string
+	http            *http.Transport
+	duplex          *http.Transport
+	ResponseTimeout time.Duration // how long one of several servers may take to respond
+	UploadTimeout   time.Duration // how long a server may accept no data of an upload
+	IdleTimeout     time.Duration // how long an open stream may have no messages
 	// Interrupted, if set, is called when a stream that is followed has been interrupted for
 	// some seconds, with the reason.
 	Interrupted func(error)
 }
 
 const (
-	DefaultPatience = 30 * time.Second
+	DefaultTimeout = 30 * time.Second
 	// connectRetryTime is how long a call is retried while no server accepts connections.
 	connectRetryTime = 2 * time.Second
 	// responseTimeout is how long one of several servers may take to respond. The kernel still accepts
@@ -62,7 +62,8 @@ const (
 // Dial makes a client of the servers at these addresses: HOST:PORT, or unix:///PATH for the socket
 // of a node on this machine, which needs no TLS. Nothing is sent yet.
 func Dial(servers []string, t *mtls.TLS) *Client {
-	c := &Client{servers: servers, scheme: t.Scheme(), bearer: t.Bearer(), http: Transport(t), duplex: DuplexTransport(t), Silent: responseTimeout, Stuck: uploadStuck, Quiet: streamIdleTimeout}
+	c := &Client{servers: servers, scheme: t.Scheme(), bearer: t.Bearer(), http: Transport(t), duplex: DuplexTransport(t), ResponseTimeout: responseTimeout,
+		UploadTimeout: uploadTimeout, IdleTimeout: streamIdleTimeout}
 	c.http.DialContext = dialUnix(c.http.DialContext)
 	c.duplex.DialContext = c.http.DialContext
 	h := &http.Client{Transport: c}
@@ -140,7 +141,7 @@ func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	switch r.URL.Path {
 	case blixardv1connect.VMServiceStreamVMLogsProcedure, blixardv1connect.FlakeServiceEvaluateFlakeProcedure, blixardv1connect.WatchServiceWatchProcedure:
-		return c.cursor.sendWatched(c.http, r, c.servers, c.Silent, c.Quiet)
+		return c.cursor.sendWatched(c.http, r, c.servers, c.ResponseTimeout, c.IdleTimeout)
 	}
 	return c.cursor.Send(c.http, r, c.servers)
 }
@@ -150,7 +151,7 @@ func (c *Client) retryInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		if _, ok := ctx.Deadline(); !ok {
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, DefaultPatience)
+			ctx, cancel = context.WithTimeout(ctx, DefaultTimeout)
 			defer cancel()
 		}
 		id, mutation := requestID(req)
@@ -172,7 +173,7 @@ func (c *Client) retryInterceptor(next connect.UnaryFunc) connect.UnaryFunc {
 func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest, mutation bool) (connect.AnyResponse, error) {
 	refused, pause, seen := time.Now(), 10*time.Millisecond, false
 	var last error // the last refusal of a server
-	distrusted := 0
+	tlsFailures := 0
 	for {
 		at := c.cursor.at.Load()
 		resp, err := c.callOnce(ctx, next, req)
@@ -189,7 +190,7 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 			last = err
 		}
 		if isTLS(err) {
-			if distrusted++; distrusted >= len(c.servers) {
+			if tlsFailures++; tlsFailures >= len(c.servers) {
 				return nil, err
 			}
 		} else if !isDial(err) {
@@ -213,7 +214,7 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest) (connect.AnyResponse, error) {
 	one, cancel := ctx, func() {}
 	if len(c.servers) > 1 && !nodeSpecific[req.Spec().Procedure] {
-		one, cancel = context.WithTimeout(ctx, c.Silent)
+		one, cancel = context.WithTimeout(ctx, c.ResponseTimeout)
 	}
 	defer cancel()
 	resp, err := next(one, req)

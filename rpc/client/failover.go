@@ -83,7 +83,7 @@ func (c *Cursor) sendWatched(t http.RoundTripper, r *http.Request, servers []str
 			break
 		}
 		if errors.Is(err, context.Canceled) || err == nil {
-			err = connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s: %w", server, errSilent))
+			err = connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s: %w", server, errNoResponse))
 		}
 		c.advanceFrom(at)
 	}

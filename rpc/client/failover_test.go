@@ -32,7 +32,7 @@ func TestClientSkipsUnresponsiveServer(t *testing.T) {
 	// The timeout also applies to the working server, and the machine may be busy.
 	c := client.Dial([]string{mute.Addr().String(), n.Address}, nil)
 	defer c.Close()
-	c.Silent = 3 * time.Second
+	c.ResponseTimeout = 3 * time.Second
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := c.API.VM.CreateVM(ctx, &blixardv1.CreateVMRequest{Name: "web", Spec: rpctest.PublicSpec()}); err != nil {
@@ -91,10 +91,10 @@ func TestStreamDetectsUnresponsiveServer(t *testing.T) {
 	t.Parallel()
 	n := &rpctest.Node{}
 	rpctest.StartCluster(t, rpctest.NoTLS, n).BootHost(n.ID)
-	logs := func(patience time.Duration, servers ...string) (string, error) {
+	logs := func(timeout time.Duration, servers ...string) (string, error) {
 		c := client.Dial(servers, nil)
 		defer c.Close()
-		c.Silent, c.Quiet = patience, patience
+		c.ResponseTimeout, c.IdleTimeout = timeout, timeout
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		stream, err := c.API.VM.StreamVMLogs(ctx, &blixardv1.StreamVMLogsRequest{Name: "web"})
@@ -132,7 +132,7 @@ func TestUploadFailsOver(t *testing.T) {
 	rpctest.StartCluster(t, rpctest.NoTLS, n)
 	c := client.Dial([]string{startMuteServer(t, ""), n.Address}, nil)
 	defer c.Close()
-	c.Stuck = 5 * time.Second                          // also applies to the working server
+	c.UploadTimeout = 5 * time.Second                  // also applies to the working server
 	content := bytes.Repeat([]byte("kernel! "), 4<<20) // more than sockets hold
 	header := &blixardv1.UploadImageHeader{Digest: rpctest.DigestOf(content), SizeBytes: uint64(len(content))}
 	r, err := c.Upload(t.Context(), header, bytes.NewReader(content))
@@ -144,7 +144,7 @@ func TestUploadFailsOver(t *testing.T) {
 	}
 	alone := client.Dial([]string{startMuteServer(t, "")}, nil)
 	defer alone.Close()
-	alone.Stuck = 300 * time.Millisecond
+	alone.UploadTimeout = 300 * time.Millisecond
 	if _, err := alone.Upload(t.Context(), header, bytes.NewReader(content)); connect.CodeOf(err) != connect.CodeUnavailable || !strings.Contains(err.Error(), "accepted no data") {
 		t.Errorf("alone: %v", err)
 	}

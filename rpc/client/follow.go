@@ -19,7 +19,7 @@ import (
 //   - no server has responded to the first request for 30 s.
 func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchRequest, f func(*blixardv1.WatchResponse) error) error {
 	req = proto.CloneOf(req)
-	tries, distrusted := c.newTries(), 0
+	tries, tlsFailures := c.newBackoff(), 0
 	var last error // the last refusal of a server
 	for {
 		at := c.cursor.at.Load()
@@ -37,7 +37,7 @@ func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchReques
 		}
 		// An error that no server sent is a broken connection, whatever its code.
 		if isTLS(err) {
-			distrusted++
+			tlsFailures++
 		}
 		if detail := ErrorDetail(err); detail != nil {
 			last = err
@@ -45,7 +45,7 @@ func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchReques
 		if last != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded) {
 			return last // more useful than the deadline
 		}
-		if ctx.Err() != nil || distrusted >= len(c.servers) || connect.IsWireError(err) && !isRetryable(err) {
+		if ctx.Err() != nil || tlsFailures >= len(c.servers) || connect.IsWireError(err) && !isRetryable(err) {
 			return err
 		}
 		c.cursor.advanceFrom(at)
@@ -88,8 +88,8 @@ func (c *Client) followOnce(ctx context.Context, req *blixardv1.WatchRequest, f 
 // errEnded reports that a watch ended without an error, which is unexpected.
 var errEnded = errors.New("the stream ended")
 
-// tries is the backoff state of a stream that is reopened after each interruption.
-type tries struct {
+// backoff is the state of a stream that is reopened after each interruption.
+type backoff struct {
 	c        *Client
 	pause    time.Duration
 	last     time.Time // when a server answered last
@@ -99,18 +99,18 @@ type tries struct {
 
 const followPause = 10 * time.Millisecond
 
-func (c *Client) newTries() *tries {
-	return &tries{c: c, pause: followPause, last: time.Now()}
+func (c *Client) newBackoff() *backoff {
+	return &backoff{c: c, pause: followPause, last: time.Now()}
 }
 
-func (t *tries) resetBackoff() {
+func (t *backoff) resetBackoff() {
 	t.pause, t.last, t.begun, t.reported = followPause, time.Now(), true, false
 }
 
 // awaitRetry waits before the next attempt, and reports whether there is to be one.
-func (t *tries) awaitRetry(ctx context.Context, err error) bool {
+func (t *backoff) awaitRetry(ctx context.Context, err error) bool {
 	silent := time.Since(t.last)
-	if !t.begun && silent > DefaultPatience {
+	if !t.begun && silent > DefaultTimeout {
 		return false
 	}
 	if t.begun && !t.reported && silent > responseTimeout && t.c.Interrupted != nil {

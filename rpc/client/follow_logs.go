@@ -16,7 +16,7 @@ import (
 func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func(*blixardv1.StreamVMLogsResponse) error) error {
 	req = proto.CloneOf(req)
 	req.Follow = true
-	tries := c.newTries()
+	tries := c.newBackoff()
 	for {
 		at := c.cursor.at.Load()
 		var broken error // returned by f
@@ -49,7 +49,8 @@ func (c *Client) FollowLogs(ctx context.Context, req *blixardv1.StreamVMLogsRequ
 
 // permanentCodes are the errors that FollowLogs doesn't retry.
 var permanentCodes = map[connect.Code]bool{
-	connect.CodeInvalidArgument: true, connect.CodeNotFound: true, connect.CodePermissionDenied: true, connect.CodeUnauthenticated: true, connect.CodeUnimplemented: true,
+	connect.CodeInvalidArgument: true, connect.CodeNotFound: true, connect.CodePermissionDenied: true,
+	connect.CodeUnauthenticated: true, connect.CodeUnimplemented: true,
 }
 
 func (c *Client) logsOnce(ctx context.Context, req *blixardv1.StreamVMLogsRequest, f func(*blixardv1.StreamVMLogsResponse) error) error {

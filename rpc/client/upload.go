@@ -31,14 +31,14 @@ func (c *Client) Upload(ctx context.Context, header *blixardv1.UploadImageHeader
 	}
 }
 
-// uploadStuck is how long a server may accept no data.
-const uploadStuck = 15 * time.Second
+// uploadTimeout is how long a server may accept no data.
+const uploadTimeout = 15 * time.Second
 
 func (c *Client) uploadOnce(ctx context.Context, header *blixardv1.UploadImageHeader, content io.Reader) (*blixardv1.Image, error) {
-	stuck := fmt.Errorf("the server has accepted no data for %s", c.Stuck)
+	stuck := fmt.Errorf("the server has accepted no data for %s", c.UploadTimeout)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	timer := time.AfterFunc(c.Stuck, func() { cancel(stuck) })
+	timer := time.AfterFunc(c.UploadTimeout, func() { cancel(stuck) })
 	defer timer.Stop()
 	stream, err := c.API.Image.UploadImage(ctx)
 	if err != nil {
@@ -50,7 +50,7 @@ func (c *Client) uploadOnce(ctx context.Context, header *blixardv1.UploadImageHe
 		timer.Stop() // our own disk may be slow
 		n, e := io.ReadFull(content, buf)
 		if n > 0 {
-			timer.Reset(c.Stuck)
+			timer.Reset(c.UploadTimeout)
 			err = stream.Send(&blixardv1.UploadImageRequest{Part: &blixardv1.UploadImageRequest_Data{Data: buf[:n]}})
 		}
 		if errors.Is(e, io.EOF) || errors.Is(e, io.ErrUnexpectedEOF) {
@@ -59,7 +59,7 @@ func (c *Client) uploadOnce(ctx context.Context, header *blixardv1.UploadImageHe
 		broken = e
 	}
 	// All data is sent. The server now waits for other servers to copy it.
-	timer.Reset(UploadWait + c.Stuck)
+	timer.Reset(UploadWait + c.UploadTimeout)
 	// If Send has failed, the response has the cause.
 	resp, err := stream.CloseAndReceive()
 	switch {

@@ -58,7 +58,7 @@ func (g *Gate) Wrap(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		case err != nil:
-		case path == peer.PeerPath:
+		case path == peer.Path:
 			if err = g.admitPeer(r, c); err == nil {
 				next.ServeHTTP(w, r)
 				return

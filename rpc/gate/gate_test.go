@@ -69,7 +69,7 @@ func shortName(p string) string {
 	if strings.HasPrefix(p, "/blixard.host.") {
 		return gate.Method(p)
 	}
-	return cmp.Or(map[string]string{peer.PeerPath: "peer", gate.MigrationPath: "migration"}[p], path.Base(p))
+	return cmp.Or(map[string]string{peer.Path: "peer", gate.MigrationPath: "migration"}[p], path.Base(p))
 }
 
 // openPaths returns the short names of all paths that the gate of a node lets a client through to.
@@ -77,7 +77,7 @@ func openPaths(t *testing.T, tls *mtls.TLS, n *rpctest.Node) (open []string) {
 	t.Helper()
 	c := &http.Client{Transport: rpctest.Dial(t, tls, n)}
 	for _, p := range slices.Concat(procedures("blixard.v1"), procedures("blixard.log.v1"), procedures("blixard.host.v1"), []string{
-		gate.MigrationPath, peer.PeerPath, gate.WatchPath, gate.MetricsPath, gate.HealthPath, "/unknown",
+		gate.MigrationPath, peer.Path, gate.WatchPath, gate.MetricsPath, gate.HealthPath, "/unknown",
 	}) {
 		resp, err := c.Post("https://blixard"+p+"?uid=1-1", "application/json", strings.NewReader("invalid"))
 		if err != nil {

@@ -47,7 +47,8 @@ func (k *Keys) Ensure(ctx context.Context, vm, replaces string) (*logv1.HostKey,
 			return nil, err
 		}
 		if found := view.VM(vm); found != nil && (!vmspec.NixBuilt(found.Spec) || found.Deleting) {
-			return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "name", "the VM "+vm+" is not a NixOS VM, or is being deleted", "'blixard vm get "+vm+"' shows it")
+			return nil, apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "name", "the VM "+vm+" is not a NixOS VM, or is being deleted",
+				"'blixard vm get "+vm+"' shows it")
 		}
 		if old := view.HostKey(vm); old != nil && old.PublicKey != replaces {
 			return old, nil
@@ -130,7 +131,8 @@ func (k *Keys) mergeKeyrings(ctx context.Context, view *cluster.State) error {
 	if 2*merged > voters {
 		return nil
 	}
-	return apierr.Unavailable(fmt.Sprintf("can't copy %s to most servers: %v", hostkey.KeyringFile, errors.Join(failures...)), "'blixard cluster status' shows the servers")
+	return apierr.Unavailable(fmt.Sprintf("can't copy %s to most servers: %v", hostkey.KeyringFile, errors.Join(failures...)),
+		"'blixard cluster status' shows the servers")
 }
 
 // Sync returns when a server that has started or joined has the secrets of the others.

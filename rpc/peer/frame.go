@@ -9,24 +9,24 @@ import (
 
 // A frame is its length, four bytes big-endian, and that many bytes.
 const (
-	FrameHead = 4
+	frameHeaderSize = 4
 	// maxFrame bounds one envelope. The largest are a Grant with every
 	// assignment of a host and a batch of log entries: a few MiB.
 	maxFrame = 64 << 20
-	// Chunk is the frame size of bulk transfers.
-	Chunk = 256 << 10
+	// bulkFrameSize is the frame size of bulk transfers.
+	bulkFrameSize = 256 << 10
 )
 
-// AppendFrame appends one frame to a buffer.
-func AppendFrame(buf, payload []byte) []byte {
+// appendFrame appends one frame to a buffer.
+func appendFrame(buf, payload []byte) []byte {
 	buf = binary.BigEndian.AppendUint32(buf, uint32(len(payload)))
 	return append(buf, payload...)
 }
 
-// ReadFrame replaces the content of buf with the next frame. The buffer grows only as data arrives,
+// readFrame replaces the content of buf with the next frame. The buffer grows only as data arrives,
 // so a forged length can't allocate memory.
-func ReadFrame(r io.Reader, buf *bytes.Buffer, limit uint32) error {
-	var head [FrameHead]byte
+func readFrame(r io.Reader, buf *bytes.Buffer, limit uint32) error {
+	var head [frameHeaderSize]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return err
 	}

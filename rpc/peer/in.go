@@ -30,7 +30,7 @@ func SenderOf(r *http.Request, self core.Identity) (s core.Sender) {
 		return s
 	}
 	s.Key = mtls.KeyOf(r.TLS.PeerCertificates[0])
-	for _, e := range mtls.VerifyEndorsements(r.Header.Get(headEndorsements), self.ClusterID, self.Generation, s.Key) {
+	for _, e := range mtls.VerifyEndorsements(r.Header.Get(endorsementsHeader), self.ClusterID, self.Generation, s.Key) {
 		s.Endorsements = append(s.Endorsements, core.Endorsement{Node: e.Node, Since: e.Since, Signer: e.Signer()})
 	}
 	return s
@@ -39,7 +39,7 @@ func SenderOf(r *http.Request, self core.Identity) (s core.Sender) {
 // ServeHTTP accepts the connection of another node.
 func (p *Peers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	self := p.ownIdentity()
-	from, err := strconv.ParseUint(r.Header.Get(HeadFrom), 10, 64)
+	from, err := strconv.ParseUint(r.Header.Get(fromHeader), 10, 64)
 	switch {
 	case r.Header.Get("Upgrade") != upgradeName:
 		http.Error(w, "this path is for peers: it requires Upgrade: "+upgradeName, http.StatusUpgradeRequired)
@@ -47,10 +47,10 @@ func (p *Peers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case self.ClusterID == "":
 		http.Error(w, "this node is not in a cluster", http.StatusServiceUnavailable)
 		return
-	case r.Header.Get(HeadCluster) != self.ClusterID:
+	case r.Header.Get(clusterHeader) != self.ClusterID:
 		http.Error(w, "this node is in another cluster", http.StatusMisdirectedRequest)
 		return
-	case r.Header.Get(HeadTo) != strconv.FormatUint(self.ID, 10):
+	case r.Header.Get(toHeader) != strconv.FormatUint(self.ID, 10):
 		http.Error(w, fmt.Sprintf("this is node %d, and the request is for another node", self.ID), http.StatusMisdirectedRequest)
 		return
 	case err != nil || from == 0 || from == self.ID:
@@ -62,7 +62,7 @@ func (p *Peers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "connections of peers need HTTP/1.1", http.StatusHTTPVersionNotSupported)
 		return
 	}
-	p.startGoroutine(func() { p.serveConn(conn, rw, origin{from, SenderOf(r, self)}, r.Header.Get(headBulk) != "") })
+	p.startGoroutine(func() { p.serveConn(conn, rw, origin{from, SenderOf(r, self)}, r.Header.Get(bulkHeader) != "") })
 }
 
 func (p *Peers) serveConn(conn net.Conn, rw *bufio.ReadWriter, from origin, bulk bool) {
@@ -98,10 +98,10 @@ func (p *Peers) serveConn(conn net.Conn, rw *bufio.ReadWriter, from origin, bulk
 func (p *Peers) receiveMessages(r *bufio.Reader, from origin) error {
 	var buf bytes.Buffer
 	for {
-		if err := ReadFrame(r, &buf, maxFrame); err != nil {
+		if err := readFrame(r, &buf, maxFrame); err != nil {
 			return err
 		}
-		e, err := DecodeEnvelope(buf.Bytes())
+		e, err := decodeEnvelope(buf.Bytes())
 		if err != nil {
 			return err
 		}
@@ -114,8 +114,8 @@ func (p *Peers) receiveMessages(r *bufio.Reader, from origin) error {
 	}
 }
 
-// DecodeEnvelope decodes a peer's message. The result doesn't refer to b.
-func DecodeEnvelope(b []byte) (*logv1.Envelope, error) {
+// decodeEnvelope decodes a peer's message. The result doesn't refer to b.
+func decodeEnvelope(b []byte) (*logv1.Envelope, error) {
 	e := &logv1.Envelope{}
 	if err := proto.Unmarshal(b, e); err != nil {
 		return nil, fmt.Errorf("decode an envelope: %w", err)

@@ -24,13 +24,13 @@ type peer struct {
 	p       *Peers
 	address string
 	key     string
-	queue   Queue
+	queue   sendQueue
 	ctx     context.Context
 	cancel  context.CancelFunc
 }
 
 func newPeer(p *Peers, r route, address, key string) *peer {
-	o := &peer{p: p, route: r, address: address, key: key, queue: Queue{Ready: make(chan struct{}, 1)}}
+	o := &peer{p: p, route: r, address: address, key: key, queue: sendQueue{ready: make(chan struct{}, 1)}}
 	o.ctx, o.cancel = context.WithCancel(p.ctx)
 	return o
 }
@@ -39,12 +39,12 @@ func (o *peer) sendLoop() {
 	defer o.cancel()
 	backoff := firstBackoff
 	for o.awaitMessages() {
-		conn, err := o.p.Dial(o.ctx, o.id, o.address, o.key, false)
+		conn, err := o.p.dial(o.ctx, o.id, o.address, o.key, false)
 		if err != nil {
 			o.p.cfg.Log.Debug("can't connect to a peer", "peer", o.id, "address", o.address, "error", err)
 			o.sleep(backoff)
 			backoff = min(2*backoff, lastBackoff)
-			o.queue.Take() // stale by now
+			o.queue.take() // stale by now
 			continue
 		}
 		backoff = firstBackoff
@@ -67,7 +67,7 @@ func (o *peer) awaitMessages() bool {
 		idle := time.NewTimer(idlePeer)
 		select {
 		case <-o.ctx.Done():
-		case <-o.queue.Ready:
+		case <-o.queue.ready:
 		case <-idle.C:
 			if o.p.removeIfIdle(o) {
 				return false
@@ -98,11 +98,11 @@ func (o *peer) writeMessages(conn net.Conn) {
 	defer idle.Stop()
 	var buf []byte
 	for {
-		for _, m := range o.queue.Take() {
+		for _, m := range o.queue.take() {
 			at := len(buf)
 			buf = append(buf, 0, 0, 0, 0)
 			b, err := proto.MarshalOptions{}.MarshalAppend(buf, m.Pack())
-			n := len(b) - at - FrameHead
+			n := len(b) - at - frameHeaderSize
 			if err != nil || n > maxFrame {
 				o.p.cfg.Log.Error("dropped a message to a peer: it is too large or can't be encoded", "peer", o.id, "bytes", n, "error", err)
 				buf = buf[:at]
@@ -124,7 +124,7 @@ func (o *peer) writeMessages(conn net.Conn) {
 		select {
 		case <-ended:
 			return
-		case <-o.queue.Ready:
+		case <-o.queue.ready:
 		case <-idle.C:
 			if o.p.removeIfIdle(o) {
 				o.cancel()
@@ -140,7 +140,7 @@ func (o *peer) writeMessages(conn net.Conn) {
 func (o *peer) probeProcess() {
 	for range 20 {
 		ctx, cancel := context.WithTimeout(o.ctx, 250*time.Millisecond)
-		conn, err := o.p.Dial(ctx, o.id, o.address, o.key, false)
+		conn, err := o.p.dial(ctx, o.id, o.address, o.key, false)
 		cancel()
 		switch {
 		case err == nil:
@@ -158,8 +158,8 @@ func (o *peer) probeProcess() {
 	}
 }
 
-// Dial opens a connection to a peer and upgrades it.
-func (p *Peers) Dial(ctx context.Context, id uint64, address, key string, bulk bool) (net.Conn, error) {
+// dial opens a connection to a peer and upgrades it.
+func (p *Peers) dial(ctx context.Context, id uint64, address, key string, bulk bool) (net.Conn, error) {
 	self := p.ownIdentity()
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -179,18 +179,18 @@ func (p *Peers) upgrade(ctx context.Context, conn net.Conn, address string, self
 	conn.SetDeadline(deadline)
 	defer conn.SetDeadline(time.Time{})
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	req, err := http.NewRequest(http.MethodGet, "http://"+address+PeerPath, nil)
+	req, err := http.NewRequest(http.MethodGet, "http://"+address+Path, nil)
 	if err != nil {
 		return err
 	}
 	req.Header.Set("Connection", "Upgrade")
 	req.Header.Set("Upgrade", upgradeName)
-	req.Header.Set(HeadCluster, self.ClusterID)
-	req.Header.Set(HeadFrom, strconv.FormatUint(self.ID, 10))
-	req.Header.Set(HeadTo, strconv.FormatUint(id, 10))
-	req.Header.Set(headEndorsements, p.cfg.TLS.Endorsements())
+	req.Header.Set(clusterHeader, self.ClusterID)
+	req.Header.Set(fromHeader, strconv.FormatUint(self.ID, 10))
+	req.Header.Set(toHeader, strconv.FormatUint(id, 10))
+	req.Header.Set(endorsementsHeader, p.cfg.TLS.Endorsements())
 	if bulk {
-		req.Header.Set(headBulk, "1")
+		req.Header.Set(bulkHeader, "1")
 	}
 	if err := req.Write(conn); err != nil {
 		return err

@@ -27,7 +27,7 @@ import (
 // When a connection ends, the goroutine dials again at once. If the port is closed, the process has
 // exited, and the node gets PeerLost. So the crash of a leader is detected within milliseconds.
 type Peers struct {
-	cfg    PeersConfig
+	cfg    Config
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
@@ -46,8 +46,8 @@ type route struct {
 	tentative string
 }
 
-// PeersConfig holds the dependencies of Peers.
-type PeersConfig struct {
+// Config holds the dependencies of Peers.
+type Config struct {
 	TLS *mtls.TLS
 	// Deliver receives Receive, PeerLost and SnapshotSent, from many goroutines. Blocking applies
 	// backpressure to the sender.
@@ -57,15 +57,15 @@ type PeersConfig struct {
 }
 
 const (
-	PeerPath         = "/blixard.peer/v1"
-	HeadCluster      = "Blixard-Cluster"
-	HeadFrom         = "Blixard-From"
-	HeadTo           = "Blixard-To"
-	headBulk         = "Blixard-Bulk"
-	headEndorsements = "Blixard-Endorsements"
-	upgradeName      = "blixard-peer-v1"
+	Path               = "/blixard.peer/v1"
+	clusterHeader      = "Blixard-Cluster"
+	fromHeader         = "Blixard-From"
+	toHeader           = "Blixard-To"
+	bulkHeader         = "Blixard-Bulk"
+	endorsementsHeader = "Blixard-Endorsements"
+	upgradeName        = "blixard-peer-v1"
 
-	MaxQueue     = 4096
+	maxQueue     = 4096
 	maxQueued    = 64 << 20 // bytes
 	dialTimeout  = 2 * time.Second
 	writeTimeout = 5 * time.Second
@@ -77,8 +77,8 @@ const (
 	maxSnapshot = 2 << 30
 )
 
-// NewPeers returns a Peers that neither sends nor receives until Identify is called.
-func NewPeers(cfg PeersConfig) *Peers {
+// New returns a Peers that neither sends nor receives until Identify is called.
+func New(cfg Config) *Peers {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
@@ -127,7 +127,7 @@ func (p *Peers) Send(m core.Message) {
 		p.out[r] = o
 		p.wg.Go(o.sendLoop)
 	}
-	o.queue.Push(m)
+	o.queue.push(m)
 }
 
 // startGoroutine runs f unless the channel is closed; Close waits for it.
@@ -163,12 +163,12 @@ func (p *Peers) removeIfIdle(o *peer) bool {
 	return true
 }
 
-// Queue holds the unsent messages for one peer.
-type Queue struct {
+// sendQueue holds the unsent messages for one peer.
+type sendQueue struct {
 	mu    sync.Mutex
 	list  []core.Message
 	bytes int
-	Ready chan struct{} // one token: something was pushed
+	ready chan struct{} // one token: something was pushed
 }
 
 // estimateSize returns the approximate size of a message in bytes. The node's loop calls it, so it
@@ -184,24 +184,24 @@ func estimateSize(m core.Message) int {
 	return n
 }
 
-func (q *Queue) Push(m core.Message) {
+func (q *sendQueue) push(m core.Message) {
 	q.mu.Lock()
 	q.list = append(q.list, m)
 	q.bytes += estimateSize(m)
-	for len(q.list) > 1 && (len(q.list) > MaxQueue || q.bytes > maxQueued) {
+	for len(q.list) > 1 && (len(q.list) > maxQueue || q.bytes > maxQueued) {
 		q.bytes -= estimateSize(q.list[0])
 		q.list[0] = core.Message{}
 		q.list = q.list[1:]
 	}
 	q.mu.Unlock()
 	select {
-	case q.Ready <- struct{}{}:
+	case q.ready <- struct{}{}:
 	default:
 	}
 }
 
-// Take removes and returns all messages.
-func (q *Queue) Take() []core.Message {
+// take removes and returns all messages.
+func (q *sendQueue) take() []core.Message {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.list
@@ -209,7 +209,7 @@ func (q *Queue) Take() []core.Message {
 	return l
 }
 
-func (q *Queue) isEmpty() bool {
+func (q *sendQueue) isEmpty() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.list) == 0

@@ -62,10 +62,10 @@ func newEnd(t *testing.T, id uint64, address string, tls *mtls.TLS) *end {
 		t.Fatal(err)
 	}
 	e := &end{id: id, address: l.Addr().String(), got: make(chan core.Input, 10000)}
-	e.Peers = NewPeers(PeersConfig{TLS: tls, Deliver: func(in core.Input) { e.got <- in }})
+	e.Peers = New(Config{TLS: tls, Deliver: func(in core.Input) { e.got <- in }})
 	e.Identify(core.Identity{ClusterID: "test", ID: id})
 	mux := http.NewServeMux()
-	mux.Handle(PeerPath, e.Peers)
+	mux.Handle(Path, e.Peers)
 	e.server = &http.Server{Handler: mux}
 	go e.server.Serve(l)
 	t.Cleanup(e.shutDown)
@@ -140,14 +140,14 @@ func TestFullPeerQueueDropsOldest(t *testing.T) {
 	defer l.Close()
 	a := newEnd(t, 1, "127.0.0.1:0", nil)
 	dead := &end{id: 2, address: l.Addr().String()}
-	for i := range uint64(3 * MaxQueue) {
+	for i := range uint64(3 * maxQueue) {
 		a.Send(a.messageTo(dead, i))
 	}
-	q := &Queue{Ready: make(chan struct{}, 1)}
-	for i := range uint64(MaxQueue + 10) {
-		q.Push(a.messageTo(dead, i))
+	q := &sendQueue{ready: make(chan struct{}, 1)}
+	for i := range uint64(maxQueue + 10) {
+		q.push(a.messageTo(dead, i))
 	}
-	if l := q.Take(); len(l) != MaxQueue || l[0].Envelope.GetSync().Nonce != 10 {
+	if l := q.take(); len(l) != maxQueue || l[0].Envelope.GetSync().Nonce != 10 {
 		t.Errorf("the queue kept %d, from %d", len(l), l[0].Envelope.GetSync().Nonce)
 	}
 }
@@ -165,10 +165,10 @@ func TestPeersDropMisdirectedMessages(t *testing.T) {
 		t.Errorf("message %d came", got)
 	}
 	b.Identify(core.Identity{ClusterID: "elsewhere", ID: 2})
-	if _, err := a.Dial(t.Context(), 2, b.address, "", false); err == nil || !strings.Contains(err.Error(), "another cluster") {
+	if _, err := a.dial(t.Context(), 2, b.address, "", false); err == nil || !strings.Contains(err.Error(), "another cluster") {
 		t.Errorf("another cluster: %v", err)
 	}
-	if _, err := a.Dial(t.Context(), 7, a.address, "", false); err == nil || !strings.Contains(err.Error(), "for another node") {
+	if _, err := a.dial(t.Context(), 7, a.address, "", false); err == nil || !strings.Contains(err.Error(), "for another node") {
 		t.Errorf("another node: %v", err)
 	}
 }
@@ -180,7 +180,7 @@ func TestPeersVerifyKeysInBothDirections(t *testing.T) {
 		t.Fatal(err)
 	}
 	a, b := newEnd(t, 1, "127.0.0.1:0", from), newEnd(t, 2, "127.0.0.1:0", to)
-	if _, err := a.Dial(t.Context(), 2, b.address, newKey(t, "b").Key(), false); err == nil || !strings.Contains(err.Error(), "another key") {
+	if _, err := a.dial(t.Context(), 2, b.address, newKey(t, "b").Key(), false); err == nil || !strings.Contains(err.Error(), "another key") {
 		t.Errorf("a recipient with another key: %v", err)
 	}
 	m := a.messageTo(b, 1)
@@ -256,7 +256,7 @@ func TestMain(m *testing.M) {
 	if err != nil {
 		panic(err)
 	}
-	p := NewPeers(PeersConfig{Deliver: func(core.Input) { fmt.Println("received") }})
+	p := New(Config{Deliver: func(core.Input) { fmt.Println("received") }})
 	p.Identify(core.Identity{ClusterID: "test", ID: 2})
 	fmt.Println(l.Addr())
 	http.Serve(l, p)
@@ -289,24 +289,24 @@ func TestPeerLostWhenAProcessIsKilled(t *testing.T) {
 
 func TestInvalidFrameClosesConnection(t *testing.T) {
 	b := newEnd(t, 2, "127.0.0.1:0", nil)
-	a := NewPeers(PeersConfig{})
+	a := New(Config{})
 	defer a.Close()
 	a.Identify(core.Identity{ClusterID: "test", ID: 1})
 	forged, _ := proto.Marshal(&logv1.Envelope{ClusterId: "test", From: 9, To: 2})
 	for name, raw := range map[string][]byte{
 		"too long":  {0xff, 0xff, 0xff, 0xff},
-		"no proto":  AppendFrame(nil, []byte("\xff\xff\xff")),
-		"forged":    AppendFrame(nil, forged),
+		"no proto":  appendFrame(nil, []byte("\xff\xff\xff")),
+		"forged":    appendFrame(nil, forged),
 		"cut short": {0, 0, 1, 0, 1, 2},
 	} {
 		for _, bulk := range []bool{false, true} {
-			conn, err := a.Dial(t.Context(), 2, b.address, "", bulk)
+			conn, err := a.dial(t.Context(), 2, b.address, "", bulk)
 			if err != nil {
 				t.Fatal(err)
 			}
 			conn.Write(raw)
 			if bulk {
-				conn.Write(AppendFrame(nil, nil))
+				conn.Write(appendFrame(nil, nil))
 			}
 			if name == "cut short" {
 				conn.(*net.TCPConn).CloseWrite()
@@ -325,22 +325,22 @@ func TestInvalidFrameClosesConnection(t *testing.T) {
 
 func FuzzFrame(f *testing.F) {
 	e, _ := proto.Marshal(&logv1.Envelope{ClusterId: "test", From: 1, To: 2, Body: &logv1.Envelope_Raft{Raft: []byte("x")}})
-	f.Add(AppendFrame(nil, e))
-	f.Add(AppendFrame(AppendFrame(nil, nil), []byte{0xff}))
+	f.Add(appendFrame(nil, e))
+	f.Add(appendFrame(appendFrame(nil, nil), []byte{0xff}))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, 0})
 	f.Add([]byte{0, 0, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, buf := bytes.NewReader(b), bytes.Buffer{}
 		read := 0
-		for ReadFrame(r, &buf, 1<<10) == nil {
+		for readFrame(r, &buf, 1<<10) == nil {
 			if buf.Len() > 1<<10 {
 				t.Fatal("a frame beyond the limit")
 			}
-			read += FrameHead + buf.Len()
+			read += frameHeaderSize + buf.Len()
 			if !bytes.Equal(b[read-buf.Len():read], buf.Bytes()) {
 				t.Fatal("a frame is not what was there")
 			}
-			DecodeEnvelope(buf.Bytes())
+			decodeEnvelope(buf.Bytes())
 		}
 	})
 }

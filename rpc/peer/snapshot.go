@@ -18,7 +18,7 @@ import (
 // A snapshot's connection carries the envelope as one frame, the encoded state
 // as frames of a chunk each, and an empty frame. The receiver answers one byte
 // once it has delivered the whole.
-const snapshotTaken = 1
+const snapshotAck = 1
 
 // sendSnapshot transfers a snapshot, and delivers the result as SnapshotSent.
 func (p *Peers) sendSnapshot(m core.Message) {
@@ -33,7 +33,7 @@ func (p *Peers) transferSnapshot(m core.Message) error {
 	if m.Address == "" || p.ownIdentity().ClusterID == "" {
 		return errors.New("the peer has no address")
 	}
-	conn, err := p.Dial(p.ctx, m.To, m.Address, m.Key, true)
+	conn, err := p.dial(p.ctx, m.To, m.Address, m.Key, true)
 	if err != nil {
 		return err
 	}
@@ -52,14 +52,14 @@ func (p *Peers) transferSnapshot(m core.Message) error {
 	}
 	send := func(b []byte) error {
 		conn.SetWriteDeadline(time.Now().Add(writeTimeout))
-		_, err := conn.Write(AppendFrame(nil, b))
+		_, err := conn.Write(appendFrame(nil, b))
 		return err
 	}
 	if err := send(head); err != nil {
 		return err
 	}
 	for len(state) > 0 {
-		n := min(Chunk, len(state))
+		n := min(bulkFrameSize, len(state))
 		if err := send(state[:n]); err != nil {
 			return err
 		}
@@ -80,18 +80,18 @@ func (p *Peers) receiveSnapshot(conn net.Conn, r *bufio.Reader, from origin) err
 	var frame bytes.Buffer
 	read := func(limit uint32) error {
 		conn.SetReadDeadline(time.Now().Add(30 * time.Second))
-		return ReadFrame(r, &frame, limit)
+		return readFrame(r, &frame, limit)
 	}
 	if err := read(maxFrame); err != nil {
 		return err
 	}
-	e, err := DecodeEnvelope(frame.Bytes())
+	e, err := decodeEnvelope(frame.Bytes())
 	if err != nil {
 		return err
 	}
 	e.Snapshot = nil
 	for {
-		if err := read(Chunk); err != nil {
+		if err := read(bulkFrameSize); err != nil {
 			return err
 		}
 		if frame.Len() == 0 {
@@ -106,6 +106,6 @@ func (p *Peers) receiveSnapshot(conn net.Conn, r *bufio.Reader, from origin) err
 		return err
 	}
 	conn.SetWriteDeadline(time.Now().Add(writeTimeout))
-	_, err = conn.Write([]byte{snapshotTaken})
+	_, err = conn.Write([]byte{snapshotAck})
 	return err
 }

@@ -31,8 +31,10 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		return durationpb.New(time.Duration(cluster.Window(s, lease)))
 	}
 	return &blixardv1.Settings{
-		Renew: optionalDuration(s.GetRenewMs()), Lease: optionalDuration(s.GetLeaseMs()), LongLease: optionalDuration(s.GetLongLeaseMs()), KillTime: optionalDuration(s.GetKillMs()),
-		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000, LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
+		Renew: optionalDuration(s.GetRenewMs()), Lease: optionalDuration(s.GetLeaseMs()),
+		LongLease: optionalDuration(s.GetLongLeaseMs()), KillTime: optionalDuration(s.GetKillMs()),
+		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000,
+		LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
 		MaxVmLease: optionalDuration(s.GetMaxVmLeaseMs()),
 		Level:      s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
 	}
@@ -55,7 +57,8 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 		}
 		d := f.given.AsDuration()
 		if !f.given.IsValid() || d%time.Millisecond != 0 || d <= 0 || d > math.MaxUint32*time.Millisecond {
-			return nil, vmspec.Invalid("settings."+f.name, fmt.Sprintf("%s is out of range or has a fraction of a millisecond", d), "use a duration such as 10s")
+			return nil, vmspec.Invalid("settings."+f.name, fmt.Sprintf("%s is out of range or has a fraction of a millisecond", d),
+				"use a duration such as 10s")
 		}
 		*f.to = uint32(d / time.Millisecond)
 	}
@@ -79,7 +82,8 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 
 // Pins converts the pins of a cluster.
 func Pins(p *logv1.Pins) *blixardv1.Pins {
-	return &blixardv1.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules(), Lock: imageRef(p.GetLock())}
+	return &blixardv1.Pins{Nixpkgs: p.GetNixpkgs(), FlakeParts: p.GetFlakeParts(), Microvm: p.GetMicrovm(), Modules: p.GetModules(),
+		Lock: imageRef(p.GetLock())}
 }
 
 // PinsRecord converts the pins in a request.

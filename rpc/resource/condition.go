@@ -157,7 +157,8 @@ func (w waitedVM) isBuilt() (bool, *logv1.Error) {
 		return true, nil
 	case !vmspec.NixBuilt(w.Spec) || !w.isAcknowledged(): // a failed download usually succeeds later
 	case st.GetBuildMessage() != "":
-		return w.failWait(fmt.Sprintf("continues with spec generation %d, because generation %d could not be built: %s", st.SpecGeneration, w.SpecGeneration, st.BuildMessage),
+		return w.failWait(fmt.Sprintf("continues with spec generation %d, because generation %d could not be built: %s", st.SpecGeneration, w.SpecGeneration,
+			st.BuildMessage),
 			showLog+"'blixard vm rollback NAME' restores the earlier spec")
 	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Reason == "BuildFailed":
 		return w.failWait("could not be built: "+st.Message, showLog+"'blixard vm update NAME' changes the spec, 'blixard vm delete NAME' deletes the VM")

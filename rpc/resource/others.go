@@ -16,7 +16,8 @@ func Node(n *logv1.Node, message string) *blixardv1.Node {
 	out := &blixardv1.Node{
 		Name: n.Name, Uid: cluster.UIDOf(n), Labels: cluster.LabelsOf(n), Annotations: n.GetTags().GetAnnotations(),
 		Revision: n.Revision, CreateTime: n.CreateTime, Spec: &blixardv1.NodeSpec{Cordoned: n.Cordoned},
-		Status: &blixardv1.NodeStatus{Phase: nodePhase(n), Address: n.Address, Server: n.Server != 0, Voter: n.Server == logv1.ServerState_SERVER_STATE_VOTER, Host: n.Host != nil, Message: text.Sentence(message), Reason: nodeReason(n)},
+		Status: &blixardv1.NodeStatus{Phase: nodePhase(n), Address: n.Address, Server: n.Server != 0, Voter: n.Server == logv1.ServerState_SERVER_STATE_VOTER,
+			Host: n.Host != nil, Message: text.Sentence(message), Reason: nodeReason(n)},
 	}
 	if d := n.Drain; d != nil {
 		out.Spec.Drain = &blixardv1.NodeDrain{Parallel: d.Parallel, StopLocal: d.StopLocal}
@@ -88,8 +89,9 @@ func Volume(v *logv1.ClusterVolume, users func(uid string, f func(vm *logv1.VM, 
 	out := &blixardv1.Volume{
 		Name: v.Name, Uid: v.Uid, Labels: v.GetTags().GetLabels(), Annotations: v.GetTags().GetAnnotations(),
 		Revision: v.Revision, CreateTime: v.CreateTime,
-		Spec:   &blixardv1.VolumeSpec{SizeBytes: v.GetSpec().GetSizeMib() * mib, Format: blixardv1.VolumeFormat(v.GetSpec().GetFormat())},
-		Status: &blixardv1.VolumeStatus{Phase: blixardv1.VolumePhase(st.GetPhase()), Message: text.Sentence(st.GetMessage()), Node: v.Node, SizeBytes: st.GetSizeMib() * mib},
+		Spec: &blixardv1.VolumeSpec{SizeBytes: v.GetSpec().GetSizeMib() * mib, Format: blixardv1.VolumeFormat(v.GetSpec().GetFormat())},
+		Status: &blixardv1.VolumeStatus{Phase: blixardv1.VolumePhase(st.GetPhase()), Message: text.Sentence(st.GetMessage()), Node: v.Node,
+			SizeBytes: st.GetSizeMib() * mib},
 	}
 	if users != nil {
 		users(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
@@ -105,7 +107,8 @@ func Network(n *logv1.ClusterNetwork, size, used uint32) *blixardv1.Network {
 	return &blixardv1.Network{
 		Name: n.Name, Uid: n.Uid, Labels: n.GetTags().GetLabels(), Annotations: n.GetTags().GetAnnotations(),
 		Revision: n.Revision, CreateTime: n.CreateTime,
-		Spec:   &blixardv1.NetworkSpec{Cidr: n.GetSpec().GetCidr(), Gateway: n.GetSpec().GetGateway(), Bridge: n.GetSpec().GetBridge(), Dns: n.GetSpec().GetDns()},
+		Spec: &blixardv1.NetworkSpec{Cidr: n.GetSpec().GetCidr(), Gateway: n.GetSpec().GetGateway(), Bridge: n.GetSpec().GetBridge(),
+			Dns: n.GetSpec().GetDns()},
 		Status: &blixardv1.NetworkStatus{AddressCount: size, UsedAddresses: used},
 	}
 }
@@ -117,7 +120,8 @@ func Snapshot(p *logv1.VMSnapshot) *blixardv1.Snapshot {
 		Revision: p.Revision, CreateTime: p.CreateTime,
 		Spec: &blixardv1.SnapshotSpec{Vm: p.Vm, VmUid: p.VmUid, VmSpec: Spec(p.Spec)},
 		Status: &blixardv1.SnapshotStatus{
-			Phase: blixardv1.SnapshotPhase(p.State), Message: text.Sentence(p.Message), Node: p.Node, Hypervisor: blixardv1.Hypervisor(p.Hypervisor), SizeBytes: p.GetImage().GetSizeBytes(),
+			Phase: blixardv1.SnapshotPhase(p.State), Message: text.Sentence(p.Message), Node: p.Node,
+			Hypervisor: blixardv1.Hypervisor(p.Hypervisor), SizeBytes: p.GetImage().GetSizeBytes(),
 		},
 	}
 	if i := p.Image; i != nil {

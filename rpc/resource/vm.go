@@ -48,7 +48,8 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Generation: st.GetSpecGeneration(), StartCount: st.GetAttempt(), FailureCount: st.GetFailures(),
 		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(),
 		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
-		ReadyGeneration: max(st.GetBuiltGeneration(), st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: cluster.Memory(vm),
+		ReadyGeneration: max(st.GetBuiltGeneration(),
+			st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: cluster.Memory(vm),
 		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(),
 	}
 	if list := vm.PreparedNodes; len(list) > 0 {
@@ -186,7 +187,8 @@ func Generations(vm *logv1.VM, history []*logv1.Generation, nodeName func(uint64
 	newest := &logv1.Generation{SpecGeneration: vm.SpecGeneration, Spec: vm.Spec, WrittenSpec: vm.WrittenSpec, Runner: vm.Runner}
 	for _, g := range slices.Backward(append(slices.Clone(history), newest)) {
 		out := &blixardv1.VMGeneration{
-			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: convertBuild(g.Runner, g.SpecGeneration, nodeName),
+			Generation: g.SpecGeneration, Spec: Spec(cmp.Or(g.WrittenSpec, g.Spec)), ReplaceTime: g.CreateTime, Build: convertBuild(g.Runner,
+				g.SpecGeneration, nodeName),
 			Packages: packages(g.Runner),
 		}
 		if g.SpecGeneration == vm.GetStatus().GetSpecGeneration() { // all of them could exceed the size limit of gRPC

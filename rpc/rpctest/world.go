@@ -41,7 +41,8 @@ func newWorld(t testing.TB, nodes ...*Node) *World {
 		add := &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Level: cluster.Level, Key: n.Key}
 		cmd := &logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}
 		if i == 0 {
-			cmd.Op = &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "test", Generation: 1, Settings: settings, Authority: &logv1.Authority{Certificate: CA.Certificate, PrivateKey: CA.PrivateKey}, Node: add}}
+			cmd.Op = &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "test", Generation: 1, Settings: settings,
+				Authority: &logv1.Authority{Certificate: CA.Certificate, PrivateKey: CA.PrivateKey}, Node: add}}
 		}
 		resp := w.Apply(cmd)
 		if resp.GetError() != nil {

@@ -284,7 +284,8 @@ const maxAllowPaths = 64
 
 func (c *NixConfig) validate() error {
 	if c.Path != "" && FindParser(c.Path, nil) == nil {
-		return failure.Usagef("nix.path %s: there is no nix-instantiate next to it; use the nix program of an installed Nix, or remove it to use the one in PATH", c.Path)
+		return failure.Usagef("nix.path %s: there is no nix-instantiate next to it; use the nix program of an installed Nix, "+
+			"or remove it to use the one in PATH", c.Path)
 	}
 	if _, err := c.parseTimeout(); err != nil || c.Jobs < 0 {
 		return failure.Usagef("nix.timeout %q, nix.jobs %d: want a time such as 30m, and a number above 0", c.Timeout, c.Jobs)

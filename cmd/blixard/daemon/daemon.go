@@ -149,7 +149,7 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 	if listeners, err = d.openListeners(); err != nil {
 		return listeners, err
 	}
-	d.peers = peer.NewPeers(peer.PeersConfig{TLS: d.tls, Deliver: d.deliverInput, Log: d.log})
+	d.peers = peer.New(peer.Config{TLS: d.tls, Deliver: d.deliverInput, Log: d.log})
 	d.server = d.newServer()
 	if known {
 		if d.cfg.AnyName && (isNumberedName(id.Name, d.self.Name) || d.cfg.Listen == NoPort) { // the host name of a standalone machine may change
@@ -299,7 +299,8 @@ func (d *daemon) openListeners() (listeners []net.Listener, err error) {
 	case errors.Is(err, socket.ErrInUse) && d.cfg.Listen != NoPort:
 		d.log.Info("another daemon serves the Unix socket of this run directory; this one serves only its port", "run", d.cfg.RunDir)
 	default:
-		return nil, &failure.Failure{Code: failure.ExitError, What: "cannot serve the Unix socket", Why: err.Error(), Next: "stop the other daemon, or use another --run-dir"}
+		return nil, &failure.Failure{Code: failure.ExitError, What: "cannot serve the Unix socket", Why: err.Error(),
+			Next: "stop the other daemon, or use another --run-dir"}
 	}
 	if d.cfg.Listen == NoPort {
 		port, err := d.reopenPort()

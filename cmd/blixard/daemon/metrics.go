@@ -66,18 +66,20 @@ var (
 	descRead    = newDesc("vm_storage_read_bytes_total", "Bytes read from storage by a VM on this host.", "vm", "uid")
 	descWritten = newDesc("vm_storage_written_bytes_total", "Bytes written to storage by a VM on this host.", "vm", "uid")
 	descDiskR   = newDesc("vm_disk_read_bytes_total", "Bytes that a guest on this host has read from its disks, if its hypervisor reports them.", "vm", "uid")
-	descDiskW   = newDesc("vm_disk_written_bytes_total", "Bytes that a guest on this host has written to its disks, if its hypervisor reports them.", "vm", "uid")
-	descNetR    = newDesc("vm_network_received_bytes_total", "Bytes that a guest on this host has received on cluster networks.", "vm", "uid")
-	descNetS    = newDesc("vm_network_sent_bytes_total", "Bytes that a guest on this host has sent on cluster networks.", "vm", "uid")
-	descLeft    = newDesc("host_left_disk_bytes", "Disk space used by left-behind disks on this host. No VM uses them, and no user has deleted them.")
-	descProcs   = newDesc("vm_processes", "Processes of a VM on this host.", "vm", "uid")
+	descDiskW   = newDesc("vm_disk_written_bytes_total", "Bytes that a guest on this host has written to its disks, if its hypervisor reports them.", "vm",
+		"uid")
+	descNetR  = newDesc("vm_network_received_bytes_total", "Bytes that a guest on this host has received on cluster networks.", "vm", "uid")
+	descNetS  = newDesc("vm_network_sent_bytes_total", "Bytes that a guest on this host has sent on cluster networks.", "vm", "uid")
+	descLeft  = newDesc("host_left_disk_bytes", "Disk space used by left-behind disks on this host. No VM uses them, and no user has deleted them.")
+	descProcs = newDesc("vm_processes", "Processes of a VM on this host.", "vm", "uid")
 )
 
 func newMetrics(d *daemon) *metrics {
 	m := &metrics{eventMetrics: newEventMetrics(), d: d}
 	r := prometheus.NewRegistry()
 	r.MustRegister(append(m.collectors(), m, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))...)
-	m.handler = promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorLog: slog.NewLogLogger(d.log.Handler(), slog.LevelWarn), ErrorHandling: promhttp.ContinueOnError})
+	m.handler = promhttp.HandlerFor(r, promhttp.HandlerOpts{ErrorLog: slog.NewLogLogger(d.log.Handler(), slog.LevelWarn),
+		ErrorHandling: promhttp.ContinueOnError})
 	return m
 }
 

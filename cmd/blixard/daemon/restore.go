@@ -58,7 +58,8 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *world, err
 	}
 	m := backup.Meta()
 	if level := m.GetSettings().GetLevel(); level > cluster.Level {
-		return id, nil, failedPrecondition(fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level), "upgrade blixard on this node")
+		return id, nil, failedPrecondition(fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level),
+			"upgrade blixard on this node")
 	}
 	if was == nil {
 		return id, nil, nil
@@ -70,7 +71,8 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *world, err
 		return id, nil, failedPrecondition(fmt.Sprintf("this node is %s of the cluster %s, and is not in the backup", id.Name, id.ClusterID),
 			"restore on a node that is in the backup, or on a new one with an empty data directory")
 	case id.Generation > m.GetGeneration():
-		return id, nil, failedPrecondition(fmt.Sprintf("this node already has generation %d, and the backup has generation %d", id.Generation, m.GetGeneration()),
+		return id, nil, failedPrecondition(fmt.Sprintf("this node already has generation %d, and the backup has generation %d", id.Generation,
+			m.GetGeneration()),
 			"the cluster has been restored already: 'blixard cluster status' shows it")
 	}
 	return id, was, nil

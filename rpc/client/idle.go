@@ -12,8 +12,8 @@ import (
 	"connectrpc.com/connect"
 )
 
-// errSilent reports that a server accepted the connection but sent no response.
-var errSilent = errors.New("it accepts connections but does not answer")
+// errNoResponse reports that a server accepted the connection but sent no response.
+var errNoResponse = errors.New("the server accepts connections but does not answer")
 
 // watched is a response body with an idle timeout.
 type watched struct {
@@ -26,9 +26,9 @@ type watched struct {
 	timedOut    bool
 }
 
-func setIdleTimeout(resp *http.Response, server string, patience time.Duration, cancel context.CancelFunc) {
-	w := &watched{ReadCloser: resp.Body, idleTimeout: patience, cancel: cancel, server: server}
-	w.timer = time.AfterFunc(patience, func() {
+func setIdleTimeout(resp *http.Response, server string, timeout time.Duration, cancel context.CancelFunc) {
+	w := &watched{ReadCloser: resp.Body, idleTimeout: timeout, cancel: cancel, server: server}
+	w.timer = time.AfterFunc(timeout, func() {
 		w.mu.Lock()
 		w.timedOut = true
 		w.mu.Unlock()

@@ -14,8 +14,10 @@ linters:
     - reassign
     - unconvert
   disable:
-    - errcheck # most findings are Close of a file that was only read, clean-up after an error, and printing
+    - errcheck # the errors of printing, of clean-up after a failure, and of closing a file that was only read are ignored on purpose
   settings:
+    misspell:
+      ignore-rules: [substituters] # a term of Nix
     nolintlint:
       require-explanation: true
       require-specific: true

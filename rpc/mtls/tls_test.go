@@ -82,8 +82,8 @@ func TestPortRequiresTLS13(t *testing.T) {
 func TestRenewalIsDueAfterTwoThirds(t *testing.T) {
 	now, s := time.Now(), Subject{Kind: Server, Name: "n1", Cluster: "c", Generation: 2, Address: "n1.example:1"}
 	c := must(Open(issued(t, must(NewAuthority("", now)), s, now).dir))
-	for days, want := range map[time.Duration]bool{-2: true, 0: false, 59: false, 61: true, 400: true} {
-		if c.NeedsRenewal(s, now.Add(days*day)) != want {
+	for days, want := range map[int]bool{-2: true, 0: false, 59: false, 61: true, 400: true} {
+		if c.NeedsRenewal(s, now.Add(time.Duration(days)*day)) != want {
 			t.Errorf("after %d days: want %t", days, want)
 		}
 	}

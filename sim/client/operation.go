@@ -118,26 +118,26 @@ type Operation struct {
 	Revision uint64
 }
 
-func (o *Operation) String() string {
-	s := operationStart{o}.String()
+func (op *Operation) String() string {
+	s := operationStart{op}.String()
 	switch {
-	case o.Return == 0 && !o.Unknown:
+	case op.Return == 0 && !op.Unknown:
 		return s
-	case o.Unknown:
+	case op.Unknown:
 		return s + " -> unknown"
-	case o.Error != nil:
-		return s + " -> " + o.Error.GetCode().String() + ": " + o.Error.GetMessage()
-	case o.Verb == List:
-		return s + fmt.Sprintf(" -> %d VMs at %d", len(o.VMs), o.Revision)
-	case o.VM != nil:
+	case op.Error != nil:
+		return s + " -> " + op.Error.GetCode().String() + ": " + op.Error.GetMessage()
+	case op.Verb == List:
+		return s + fmt.Sprintf(" -> %d VMs at %d", len(op.VMs), op.Revision)
+	case op.VM != nil:
 		return s + fmt.Sprintf(" -> uid %s run %t/%d paused %t spec %d deleting %t at %d",
-			o.VM.Uid, o.VM.Run, o.VM.RunGeneration, o.VM.Paused, o.VM.SpecGeneration, o.VM.Deleting, o.Revision)
+			op.VM.Uid, op.VM.Run, op.VM.RunGeneration, op.VM.Paused, op.VM.SpecGeneration, op.VM.Deleting, op.Revision)
 	}
-	return s + fmt.Sprintf(" -> none at %d", o.Revision)
+	return s + fmt.Sprintf(" -> none at %d", op.Revision)
 }
 
 // Ended reports whether the client has a response or has given up.
-func (o *Operation) Ended() bool { return o.Return != 0 || o.Unknown }
+func (op *Operation) Ended() bool { return op.Return != 0 || op.Unknown }
 
 // operationStart prints an operation without its result.
 type operationStart struct{ op *Operation }

@@ -183,7 +183,7 @@ func (u *upload) finishTransfer() {
 	}
 	switch {
 	case why == errTransferBroke && here && mutant.On("UploadCutShort"):
-		why, u.saved.Complete, u.saved.Memory = "", true, from.Memory
+		u.saved.Complete, u.saved.Memory = true, from.Memory
 	case why != "":
 		if here && m.Snapshots[u.record.Uid] == u.saved && !mutant.On("UploadStays") {
 			delete(m.Snapshots, u.record.Uid)

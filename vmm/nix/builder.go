@@ -161,7 +161,7 @@ func defaultJobs() int {
 	if unix.Sysinfo(&info) != nil {
 		return 1
 	}
-	memory := uint64(info.Totalram) * uint64(info.Unit) / (2 << 30)
+	memory := uint64(info.Totalram) * uint64(info.Unit) / (2 << 30) //nolint:unconvert // Totalram has 32 bits on some machines
 	return int(max(1, min(memory, uint64(runtime.NumCPU()/2))))
 }
 

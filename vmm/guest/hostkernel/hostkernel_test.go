@@ -94,7 +94,7 @@ func TestPackBuildsELFKernelAndInitrd(t *testing.T) {
 		t.Skip(err)
 	}
 	cache := filepath.Join(home, ".cache", "blixard")
-	k, err := Find(fs.FS(os.DirFS("/")), "none", acceptAll, cache)
+	k, err := Find(os.DirFS("/"), "none", acceptAll, cache)
 	if err != nil {
 		t.Skipf("no kernel: run scripts/setup (%v)", err)
 	}

@@ -111,7 +111,7 @@ func backupSnapshot(s *session.Session, name, vm string, to *os.File) error {
 	}
 	defer stream.Close()
 	if !stream.Receive() {
-		return cmp.Or(stream.Err(), error(backupfile.ErrIncomplete))
+		return cmp.Or(stream.Err(), backupfile.ErrIncomplete)
 	}
 	snapshot := stream.Msg().GetSnapshot()
 	p, st := snapshot.GetSpec(), snapshot.GetStatus()

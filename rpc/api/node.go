@@ -130,7 +130,7 @@ func (s nodeService) ConfirmNodeOff(ctx context.Context, req *blixardv1.ConfirmN
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_ConfirmOff{ConfirmOff: op}})
 }
 
-// checkLabelRemoval refuses to remove labels that a host was fromFlag with: they would remain.
+// checkLabelRemoval refuses to remove labels that a host was started with: they would remain.
 func (s nodeService) checkLabelRemoval(ctx context.Context, req *blixardv1.UpdateNodeRequest) error {
 	view, err := s.store.State(ctx, true)
 	if err != nil {
@@ -145,7 +145,7 @@ func (s nodeService) checkLabelRemoval(ctx context.Context, req *blixardv1.Updat
 		value, fromFlag := n.GetHost().GetFacts().GetLabels()[key]
 		if _, changed := n.GetTags().GetLabels()[key]; fromFlag && !changed {
 			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, path,
-				fmt.Sprintf("the label %s of node %s cannot be removed: the node was fromFlag with --label %s=%s", key, req.Name, key, value),
+				fmt.Sprintf("the label %s of node %s cannot be removed: the node was started with --label %s=%s", key, req.Name, key, value),
 				fmt.Sprintf("restart the node without this label, or change its value: blixard node label %s %s=VALUE", req.Name, key))
 		}
 	}

@@ -264,7 +264,7 @@ func (s watchService) streamChanges(
 		changes, ok := view.Since(after, events)
 		if !ok {
 			return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_COMPACTED, "revision",
-				fmt.Sprintf("hasChanges changes since revision %d are no longer kept", after), "begin again with a List, or from 0")
+				fmt.Sprintf("some changes since revision %d are no longer kept", after), "begin again with a List, or from 0")
 		}
 		list, hasChanges := messages(after, changes, view)
 		if due := time.Since(beat) >= watchHeartbeat; due || hasChanges {

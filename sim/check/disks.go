@@ -167,10 +167,10 @@ func (ck *disksChecker) lacksDisk(w *env, vm *logv1.VM) bool {
 // isLostSinceBackup reports whether a restored cluster is right to miss a disk of its backup. Since the
 // backup, the disk was deleted, replaced or destroyed, or has moved to a host that did not report in time.
 func (ck *disksChecker) isLostSinceBackup(w *env, vm *logv1.VM, d *logv1.VMDisk) bool {
-	if w.Generation == 1 || strings.HasPrefix(d.Uid, fmt.Sprint(w.Generation, "-")) {
-		return false
-	}
 	was := ck.wrote[vm.Uid+"/"+d.Name]
+	if w.Generation == 1 || was.generation == w.Generation && strings.HasPrefix(d.Uid, fmt.Sprint(w.Generation, "-")) {
+		return false // the disk was created and written after the restore
+	}
 	return ck.revived[vm.Uid] || ck.gaveUp[d.Uid] || ck.gaveUp[was.uid] || ck.destroyed[was.uid] ||
 		ck.found[was.uid] == 0 || w.LiveHost(ck.found[was.uid]) == nil
 }

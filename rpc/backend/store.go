@@ -105,7 +105,7 @@ func NotFound(t *text.Template, name string) error {
 // DecisionTimeout bounds the wait for a current state, or for the decision of a server.
 const DecisionTimeout = 4 * time.Second
 
-// Decide returns the result of ask for the local state. That copy may lack a new user or role, so a refusal
+// Decide returns the result of ask for the local state. The copy may lack a new user or role, so a refusal
 // is checked against the current state.
 func (s Store) Decide(ctx context.Context, ask func(*cluster.State) *logv1.Error) error {
 	view, err := s.State(ctx, true)

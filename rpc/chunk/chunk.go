@@ -58,7 +58,7 @@ func (r *Reader) Read(b []byte) (int, error) {
 // Buffered returns the number of unread bytes in the current chunk.
 func (r *Reader) Buffered() int { return len(r.rest) }
 
-// Err returns the error of next, except io.EOF. That error is often more specific than that of the reader's consumer.
+// Err returns the error of next, except io.EOF. The result is often more specific than that of the reader's consumer.
 func (r *Reader) Err() error {
 	if r.err == io.EOF {
 		return nil

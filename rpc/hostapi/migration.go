@@ -21,7 +21,7 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 )
 
-// A live migration is not a Connect call. Its connection begins as an HTTP Upgrade, and then carries
+// A live migration is not a Connect call. The connection begins as an HTTP Upgrade, and then carries
 // the hypervisors' opaque bytes in both directions, with TCP's flow control. Each side closes its own
 // direction. A bidirectional Connect stream takes three times the CPU time: see docs/benchmarks.md.
 //
@@ -131,7 +131,7 @@ func requestUpgrade(ctx context.Context, conn net.Conn, req *http.Request) (*buf
 type TransferHandler struct {
 	Store      backend.Store
 	Migrations Migrations
-	// Stopping ends when the node stops. That cancels a transfer, and the guest continues on the source host.
+	// Stopping ends when the node stops. A transfer is then cancelled, and the guest continues on the source host.
 	Stopping context.Context
 	Log      *slog.Logger
 }

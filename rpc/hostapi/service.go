@@ -72,7 +72,7 @@ func refusal(err error) error {
 	return apierr.FailedPrecondition(strings.ToValidUTF8(err.Error(), "?"), "")
 }
 
-// exportStalled is how long the receiver of an export may stop reading. Its disk may be slow, but a
+// exportStalled is how long the receiver of an export may stop reading. The receiver's disk may be slow, but a
 // process is blocked during that time.
 const exportStalled = 5 * time.Minute
 

@@ -243,6 +243,9 @@ func RecordPath(path string, nixos bool) (string, bool) {
 // PublicPath returns the name that a field of a record's spec, such as spec.memory_mib, has in the
 // public API.
 func PublicPath(field string) string {
+	if field == "size_mib" || field == "spec.size_mib" { // of a volume
+		return strings.TrimSuffix(field, "mib") + "bytes"
+	}
 	rest, ok := strings.CutPrefix(field, "spec.")
 	if !ok {
 		return field

@@ -128,6 +128,8 @@ func TestPublicPaths(t *testing.T) {
 		{"spec.health.interval_ms", "spec.health.interval"},
 		{"spec.image.disks[0].size_mib", "spec.boot.disks[0].size_bytes"},
 		{"spec.image.kernel.size", "spec.boot.kernel.size_bytes"},
+		{"spec.size_mib", "spec.size_bytes"},
+		{"size_mib", "size_bytes"},
 		{"spec.container.size_mib", "spec.image.size_bytes"},
 		{"spec.nixos.networks[1].tap.id", "spec.interfaces[1].tap.name"},
 		{"spec.nixos.networks[1].user.mac", "spec.interfaces[1].mac"},

@@ -79,10 +79,13 @@ var sizeScalar = scalar{
 	expected: "a size such as 512MiB",
 	parse: func(text string) (protoreflect.Value, *Error) {
 		bytes, err := parseSize(text)
+		if err == nil && bytes == 0 {
+			err = zeroSize()
+		}
 		return protoreflect.ValueOfUint64(bytes), err
 	},
 	format: func(v protoreflect.Value) string { return formatSize(v.Uint()) },
-	schema: object{"anyOf": []object{{"type": "string", "pattern": sizeSyntax}, {"const": 0}}, "examples": []string{"512MiB", "2GiB"}},
+	schema: object{"type": "string", "pattern": sizeSyntax, "examples": []string{"512MiB", "2GiB"}},
 }
 
 const durationSyntax = `^([0-9]+(\.[0-9]+)?(ns|us|µs|ms|s|m|h))+$`

@@ -42,6 +42,11 @@ func parseSize(text string) (uint64, *Error) {
 	return size.Num().Uint64(), nil
 }
 
+// zeroSize rejects a size of 0, which the API would take for a request of the default.
+func zeroSize() *Error {
+	return invalid("the size is 0", "use a larger size, or leave the size out for its default")
+}
+
 // formatSize returns a size in the largest unit that is exact.
 func formatSize(bytes uint64) string {
 	unit := 0
@@ -52,7 +57,7 @@ func formatSize(bytes uint64) string {
 }
 
 // Size is a flag for memory or disk space, in bytes. A value has the units of a file, and is a
-// multiple of 1 MiB. A number without a unit means MiB.
+// positive multiple of 1 MiB. A number without a unit means MiB.
 type Size uint64
 
 // UnmarshalText implements [encoding.TextUnmarshaler].
@@ -60,6 +65,9 @@ func (s *Size) UnmarshalText(text []byte) error {
 	bytes, err := parseSizeFlag(string(text), "MiB")
 	if err != nil {
 		return err
+	}
+	if bytes == 0 {
+		return zeroSize()
 	}
 	if bytes%(1<<20) != 0 {
 		return invalid(fmt.Sprintf("%s is not a multiple of 1MiB", text), fmt.Sprintf("use %dMiB", bytes>>20+1))

@@ -41,3 +41,14 @@ func TestSizeFlagsHaveDefaultUnits(t *testing.T) {
 		t.Errorf("1500k: %v", err)
 	}
 }
+
+func TestZeroSizeIsRejected(t *testing.T) {
+	for _, text := range []string{"0", "0MiB"} {
+		if _, err := sizeScalar.parse(text); err == nil {
+			t.Errorf("a file accepts %s", text)
+		}
+		if new(Size).UnmarshalText([]byte(text)) == nil {
+			t.Errorf("a flag accepts %s", text)
+		}
+	}
+}

@@ -68,14 +68,14 @@ func TestMigrationKeepsDiskWrites(t *testing.T) {
 	}{
 		{"the way is cut midway", "copying", func(shim.Instance) func() { return r.cutConns }, true},
 		{"the way is cut when the memory goes", "send", func(shim.Instance) func() { return r.cutConns }, false},
-		{"the way is cut at the door", "switchover", func(shim.Instance) func() { return r.cutConns }, true},
+		{"the connection is cut at the switchover", "switchover", func(shim.Instance) func() { return r.cutConns }, true},
 		{"the way is cut when the disks have gone", "mirrored", func(shim.Instance) func() { return r.cutConns }, false},
 		{"the target dies while it is copied to", "copying", killed, false},
-		{"the target dies at the door", "switchover", killed, false},
+		{"the target dies at the switchover", "switchover", killed, false},
 		{"the daemon ends when a mirror begins", "mirror", nil, false},
 		{"the daemon ends midway", "copying", nil, true},
 		{"the daemon ends when the memory goes", "send", nil, false},
-		{"the daemon ends at the door", "switchover", nil, false},
+		{"the daemon ends at the switchover", "switchover", nil, false},
 		{"the daemon ends when the disks have gone", "mirrored", nil, true},
 	} {
 		// scripts/test-slow runs all cases.

@@ -104,7 +104,7 @@ func (r *migrationFixture) atStep(name string, f func()) {
 	}
 }
 
-// openMigration implements Config.Passage with a socket pair that can be cut.
+// openMigration implements Config.OpenMigration with a socket pair that can be cut.
 func (r *migrationFixture) openMigration(ctx context.Context, p MigrationStream) (migrate.Stream, error) {
 	p.Node = sourceNode // as the target's node sees it
 	carry, err := r.to.h.Admit(ctx, p)
@@ -319,17 +319,17 @@ func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
 	for name, spoil := range map[string]func(shim.Instance){
 		"the way is cut at once": func(shim.Instance) { r.cutAfter = 1 },
 		"the way is cut midway":  func(shim.Instance) { r.cutAfter = 20 << 20 },
-		"the way is cut at the door": func(shim.Instance) {
+		"the connection is cut at the switchover": func(shim.Instance) {
 			r.atStep("switchover", r.cutConns)
 		},
 		"the way is cut when all is marked": func(shim.Instance) { r.atStep("offered", r.cutConns) },
 		"the target dies while it waits": func(i shim.Instance) {
 			r.atStep("open", func() { killProcess(t, r.to.queryShim(i).VM.PID) })
 		},
-		"the target dies at the door":    func(i shim.Instance) { r.atStep("switchover", func() { killProcess(t, r.to.queryShim(i).VM.PID) }) },
-		"the target dies when handed to": func(i shim.Instance) { r.atStep("offered", func() { killProcess(t, r.to.queryShim(i).Shim.PID) }) },
-		"nobody carries it":              func(shim.Instance) { r.from.h.cfg.OpenMigration = nil },
-		"it is not admitted":             func(i shim.Instance) { r.index++ },
+		"the target dies at the switchover": func(i shim.Instance) { r.atStep("switchover", func() { killProcess(t, r.to.queryShim(i).VM.PID) }) },
+		"the target dies when handed to":    func(i shim.Instance) { r.atStep("offered", func() { killProcess(t, r.to.queryShim(i).Shim.PID) }) },
+		"nobody carries it":                 func(shim.Instance) { r.from.h.cfg.OpenMigration = nil },
+		"it is not admitted":                func(i shim.Instance) { r.index++ },
 		"the other way does not answer": func(shim.Instance) {
 			r.from.h.cfg.OpenMigration = func(context.Context, MigrationStream) (migrate.Stream, error) { return nil, errors.New("nobody there") }
 		},

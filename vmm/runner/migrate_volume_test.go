@@ -54,9 +54,9 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 		{"the way is cut midway", "copying", cut, false},
 		{"the way is cut when the disks have gone", "mirrored", cut, false},
 		{"the target dies while it is copied to", "copying", killed, false},
-		{"the target dies at the door", "switchover", killed, false},
+		{"the target dies at the switchover", "switchover", killed, false},
 		{"the daemon ends midway", "copying", nil, false},
-		{"the daemon ends at the door", "switchover", nil, false},
+		{"the daemon ends at the switchover", "switchover", nil, false},
 		{"the daemon ends when the disks have gone", "mirrored", nil, true},
 	} {
 		// scripts/test-slow runs all cases.

@@ -149,21 +149,21 @@ func TestWitnessDetectsOverlap(t *testing.T) {
 	t.Parallel()
 	c := &Cluster{t: t, dir: t.TempDir()}
 	write := func(lines string) { os.WriteFile(c.witnessFile(), []byte(lines), 0o600) }
-	judge := func() bool {
-		judged := &Cluster{t: &quiet{TB: t}, dir: c.dir}
-		judged.checkNeverTwo()
-		return !judged.t.(*quiet).failed
+	passes := func() bool {
+		checked := &Cluster{t: &quiet{TB: t}, dir: c.dir}
+		checked.checkNeverTwo()
+		return !checked.t.(*quiet).failed
 	}
 	write("1-1 1 a 100 /x\n1-1 1 a 200 /x\n1-1 2 b 201 /y\n2-2 1 c 150 /y\n")
-	if !judge() {
+	if !passes() {
 		t.Error("lives one after the other are no fault")
 	}
 	write("1-1 1 a 100 /x\n1-1 2 b 150 /y\n1-1 1 a 200 /x\n")
-	if judge() {
+	if passes() {
 		t.Error("overlapping lives were not seen")
 	}
 	write("1-1 1 a 100 /x\n1-1 2 b 150 /y\n1-1 2 b 160 /y\n1-1 3 d 170 /y\n1-1 1 a 200 /x\n")
-	if judge() {
+	if passes() {
 		t.Error("a short life within a long one was not seen")
 	}
 }

@@ -77,7 +77,7 @@ func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
 	for _, name := range slices.Sorted(maps.Keys(n.Waiting)) {
 		o := n.Waiting[name]
 		if o.Spec.GetProcess() != nil && o.Spec.Priority > vm.Spec.Priority &&
-			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMib <= vm.Spec.MemoryMib && len(o.Spec.Require) == 0 && !waitsForDisk(o, vm.Placement.NodeId) {
+			o.Spec.Vcpus <= vm.Spec.Vcpus && o.Spec.MemoryMib <= vm.Spec.MemoryMib && len(o.Spec.Require) == 0 && !waitsForDisk(n, o, vm.Placement.NodeId) {
 			w.FailRun("a higher priority is placed first", "index %d: %s (priority %d) is placed on %s, and %s (priority %d), which needs no more, waits",
 				n.Index, vm.Name, vm.Spec.Priority, vm.Placement.Node, o.Name, o.Spec.Priority)
 		}
@@ -85,10 +85,16 @@ func (ck *placedChecker) checkPriority(w *env, n *newest.State, vm *logv1.VM) {
 }
 
 // waitsForDisk reports whether an unplaced VM can't run on a node, because it needs a disk that is
-// missing or on another host.
-func waitsForDisk(vm *logv1.VM, node uint64) bool {
-	return vm.Spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE &&
-		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" || d.Made && d.NodeId != node })
+// missing or on another host. With on_host_loss replace, that holds only for an old host of a restored
+// cluster that responds and has no lease yet.
+func waitsForDisk(n *newest.State, vm *logv1.VM, node uint64) bool {
+	return slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool {
+		elsewhere := d.Made && d.NodeId != node
+		if vm.Spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+			return elsewhere && d.NodeId < n.Meta.GetRestored() && n.Nodes[d.NodeId].GetHost().GetRefusedBoot() != ""
+		}
+		return elsewhere || d.Missing != ""
+	})
 }
 
 func (ck *placedChecker) checkGuestsOf(w *env, uid string) {

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"io"
-	"os/exec"
 	"reflect"
 	"strings"
 	"testing"
@@ -148,29 +147,17 @@ func TestFindModules(t *testing.T) {
 	if _, err := FindModules(fstest.MapFS{"virtio.ko": {Data: []byte("<html>")}}); err == nil || !strings.Contains(err.Error(), "not an ELF") {
 		t.Errorf("a module that is none: %v", err)
 	}
-	if _, err := FindModules(fstest.MapFS{"virtio.ko.lz4": {Data: []byte("x")}}); err == nil || !strings.Contains(err.Error(), "cannot unpack") {
-		t.Errorf("a compression we do not know: %v", err)
-	}
 }
 
-func TestCompressedModulesAreUnpacked(t *testing.T) {
-	for program, suffix := range map[string]string{"xz": ".xz", "zstd": ".zst", "gzip": ".gz"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Logf("not tried: %v", err)
-			continue
+func TestCompressedModulesAreUnpackedWithoutPrograms(t *testing.T) {
+	t.Setenv("PATH", "")
+	for _, format := range []string{"gz", "xz", "zst"} {
+		got, err := FindModules(fstest.MapFS{"virtio.ko." + format: {Data: compressedCode(t, format)}})
+		if err != nil || len(got) != 1 || string(got[0].Data) != code {
+			t.Errorf("%s: %d modules, %v", format, len(got), err)
 		}
-		cmd := exec.Command(program, "-c")
-		cmd.Stdin = strings.NewReader(elf + "body")
-		packed, err := cmd.Output()
-		if err != nil {
-			t.Fatal(err)
-		}
-		got, err := FindModules(fstest.MapFS{"virtio.ko" + suffix: {Data: packed}})
-		if err != nil || len(got) != 1 || string(got[0].Data) != elf+"body" {
-			t.Errorf("%s: %v, %v", suffix, got, err)
-		}
-		if _, err := FindModules(fstest.MapFS{"virtio.ko" + suffix: {Data: []byte("rubbish")}}); err == nil {
-			t.Errorf("%s: rubbish was unpacked", suffix)
+		if _, err := FindModules(fstest.MapFS{"virtio.ko." + format: {Data: []byte("rubbish")}}); err == nil {
+			t.Errorf("%s: rubbish was unpacked", format)
 		}
 	}
 }

@@ -1,39 +1,24 @@
 package guest
 
-import (
-	"encoding/binary"
-	"errors"
-	"fmt"
-)
+import "encoding/binary"
 
-// maxKernel limits the allocation for a damaged file.
-const maxKernel = 256 << 20
+const lz4Magic = "\x02\x21\x4c\x18"
 
-var errLZ4 = errors.New("the lz4 data is damaged")
-
-// decodeLZ4 decompresses the "legacy" lz4 format of kernels, without its magic number: blocks of 8
-// MiB, each preceded by its compressed size. The code is too short to justify a dependency.
-func decodeLZ4(p []byte, size uint32) ([]byte, error) {
-	if size > maxKernel {
-		return nil, fmt.Errorf("%w: %d bytes, at most %d", errLZ4, size, maxKernel)
-	}
-	out := make([]byte, 0, size)
-	for len(p) > 0 {
+// decodeLZ4 decompresses the "legacy" lz4 format of kernels: blocks of 8 MiB, each preceded by its
+// compressed size. The code is too short to justify a dependency.
+func decodeLZ4(p []byte) (out []byte, err error) {
+	for p = p[len(lz4Magic):]; len(p) > 0; {
 		if len(p) < 4 {
-			return nil, errLZ4
+			return nil, errDamaged
 		}
 		n := uint64(binary.LittleEndian.Uint32(p))
 		if p = p[4:]; n > uint64(len(p)) {
-			return nil, errLZ4
+			return nil, errDamaged
 		}
-		var err error
-		if out, err = lz4Block(out, p[:n], int(size)); err != nil {
+		if out, err = lz4Block(out, p[:n], maxUnpacked); err != nil {
 			return nil, err
 		}
 		p = p[n:]
-	}
-	if len(out) != int(size) {
-		return nil, fmt.Errorf("%w: %d bytes, want %d", errLZ4, len(out), size)
 	}
 	return out, nil
 }
@@ -64,21 +49,21 @@ func lz4Block(out, p []byte, limit int) ([]byte, error) {
 		p = p[1:]
 		n, ok := extra(int(token >> 4))
 		if !ok || n > len(p) || len(out)+n > limit {
-			return nil, errLZ4
+			return nil, errDamaged
 		}
 		out, p = append(out, p[:n]...), p[n:]
 		if len(p) == 0 {
 			return out, nil // a block ends with literals
 		}
 		if len(p) < 2 {
-			return nil, errLZ4
+			return nil, errDamaged
 		}
 		back := int(binary.LittleEndian.Uint16(p))
 		p = p[2:]
 		n, ok = extra(int(token & 15))
 		n += 4
 		if !ok || back == 0 || back > len(out)-start || len(out)+n > limit {
-			return nil, errLZ4
+			return nil, errDamaged
 		}
 		for ; n > 0; n-- { // byte by byte, since a copy may overlap itself
 			out = append(out, out[len(out)-back])

@@ -1,11 +1,9 @@
 package guest
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os/exec"
 	"path"
 	"slices"
 	"strings"
@@ -41,7 +39,7 @@ var ErrNoModules = errors.New("no virtio module found")
 
 // FindModules finds, anywhere below dir, the modules that a guest needs, in
 // load order. Modules that are missing are left out, as they may be built in.
-// Compressed ones (.ko.xz, .ko.zst) are unpacked here, since only newer
+// Compressed ones (.ko.gz, .ko.xz, .ko.zst) are unpacked here, since only newer
 // kernels can do it themselves.
 func FindModules(dir fs.FS) ([]Module, error) {
 	paths, err := ModulePaths(dir, ".")
@@ -125,38 +123,5 @@ func readModule(dir fs.FS, p string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch path.Ext(p) {
-	case ".ko":
-	case ".xz":
-		data, err = decompressWith("xz", data)
-	case ".zst":
-		data, err = decompressWith("zstd", data)
-	case ".gz":
-		data, err = decompressWith("gzip", data)
-	default:
-		err = fmt.Errorf("cannot unpack a %s file: want .ko, .ko.gz, .ko.xz or .ko.zst", path.Ext(p))
-	}
-	if err != nil {
-		return nil, err
-	}
-	if !bytes.HasPrefix(data, []byte("\x7fELF")) {
-		return nil, errors.New("not an ELF file")
-	}
-	return data, nil
-}
-
-// decompressWith runs an external decompressor. A machine with such modules has the program, which
-// saves a library per format.
-func decompressWith(program string, data []byte) ([]byte, error) {
-	cmd := exec.Command(program, "-d", "-c")
-	cmd.Stdin = bytes.NewReader(data)
-	var out, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &stderr
-	if err := cmd.Run(); err != nil {
-		if errors.Is(err, exec.ErrNotFound) {
-			return nil, fmt.Errorf("unpack it: the program %s is needed: install it, or use a kernel with plain .ko modules", program)
-		}
-		return nil, fmt.Errorf("unpack it with %s: %w: %s", program, err, bytes.TrimSpace(stderr.Bytes()))
-	}
-	return out.Bytes(), nil
+	return unpackELF(data)
 }

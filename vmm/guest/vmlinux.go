@@ -2,11 +2,9 @@ package guest
 
 import (
 	"bytes"
-	"compress/gzip"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 )
 
 // ErrKernel means that a file is not a bzImage, or cannot be unpacked.
@@ -22,12 +20,13 @@ func Vmlinux(bzImage []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	elf, err := decompressKernel(payload)
+	// The payload ends with its unpacked size, which only gzip has as a part of its format.
+	if !bytes.HasPrefix(payload, []byte("\x1f\x8b")) && !bytes.HasPrefix(payload, []byte("\x7fELF")) {
+		payload = payload[:len(payload)-4]
+	}
+	elf, err := unpackELF(payload)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrKernel, err)
-	}
-	if !bytes.HasPrefix(elf, []byte("\x7fELF")) {
-		return nil, fmt.Errorf("%w: its payload is not an ELF file", ErrKernel)
 	}
 	return elf, nil
 }
@@ -51,28 +50,4 @@ func findPayload(image []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%w: it is truncated", ErrKernel)
 	}
 	return image[from:to], nil
-}
-
-// decompressKernel detects the payload's compression and unpacks it. All formats except gzip have
-// the unpacked size appended, in 4 bytes.
-func decompressKernel(p []byte) ([]byte, error) {
-	body, size := p[:len(p)-4], binary.LittleEndian.Uint32(p[len(p)-4:])
-	switch {
-	case bytes.HasPrefix(p, []byte("\x7fELF")):
-		return p, nil
-	case bytes.HasPrefix(p, []byte{0x1f, 0x8b}):
-		r, err := gzip.NewReader(bytes.NewReader(p))
-		if err != nil {
-			return nil, err
-		}
-		r.Multistream(false)
-		return io.ReadAll(r)
-	case bytes.HasPrefix(p, []byte{0x02, 0x21, 0x4c, 0x18}):
-		return decodeLZ4(body[4:], size)
-	case bytes.HasPrefix(p, []byte("\xfd7zXZ\x00")):
-		return decompressWith("xz", body)
-	case bytes.HasPrefix(p, []byte{0x28, 0xb5, 0x2f, 0xfd}):
-		return decompressWith("zstd", body)
-	}
-	return nil, fmt.Errorf("the compression is not gzip, lz4, xz or zstd: the data begin with % x", p[:4])
 }

@@ -12,8 +12,8 @@ import (
 )
 
 // microvmType is the default machine. The type is not versioned, so migration requires the same QEMU
-// version.
-const microvmType = "microvm,acpi=on,pit=off,pic=off"
+// version. By default, only an emulated microvm has a clock chip, and Linux waits for a missing one.
+const microvmType = "microvm,acpi=on,pit=off,pic=off,rtc=on"
 
 // emulatedCPU lacks features that are slow to emulate. With erms and fsrm, guests copy memory one byte
 // at a time, and la57 adds a fifth level of page tables.

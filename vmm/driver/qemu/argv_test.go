@@ -24,7 +24,7 @@ func TestCommandLine(t *testing.T) {
 -no-user-config
 -display none
 -no-reboot
--M microvm,acpi=on,pit=off,pic=off
+-M microvm,acpi=on,pit=off,pic=off,rtc=on
 -accel tcg
 -cpu max,erms=off,fsrm=off,la57=off
 -smp 2

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -18,7 +17,6 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
@@ -31,6 +29,10 @@ import (
 //	tick 1 ...
 //
 // The table in vmm/hypervisor determines which scenarios a hypervisor skips.
+//
+// Distributions rarely package cloud-hypervisor and Firecracker. Their rigs take the programs from the
+// directory BLIXARD_VMMS, need BLIXARD_KVM=yes or auto, and are skipped otherwise. The rigs named fake-*
+// run package fakevmm in their place.
 
 // rig is one driver under test.
 type rig struct {
@@ -75,6 +77,7 @@ var conformance = []scenario{
 	{"stats", nil, testUsage},
 	{"volume", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testOwnDisks},
 	{"volumes of the cluster", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testVolumes},
+	{"power cut", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testPowerCut},
 	{"user network", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_USER_NETWORK}, testUserNetwork},
 	{"network", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_NETWORKS}, testNetwork},
 }
@@ -84,19 +87,32 @@ var q35Scenarios = []string{"power button", "how guests end", "pause and resume"
 
 func TestConformance(t *testing.T) {
 	t.Parallel()
-	rigs := map[string]func(*testing.T) rig{
-		"process": processRig, "qemu": qemuRig, "qemu/q35": q35Rig, "cloud-hypervisor": cloudRig, "firecracker": firecrackerRig, "firecracker/jailed": jailedRig,
-	}
-	for _, name := range slices.Sorted(maps.Keys(rigs)) {
-		t.Run(name, func(t *testing.T) {
+	for _, d := range []struct {
+		name string
+		rig  func(*testing.T) rig
+		// needs are the programs in BLIXARD_VMMS that the rig runs under KVM.
+		needs []string
+	}{
+		{"process", processRig, nil},
+		{"qemu", qemuRig, nil},
+		{"qemu-q35", q35Rig, nil},
+		{"cloud-hypervisor", realRig(cloudKind, noJailer), []string{"cloud-hypervisor"}},
+		{"firecracker", realRig(firecrackerKind, noJailer), []string{"firecracker"}},
+		{"firecracker-jailed", realRig(firecrackerKind, vmmPath("jailer")), []string{"firecracker", "jailer"}},
+		{"fake-cloud-hypervisor", cloudRig, nil},
+		{"fake-firecracker", firecrackerRig, nil},
+		{"fake-firecracker-jailed", jailedRig, nil},
+	} {
+		t.Run(d.name, func(t *testing.T) {
 			t.Parallel()
+			skipWithoutVMMs(t, d.needs)
 			for _, s := range conformance {
-				if name == "qemu/q35" && !slices.Contains(q35Scenarios, s.name) {
+				if d.name == "qemu-q35" && !slices.Contains(q35Scenarios, s.name) {
 					continue
 				}
 				t.Run(s.name, func(t *testing.T) {
 					t.Parallel()
-					r := rigs[name](t)
+					r := d.rig(t)
 					for _, c := range s.requires {
 						if r.kind.Answer(c) != hypervisor.Yes {
 							t.Skip(r.kind.Why(c))
@@ -107,143 +123,6 @@ func TestConformance(t *testing.T) {
 			}
 		})
 	}
-}
-
-func processRig(t *testing.T) rig {
-	const script = `trap '%s' TERM; echo "up name=$BLIXARD_NAME uid=$BLIXARD_UID attempt=$BLIXARD_ATTEMPT"; %s; n=0; while :; do n=$((n+1)); echo "tick $n "; sleep 0.05; done`
-	return rig{
-		bench: newBench(t), kind: hypervisor.Get(logv1.Hypervisor_HYPERVISOR_PROCESS), button: "power button",
-		vm: func(uid, behave string) *logv1.Assignment {
-			onTerm, first := `echo "power button, shutting down"; exit 0`, ":"
-			switch word, code, _ := strings.Cut(behave, "="); word {
-			case "deaf":
-				onTerm = `echo "power button, ignored"`
-			case "exit":
-				first = "exit " + code
-			}
-			return scriptVM(uid, fmt.Sprintf(script, onTerm, first))
-		},
-		exits: map[string]vmm.Exit{"exit": {Reason: driver.Exited}, "exit=7": {Reason: driver.Exited, Code: 7}},
-	}
-}
-
-func qemuRig(t *testing.T) rig {
-	b := newGuestBench(t)
-	return rig{
-		bench: b.bench, kind: hypervisor.Get(logv1.Hypervisor_HYPERVISOR_QEMU), button: "power button",
-		socket: driver.QMPSocket, hasDiskStats: true, agent: true, real: true,
-		vm: func(uid, behave string) *logv1.Assignment {
-			cmdline := "blixard.tick=50ms"
-			if behave != "" {
-				cmdline += " blixard.behave=" + behave
-			}
-			return b.imageVM(uid, cmdline)
-		},
-		exits: map[string]vmm.Exit{
-			"exit": {Reason: driver.Exited}, "exit=7": {Reason: driver.Exited, Code: 7},
-			"panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted},
-		},
-	}
-}
-
-// q35Rig uses QEMU's q35 machine, which has PCI devices instead of MMIO, and resets differently.
-func q35Rig(t *testing.T) rig {
-	r := qemuRig(t)
-	vm := r.vm
-	r.vm = func(uid, behave string) *logv1.Assignment {
-		a := vm(uid, behave)
-		a.Spec.Machine = logv1.Machine_MACHINE_Q35
-		return a
-	}
-	maps.DeleteFunc(r.exits, func(behave string, _ vmm.Exit) bool { return behave != "reboot" })
-	return r
-}
-
-func cloudRig(t *testing.T) rig {
-	r := kvmRig(t, logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, fakeBench)
-	r.hasDiskStats = true
-	r.exits = map[string]vmm.Exit{
-		"exit": {Reason: driver.Exited}, "panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Rebooted},
-	}
-	return r
-}
-
-func firecrackerRig(t *testing.T) rig { return firecrackerRigOn(t, fakeBench) }
-
-func firecrackerRigOn(t *testing.T, fake func(*testing.T, logv1.Hypervisor) *bench) rig {
-	r := kvmRig(t, logv1.Hypervisor_HYPERVISOR_FIRECRACKER, fake)
-	r.button = "ctrl-alt-del"
-	// Firecracker cannot distinguish a power-off from a reset.
-	r.exits = map[string]vmm.Exit{"exit": {Reason: driver.Exited}, "panic": {Reason: driver.Panicked, Code: 1}, "reboot": {Reason: driver.Exited}}
-	return r
-}
-
-// jailedRig runs Firecracker in its jailer, which requires root.
-func jailedRig(t *testing.T) rig {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can use Firecracker's jailer")
-	}
-	r := firecrackerRigOn(t, jailBench)
-	if r.h.jailer == nil { // only with the real Firecracker
-		t.Skip("Firecracker's jailer cannot be used here")
-	}
-	return r
-}
-
-// kvmRig returns a rig for a hypervisor that needs KVM. Without KVM or the real program, it uses the
-// fake.
-func kvmRig(t *testing.T, h logv1.Hypervisor, fake func(*testing.T, logv1.Hypervisor) *bench) rig {
-	k := hypervisor.Get(h)
-	r := rig{kind: k, button: "power button", socket: driver.APISocket}
-	var kernel, initrd *logv1.Artifact
-	if program, err := exec.LookPath(k.Program); err == nil && usableKVM(t) {
-		b := newGuestBench(t)
-		r.bench, kernel, initrd, r.real = b.bench, b.kernel, b.initrd, true
-		t.Logf("the real %s", program)
-	} else {
-		r.bench = fake(t, h)
-		kernel = r.putArtifact([]byte("\x7fELF, and the rest is of no importance"))
-		initrd = r.putArtifact([]byte("an initrd"))
-	}
-	r.vm = func(uid, behave string) *logv1.Assignment {
-		cmdline := "blixard.tick=50ms"
-		if behave != "" {
-			cmdline += " blixard.behave=" + behave
-		}
-		a := scriptVM(uid, "")
-		a.Hypervisor = h
-		a.Spec = &logv1.VMSpec{MemoryMib: 128, Vcpus: 1, Source: &logv1.VMSpec_Image{Image: &logv1.Image{
-			Kernel: kernel, Initrd: initrd, Cmdline: cmdline,
-		}}}
-		return a
-	}
-	return r
-}
-
-func usableKVM(t *testing.T) bool {
-	a, err := kvm.Probe(kvm.Use(os.Getenv("BLIXARD_KVM")), t.TempDir(), "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return a.Usable
-}
-
-// fakeBench uses the test binary as the hypervisor: see package fakevmm.
-func fakeBench(t *testing.T, h logv1.Hypervisor) *bench {
-	t.Helper()
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	fake := filepath.Join(t.TempDir(), hypervisor.Get(h).Program)
-	if err := os.Link(self, fake); err != nil { // a symlink would lead through directories that other users cannot enter
-		t.Fatal(err)
-	}
-	b := newBench(t, func(c *Config) { c.Programs, c.Jailer = map[logv1.Hypervisor]string{h: fake}, noJailer })
-	if b.h.drivers[h] == nil {
-		t.Fatal("the host has not found the fake")
-	}
-	return b
 }
 
 // A guest boots, writes to its console and survives a daemon restart.
@@ -671,9 +550,10 @@ func testVolumes(t *testing.T, r rig) {
 	}
 	i, _ := start("c-first")
 	if r.real {
-		for _, words := range []string{`disk raw of 16777216 holds ""`, "disk raw has a note now", `disk fixed of 16777216 holds ""`, "disk fixed is read-only", `disk qcow of 16777216 holds ""`, "disk qcow has a note now"} {
+		for _, words := range []string{`disk raw of 16777216 holds ""`, "disk raw has a note now", `disk fixed of 16777216 holds ""`, "disk fixed is read-only"} {
 			r.awaitConsole(i.UID, words)
 		}
+		r.awaitConsole(i.UID, "up name=")
 	}
 	if err := r.doVerb(vmm.Start, newInstance("c-second", 1), func() *logv1.Assignment { a := r.vm("c-second", ""); a.Volumes = list; return a }()); err == nil || !strings.Contains(err.Error(), "the VM c-first still uses") {
 		t.Errorf("two have one volume: %v", err)
@@ -687,8 +567,12 @@ func testVolumes(t *testing.T, r rig) {
 	r.must(vmm.Remove, newInstance("c-second", 1), nil)
 	i, _ = start("c-third")
 	if r.real {
-		for _, words := range []string{`disk raw of 33554432 holds "uid=c-first attempt=1"`, `disk fixed of 33554432 holds ""`, `disk qcow of 33554432 holds "uid=c-first attempt=1"`, "disk qcow has a note now"} {
+		for _, words := range []string{`disk raw of 33554432 holds "uid=c-first attempt=1"`, `disk fixed of 33554432 holds ""`} {
 			r.awaitConsole(i.UID, words)
+		}
+		if r.kind.Answer(logv1.Capability_CAPABILITY_QCOW2) == hypervisor.Yes {
+			r.awaitConsole(i.UID, `disk qcow of 33554432 holds "uid=c-first attempt=1"`)
+			r.awaitConsole(i.UID, "disk qcow has a note now")
 		}
 	}
 	r.must(vmm.Kill, i, nil)

@@ -29,7 +29,7 @@ type diskBench struct {
 
 func newDiskBench(t *testing.T, disks ...*logv1.Disk) *diskBench {
 	t.Helper()
-	r := kvmRig(t, logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, fakeBench)
+	r := fakeRig(logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, fakeBench(t, logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR))
 	b := &diskBench{rig: r, t: t, i: newInstance("1-5", 0), a: r.vm("1-5", "")}
 	b.a.Spec.GetImage().Disks = disks
 	return b

@@ -54,6 +54,6 @@
 //   - isolate has the users and limits, and driver the hypervisor.
 //   - migrate transfers a guest, and guestconn connects to agents and consoles.
 //
-// TestConformance runs the same scenarios against each hypervisor. Without KVM, package fakevmm
-// simulates those that need it.
+// TestConformance runs the same scenarios against each hypervisor, and against the simulations of
+// package fakevmm.
 package runner

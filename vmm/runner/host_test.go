@@ -2,7 +2,6 @@ package runner
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -23,7 +22,6 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
-	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/hosttest"
 	"github.com/blixard/blixard/vmm/shim"
@@ -97,7 +95,7 @@ func newBench(t testing.TB, change ...func(*Config)) *bench {
 		t.Fatal(err)
 	}
 	b := &bench{t: t, store: store, cfg: Config{
-		ClusterID: filepath.Base(run), HostID: "1", StateDir: state, RunRoot: run, Store: store, KVM: kvm.Use(cmp.Or(os.Getenv("BLIXARD_KVM"), string(kvm.No))),
+		ClusterID: filepath.Base(run), HostID: "1", StateDir: state, RunRoot: run, Store: store, KVM: testKVM(),
 		Capacity: &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 1000}, Version: "test",
 	}}
 	if os.Geteuid() == 0 {

@@ -70,6 +70,7 @@ firecracker:
               path_on_host: {type: string}
               is_root_device: {type: boolean, required: true}
               is_read_only: {type: boolean}
+              cache_type: {type: string, enum: [Writeback], required: true}
               rate_limiter:
                 type: object
                 fields:

@@ -50,9 +50,13 @@ type drive struct {
 	Path     string `json:"path_on_host"`
 	Root     bool   `json:"is_root_device"`
 	ReadOnly bool   `json:"is_read_only"`
+	Cache    string `json:"cache_type"`
 
 	Limiter *limiter `json:"rate_limiter,omitempty"`
 }
+
+// writeback is the cache type that passes a guest's flushes on to the host's disk. The default drops them.
+const writeback = "Writeback"
 
 // limiter has a bucket of tokens for bytes, and one for operations.
 type limiter struct {
@@ -99,7 +103,7 @@ func (d *Driver) buildConfig(b driver.Boot) (config, error) {
 			path = own
 		}
 		// Drive ids cannot contain '-'. The guest sees no serials, only the order of the drives.
-		c.Drives = append(c.Drives, drive{strings.ReplaceAll(disk.Name, "-", "_"), path, false, disk.ReadOnly, rateLimiter(disk)})
+		c.Drives = append(c.Drives, drive{strings.ReplaceAll(disk.Name, "-", "_"), path, false, disk.ReadOnly, writeback, rateLimiter(disk)})
 	}
 	for i, n := range b.NICs {
 		c.NICs = append(c.NICs, nic{nicID(i), n.Tap, n.MAC})

@@ -88,7 +88,7 @@ func TestLoggedTimeContinuesFromTheNewestEntry(t *testing.T) {
 }
 
 func TestRestoredClusterSettlesAfterTheLongWindow(t *testing.T) {
-	window := cluster.Window(cluster.DefaultSettings(), longMs)
+	window := cluster.Window(&logv1.Settings{KillMs: 60_000, DriftPpm: 200_000}, longMs)
 	r := newRig(t).with(isRestored, isNew).lead()
 	r.expect(r.wait(milli).tickProposals(), &logv1.SettleOp{Term: leaderTerm, WaitedNs: milli})
 	r.expectNone(r.wait(window - milli - hostProposalRetry).tickProposals())

@@ -27,7 +27,7 @@ func FindDivergence(a, b []world.Mark) (event uint64, text string) {
 			if i < len(list) {
 				return list[i].String()
 			}
-			return "nothing: it has ended"
+			return "nothing: the VM has ended"
 		}
 		before := "the beginning"
 		if i > 0 {

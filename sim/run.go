@@ -87,7 +87,6 @@ func (s *Simulation) runSafetyPhase() {
 	s.Faults.Start()
 	mix := s.config.Mix
 	if mix.Disaster != 0 {
-		s.Faults.ExpectRestore()
 		s.RunLater(chance.Uniform(chance.Stream(mix.Disaster, "backup"), 0, mix.Safety), s.TakeBackup)
 	}
 	s.RunFor(mix.Safety)

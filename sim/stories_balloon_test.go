@@ -53,7 +53,7 @@ func TestBalloonResizesRunningGuest(t *testing.T) {
 	s.awaitMemory("a", 1024, 1024)
 	accounts(2048)
 	if d.Guest != before {
-		t.Error("it was started anew")
+		t.Error("the VM was restarted")
 	}
 	s.MustDo(client.Update, "a", vmWithMemory(128))
 	s.awaitMemory("a", 128, 1024)

@@ -84,7 +84,7 @@ func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
 	s, memory, from := migrationStory(t)
 	s.awaitMigration("a", sendingState)
 	s.Inject(fault.Crash{Node: world.Number(from.Index), After: time.Second})
-	s.Until("it has ended", 3*time.Minute, func() bool {
+	s.Until("the VM has ended", 3*time.Minute, func() bool {
 		v := s.View()
 		if v == nil {
 			return false
@@ -93,7 +93,7 @@ func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
 		return st == doneState || st == failedState
 	})
 	if s.AwaitRunning("a"); s.Memory("a") != memory {
-		t.Errorf("it runs with memory %d; before with %d", s.Memory("a"), memory)
+		t.Errorf("the VM runs with memory %d; before with %d", s.Memory("a"), memory)
 	}
 	s.Heal()
 	s.CheckEnd()
@@ -102,7 +102,7 @@ func TestGuestSurvivesDaemonCrashInMigration(t *testing.T) {
 func TestStalledMigrationTimesOut(t *testing.T) {
 	s, memory, from := migrationStory(t)
 	s.Inject(fault.Failpoint{Name: "StreamSlow", At: from.Place(), For: time.Hour})
-	s.Until("it has ended", 3*time.Minute, func() bool {
+	s.Until("the VM has ended", 3*time.Minute, func() bool {
 		v := s.View()
 		return v != nil && v.VM("a").GetMigration().GetState() == failedState
 	})
@@ -139,7 +139,7 @@ func TestDrainMigratesLive(t *testing.T) {
 		return host != nil && host != from
 	})
 	if s.Memory("a") != memory {
-		t.Error("it was started anew")
+		t.Error("the VM was restarted")
 	}
 }
 
@@ -203,7 +203,7 @@ func TestInterruptedDrainLeavesOneCopy(t *testing.T) {
 				t.Errorf("it is still on %s, which is drained", from.Name)
 			}
 			if !c.empties && s.Memory("a") != memory {
-				t.Error("it was started anew")
+				t.Error("the VM was restarted")
 			}
 		})
 	}

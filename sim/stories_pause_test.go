@@ -86,7 +86,7 @@ func TestPauseSurvivesHostLoss(t *testing.T) {
 		t.Errorf("%s on %s", again, there.Name)
 	}
 	s.MustDo(client.Stop, "a", nil)
-	s.Until("it is stopped", 30*time.Second, func() bool {
+	s.Until("the VM is stopped", 30*time.Second, func() bool {
 		n, _ := s.Live(uid)
 		return n == 0 && s.View() != nil && s.View().VM("a").GetStatus().GetPhase() == logv1.Phase_PHASE_STOPPED
 	})

@@ -129,7 +129,7 @@ func TestDrainMigratesVolume(t *testing.T) {
 		return host != nil && host != from
 	})
 	if s.Memory("a") != memory {
-		t.Error("it was started anew")
+		t.Error("the VM was restarted")
 	}
 	s.Heal()
 	s.CheckEnd()

@@ -254,6 +254,13 @@ type Exit struct {
 	Message string
 }
 
+// isSignalCrash reports whether the process died of a signal that no stop sends. Such a crash also fails
+// the probe in flight, so it is the cause of a failed health check rather than its result.
+func (e *Exit) isSignalCrash() bool {
+	const sigkill, sigterm = 128 + 9, 128 + 15
+	return e.Reason == "Crashed" && e.Code > 128 && e.Code != sigkill && e.Code != sigterm
+}
+
 // isBlameless reports whether the host ended the VM or the guest rebooted. Such a VM is restarted
 // regardless of its policy, and no failure is counted.
 func (e *Exit) isBlameless() bool {

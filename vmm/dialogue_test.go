@@ -213,7 +213,7 @@ func (k *dialogueState) sendReport(t *testing.T, d *datadriven.TestData) {
 		case "rebooted":
 			r.Exit = &Exit{Reason: Rebooted, Message: "the guest rebooted"}
 		case "interrupted":
-			r.Exit = &Exit{Code: 1, Reason: "Interrupted", Message: "its daemon ended while it was started"}
+			r.Exit = &Exit{Code: 1, Reason: "Interrupted", Message: "the daemon ended while it was started"}
 		default:
 			t.Fatalf("%s: unknown argument %q", d.Pos, arg.Key)
 		}

@@ -111,7 +111,7 @@ func TestStartPeriodBeginsWhenGuestIsReady(t *testing.T) {
 }
 
 func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
-	for exit, code := range map[*Exit]int32{powerOff: 1, crash: crash.Code} {
+	for exit, code := range map[*Exit]int32{powerOff: 1, {Code: 3, Reason: "Exited"}: 3, {Code: 143, Reason: "Crashed"}: 143} {
 		r := probedRig(t)
 		r.Want.Spec.Restart, r.Want.Spec.Health.UnhealthyThreshold = restartOnFailure, 2
 		r.finishOrder(Probe, "timeout")
@@ -122,7 +122,7 @@ func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
 		r.wantStatus(stopping, "Unhealthy", "asked to power off")
 		r.endGuest(exit)
 		r.wantOrders()
-		r.wantStatus(failed, "Unhealthy", "2 times in a row, so it was ended: refused")
+		r.wantStatus(failed, "Unhealthy", "2 times in a row, so the VM was ended: refused")
 		r.wantHealth(0, "")
 		wantEqual(t, r.Observation().ExitCode, code)
 		r.Want.Spec.Restart = restartNever
@@ -130,6 +130,16 @@ func TestUnhealthyVMIsRestartedAsFailure(t *testing.T) {
 		r.Want.Spec.Restart = restartOnFailure
 		r.wantOrders(Start)
 	}
+}
+
+func TestCrashThatFailsProbeIsReportedAsCrash(t *testing.T) {
+	r := probedRig(t)
+	r.finishOrder(Probe, "connection reset")
+	r.wantOrders(Stop)
+	r.endGuest(crash)
+	r.Want.Spec.Restart = restartOnFailure
+	r.wantOrders()
+	r.wantStatus(failed, "Crashed", "the hypervisor crashed")
 }
 
 func TestUnhealthyVMThatEndsForOtherReasonHasNotFailed(t *testing.T) {

@@ -67,7 +67,7 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 	switch {
 	case m == nil || m.Offline || u.migration.failedID == m.Id:
 	case u.Seen.Instance.Attempt != m.Attempt:
-		u.failMigration("it was restarted in the meantime")
+		u.failMigration("the VM was restarted in the meantime")
 	case out.Failed:
 		u.failMigration(out.Message)
 	case m.Send && out.Migration == 0 && u.Seen.Ready && !u.Seen.Paused && !u.waitsUntil(now, u.migration.sendRetryAt):
@@ -81,10 +81,10 @@ func (u *Unit) planSend(now int64, c Context) *Action {
 // the migration lasts, and then killed.
 func (u *Unit) planHandedOver(now int64, c Context) *Action {
 	if u.isHandedOver() && !u.shouldRemove() {
-		u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "it has stopped here, and resumes on another host")
+		u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "the VM has stopped here, and resumes on another host")
 		return u.planRebind(now, c)
 	}
-	u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "its move failed after it had stopped for that, so it is restarted")
+	u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "the move failed after the guest had stopped for it, so the VM is restarted")
 	return u.planKill(now, c)
 }
 
@@ -108,7 +108,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 		u.failMigration("this host can't build or fetch the VM's files: " + u.status.message)
 		return nil
 	case !u.hasLease(now, c):
-		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "its host has no lease")
+		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "the host has no lease")
 		return nil
 	case u.build.builtSpec != u.assignedSpec():
 		if u.build.id != 0 && u.build.spec == u.assignedSpec() {
@@ -120,7 +120,7 @@ func (u *Unit) planReceive(now int64, c Context) *Action {
 	w := u.Want
 	u.attempt++
 	u.runGeneration, u.specGeneration, u.incarnation = w.RunGeneration, w.SpecGeneration, w.Incarnation.GetIndex()
-	u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", "it is being copied to this host")
+	u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", "the VM is being copied to this host")
 	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Receive)
 	a.Instance = u.instanceFor(u.attempt)
@@ -133,7 +133,7 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 	w := u.Want
 	switch {
 	case u.shouldRemove(), !u.isMigrationTarget() && (!w.Run || u.Seen.Incoming == Listening):
-		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "its move failed")
+		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "the move failed")
 		return u.planKill(now, c)
 	case !u.isMigrationTarget() && u.Seen.Incoming == Opening:
 		// The guest may run here, but a restarted daemon has not yet checked whether it arrived.
@@ -143,7 +143,7 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 		}
 		return u.planRebind(now, c)
 	case u.isMigrationTarget():
-		u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", fmt.Sprintf("it is being copied to this host: %v", u.Seen.Incoming))
+		u.setStatus(logv1.Phase_PHASE_STARTING, "Incoming", fmt.Sprintf("the VM is being copied to this host: %v", u.Seen.Incoming))
 		if u.Seen.Incoming == Opening && !u.waitsUntil(now, u.aliveAt+bootTimeout) {
 			return u.planKill(now, c)
 		}
@@ -151,14 +151,14 @@ func (u *Unit) planIncoming(now int64, c Context) *Action {
 	case u.waitsUntil(now, u.migration.retryAt):
 		return nil
 	case u.migration.takeOverAt != 0 && now-u.migration.takeOverAt >= takeOverTime:
-		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "its guest has arrived but can't resume, so it is restarted")
+		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotMigrated", "the guest has arrived but can't resume, so the VM is restarted")
 		return u.planKill(now, c)
 	}
 	if u.migration.takeOverAt == 0 {
 		u.migration.takeOverAt = now
 	}
 	u.migration.retryAt = now + second
-	u.setStatus(logv1.Phase_PHASE_STARTING, "TakingOver", "it has arrived, and resumes")
+	u.setStatus(logv1.Phase_PHASE_STARTING, "TakingOver", "the VM has arrived, and resumes")
 	return u.blockingAction(c, TakeOver)
 }
 

@@ -16,12 +16,12 @@ func (u *Unit) hasCopiedDisks() bool {
 // planHandOverDisks hands over the files of a VM that has stopped for its move.
 func (u *Unit) planHandOverDisks(now int64, c Context) *Action {
 	m := u.Want.Migration
-	u.setStatus(logv1.Phase_PHASE_PENDING, "Moving", "its disks are being copied to another host")
+	u.setStatus(logv1.Phase_PHASE_PENDING, "Moving", "the disks are being copied to another host")
 	switch {
 	case u.isHandedOver(), u.migration.failedID == m.Id, u.waitsUntil(now, u.reportDeadline), u.waitsUntil(now, u.migration.sendRetryAt):
 		return nil
 	case u.Seen.Liveness == Absent:
-		u.failMigration("its host does not have its disks")
+		u.failMigration("the host does not have the disks")
 		return nil
 	}
 	u.migration.sentID, u.migration.sendRetryAt = m.Id, now+second
@@ -48,7 +48,7 @@ func (u *Unit) planCopyDisks(c Context) *Action {
 
 // planTakeOverDisks makes the copied files the VM's disks, so that the source may delete its own.
 func (u *Unit) planTakeOverDisks(now int64, c Context) *Action {
-	u.setStatus(logv1.Phase_PHASE_PENDING, "TakingOver", "its disks have arrived")
+	u.setStatus(logv1.Phase_PHASE_PENDING, "TakingOver", "the disks have arrived")
 	if u.waitsUntil(now, u.migration.retryAt) {
 		return nil
 	}

@@ -34,7 +34,7 @@ func TestOfflineSourceWithoutFilesFailsMove(t *testing.T) {
 	r.wantNoOrdersFor(firstReportTimeout - 1)
 	r.wantStep(0)
 	r.wantOrdersAfter(1)
-	r.wantFailedMigration("does not have its disks")
+	r.wantFailedMigration("does not have the disks")
 }
 
 // copyingRig returns the target of an offline move, whose Build for the disks is pending.

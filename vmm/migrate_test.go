@@ -152,7 +152,7 @@ func TestHandedOverSourceWaitsForEndOfMigration(t *testing.T) {
 		"failed": func(r *rig) {
 			r.endMigration()
 			r.wantOrders(Kill)
-			r.wantStatus(stopping, "NotMigrated", "so it is restarted")
+			r.wantStatus(stopping, "NotMigrated", "so the VM is restarted")
 			r.endGuest(nil)
 			r.wantOrders(Start)
 		},

@@ -101,18 +101,18 @@ func (u *Unit) recordExit(now int64) {
 	u.exitForced = u.exitOrdered && killed
 	exit := u.Seen.Exit
 	if exit == nil {
-		exit = &Exit{Code: 137, Reason: "Killed", Message: "its shim was killed, and the VM with it"}
+		exit = &Exit{Code: 137, Reason: "Killed", Message: "the shim was killed, and the VM with it"}
 	}
 	if hung {
 		exit = &Exit{
 			Code: exit.Code, Reason: "BootTimedOut",
-			Message: "it did not become ready within two minutes of its start, and was killed; its console may show the reason",
+			Message: "the VM did not become ready within two minutes of its start, and was killed; its console may show the reason",
 		}
 	}
-	if was.mustRestart && !exit.isBlameless() {
+	if was.mustRestart && !exit.isBlameless() && !exit.isSignalCrash() {
 		exit = &Exit{
 			Code: max(exit.Code, 1), Reason: "Unhealthy",
-			Message: fmt.Sprintf("its health check failed %d times in a row, so it was ended: %s", was.failures, was.message),
+			Message: fmt.Sprintf("the health check failed %d times in a row, so the VM was ended: %s", was.failures, was.message),
 		}
 	}
 	u.status.exitCode, u.lastExit = exit.Code, exit
@@ -122,7 +122,7 @@ func (u *Unit) recordExit(now int64) {
 	switch {
 	case u.exitOrdered:
 		u.failures, u.retryAt = 0, 0
-		u.setStatus(logv1.Phase_PHASE_STOPPED, "Stopped", "it was stopped")
+		u.setStatus(logv1.Phase_PHASE_STOPPED, "Stopped", "the VM was stopped")
 	case exit.isBlameless():
 		if u.retryAt = 0; exit.Reason == Rebooted && began != 0 {
 			u.retryAt = began + rebootPause
@@ -140,7 +140,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	w := u.Want
 	switch {
 	case w == nil || !u.isCurrent():
-		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotAssigned", "it is not assigned to this host any more")
+		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotAssigned", "the VM is not assigned to this host any more")
 		return u.planKill(now, c)
 	case u.Seen.HandedOver != 0:
 		return u.planHandedOver(now, c)
@@ -151,7 +151,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	case u.needsRestart():
 		// The old instance runs until the new spec is built, because a build may be slow or fail.
 		if u.needsRestore() && u.build.builtSpec == u.assignedSpec() { // no clean shutdown: the restore discards the guest's state
-			u.setStatus(logv1.Phase_PHASE_STOPPING, "Restoring", "it resumes from the snapshot "+w.Restore.Name)
+			u.setStatus(logv1.Phase_PHASE_STOPPING, "Restoring", "the VM resumes from the snapshot "+w.Restore.Name)
 			return u.planKill(now, c)
 		}
 		if u.stopDeadline != 0 || u.build.builtSpec == u.assignedSpec() {
@@ -167,7 +167,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	}
 	switch {
 	case !u.Seen.Ready:
-		u.setStatus(logv1.Phase_PHASE_STARTING, "Starting", "its hypervisor has not reported yet that it runs")
+		u.setStatus(logv1.Phase_PHASE_STARTING, "Starting", "the hypervisor has not reported yet that the VM runs")
 	case u.Seen.DiskFull:
 		u.setStatus(logv1.Phase_PHASE_PAUSED, DiskFull, "the disk of its host is full or nearly full; the VM continues when there is free space")
 	case u.Seen.Paused && w.Paused:
@@ -308,7 +308,7 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 	if u.waitsUntil(now, u.stopDeadline) {
 		return nil
 	}
-	u.setStatus(phase, reason, "it did not power off within its grace time, and was killed")
+	u.setStatus(phase, reason, "the VM did not power off within its grace time, and was killed")
 	return u.planKill(now, c)
 }
 
@@ -420,14 +420,14 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	if w.Migration != nil && !w.Migration.Offline {
 		if u.isHandedOver() {
-			u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "it has ended here, and resumes on another host")
+			u.setStatus(logv1.Phase_PHASE_PAUSED, "HandedOver", "the VM has ended here, and resumes on another host")
 			return nil
 		}
-		u.failMigration("it ended during its move")
+		u.failMigration("the VM ended during its move")
 		if w.Migration.Send {
 			// The cluster may have recorded a handover that this host has no record of. Wait until the cluster
 			// ends the migration.
-			u.setStatus(logv1.Phase_PHASE_PENDING, "NotMigrated", "it ended during its move, and is restarted when the cluster has ended the move")
+			u.setStatus(logv1.Phase_PHASE_PENDING, "NotMigrated", "the VM ended during its move, and is restarted when the cluster has ended the move")
 			return nil
 		}
 	}
@@ -436,7 +436,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	if !w.Run {
 		u.failures, u.retryAt = 0, 0
-		message := "it was stopped by its user"
+		message := "the VM was stopped by its user"
 		if u.exitForced {
 			message += "; it did not power off within its grace time, and was killed"
 		}
@@ -459,7 +459,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		return nil
 	}
 	if !u.hasLease(now, c) {
-		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "its host has no lease, because it can't reach the cluster's leader")
+		u.setStatus(logv1.Phase_PHASE_PENDING, "NoLease", "the host has no lease, because it can't reach the cluster's leader")
 		return nil
 	}
 	if u.build.builtSpec != u.assignedSpec() {
@@ -497,7 +497,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	return a
 }
 
-const buildingMessage = "its host is building or fetching what it needs"
+const buildingMessage = "the host is building or fetching the files of the VM"
 
 // fallbackSpec returns the older spec to start while the newest is not built, or nil. A spec older
 // than the last one started here is not used, because the cluster has released its resources.

@@ -122,7 +122,7 @@ func TestUploadWithoutSuitableHostIsRefused(t *testing.T) {
 		"needs QEMU 8, which no host has":      func(op *logv1.AddSnapshotOp) { op.Version = "8" },
 		"needs QEMU 9, which n1 does not have": func(op *logv1.AddSnapshotOp) { op.Version, op.Host = "9", b.Node(1).Name },
 		"no node":                              func(op *logv1.AddSnapshotOp) { op.Host = "nobody" },
-		"it uses volumes":                      func(op *logv1.AddSnapshotOp) { op.Spec.Volumes = []*logv1.VolumeMount{{Volume: "v"}} },
+		"the VM uses volumes":                  func(op *logv1.AddSnapshotOp) { op.Spec.Volumes = []*logv1.VolumeMount{{Volume: "v"}} },
 		"has enough disk space":                func(op *logv1.AddSnapshotOp) { op.Spec.GetImage().Disks[0].SizeMib = 1 << 25 },
 		"MiB of free disk space": func(op *logv1.AddSnapshotOp) {
 			op.Spec.GetImage().Disks[0].SizeMib, op.Host = 1<<25, b.Node(1).Name

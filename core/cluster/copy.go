@@ -29,7 +29,7 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 		Volumes: slices.Clone(vm.Volumes), DeleteVolumes: vm.DeleteVolumes, Disks: slices.Clone(vm.Disks), Searching: vm.Searching,
 		Tags: vm.Tags, ChangeRevision: vm.ChangeRevision, WrittenSpec: vm.WrittenSpec, RestartMark: vm.RestartMark, SpecRevision: vm.SpecRevision,
 		HostLoss: vm.HostLoss, StartFailures: slices.Clone(vm.StartFailures), Found: vm.Found, SearchIncomplete: vm.SearchIncomplete,
-		FoundHandedOver: vm.FoundHandedOver, FailedMove: vm.FailedMove,
+		FoundHandedOver: vm.FoundHandedOver, FailedMigration: vm.FailedMigration,
 	}
 	if vm.Runner != nil {
 		c.Runner = clone(vm.Runner)
@@ -75,7 +75,7 @@ func copyMeta(m *logv1.Meta) *logv1.Meta {
 		PlaceAgain: m.PlaceAgain, Voters: m.Voters, Learners: m.Learners, Pins: m.Pins,
 		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore,
 		Restored: m.Restored, Unsettled: m.Unsettled, OldOff: m.OldOff, SettlesAbout: m.SettlesAbout,
-		OldLeaseMs: m.OldLeaseMs, OldWindowNs: m.OldWindowNs, Known: m.Known,
+		OldLeaseMs: m.OldLeaseMs, Known: m.Known,
 	}
 }
 

@@ -191,7 +191,7 @@ func TestOfflineMoveRefusesVMWithData(t *testing.T) {
 		}
 		d.reportDisks("web")
 		r := d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", Offline: true}}})
-		wantRefused(t, r, map[bool]string{false: "its disks are on", true: "it uses /srv/db.img on its host"}[spec == flake])
+		wantRefused(t, r, map[bool]string{false: "the disks are on", true: "the VM uses /srv/db.img on its host"}[spec == flake])
 		for _, r := range []*logv1.Response{r, d.requestMigration("web", "")} {
 			if r.Error != nil && (r.Error.Advice == "" || strings.Contains(r.Error.Advice, "--offline")) {
 				t.Errorf("%s: after %q, it advises %q", what, r.Error.Message, r.Error.Advice)

@@ -96,7 +96,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	case lacksData != "":
 		why += "; " + text.But.With(lacksData)
 	case isMigrating(vm):
-		why += "; " + text.BeingMoved.With(s.describeMigration(vm), vm.Migration.Message)
+		why += "; " + text.BeingMigrated.With(s.describeMigration(vm), vm.Migration.Message)
 	case isMigratingOffline(vm) && p.Leaving:
 		why += "; " + text.LeavesIt.With()
 	case p.Leaving && p.UnlessRun:

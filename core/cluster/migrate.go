@@ -150,7 +150,7 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 	case len(s.snapshotOrders(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
 	case isMigrating(vm), vm.GetMigration().GetOther() != nil, isMigratingOffline(vm):
-		return text.IsBeingMoved.With(s.describeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
+		return text.IsBeingMigrated.With(s.describeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
 	case NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
 	case p == nil, !vm.Run, HasFinished(vm):

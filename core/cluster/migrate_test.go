@@ -336,7 +336,7 @@ func TestResizedVMMigratesWithRunningSize(t *testing.T) {
 	o.SpecGeneration = 1
 	d.sendReport(d.VM("web").Placement.NodeId, o)
 	update(func(s *logv1.VMSpec) { s.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER })
-	if r := d.requestMigration("web", "n3"); !strings.Contains(r.GetError().GetMessage(), "it runs with an earlier spec") {
+	if r := d.requestMigration("web", "n3"); !strings.Contains(r.GetError().GetMessage(), "the VM runs with an earlier spec") {
 		t.Errorf("with another policy: %v", r.GetError())
 	}
 }
@@ -451,13 +451,13 @@ func TestDeleteDuringMigrationWaitsForBothHosts(t *testing.T) {
 
 func TestMigrationRefusalHasReasonAndAdvice(t *testing.T) {
 	for want, change := range map[string]func(*driver){
-		"it is paused": func(d *driver) {
+		"the VM is paused": func(d *driver) {
 			d.sendRequest(&logv1.Command{Op: &logv1.Command_Pause{Pause: &logv1.PauseOp{Name: "web", Paused: true}}})
 		},
-		"it is stopped": func(d *driver) {
+		"the VM is stopped": func(d *driver) {
 			d.sendRequest(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "web"}}})
 		},
-		"it is not running, but failed": func(d *driver) {
+		"the VM is not running, but failed": func(d *driver) {
 			vm := d.VM("web")
 			d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_FAILED))
 		},
@@ -513,7 +513,7 @@ func TestMigrationRefusalHasReasonAndAdvice(t *testing.T) {
 	node, gone := d.sideObservation(d.VM("db"), false)
 	gone.Removed = true
 	d.sendReport(node, gone)
-	if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "db", Offline: true}}}); !strings.Contains(r.GetError().GetMessage(), "it stays with them") {
+	if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "db", Offline: true}}}); !strings.Contains(r.GetError().GetMessage(), "the VM stays with them") {
 		t.Errorf("a disk, offline: %v", r.Error)
 	}
 }
@@ -555,7 +555,7 @@ func TestDrainPrefersLiveMigration(t *testing.T) {
 	d.requestDrain("n1")
 	vm := d.expectMigration(t, d.VM("web").Placement.Node, preparing)
 	if vm.Placement.Leaving {
-		t.Fatal("it is stopped")
+		t.Fatal("the VM is stopped")
 	}
 	if m := d.DrainMoves(false, d.NodeByName("n1")); len(m) != 1 || m[0].Step != logv1.DrainStep_DRAIN_STEP_MOVING || m[0].Node != vm.Migration.To {
 		t.Fatalf("it shows %v", m)
@@ -615,7 +615,7 @@ func TestStopEndsOfflineMove(t *testing.T) {
 		t.Fatal(r.Error)
 	}
 	if isMigratingOffline(d.VM("web")) {
-		t.Error("it is stopped, and still on its way")
+		t.Error("the VM is stopped, and still on its way")
 	}
 }
 
@@ -672,7 +672,7 @@ func TestLiveMigrationRecordsEachStep(t *testing.T) {
 	}
 	wantStep(fields{"State": preparing, "Other": target, "AssignmentRevision": id, "Message": text.TargetPrepares.With("bee")}, event{"VMMigrating", "web", "ant", text.VMMigratingLive.With("bee")})
 	wantOrders(false)
-	s.wantSummary("web", text.PlacedMostFree.With("ant", source.Incarnation.Index), text.BeingMoved.With(text.LiveFromTo.With("ant", "bee"), m.Message))
+	s.wantSummary("web", text.PlacedMostFree.With("ant", source.Incarnation.Index), text.BeingMigrated.With(text.LiveFromTo.With("ant", "bee"), m.Message))
 	wantEqual(t, len(slices.Collect(s.Migrating)), 1)
 
 	s.advanceTo(sending)
@@ -832,7 +832,7 @@ func TestBusyOrStoppedVMDoesNotMove(t *testing.T) {
 		s.refuseMoves(offline, []immobile{
 			{fields{"Deleting": true}, text.IsBeingDeleted.With(), ""},
 			{fields{"Restore.Name": "monday"}, text.IsStartingFromSnapshot.With("monday"), text.WaitUntilRunning.With()},
-			{fields{"Migration.Other.NodeId": 5, "Migration.From": "bee", "Migration.To": "ant"}, text.IsBeingMoved.With(text.LiveFromTo.With("bee", "ant")), text.WatchOrCancelMove.With("web")},
+			{fields{"Migration.Other.NodeId": 5, "Migration.From": "bee", "Migration.To": "ant"}, text.IsBeingMigrated.With(text.LiveFromTo.With("bee", "ant")), text.WatchOrCancelMove.With("web")},
 			{fields{"Placement": nil}, text.HasNoHost.With(), text.SeeExplain.With("web")},
 			{fields{"Placement": nil, "Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
 			{fields{"Run": false}, text.IsStopped.With(), text.StartFirst.With("web")},
@@ -865,8 +865,7 @@ func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
 	s = webScene(t, systemSpec("db.img"))
 	s.refuseMoves(false, []immobile{
 		{fields{"Fresh": true}, text.IsBeingBuilt.With(), text.WaitForBuild.With("web")},
-		{fields{"Runner.Movable": false}, text.BuiltBeforeMoves.With(), text.RebuildAndRestart.With("web")},
-		{fields{"Runner.Movable": false, "Runner.Stays": "odd"}, "odd", offline},
+		{fields{"Runner.Stays": "odd"}, "odd", offline},
 		{fields{"Spec": systemSpec("/srv/db.img")}, text.VolumeIsHostFile.With("/srv/db.img"), text.CreateElsewhereAndCopy.With()},
 		{fields{"Spec": flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv"}})}, text.UsesHostPath.With("/srv"), text.CreateElsewhereAndCopy.With()},
 	}...)
@@ -945,7 +944,7 @@ func TestLeavingVMClaimsCapacityUntilItIsStopped(t *testing.T) {
 	s.observe("web", fields{"Phase": vmDeleting})
 	s.wantStatus("web", vmStopping, "Moving", text.Leaves.With("ant"))
 	s.refuse(&logv1.CancelMigrationOp{Name: "web"}, codePrecondition, text.MoveTooLateOffline, "web", "ant")
-	s.refuseMoves(true, immobile{nil, text.IsBeingMoved.With(text.OfflineFrom.With("ant")), text.WatchOrCancelMove.With("web")})
+	s.refuseMoves(true, immobile{nil, text.IsBeingMigrated.With(text.OfflineFrom.With("ant")), text.WatchOrCancelMove.With("web")})
 	second := &logv1.MigrateVMOp{Name: "db", To: "bee", Offline: true}
 	s.refuse(second, codePrecondition, text.HostUnfitForMove, "bee", "db", text.RoomReserved.With(), text.FreeResources.With("db"))
 	s.accept(&logv1.PowerOp{Name: "web"})

@@ -41,7 +41,7 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 	})
 	s.wantVM("web", fields{
 		"RunGeneration": 1 + generationGap, "SpecGeneration": 1 + generationGap, "Placement.HasDisks": true, "Searching": false,
-		"Migration.Message": text.ClusterWasRestored.With(), "Migration.OutcomeUnknown": true, "FailedMove": 0,
+		"Migration.Message": text.ClusterWasRestored.With(), "Migration.OutcomeUnknown": true, "FailedMigration": 0,
 	})
 
 	s.apply(&logv1.SettleOp{Term: s.term})

@@ -30,10 +30,7 @@ func whyNixNotLive(vm *logv1.VM) (why, advice string) {
 		return "", ""
 	case r == nil || vm.Fresh:
 		return text.IsBeingBuilt.With(), text.WaitForBuild.With(vm.Name)
-	case !r.Movable && r.Stays == "":
-		return text.BuiltBeforeMoves.With(),
-			text.RebuildAndRestart.With(vm.Name)
-	case !r.Movable:
+	case r.Stays != "":
 		return r.Stays, ""
 	}
 	if paths := vm.Spec.GetFlake().GetConfig().GetHostPaths(); len(paths) > 0 {

@@ -10,9 +10,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A VM built by Nix migrates live if its runner is movable, preferably to a host that has the
+// A VM built by Nix migrates live if its runner is migratable, preferably to a host that has the
 // runner. The hosts' own hypervisor versions don't matter.
-func TestMovableNixRunnerMigratesLive(t *testing.T) {
+func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	const qemu = logv1.Hypervisor_HYPERVISOR_QEMU
 	d := newFleet(t)
 	facts := func(n *logv1.Node, change func(*logv1.HostFacts)) {
@@ -42,14 +42,12 @@ func TestMovableNixRunnerMigratesLive(t *testing.T) {
 		d.sendReport(vm.Placement.NodeId, o)
 	}
 	d.reportRunning("web")
-	stays("it is being built", "shows when")
-	built(&logv1.Runner{StorePath: "/nix/store/1", Hypervisor: qemu})
-	stays("could not move guests", "--refresh")
+	stays("the VM is being built", "shows when")
 	built(&logv1.Runner{StorePath: "/nix/store/2", Hypervisor: qemu, Stays: "it uses devices of its host"})
 	stays("it uses devices of its host", "--offline")
 	built(&logv1.Runner{StorePath: "/nix/store/3", Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
 	stays("cloud-hypervisor", "--offline") // the runner's hypervisor takes precedence
-	built(&logv1.Runner{StorePath: "/nix/store/4", Hypervisor: qemu, Movable: true})
+	built(&logv1.Runner{StorePath: "/nix/store/4", Hypervisor: qemu})
 	var holder *logv1.Node
 	d.Nodes(func(n *logv1.Node) bool { // the last host other than the VM's
 		if n.Host != nil && n.Id != d.VM("web").Placement.NodeId {
@@ -86,7 +84,7 @@ func TestMovableNixRunnerMigratesLive(t *testing.T) {
 	own := inlineSpec("{ }", 500)
 	own.Hypervisor = qemu
 	own.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: "/srv/golden.raw", ReadOnly: true}}}}
-	vm := &logv1.VM{Spec: own, Runner: &logv1.Runner{Movable: true}}
+	vm := &logv1.VM{Spec: own, Runner: &logv1.Runner{}}
 	if why, _ := whyNixNotLive(vm); !strings.Contains(why, "/srv/golden.raw") {
 		t.Errorf("%q", why)
 	}

@@ -169,7 +169,7 @@ func (s scene) observe(name string, changes ...fields) {
 	o := observationOf(vm, vmRunning)
 	o.Attempt, o.SpecGeneration, o.BuiltGeneration, o.Disks = 4, vm.SpecGeneration, vm.SpecGeneration, diskUIDs(vm)
 	if vmspec.NixBuilt(vm.Spec) {
-		o.Runner = &logv1.Runner{StorePath: "/nix/store/" + name, Hypervisor: kindQEMU, Movable: true}
+		o.Runner = &logv1.Runner{StorePath: "/nix/store/" + name, Hypervisor: kindQEMU}
 	}
 	s.apply(s.reportOf(vm.Placement.Node, edited(o, changes...)))
 }

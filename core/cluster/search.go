@@ -42,7 +42,7 @@ func startDiskSearch(vm *logv1.VM) {
 	switch m := vm.Migration; m.GetState() {
 	case logv1.MigrationState_MIGRATION_STATE_CANCELLING, logv1.MigrationState_MIGRATION_STATE_FAILED:
 		if !m.OutcomeUnknown {
-			vm.FailedMove = m.Id
+			vm.FailedMigration = m.Id
 		}
 	}
 }
@@ -78,7 +78,7 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 	switch index := f.Incarnation.GetIndex(); {
 	case f.Arriving || f.NeverRun: // the incarnation on a target is the id of its move
-		vm.FailedMove = max(vm.FailedMove, index)
+		vm.FailedMigration = max(vm.FailedMigration, index)
 	case index > s.meta.Restored-RestoreGap: // a start after the backup has created all disks
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Made = d.Made || d.Missing == notFound
@@ -198,9 +198,9 @@ func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
 func mayHaveMigratedAway(vm *logv1.VM) bool {
 	switch {
 	case vm.Found != nil:
-		return vm.FoundHandedOver != vm.FailedMove
+		return vm.FoundHandedOver != vm.FailedMigration
 	case vm.Placement != nil: // unless the guest was still arriving there
-		return vm.Placement.Incarnation.GetIndex() != vm.FailedMove
+		return vm.Placement.Incarnation.GetIndex() != vm.FailedMigration
 	}
 	return vm.SearchIncomplete
 }

@@ -7,6 +7,9 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+// The largest kill time and clock drift. The wait after a restore depends on them.
+const maxKillMs, maxDriftPpm = 60_000, 200_000
+
 // DefaultSettings returns the default settings of a new cluster.
 func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
@@ -63,8 +66,8 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"lease", func(s *logv1.Settings) *uint32 { return &s.LeaseMs }, nil, 1_000, 3_600_000, msText},
 		{"long lease", func(s *logv1.Settings) *uint32 { return &s.LongLeaseMs }, nil, 10_000, 86_400_000, msText},
 		{"max VM lease", func(s *logv1.Settings) *uint32 { return &s.MaxVmLeaseMs }, nil, 1_000, 3_600_000, msText},
-		{"kill time", func(s *logv1.Settings) *uint32 { return &s.KillMs }, nil, 5_000, 60_000, msText},
-		{"clock drift", func(s *logv1.Settings) *uint32 { return &s.DriftPpm }, nil, 1_000, 500_000, times(1e4, "%")},
+		{"kill time", func(s *logv1.Settings) *uint32 { return &s.KillMs }, nil, 5_000, maxKillMs, msText},
+		{"clock drift", func(s *logv1.Settings) *uint32 { return &s.DriftPpm }, nil, 1_000, maxDriftPpm, times(1e4, "%")},
 		{"overcommit", func(s *logv1.Settings) *uint32 { return &s.VcpuOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
 		{"layer overcommit", func(s *logv1.Settings) *uint32 { return &s.LayerOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
 		{"request memory", func(s *logv1.Settings) *uint32 { return &s.DedupeWindowMs }, nil, 60_000, 86_400_000, msText},
@@ -76,24 +79,7 @@ func settingsOf(s *logv1.Settings) []setting {
 	return list
 }
 
-// msText formats milliseconds like "1m30s".
-func msText(ms uint32) string {
-	h, m, rest := ms/3_600_000, ms/60_000%60, float64(ms%60_000)/1000
-	text := ""
-	if h > 0 {
-		text = fmt.Sprintf("%dh", h)
-	}
-	if m > 0 {
-		text += fmt.Sprintf("%dm", m)
-	}
-	if text == "" || rest > 0 {
-		if text == "" && ms < 1000 {
-			return fmt.Sprintf("%dms", ms)
-		}
-		text += fmt.Sprintf("%gs", rest)
-	}
-	return text
-}
+func msText(ms uint32) string { return text.Millis(ms).String() }
 
 // Window returns the time after a grant by which all VMs under that lease have ended, in nanoseconds
 // of the leader's clock. With lease L, kill time K and clock drift r, it is

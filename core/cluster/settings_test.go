@@ -14,7 +14,7 @@ func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 		"renew is 2m, and must be 100ms to 1m":                     {RenewMs: 120_000},
 		"long lease is 25h, and must be 10s to 24h":                {LongLeaseMs: 25 * 3_600_000},
 		"overcommit is 0.5, and must be 1 to 100":                  {VcpuOvercommitMilli: 500},
-		"clock drift is 60%, and must be 0.1% to 50%":              {DriftPpm: 600_000},
+		"clock drift is 60%, and must be 0.1% to 20%":              {DriftPpm: 600_000},
 		"the lease (7.5s) must be at least three times":            {LeaseMs: 7_500},
 		"the long lease (14s) must be longer than the lease (15s)": {LongLeaseMs: 14_000},
 	} {
@@ -41,7 +41,7 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 		"LongLeaseMs":          {10_000, 3_600_000, 86_400_000, "10s to 24h"},
 		"MaxVmLeaseMs":         {1000, 3_600_000, 3_600_000, "1s to 1h"},
 		"KillMs":               {5000, 5000, 60_000, "5s to 1m"},
-		"DriftPpm":             {1000, 100_000, 500_000, "0.1% to 50%"},
+		"DriftPpm":             {1000, 100_000, 200_000, "0.1% to 20%"},
 		"VcpuOvercommitMilli":  {1000, 4000, 100_000, "1 to 100"},
 		"LayerOvercommitMilli": {1000, 10_000, 100_000, "1 to 100"},
 		"DedupeWindowMs":       {60_000, 600_000, 86_400_000, "1m to 24h"},

@@ -69,7 +69,7 @@ func (s *State) UnsettledUntil() string {
 func (s *State) recordOldLeases() {
 	m := s.meta
 	if !m.Unsettled {
-		m.OldLeaseMs, m.OldWindowNs = 0, 0
+		m.OldLeaseMs = 0
 		return
 	}
 	m.OldLeaseMs = max(m.OldLeaseMs, s.baseLeaseMs(true))
@@ -78,13 +78,13 @@ func (s *State) recordOldLeases() {
 		m.OldLeaseMs = max(m.OldLeaseMs, vm.Placement.GetLeaseMs(), vm.Migration.GetOther().GetLeaseMs())
 		return true
 	})
-	m.OldWindowNs = s.SettledAfter()
 }
 
 // SettledAfter returns how long the leader of an unsettled cluster must wait until all old leases have
-// expired, in nanoseconds. A change after the restore can lengthen this time, but never shorten it.
+// expired, in nanoseconds. The kill time and the clock drift may have been raised after the backup,
+// so their largest values count.
 func (s *State) SettledAfter() int64 {
-	return max(s.meta.OldWindowNs, Window(s.meta.Settings, s.meta.OldLeaseMs))
+	return Window(&logv1.Settings{KillMs: maxKillMs, DriftPpm: maxDriftPpm}, s.meta.OldLeaseMs)
 }
 
 // OldHosts returns the hosts of the earlier generation: those that do not respond, and those that do.
@@ -147,7 +147,7 @@ func (tx *tx) settleCluster(op *logv1.SettleOp) *logv1.Response {
 		tx.loosenOldLeases()
 	}
 	tx.meta.Unsettled, tx.meta.OldOff, tx.meta.SettlesAbout = false, false, 0
-	tx.meta.OldLeaseMs, tx.meta.OldWindowNs = 0, 0
+	tx.meta.OldLeaseMs = 0
 	tx.endSearch()
 	tx.addEvent("ClusterSettled", "", "", text.ClusterSettled.With(tx.earlierGeneration()))
 	tx.retryPending()

@@ -79,11 +79,14 @@ func TestConfirmationCoversExactlyTheSilentHosts(t *testing.T) {
 	s.wantVM("web", fields{"Placement.Lease": leaseNone, "Placement.LeaseMs": 3_600_000, "AssignmentRevision": s.index})
 }
 
+// loosest has the largest kill time and clock drift that a cluster accepts.
+var loosest = &logv1.Settings{KillMs: 60_000, DriftPpm: 200_000}
+
 func TestRestoreWaitsForLongestLeaseThatBackupAllows(t *testing.T) {
 	old := webScene(t, statelessSpec())
 	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 600_000}})
 	s := old.restored()
-	want := Window(s.Settings(), 600_000)
+	want := Window(loosest, 600_000)
 	wantEqual(t, s.SettledAfter(), want)
 
 	// Lower settings, a lost host and a second restore shorten nothing.
@@ -92,17 +95,15 @@ func TestRestoreWaitsForLongestLeaseThatBackupAllows(t *testing.T) {
 	s.loseHost("ant")
 	wantEqual(t, s.SettledAfter(), want)
 	wantEqual(t, s.restored().SettledAfter(), want)
-	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{KillMs: 60_000, DriftPpm: 100_000}})
-	wantEqual(t, s.SettledAfter(), Window(s.Settings(), 600_000))
 
 	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
-	wantEqual(t, s.restored().SettledAfter(), Window(s.Settings(), 20_000))
+	wantEqual(t, s.restored().SettledAfter(), Window(loosest, 20_000))
 }
 
 func TestRestoreWaitsForLeaseThatHostHasNotShortenedYet(t *testing.T) {
 	old := webScene(t, statefulSpec())
 	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}})
-	wantEqual(t, old.restored().SettledAfter(), Window(old.Settings(), 3_600_000))
+	wantEqual(t, old.restored().SettledAfter(), Window(loosest, 3_600_000))
 }
 
 func TestOwnLeaseStaysWithinSettings(t *testing.T) {

@@ -67,10 +67,10 @@ func TestSharesArePlaced(t *testing.T) {
 	f = clone(f)
 	f.Hypervisors = []*logv1.HypervisorFact{{Hypervisor: vm.Placement.Hypervisor, Version: "7.2"}}
 	says(f)
-	if why, _ := d.whyNotLive(d.VM("web")); !strings.Contains(text.Sentence(why), "it uses shared directories of") {
+	if why, _ := d.whyNotLive(d.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of") {
 		t.Errorf("it goes live: %q", why)
 	}
-	if why := d.whyNoSnapshot(d.VM("web")); !strings.Contains(text.Sentence(why), "it uses shared directories of its host") {
+	if why := d.whyNoSnapshot(d.VM("web")); !strings.Contains(text.Sentence(why), "the VM uses shared directories of its host") {
 		t.Errorf("it has snapshots: %q", why)
 	}
 	create("reader", specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www", ReadOnly: true}))

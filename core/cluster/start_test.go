@@ -187,9 +187,9 @@ func TestExplainNamesTheLostHost(t *testing.T) {
 		}
 		vm = d.VM("a")
 		d.sendReport(vm.Placement.NodeId, observationOf(vm, logv1.Phase_PHASE_RUNNING))
-		want := "its earlier host " + n.Name + " was lost at 1970-01-01 23:59:51 UTC"
+		want := "the earlier host " + n.Name + " was lost at 1970-01-01 23:59:51 UTC"
 		if policy == logv1.OnHostLoss_ON_HOST_LOSS_WAIT {
-			want = "its host was lost at 1970-01-01 23:59:51 UTC, and has restarted the VM after its return"
+			want = "the host was lost at 1970-01-01 23:59:51 UTC, and has restarted the VM after its return"
 		}
 		if e, _ := d.Explain("a"); !strings.Contains(e.Summary, want) {
 			t.Errorf("%v: %s", policy, e.Summary)

@@ -193,12 +193,12 @@ func TestUnsupportedSnapshotIsRefused(t *testing.T) {
 	vm := clone(b.VM("web"))
 	vm.Placement.Devices = []*logv1.Device{{Kind: "gpu", Address: "0000:01:00.0"}} // the VM runs with a device that its newest spec lacks
 	b.lastTx().putRecord(vmKey("web"), vm)
-	b.mustRefuse(t, b.takeCmd("s"), "it uses PCI devices of its host")
+	b.mustRefuse(t, b.takeCmd("s"), "the VM uses PCI devices of its host")
 	vm = clone(vm)
 	vm.Placement.Devices = nil
 	vm.Spec.Devices = []*logv1.DeviceRequest{{Kind: "gpu"}}
 	b.lastTx().putRecord(vmKey("web"), vm)
-	b.mustRefuse(t, b.takeCmd("s"), "it uses PCI devices of its host")
+	b.mustRefuse(t, b.takeCmd("s"), "the VM uses PCI devices of its host")
 }
 
 // A volume in the running spec prevents a snapshot, even if the newest spec has none.
@@ -213,7 +213,7 @@ func TestSnapshotChecksRunningSpec(t *testing.T) {
 	if vm := b.VM("web"); len(vm.Spec.Volumes) != 0 || vm.Status.SpecGeneration == vm.SpecGeneration {
 		t.Fatal(vm)
 	}
-	b.mustRefuse(t, b.takeCmd("s"), "the spec that it runs with: it uses volumes")
+	b.mustRefuse(t, b.takeCmd("s"), "the spec that it runs with: the VM uses volumes")
 }
 
 // A restore starts a new run, happens once, and is cancelled by a restart. The snapshot can't be
@@ -231,7 +231,7 @@ func TestSnapshotRestoreHappensOnce(t *testing.T) {
 		t.Fatal(list)
 	}
 	b.mustRefuse(t, b.deleteCmd("s"), "are starting from")
-	b.mustRefuse(t, b.takeCmd("other"), "it is starting from")
+	b.mustRefuse(t, b.takeCmd("other"), "the VM is starting from")
 	observe := func(restored uint64) {
 		vm := b.VM("web")
 		b.sendReport(1, &logv1.Observation{
@@ -290,7 +290,7 @@ func TestHostLossCancelsOrDelaysRestore(t *testing.T) {
 	}{
 		{"replaced", "web", "NoHostFits", "no host can run it now", logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, true},
 		{"waits", "web", "HostLost", "the snapshot s from which it was to resume is there, too", logv1.OnHostLoss_ON_HOST_LOSS_WAIT, false},
-		{"clone", "copy", "NoHostFits", "it starts from the snapshot s, which only n1 has, and that host has not responded", logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, false},
+		{"clone", "copy", "NoHostFits", "the VM starts from the snapshot s, which only n1 has, and that host has not responded", logv1.OnHostLoss_ON_HOST_LOSS_REPLACE, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := newSnapshotBench(t)

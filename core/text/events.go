@@ -11,14 +11,14 @@ var (
 	DisksGivenUp    = define("DisksGivenUp", "a user has given up %[1]s: the VM gets new, empty disks", "")
 	DisksLeft       = define("DisksLeft",
 		"the VM starts elsewhere with new disks; %[1]s keeps the old ones (%[2]s) until they are deleted: 'blixard disk list --left'", "")
-	DisksLostWithHost = define("DisksLostWithHost", "its host %[1]s was permanently lost with its disks; %[2]s", "")
+	DisksLostWithHost = define("DisksLostWithHost", "the host %[1]s was permanently lost with the VM's disks; %[2]s", "")
 	DisksReplaced     = define("DisksReplaced", "the VM starts with new, empty disks (%[1]s), because its host was lost and on_host_loss is replace", "")
 	FromSnapshot      = define("FromSnapshot", "from the snapshot %[1]s", "")
 	HostEpoch         = define("HostEpoch", "epoch %[1]s for boot %[2]s", "")
 	HostFenced        = define("HostFenced", "epoch %[1]s has ended: the longest lease has certainly expired", "")
 	HostFencedOff     = define("HostFencedOff", "epoch %[1]s has ended: the machine was off", "")
 	HostHeard         = define("HostHeard", "the host responds again", "")
-	HostLostVMStays   = define("HostLostVMStays", "its host was lost%[1]s; the VM stays there", "")
+	HostLostVMStays   = define("HostLostVMStays", "the host was lost%[1]s; the VM stays there", "")
 	HostNotOff        = define("HostNotOff", "the machine was confirmed to be off, but it responds: the confirmation no longer applies", "")
 	HostOff           = define("HostOff",
 		"an operator has confirmed that the machine is off: its VMs start elsewhere without waiting for their leases to expire", "")

@@ -91,7 +91,7 @@ var (
 		"'blixard vm migrate --to %[2]s %[1]s' moves it back")
 	MoveTooLateOffline = define("MoveTooLateOffline",
 		"the VM %[1]s is already leaving %[2]s",
-		"it starts elsewhere in a moment; 'blixard vm migrate --offline --to %[2]s %[1]s' moves it back")
+		"the VM starts elsewhere in a moment; 'blixard vm migrate --offline --to %[2]s %[1]s' moves it back")
 	NetworkBeforeSettled = define("NetworkBeforeSettled",
 		"the VM %[1]s can't join a network yet: the cluster was restored from a backup, and an old VM may still use any address",
 		"repeat the command when the old leases have expired; 'blixard cluster status' shows the time")
@@ -177,7 +177,7 @@ var (
 	RejoinMember  = define("RejoinMember", "the node and this cluster are both of generation %[1]s", "start the node: it is a member already")
 	RejoinUnknown = define("RejoinUnknown",
 		"the backup has no node %[1]s of generation %[2]s",
-		"it joined after the backup, or was removed: stop it, delete blixard.db in its data directory, "+
+		"the node joined after the backup, or was removed: stop it, delete blixard.db in its data directory, "+
 			"start it and run 'blixard cluster join' there. The disks of its VMs stay, and 'blixard disk list --left' shows them")
 	RequestIDExpired = define("RequestIDExpired",
 		"the request id is older than the answers that the cluster remembers: the request may have been executed",

@@ -13,7 +13,7 @@
 // An error stores both in fields of their own. Everything else that is stored, such as the message of
 // an event, is a string, and has them in a marker:
 //
-//	"\x1eHostLost\x1dn1\x1f"  ──►  "its host n1 was lost, and all its leases have expired"
+//	"\x1eHostLost\x1dn1\x1f"  ──►  "the host n1 was lost, and all its leases have expired"
 //
 // # Writing a template
 //

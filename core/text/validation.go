@@ -32,7 +32,7 @@ var (
 		"%[1]s MiB are less than the %[2]s MiB of the source",
 		"use a larger size, or 0 for the size of the source")
 	DisksTooLarge      = define("DisksTooLarge", "the disks have %[1]s MiB in total, more than 64 TiB", "use smaller disks")
-	DurationOutOfRange = define("DurationOutOfRange", "%[1]s ms is out of range", "use %[2]s to %[3]s ms")
+	DurationOutOfRange = define("DurationOutOfRange", "%[1]s is out of range", "use %[2]s to %[3]s")
 	Duplicate          = define("Duplicate", "%[1]q occurs more than once", "use each value once")
 	FlakeMissing       = define("FlakeMissing", "the VM has no flake", "add ref, such as github:me/infra, or packed")
 	FlakeRefInvalid    = define("FlakeRefInvalid",
@@ -90,8 +90,10 @@ var (
 	PortsNeedUserNetwork = define("PortsNeedUserNetwork",
 		"ports can be published only on the user network",
 		"use the VM's own address, or add an interface: user: {}")
-	PrebuildNeedsNix    = define("PrebuildNeedsNix", "only VMs that Nix builds can be prepared on other hosts", "remove it")
-	PrefixOutOfRange    = define("PrefixOutOfRange", "/%[1]s is out of range", "use /8 to /30")
+	PrebuildNeedsNix      = define("PrebuildNeedsNix", "only VMs that Nix builds can be prepared on other hosts", "remove it")
+	PrefixOutOfRange      = define("PrefixOutOfRange", "/%[1]s is out of range", "use /8 to /30")
+	ProbePortNotForwarded = define("ProbePortNotForwarded",
+		"the host can't reach port %[1]s of the guest", "publish the port with -p, or give the probe the guest's address as its host")
 	ProbeAddressInvalid = define("ProbeAddressInvalid",
 		"%[1]q is not an IP address",
 		"use the address at which the host reaches the VM, or remove it and publish the port on a user interface")

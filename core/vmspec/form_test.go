@@ -116,12 +116,20 @@ func (f form) wantInvalid(reason *text.Template, values ...any) {
 func (f form) wantRange(reason *text.Template, low, high int64) {
 	f.t.Helper()
 	f.wantValid(low, high)
-	f.wantError(high+1, reason, high+1, low, high)
+	reject := func(n int64) {
+		f.t.Helper()
+		if reason == text.DurationOutOfRange {
+			f.wantError(n, reason, text.Millis(n), text.Millis(low), text.Millis(high))
+		} else {
+			f.wantError(n, reason, n, low, high)
+		}
+	}
+	reject(high + 1)
 	if low < 0 || low > 1 {
-		f.wantError(low-1, reason, low-1, low, high)
+		reject(low - 1)
 	}
 	if low > 1 {
-		f.wantError(1, reason, 1, low, high)
+		reject(1)
 	}
 }
 

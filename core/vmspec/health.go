@@ -24,20 +24,23 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 	if h == nil {
 		return nil
 	}
+	countOutOfRange := func(field string, n, low, high uint32) *logv1.Error {
+		return invalidField(field, text.OutOfRange, n, low, high)
+	}
 	interval := cmp.Or(h.IntervalMs, 10_000)
 	for _, f := range []struct {
 		field            string
 		value, low, high uint32
-		refusal          *text.Template
+		refuse           func(field string, value, low, high uint32) *logv1.Error
 	}{
-		{"start_period_ms", h.StartPeriodMs, 0, maxProbeInterval, text.DurationOutOfRange},
-		{"interval_ms", interval, minProbeInterval, maxProbeInterval, text.DurationOutOfRange},
-		{"timeout_ms", cmp.Or(h.TimeoutMs, minProbeTimeout), minProbeTimeout, min(maxProbeTimeout, interval), text.DurationOutOfRange},
-		{"healthy_threshold", h.HealthyThreshold, 0, maxProbeThreshold, text.OutOfRange},
-		{"unhealthy_threshold", h.UnhealthyThreshold, 0, maxProbeThreshold, text.OutOfRange},
+		{"start_period_ms", h.StartPeriodMs, 0, maxProbeInterval, durationOutOfRange},
+		{"interval_ms", interval, minProbeInterval, maxProbeInterval, durationOutOfRange},
+		{"timeout_ms", cmp.Or(h.TimeoutMs, minProbeTimeout), minProbeTimeout, min(maxProbeTimeout, interval), durationOutOfRange},
+		{"healthy_threshold", h.HealthyThreshold, 0, maxProbeThreshold, countOutOfRange},
+		{"unhealthy_threshold", h.UnhealthyThreshold, 0, maxProbeThreshold, countOutOfRange},
 	} {
 		if f.value < f.low || f.value > f.high {
-			return invalidField("spec.health."+f.field, f.refusal, f.value, f.low, f.high)
+			return f.refuse("spec.health."+f.field, f.value, f.low, f.high)
 		}
 	}
 	switch p := h.Probe.(type) {
@@ -71,6 +74,8 @@ func checkProbeAddress(s *logv1.VMSpec, field, host string, port uint32) *logv1.
 	}
 	a, err := netip.ParseAddr(host)
 	switch {
+	case host == "":
+		return invalidField(field+".port", text.ProbePortNotForwarded, port)
 	case err != nil || a.Zone() != "":
 		return invalidField(field+".host", text.ProbeAddressInvalid, host)
 	case s.GetProcess() != nil || s.GetFlake() != nil: // a process uses the host's addresses, and a flake's networks are not in the spec

@@ -49,8 +49,8 @@ func TestProbeAddressMustReachGuest(t *testing.T) {
 		{image, "fe80::1%eth0", 80, text.ProbeAddressInvalid},
 		{image, "0.0.0.0", 80, text.ProbeReachesHost},
 		{forwards, "", 80, nil},
-		{forwards, "", 8080, text.ProbeAddressInvalid},
-		{forwards, "", 53, text.ProbeAddressInvalid},
+		{forwards, "", 8080, text.ProbePortNotForwarded},
+		{forwards, "", 53, text.ProbePortNotForwarded},
 		{forwards, "127.0.0.1", 80, text.ProbeNeedsNoAddress},
 		{forwards, "127.0.0.1", 8080, nil},
 		{forwards, "127.0.0.1", 8081, nil},
@@ -60,12 +60,18 @@ func TestProbeAddressMustReachGuest(t *testing.T) {
 		{forwards, "::1", 8080, text.ProbeReachesHost},
 	} {
 		for _, probe := range []string{"tcp", "http"} {
-			f := vmForm(t, ".health."+probe+".host", fmt.Sprintf("%s health {%s {port: %d host: %%q}}", c.spec, probe, c.port))
+			field := ".host"
+			if c.reason == text.ProbePortNotForwarded {
+				field = ".port"
+			}
+			f := vmForm(t, ".health."+probe+field, fmt.Sprintf("%s health {%s {port: %d host: %%q}}", c.spec, probe, c.port))
 			switch c.reason {
 			case nil:
 				f.wantValid(c.host)
 			case text.ProbeAddressInvalid:
 				f.wantInvalid(c.reason, c.host)
+			case text.ProbePortNotForwarded:
+				f.wantError(c.host, c.reason, c.port)
 			default:
 				f.wantError(c.host, c.reason, c.host, c.port)
 			}

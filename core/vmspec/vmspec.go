@@ -330,10 +330,10 @@ func ValidateLabels(field string, labels map[string]string) *logv1.Error {
 
 func checkTimes(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetLeaseMs(); n != 0 && (n < minLeaseMs || n > maxLeaseMs) {
-		return invalidField("spec.lease_ms", text.DurationOutOfRange, n, minLeaseMs, maxLeaseMs)
+		return durationOutOfRange("spec.lease_ms", n, minLeaseMs, maxLeaseMs)
 	}
 	if n := s.GetStopGraceMs(); n > maxGraceMs {
-		return invalidField("spec.stop_grace_ms", text.DurationOutOfRange, n, 0, maxGraceMs)
+		return durationOutOfRange("spec.stop_grace_ms", n, 0, maxGraceMs)
 	}
 	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
 		return invalidField("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
@@ -386,4 +386,8 @@ func inOrder(names map[int32]string) []string {
 		out = append(out, names[n])
 	}
 	return out
+}
+
+func durationOutOfRange(field string, ms, low, high uint32) *logv1.Error {
+	return invalidField(field, text.DurationOutOfRange, text.Millis(ms), text.Millis(low), text.Millis(high))
 }

@@ -1,5 +1,5 @@
 # A flake-parts module: VMs under `blixard.vms` become nixosConfigurations and
-# packages. It needs no daemon of ours:
+# packages. It needs no Blixard daemon:
 #
 #   imports = [ inputs.blixard.flakeModules.default ];
 #   blixard.vms.web = {

@@ -92,7 +92,7 @@ func TestClosureIsCopiedFromPeer(t *testing.T) {
 	select {
 	case <-gone:
 	case <-time.After(time.Minute):
-		t.Error("the export goes on")
+		t.Error("the export continues")
 	}
 }
 

@@ -37,15 +37,15 @@ func TestAgeRecipientIsThePublicKeyOnCurve25519(t *testing.T) {
 }
 
 func TestKeyNeedsItsSecretAndItsName(t *testing.T) {
-	ours, other, k := NewKeyring(t.TempDir()), NewKeyring(t.TempDir()), Generate()
-	if err := errors.Join(ours.EnsureSecret(), other.EnsureSecret()); err != nil {
+	own, other, k := NewKeyring(t.TempDir()), NewKeyring(t.TempDir()), Generate()
+	if err := errors.Join(own.EnsureSecret(), other.EnsureSecret()); err != nil {
 		t.Fatal(err)
 	}
-	encrypted, err := ours.Encrypt("web", k)
+	encrypted, err := own.Encrypt("web", k)
 	if err != nil || bytes.Contains(encrypted, k[:]) {
 		t.Fatalf("%x, %v", encrypted, err)
 	}
-	if _, err := ours.Decrypt("db", encrypted); !errors.Is(err, ErrNoSecret) {
+	if _, err := own.Decrypt("db", encrypted); !errors.Is(err, ErrNoSecret) {
 		t.Errorf("for another VM: %v", err)
 	}
 	if _, err := other.Decrypt("web", encrypted); !errors.Is(err, ErrNoSecret) {
@@ -54,7 +54,7 @@ func TestKeyNeedsItsSecretAndItsName(t *testing.T) {
 	if other.AddSecrets([]string{"abcd"}) == nil {
 		t.Error("a short secret was accepted")
 	}
-	secrets, err := ours.Secrets()
+	secrets, err := own.Secrets()
 	if err := errors.Join(err, other.AddSecrets(secrets)); err != nil {
 		t.Fatal(err)
 	}

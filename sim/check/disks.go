@@ -207,7 +207,7 @@ func (ck *disksChecker) onDiskRemoval(w *env, m *world.Machine, dir *world.Dir, 
 		return
 	}
 	if r := ck.replaced[disk.UID]; r != nil && r.machine == m && !(r.hostLost && r.superseded) {
-		w.FailRun(keepsBytes, "%s deletes the replaced disk %s (%s) of VM %s (its host was lost: %t; the VM has started since: %t)",
+		w.FailRun(keepsBytes, "%s deletes the replaced disk %s (%s) of VM %s (the host was lost: %t; the VM has started since: %t)",
 			m.Name, disk.Name, disk.UID, dir.UID, r.hostLost, r.superseded)
 	}
 	if was.machine == m && was.data == disk.Data && !ck.gaveUp[disk.UID] {

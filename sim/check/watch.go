@@ -42,7 +42,7 @@ func shownOf(vm *logv1.VM) watchedVM { return watchedVM{vm.Revision, vm.GetStatu
 const watchTimeout = 4 * time.Second
 
 func startWatcher(w *env) {
-	x := &watcher{w: w, rand: rand.New(&rand.PCG{})} // the same stream in each seed
+	x := &watcher{w: w, rand: w.Stream("watcher")}
 	x.resetCopy()
 	x.schedulePoll(0)
 }

@@ -33,7 +33,7 @@ type Injector struct {
 type target struct {
 	*world.World
 	clients *client.Pool
-	// killTimeInDoubt is set if the kill time may still fall: by a request without an answer, or by a restore.
+	// killTimeInDoubt is set if the kill time may still fall, by a request without an answer.
 	killTimeInDoubt bool
 }
 
@@ -51,9 +51,6 @@ func NewInjector(w *world.World, clients *client.Pool, mix *Schedule, script []S
 	}
 	return in
 }
-
-// ExpectRestore makes the faults allow for a restore of the cluster, which brings earlier settings back.
-func (in *Injector) ExpectRestore() { in.w.killTimeInDoubt = true }
 
 func (in *Injector) record(f Fault) {
 	in.Steps = append(in.Steps, Step{time.Duration(in.w.Now), f})

@@ -191,8 +191,28 @@ func ownLeaseAfterBackup(s *sim.Story) {
 	s.Wait(5 * time.Second)
 	s.Inject(fault.Settle{MaxVM: 10 * time.Second})
 	s.MustDo(client.Uncordon, "n1", nil)
+	s.Wait(4 * time.Minute)
+}
+
+// The kill time is raised after the backup. A host misses the restore, and its VM is slow to die.
+func slowerKillsAfterBackup(s *sim.Story) {
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Cordon, "n2", nil)
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
+	var host *world.Machine
+	s.RestoreAfter(func() {
+		s.Inject(fault.Settle{Kill: time.Minute})
+		s.Wait(5 * time.Second)
+		s.MustDo(client.Uncordon, "n2", nil)
+		_, host = s.AwaitRunning("a")
+		s.ArmFailpointFor(host, "SlowKill", 59*time.Second)
+	})
+	s.Inject(fault.Isolate{Node: host.Number(), For: 3 * time.Minute})
+	s.MustDo(client.Uncordon, "n1", nil)
 	s.Wait(2 * time.Minute)
 }
+
+var shortestLeases = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 20_000, MaxVmLeaseMs: 15_000}}
 
 var shortLongLease = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}}
 

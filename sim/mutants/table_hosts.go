@@ -156,6 +156,10 @@ var hostBugs = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},
 	{
+		Name: "RestoreTrustsKillTime", What: "the wait after a restore has the kill time of the backup",
+		Caught: []string{twoCopies, placed}, Story: slowerKillsAfterBackup, Config: shortestLeases,
+	},
+	{
 		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
 		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},

@@ -27,7 +27,7 @@ func (d *Daemon) balloonVM(a vmm.Action, dir *Dir) {
 	}
 	g := dir.Guest
 	if dir.HandedOver != 0 || g.Incoming != 0 || g.Outgoing != nil {
-		d.finishAction(a.Instance.UID, a.ID, "it is not here")
+		d.finishAction(a.Instance.UID, a.ID, "the VM is not here")
 		return
 	}
 	if d.apiHangs(a) {

@@ -52,7 +52,7 @@ func (d *Daemon) handOverDirectory(a vmm.Action, dir *Dir) {
 	if dir == nil || dir.HasProcess() || !dir.ownedBy(a) || slices.ContainsFunc(a.Assignment.Disks, func(o *logv1.DiskOrder) bool {
 		return dir.Disks[o.Name] == nil || dir.Disks[o.Name].UID != o.Uid
 	}) {
-		d.finishAction(a.Instance.UID, a.ID, "its disks can't be copied")
+		d.finishAction(a.Instance.UID, a.ID, "the disks can't be copied")
 		return
 	}
 	dir.HandedOver = a.Assignment.Migration.Id

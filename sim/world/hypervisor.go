@@ -367,7 +367,7 @@ func (d *Daemon) pauseVM(a vmm.Action, dir *Dir) {
 		return
 	}
 	if dir.HandedOver != 0 || dir.Guest.Incoming != 0 {
-		d.finishAction(a.Instance.UID, a.ID, "it has no right to run here")
+		d.finishAction(a.Instance.UID, a.ID, "the VM has no right to run here")
 		return
 	}
 	dir.endSend()
@@ -412,7 +412,7 @@ func (d *Daemon) killVM(o *actionQueue, a vmm.Action, dir *Dir) {
 		return
 	}
 	o.killing = true
-	d.runLater(int64(killTimeout), func() { d.finishAction(o.uid, a.ID, "it has not ended after SIGKILL") })
+	d.runLater(int64(killTimeout), func() { d.finishAction(o.uid, a.ID, "the VM has not ended after SIGKILL") })
 	if _, fails := d.Machine.w.DrawFailpoint("KillFails", d.Machine.Place(), d.Machine.w.Rates.EndFails, 0, 0); fails {
 		return // for example, the daemon has no file descriptors left
 	}

@@ -206,7 +206,7 @@ func (m *Machine) sharesWhy() string {
 	if m.HasVirtiofsd() {
 		return ""
 	}
-	return "it has no virtiofsd"
+	return "the host has no virtiofsd"
 }
 
 // PortSpace identifies the nodes that share host ports with this one.

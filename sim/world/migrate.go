@@ -64,7 +64,7 @@ func (g *Guest) resumeHalted() {
 	w := g.Machine.w
 	g.Halted = false
 	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
-	w.TraceText(g.Machine, fmt.Sprintf("VM %s goes on", g.Instance))
+	w.TraceText(g.Machine, fmt.Sprintf("VM %s continues", g.Instance))
 	Emit(w, GuestResumed{g})
 	g.runOverdue()
 }
@@ -120,7 +120,7 @@ func (d *Daemon) sendVM(a vmm.Action, dir *Dir) {
 		d.handOverDirectory(a, dir)
 		return
 	case dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance || !dir.Guest.Ready:
-		d.finishAction(a.Instance.UID, a.ID, "it does not run")
+		d.finishAction(a.Instance.UID, a.ID, "the VM does not run")
 		return
 	case dir.HandedOver != 0:
 		d.finishAction(a.Instance.UID, a.ID, "")
@@ -197,7 +197,7 @@ func (g *Guest) transferPiece(s *Transfer) {
 	case to.transfer == nil && !m.Daemon.mayRequest(to.Machine, logv1.Purpose_PURPOSE_MIGRATION, cluster.MigrationObject(g.Instance.UID, s.id)):
 		why = "this host has no ticket"
 	case full:
-		why = "its disk does not fit there"
+		why = "the disk does not fit there"
 	case to.Runner != g.Runner:
 		why = "there is another build of it there"
 	}
@@ -325,7 +325,7 @@ func (d *Dir) endSend() {
 func (d *Daemon) unsendVM(a vmm.Action, dir *Dir) {
 	switch {
 	case dir != nil && dir.HandedOver != 0:
-		d.finishAction(a.Instance.UID, a.ID, "it was handed over")
+		d.finishAction(a.Instance.UID, a.ID, "the VM was handed over")
 		return
 	case dir != nil && dir.Guest != nil && dir.Guest.Outgoing != nil:
 		if d.apiHangs(a) {
@@ -347,7 +347,7 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 		return
 	}
 	if dir == nil || dir.Guest == nil || dir.Guest.Dying || dir.Guest.Instance != a.Instance {
-		d.finishAction(a.Instance.UID, a.ID, "it is not there")
+		d.finishAction(a.Instance.UID, a.ID, "the VM is not there")
 		return
 	}
 	g := dir.Guest
@@ -356,7 +356,7 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 		d.finishAction(a.Instance.UID, a.ID, "")
 		return
 	case g.Incoming != vmm.Loaded:
-		d.finishAction(a.Instance.UID, a.ID, "its guest is not here")
+		d.finishAction(a.Instance.UID, a.ID, "the guest is not here")
 		return
 	}
 	if d.apiHangs(a) {

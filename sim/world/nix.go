@@ -144,8 +144,8 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 	}
 	m.Nix.Paths[path] = true
 	r := &logv1.Runner{StorePath: path, ClosureBytes: 1 << 20, SharesHost: len(a.Spec.GetNixos().GetShares()) > 0, Hypervisor: a.Spec.GetHypervisor()}
-	if r.Movable = r.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU; !r.Movable {
-		r.Stays = "it is none that is moved"
+	if r.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU {
+		r.Stays = "the runner does not support live migration"
 	}
 	return r
 }
@@ -171,7 +171,7 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	}
 	dir, ok := m.Dirs.Get(a.Instance.UID)
 	if !ok || !dir.ownedBy(a) {
-		d.endBuild(a.Instance.UID, "its directory is gone")
+		d.endBuild(a.Instance.UID, "the directory is gone")
 		return
 	}
 	had := len(dir.written)

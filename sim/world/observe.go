@@ -134,14 +134,14 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 	case dir.startFailure != nil:
 		r.Exit = dir.startFailure
 	case dir.Exit == nil && dir.Reason == ReasonInterrupted:
-		r.Exit = &vmm.Exit{Code: 1, Reason: ReasonInterrupted, Message: "its daemon ended while it was started from its saved boot"}
+		r.Exit = &vmm.Exit{Code: 1, Reason: ReasonInterrupted, Message: "the daemon ended while it was started from its saved boot"}
 	case dir.Exit != nil:
 		r.Exit = ExitReport(*dir.Exit)
 		if dir.Reason != "" {
 			r.Exit.Reason = dir.Reason
 		}
 	case dir.bootID != "" && dir.bootID != m.BootID:
-		r.Exit = &vmm.Exit{Code: 137, Reason: "HostRestarted", Message: "its host was restarted, or lost power, while it ran"}
+		r.Exit = &vmm.Exit{Code: 137, Reason: "HostRestarted", Message: "the host was restarted, or lost power, while it ran"}
 	case dir.Reason == "Lapsed" || m.hasLapsed(dir):
 		dir.Reason = "Lapsed" // the real record keeps the exit, also after the page is deleted
 		r.Exit = &vmm.Exit{Code: 137, Reason: "Lapsed", Message: "the lease of its host passed"}

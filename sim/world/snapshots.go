@@ -78,7 +78,7 @@ func (d *Daemon) takeSnapshot(o *actionQueue, a vmm.Action, dir *Dir) {
 		return
 	}
 	if dir == nil || dir.Guest == nil || dir.Guest.Dying || !dir.Guest.Ready || dir.Guest.Instance != a.Instance {
-		d.reportSnapshot(o, a, nil, "it does not run")
+		d.reportSnapshot(o, a, nil, "the VM does not run")
 		return
 	}
 	if s := dir.Guest.Outgoing; s != nil && s.failed == "" || dir.HandedOver != 0 {
@@ -110,7 +110,7 @@ func (d *Daemon) cancelSaves(uid string) {
 	}
 }
 
-const errCanceled = "it is not wanted any more"
+const errCanceled = "the snapshot is not wanted any more"
 
 // finishSnapshot completes a snapshot, or discards it if err is set, and resumes the guest.
 func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
@@ -126,7 +126,7 @@ func (d *Daemon) finishSnapshot(s *snapshotSave, err string) {
 	switch {
 	case err != "":
 	case gone:
-		err = "it has ended meanwhile"
+		err = "the VM has ended meanwhile"
 	case d.keepList != nil && !d.keepList.Wants(s.saved.UID):
 		err = errCanceled
 	}

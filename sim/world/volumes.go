@@ -54,7 +54,7 @@ func (m *Machine) createMirrorTarget(o *logv1.VolumeOrder) string {
 	if d := m.Daemon; d != nil && d.volumeOrders.Revision >= o.Copy && !slices.ContainsFunc(d.volumeOrders.Volumes, func(now *logv1.VolumeOrder) bool {
 		return now.Uid == o.Uid && now.Copy == o.Copy && now.Arriving && !now.Remove
 	}) {
-		return "it is not expected here any more"
+		return "the volume is not expected here any more"
 	}
 	if v := m.Volumes[o.Uid]; v != nil && !v.Arriving {
 		return "this host has one of that uid already"
@@ -197,7 +197,7 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 	}
 	switch {
 	case m.Daemon.Importing[o.Uid]:
-		return "it is being written"
+		return "the volume is being written"
 	case v == nil && o.Remove:
 	case o.Remove && (v.Copy != o.Copy || o.Arriving && !v.Arriving): // the order is for another copy
 	case o.Arriving && !o.Remove: // Receive creates it
@@ -212,7 +212,7 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 	case v == nil && (o.Made || m.Daemon.seenVolumes[o.Uid]):
 		return "this host had it, and it is gone"
 	case v == nil && o.Written:
-		return "its data have not arrived yet"
+		return "the volume's data have not arrived yet"
 	case v == nil:
 		if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
 			return "no space for a disk of the VM"

@@ -203,7 +203,7 @@ func (g *Guest) finishBootLoad() {
 	b := dir.WarmStart.loading
 	dir.WarmStart.loading, g.awaitsBoot, g.Ready, g.WarmStarted, g.NeedsIdentity, g.Memory = nil, false, true, true, true, b.memory
 	w.RunningGuests[g.Instance.UID] = append(w.RunningGuests[g.Instance.UID], g)
-	w.TraceText(m, fmt.Sprintf("VM %s goes on from its saved boot", g.Instance))
+	w.TraceText(m, fmt.Sprintf("VM %s continues from its saved boot", g.Instance))
 	w.CountEvent("WarmStart")
 	Emit(w, GuestStarted{g})
 	Emit(w, WarmStarted{g, b})

@@ -47,10 +47,9 @@ func (b *Builder) homeDir() string     { return filepath.Join(b.cfg.Dir, "home")
 
 func (r *runner) toProto(locked string) *logv1.Runner {
 	h, _ := hypervisorNamed(r.Hypervisor)
-	keep := WhyNotMigratable(r.Path)
 	return &logv1.Runner{
-		StorePath: r.Path, ClosureBytes: r.ClosureBytes, Hypervisor: h, Locked: locked, Movable: keep == "",
-		Stays: keep, Packages: r.Packages, SharesHost: sharesHost(r.Path),
+		StorePath: r.Path, ClosureBytes: r.ClosureBytes, Hypervisor: h, Locked: locked,
+		Stays: WhyNotMigratable(r.Path), Packages: r.Packages, SharesHost: sharesHost(r.Path),
 	}
 }
 

@@ -51,7 +51,7 @@ func (v *vm) resizeMemory(ctx context.Context, a vmm.Action) error {
 			}
 			if late && actual != want {
 				return fmt.Errorf("the guest has %d MiB, and was asked %d s ago to change this to %d: "+
-					"it uses the rest, or has no balloon driver; Blixard asks again", actual, balloonWait/time.Second, want)
+					"the guest uses the rest, or has no balloon driver; Blixard asks again", actual, balloonWait/time.Second, want)
 			}
 			return nil
 		}

@@ -305,7 +305,7 @@ func testPause(t *testing.T, r rig) {
 	r.awaitReport("going on", i, func(v vmm.Report) bool { return v.Ready && !v.Paused })
 	r.awaitTicks(i.UID, ticks+3)
 	if strings.Count(r.readConsole(i.UID), "up name=") != 1 {
-		t.Error("it was started anew")
+		t.Error("the VM was restarted")
 	}
 	if r.agent {
 		r.clockAfterPause(t, i, a)
@@ -378,7 +378,7 @@ func testBalloon(t *testing.T, r rig) {
 	i.Attempt, a.Spec.MemoryMib = 2, boot-16 // a new attempt starts with an empty balloon
 	r.must(vmm.Start, i, a)
 	r.awaitConsole(i.UID, "attempt=2")
-	r.awaitReport("anew", i, func(v vmm.Report) bool { return v.Ready && v.BootMiB == boot-16 && v.MemoryMiB == boot-16 })
+	r.awaitReport("restarted", i, func(v vmm.Report) bool { return v.Ready && v.BootMiB == boot-16 && v.MemoryMiB == boot-16 })
 	r.must(vmm.Kill, i, nil)
 	r.awaitExit(i, driver.Killed)
 	i.Attempt, a.Spec.MemoryMib = 3, boot // a guest without a balloon driver

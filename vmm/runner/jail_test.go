@@ -314,7 +314,7 @@ func TestSnapshotRestoresWithAndWithoutJail(t *testing.T) {
 		}
 		b.awaitConsoleFrom(c.uid, mark, "tick ")
 		if output := b.readConsole(c.uid)[mark:]; strings.Contains(output, "up name=") {
-			t.Errorf("it was started anew: %s", output)
+			t.Errorf("the VM was restarted: %s", output)
 		}
 		b.must(vmm.Kill, i, nil)
 		b.must(vmm.Remove, i, nil)

@@ -304,7 +304,7 @@ func TestMigrationNeverRunsGuestTwice(t *testing.T) {
 	r.from.must(vmm.Remove, r.source, nil)
 	t.Logf("handed over in %v", handed)
 	if n := parseTicks(t, r.to.readConsole(migratingUID)); n[0] < 3 {
-		t.Errorf("it began anew: %v", n[:3])
+		t.Errorf("the guest was restarted: %v", n[:3])
 	}
 	// The migrated VM responds to its power button like any other.
 	r.to.must(vmm.Stop, target, nil)

@@ -41,7 +41,7 @@ func testSnapshot(t *testing.T, r rig) {
 	taken := r.lastTick(i.UID)
 	r.awaitTicks(i.UID, taken+20)
 	if strings.Count(r.readConsole(i.UID), "up name=") != 1 {
-		t.Error("it was started anew")
+		t.Error("the VM was restarted")
 	}
 	again, err := r.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50"})
 	if err != nil || again.Image.GetSha256() != done.Image.GetSha256() {
@@ -62,7 +62,7 @@ func testSnapshot(t *testing.T, r rig) {
 	r.awaitConsoleFrom(i.UID, mark, "tick ")
 	first := r.firstTick(i.UID, mark)
 	if first < earlier || first > taken+1 || first >= later {
-		t.Errorf("it goes on at tick %d; the snapshot was taken between %d and %d, and it was killed at %d", first, earlier, taken, later)
+		t.Errorf("it continues at tick %d; the snapshot was taken between %d and %d, and it was killed at %d", first, earlier, taken, later)
 	}
 	if s := r.readDiskWord(i.UID); s != "before" {
 		t.Errorf("the disk holds %q", s)
@@ -120,7 +120,7 @@ func testSnapshot(t *testing.T, r rig) {
 	}
 	c := clone("c-clone", true)
 	if n := r.firstTick(c.UID, 0); n < earlier || n > taken+1 {
-		t.Errorf("the clone goes on at tick %d", n)
+		t.Errorf("the clone continues at tick %d", n)
 	}
 	if r.agent {
 		if chance = append(chance, r.awaitResync(c, "vm-c-clone")); chance[0] == chance[1] {

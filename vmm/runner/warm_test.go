@@ -139,7 +139,7 @@ func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 			c.Close()
 			for end := time.Now().Add(waitTimeout); !shims.Dead(r.h.paths.runOf(i.UID)); time.Sleep(20 * time.Millisecond) {
 				if time.Now().After(end) {
-					t.Fatal("QEMU goes on waiting for a guest of which it has got half")
+					t.Fatal("QEMU continues waiting for a guest of which it has got half")
 				}
 			}
 		}

@@ -84,7 +84,7 @@ func (w *world) step(in Input) {
 	}
 	w.rebound = w.rebound || w.m.Path == "/b"
 	if w.passed && w.vm && w.m.Phase != Over && !w.knowsNot() {
-		w.t.Fatalf("deadline %d passed at %d and the machine goes on in %s", w.timer, w.now, w.m.Phase)
+		w.t.Fatalf("deadline %d passed at %d and the machine continues in %s", w.timer, w.now, w.m.Phase)
 	}
 }
 

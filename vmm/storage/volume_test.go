@@ -232,7 +232,7 @@ func TestVanishedVolumeIsNotRecreated(t *testing.T) {
 	o := volumeOrder("1-2", 16, rawFormat)
 	o.Written = true
 	s.mu.Lock()
-	s.busy["1-2"] = "it is being written"
+	s.busy["1-2"] = "the volume is being written"
 	s.mu.Unlock()
 	o.Remove = true
 	s.SetOrders(orderList(o), 6)

@@ -56,7 +56,11 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	err = runCommand(ctx, k, &root.Flags, t)
 	if ctx.Err() != nil && failure.IsUnanswered(err) {
-		fmt.Fprintln(stderr, "blixard: interrupted")
+		if _, isChange := errors.AsType[*failure.RequestError](err); isChange {
+			fmt.Fprintln(stderr, "blixard: interrupted; the cluster may still make the change")
+		} else {
+			fmt.Fprintln(stderr, "blixard: interrupted")
+		}
 		return failure.ExitInterrupted
 	}
 	return printError(t, k.Selected(), adviseStale(k.Selected(), err), root.RequestID)

@@ -20,7 +20,7 @@ import (
 	"github.com/blixard/blixard/rpc/resource"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write testdata/flakes anew")
+var rewrite = flag.Bool("rewrite", false, "write testdata/flakes again")
 
 const testdata = "../../../testdata"
 
@@ -308,9 +308,9 @@ func mustEvaluate(t *testing.T, nix, dir, name string) []byte {
 // matrixTemplate checks that the template of 'nix flake init' evaluates without a daemon, using
 // local copies of its inputs.
 func matrixTemplate(t *testing.T, nix string, input func(string) string) {
-	dir, ours := filepath.Join(t.TempDir(), "flake"), filepath.Join(t.TempDir(), "modules")
+	dir, own := filepath.Join(t.TempDir(), "flake"), filepath.Join(t.TempDir(), "modules")
 	var out, errs bytes.Buffer
-	if code := Run(t.Context(), []string{"modules", "-o", ours}, nil, &out, &errs); code != 0 {
+	if code := Run(t.Context(), []string{"modules", "-o", own}, nil, &out, &errs); code != 0 {
 		t.Fatal(&errs)
 	}
 	b, err := os.ReadFile("../../../nixflake/templates/vm/flake.nix")
@@ -318,7 +318,7 @@ func matrixTemplate(t *testing.T, nix string, input func(string) string) {
 		t.Fatal(err)
 	}
 	text := strings.NewReplacer("github:NixOS/nixpkgs/nixos-unstable", input("nixpkgs"), "github:hercules-ci/flake-parts", input("flake-parts"),
-		"github:microvm-nix/microvm.nix", input("microvm"), `"github:blixard/blixard"`, `"path:`+ours+`"`,
+		"github:microvm-nix/microvm.nix", input("microvm"), `"github:blixard/blixard"`, `"path:`+own+`"`,
 		`    blixard.inputs.nixpkgs.follows = "nixpkgs";`, `    microvm.inputs.spectrum.follows = "nixpkgs";`).Replace(string(b))
 	if err := daemon.WriteFile(filepath.Join(dir, "flake.nix"), []byte(text), 0o644); err != nil {
 		t.Fatal(err)

@@ -700,6 +700,6 @@ func (m *matrix) restoreCluster() {
 		}
 	}
 	for _, vm := range m.existingVMs() {
-		m.Await(vm, 120*time.Second, "runs again", phaseIs(logv1.Phase_PHASE_RUNNING))
+		m.Await(vm, 4*time.Minute, "runs again", phaseIs(logv1.Phase_PHASE_RUNNING))
 	}
 }

@@ -72,7 +72,8 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	})
 	cmd.Process.Signal(syscall.SIGINT)
 	cmd.Wait()
-	if cmd.ProcessState.ExitCode() != failure.ExitInterrupted || !strings.Contains(says.String(), "the cluster continues the drain") {
+	// The signal arrives before or after the command has its answer.
+	if cmd.ProcessState.ExitCode() != failure.ExitInterrupted || !strings.Contains(says.String(), "interrupted; the cluster ") {
 		t.Errorf("interrupted: exit %d\n%s", cmd.ProcessState.ExitCode(), says.String())
 	}
 	leader := c.Leader()
@@ -114,7 +115,7 @@ func TestDrainSurvivesLeaderCrash(t *testing.T) {
 	}
 	c.Fails(failure.ExitConflict, []string{"keep does not start", "node restore n1"}, "vm", "start", "keep")
 	c.Fails(failure.ExitConflict, []string{"node restore n1"}, "node", "uncordon", "n1")
-	if out := c.Must("node", "get", "n1"); !strings.Contains(out, "keep: its disks keep it on its host, and it is stopped") {
+	if out := c.Must("node", "get", "n1"); !strings.Contains(out, "keep: the disks keep the VM on its host, and it is stopped") {
 		t.Errorf("node get:\n%s", out)
 	}
 

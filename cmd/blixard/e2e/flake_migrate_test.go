@@ -24,7 +24,7 @@ func TestFlakeVMMovesLive(t *testing.T) {
 	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.writeFlake("one", append(boot, "disk=64")...))
 	r, one := watchRoamer(c.Cluster), c.runnerPath("roamer")
 	from, to := c.HostOf("roamer"), c.Named(r.otherHost())
-	if v, _ := c.VM("roamer"); !v.GetRunner().GetMovable() {
+	if v, _ := c.VM("roamer"); v.GetRunner() == nil || v.GetRunner().GetStays() != "" {
 		t.Fatalf("its runner: %v", v.GetRunner())
 	}
 	if fileExists(c.pathOnHost(to, one)) {

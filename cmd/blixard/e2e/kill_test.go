@@ -105,7 +105,7 @@ func TestDaemonRestartRenewsLease(t *testing.T) {
 		c.checkUndisturbed(host, vm, pid, 2*restartLeaseTime)
 		c.Await(name, 10*time.Second, "runs", isRunning)
 		if v, _ := c.VM(name); v.GetStatus().GetAttempt() != 1 || len(c.instancesOf(vm.GetUid())) != 1 {
-			t.Errorf("it was started anew: %v", v.GetStatus())
+			t.Errorf("the VM was restarted: %v", v.GetStatus())
 		}
 	}
 }

@@ -365,11 +365,11 @@ func (l *leaks) listProcesses() []string {
 		environ, _ := os.ReadFile(dir + "/environ")
 		cwd, _ := os.Readlink(dir + "/cwd")
 		text := string(cmdline) + string(environ) + cwd
-		ours := strings.Contains(text, l.mark)
+		own := strings.Contains(text, l.mark)
 		for _, n := range l.nodes {
-			ours = ours || strings.Contains(text, n.RunDir) || strings.Contains(text, n.DataDir)
+			own = own || strings.Contains(text, n.RunDir) || strings.Contains(text, n.DataDir)
 		}
-		if words := strings.Split(string(cmdline), "\x00"); ours && len(words) > 1 {
+		if words := strings.Split(string(cmdline), "\x00"); own && len(words) > 1 {
 			found[filepath.Base(words[0])+" "+words[1]]++
 		}
 	}

@@ -318,7 +318,7 @@ func TestVMSurvivesDaemonRestart(t *testing.T) {
 		}
 	}
 	if v, _ := c.VM("web"); v.GetStatus().GetAttempt() != 1 {
-		t.Errorf("it was started anew: %v", v.GetStatus())
+		t.Errorf("the VM was restarted: %v", v.GetStatus())
 	}
 	if out := c.Must("vm", "logs", "web"); !strings.Contains(out, "tick 1\n") {
 		t.Error("the console lost its beginning")

@@ -157,7 +157,7 @@ func (r *roamer) checkNoLostWrites() {
 		n, _ := strconv.Atoi(m[1] + m[2])
 		switch {
 		case m[2] != "" && n < last:
-			r.t.Fatalf("it had said %d, and was started anew with a disk that has %d", last, n)
+			r.t.Fatalf("it had said %d, and was restarted with a disk that has %d", last, n)
 		case m[2] != "":
 			boots++
 		case n != last+1:

@@ -83,11 +83,11 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	}
 
 	n := c.Node(1)
-	ours := links.New("", n.Identity())
+	own := links.New("", n.Identity())
 	var mine []string
 	for _, name := range []string{"a", "b"} {
 		vm, _ := c.VM(name)
-		mine = append(mine, ours.Tap(vm.GetUid(), 0))
+		mine = append(mine, own.Tap(vm.GetUid(), 0))
 	}
 	mine = append(mine, bridge)
 	there := linkNames(t)

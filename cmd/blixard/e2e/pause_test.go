@@ -42,7 +42,7 @@ func TestPauseSurvivesDaemonCrash(t *testing.T) {
 		t.Errorf("resume says:\n%s", out)
 	}
 	if vm, _ := c.VM("web"); n.PIDOf(vm) != pid || vm.GetStatus().GetAttempt() != 1 {
-		t.Errorf("another one goes on: %v", vm)
+		t.Errorf("another one continues: %v", vm)
 	}
 	for end := time.Now().Add(20 * time.Second); length() == said; time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(end) {

@@ -20,6 +20,7 @@ import (
 // lost machine rejoins with its disk. No VM runs twice. All VMs restart, but only after the leases
 // of the first generation have certainly expired.
 func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) {
 		o.settings = shortLease()
@@ -74,9 +75,9 @@ func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 	if r.code != 0 || !strings.Contains(r.out, ", as n1") {
 		t.Errorf("rejoin: %v", r)
 	}
-	window := 17_700 * time.Millisecond // the fence window for the long lease of 10 s
+	window := 87 * time.Second // the long lease of 10 s, with the largest kill time and clock drift
 	for _, vm := range []*logv1.VM{here, there, late} {
-		c.Await(vm.GetName(), 90*time.Second, "runs again", func(v *logv1.VM, node string) bool {
+		c.Await(vm.GetName(), window+time.Minute, "runs again", func(v *logv1.VM, node string) bool {
 			return v.GetUid() == vm.GetUid() && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && node != "n2"
 		})
 		c.awaitBeat(vm.GetUid(), 2)
@@ -101,7 +102,6 @@ func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
 // After a restore without --hosts-off, VMs would wait for the long lease of an hour. 'cluster
 // confirm-off' ends the wait, but does not cover a machine that responds.
 func TestConfirmOffEndsRestoreWait(t *testing.T) {
-	skipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	n1, n3 := c.Node(1), c.Node(3)

@@ -40,7 +40,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	vm, _ := c.VM("web")
 	host := c.Named(vm.GetPlacement().GetNode())
 	c.Fails(failure.ExitConflict, []string{"first", "exists"}, "snapshot", "create", "web", "first")
-	c.Await("web", 90*time.Second, "goes on", func(*logv1.VM, string) bool { return c.lastTick("web") > taken+30 })
+	c.Await("web", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > taken+30 })
 
 	later := c.lastTick("web")
 	out = c.Must("--yes", "snapshot", "restore", "first")
@@ -66,7 +66,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	host.Kill()
 	host.Start()
 	at := c.lastTick("web")
-	c.Await("web", 90*time.Second, "goes on", func(*logv1.VM, string) bool { return c.lastTick("web") > at })
+	c.Await("web", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > at })
 
 	// A clone boots on the snapshot's host, with its own name and a copy of the disk.
 	if out := c.Must("vm", "clone", "first", "copy"); !strings.Contains(out, "Running") {
@@ -95,7 +95,7 @@ func TestSnapshotRestoreAndClone(t *testing.T) {
 	}
 	// A clone with memory continues from the snapshot.
 	c.Must("vm", "clone", "--memory", "first", "twin")
-	c.Await("twin", 90*time.Second, "goes on", func(*logv1.VM, string) bool { return c.lastTick("twin") > taken-5 })
+	c.Await("twin", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("twin") > taken-5 })
 	if n := strings.Count(c.Must("vm", "logs", "twin"), "up name="); n != 0 {
 		t.Error("the twin has booted")
 	}

@@ -33,7 +33,7 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 	}
 	n := c.tickCount("web")
 	c.awaitTick("web", n+1) // the VM has resumed
-	c.Fails(failure.ExitConflict, []string{"it uses volumes", "vm backup --pause web"}, "vm", "backup", "--memory", "web", file+".none")
+	c.Fails(failure.ExitConflict, []string{"the VM uses volumes", "vm backup --pause web"}, "vm", "backup", "--memory", "web", file+".none")
 
 	bad := filepath.Join(t.TempDir(), "bad")
 	b, err := os.ReadFile(file)
@@ -83,7 +83,7 @@ func TestVMBackupWithMemoryResumes(t *testing.T) {
 		t.Fatal(out)
 	}
 	taken := c.lastTick("web")
-	c.Await("web", 90*time.Second, "goes on", func(*logv1.VM, string) bool { return c.lastTick("web") > taken+5 })
+	c.Await("web", 90*time.Second, "continues", func(*logv1.VM, string) bool { return c.lastTick("web") > taken+5 })
 	unsaved := func(c *Cluster) {
 		t.Helper()
 		c.Eventually(30*time.Second, "nothing of a snapshot is left", func() error {
@@ -113,7 +113,7 @@ func TestVMBackupWithMemoryResumes(t *testing.T) {
 	// --no-memory boots from the disks, which become volumes.
 	other.Must("--timeout", "120s", "vm", "restore", "--no-memory", file, "--name", "booted")
 	other.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")
-	other.Await("copy", 90*time.Second, "goes on", func(*logv1.VM, string) bool {
+	other.Await("copy", 90*time.Second, "continues", func(*logv1.VM, string) bool {
 		return other.lastTick("copy") > 3 && strings.Contains(other.Run("vm", "logs", "copy").out, "restored name=copy")
 	})
 	if out := other.Must("vm", "logs", "copy"); strings.Contains(out, "up name=") {

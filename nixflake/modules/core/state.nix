@@ -25,7 +25,7 @@ in
       description = ''
         Whether the state in `${mountPoint}` is kept on a volume. One is added
         unless the VM has a volume or a share for it, or a root volume. Without,
-        each boot begins anew.
+        each boot starts without it.
       '';
     };
     size = mkOption {
@@ -53,7 +53,7 @@ in
         message = ''
           VM ${config.networking.hostName}: the profile ${name} keeps its state in ${mountPoint}, and the spec has no disk for it. Add
             - {path: ${cfg.volume.image}, size: ${toString cfg.volume.size}MiB, mount_point: ${mountPoint}}
-          to nixos.disks, or a disk that is mounted at /, or set blixard.profiles.${name}.volume.enable = false in a module to begin anew at each boot.
+          to nixos.disks, or a disk that is mounted at /, or set blixard.profiles.${name}.volume.enable = false in a module to start empty at each boot.
         '';
       }
     ];

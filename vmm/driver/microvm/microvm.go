@@ -87,7 +87,7 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 	if !d.HasPIDNamespaces && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		// A runner's scripts fork, and their children could survive the lease.
 		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a NixOS VM; " +
-			"it starts the VM as soon as the cluster has recorded this")
+			"the host starts the VM as soon as the cluster has recorded this")
 	}
 	dir, runner := p.WorkDir(), a.Runner.StorePath
 	if err := os.MkdirAll(dir, 0o700); err != nil {

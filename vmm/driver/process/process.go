@@ -65,7 +65,7 @@ func (d Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Command
 	if !d.PIDNamespace && a.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 		// The program's children could survive the lease, while the cluster starts a second copy.
 		return driver.Command{}, errors.New("this host can't create PID namespaces, so it can't end all processes of a program; " +
-			"it starts the program as soon as the cluster has recorded this")
+			"the host starts the program as soon as the cluster has recorded this")
 	}
 	spec := a.GetSpec().GetProcess()
 	env := map[string]string{

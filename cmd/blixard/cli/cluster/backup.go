@@ -167,7 +167,7 @@ func (c *restoreCmd) Run(s *session.Session) error {
 func (c *restoreCmd) confirmRestore(t *output.Terminal, h *blixardv1.ClusterBackup) error {
 	if !t.CanConfirm() {
 		why := "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
-			"(2) its settings for leases, kill time and clock drift were not raised after the backup; " +
+			"(2) its settings for leases were not raised after the backup; " +
 			"(3) it never had only one host, where VMs need no lease. " +
 			"If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
 		if c.HostsOff {
@@ -185,7 +185,7 @@ func (c *restoreCmd) confirmRestore(t *output.Terminal, h *blixardv1.ClusterBack
 		fmt.Fprint(t.Err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\n"+
 			"On each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
 	} else {
-		fmt.Fprint(t.Err, ",\nthat its settings for leases, kill time and clock drift were not raised after the backup,\n"+
+		fmt.Fprint(t.Err, ",\nthat its settings for leases were not raised after the backup,\n"+
 			"and that it never had only one host, where VMs need no lease")
 	}
 	fmt.Fprintln(t.Err, ".")

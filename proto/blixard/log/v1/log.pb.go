@@ -5655,10 +5655,8 @@ type Meta struct {
 	OldOff bool `protobuf:"varint,18,opt,name=old_off,json=oldOff,proto3" json:"old_off,omitempty"`
 	// With unsettled: the end of the wait, as Unix nanoseconds, for display only.
 	SettlesAbout int64 `protobuf:"varint,19,opt,name=settles_about,json=settlesAbout,proto3" json:"settles_about,omitempty"`
-	// With unsettled: the longest lease that an earlier generation can have granted, and its fencing
-	// window under the settings of the backup.
-	OldLeaseMs  uint32 `protobuf:"varint,20,opt,name=old_lease_ms,json=oldLeaseMs,proto3" json:"old_lease_ms,omitempty"`
-	OldWindowNs int64  `protobuf:"varint,21,opt,name=old_window_ns,json=oldWindowNs,proto3" json:"old_window_ns,omitempty"`
+	// With unsettled: the longest lease that an earlier generation can have granted.
+	OldLeaseMs uint32 `protobuf:"varint,20,opt,name=old_lease_ms,json=oldLeaseMs,proto3" json:"old_lease_ms,omitempty"`
 	// The saved part of each earlier generation, by ascending generation.
 	Known         []*KnownHistory `protobuf:"bytes,200,rep,name=known,proto3" json:"known,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5831,13 +5829,6 @@ func (x *Meta) GetSettlesAbout() int64 {
 func (x *Meta) GetOldLeaseMs() uint32 {
 	if x != nil {
 		return x.OldLeaseMs
-	}
-	return 0
-}
-
-func (x *Meta) GetOldWindowNs() int64 {
-	if x != nil {
-		return x.OldWindowNs
 	}
 	return 0
 }
@@ -6708,7 +6699,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tprincipal\x18\a \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06vm_uid\x18\xe6\x01 \x01(\tR\x05vmUid\x12 \n" +
 	"\vlogged_time\x18\xe7\x01 \x01(\x04R\n" +
-	"loggedTime\"\xf0\x05\n" +
+	"loggedTime\"\xcc\x05\n" +
 	"\x04Meta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -6740,8 +6731,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\aold_off\x18\x12 \x01(\bR\x06oldOff\x12#\n" +
 	"\rsettles_about\x18\x13 \x01(\x03R\fsettlesAbout\x12 \n" +
 	"\fold_lease_ms\x18\x14 \x01(\rR\n" +
-	"oldLeaseMs\x12\"\n" +
-	"\rold_window_ns\x18\x15 \x01(\x03R\voldWindowNs\x123\n" +
+	"oldLeaseMs\x123\n" +
 	"\x05known\x18\xc8\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\"J\n" +
 	"\fKnownHistory\x12\x1e\n" +
 	"\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15129) + uint(15129-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15093) + uint(15093-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -3512,9 +3512,6 @@ func (x *Meta) sizeWire() (n int) {
 	if x.OldLeaseMs != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.OldLeaseMs))
 	}
-	if x.OldWindowNs != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.OldWindowNs))
-	}
 	if x.DrainMore {
 		n += 2 + 1
 	}
@@ -3541,10 +3538,6 @@ func (x *Meta) writeWire(b []byte, i int) int {
 	if x.DrainMore {
 		i = putBool(b, i, x.DrainMore)
 		i = putVarint(b, i, 480)
-	}
-	if x.OldWindowNs != 0 {
-		i = putVarint(b, i, uint64(x.OldWindowNs))
-		i = putVarint(b, i, 168)
 	}
 	if x.OldLeaseMs != 0 {
 		i = putVarint(b, i, uint64(x.OldLeaseMs))

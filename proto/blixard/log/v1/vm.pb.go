@@ -3730,10 +3730,7 @@ type Runner struct {
 	Locked string `protobuf:"bytes,4,opt,name=locked,proto3" json:"locked,omitempty"`
 	// The ids of hosts that have the runner. This is a hint: a host may have lost it.
 	Nodes []uint64 `protobuf:"varint,5,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
-	// The runner supports both sides of a live migration. False for builds of releases that did not
-	// check this.
-	Movable bool `protobuf:"varint,6,opt,name=movable,proto3" json:"movable,omitempty"`
-	// Why the runner is not movable, as a clause about the VM.
+	// Why the runner does not support live migration, as a clause about the VM; empty if it does.
 	Stays string `protobuf:"bytes,7,opt,name=stays,proto3" json:"stays,omitempty"`
 	// The packages in its closure, as sorted lines "NAME VERSION".
 	Packages string `protobuf:"bytes,8,opt,name=packages,proto3" json:"packages,omitempty"`
@@ -3806,13 +3803,6 @@ func (x *Runner) GetNodes() []uint64 {
 		return x.Nodes
 	}
 	return nil
-}
-
-func (x *Runner) GetMovable() bool {
-	if x != nil {
-		return x.Movable
-	}
-	return false
 }
 
 func (x *Runner) GetStays() string {
@@ -4622,8 +4612,8 @@ type VM struct {
 	// The move to which the found files were handed over; 0: none.
 	FoundHandedOver uint64 `protobuf:"varint,204,opt,name=found_handed_over,json=foundHandedOver,proto3" json:"found_handed_over,omitempty"`
 	// The newest move whose target has certainly not run the guest, as far as that search shows.
-	FailedMove uint64 `protobuf:"varint,205,opt,name=failed_move,json=failedMove,proto3" json:"failed_move,omitempty"`
-	Tags       *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
+	FailedMigration uint64 `protobuf:"varint,205,opt,name=failed_migration,json=failedMigration,proto3" json:"failed_migration,omitempty"`
+	Tags            *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	// The spec as the user wrote it, without defaults.
@@ -4890,9 +4880,9 @@ func (x *VM) GetFoundHandedOver() uint64 {
 	return 0
 }
 
-func (x *VM) GetFailedMove() uint64 {
+func (x *VM) GetFailedMigration() uint64 {
 	if x != nil {
-		return x.FailedMove
+		return x.FailedMigration
 	}
 	return 0
 }
@@ -6004,7 +5994,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
 	"\amodules\x18\x04 \x01(\tR\amodules\x12,\n" +
-	"\x04lock\x18\x05 \x01(\v2\x18.blixard.log.v1.ArtifactR\x04lock\"\xa3\x02\n" +
+	"\x04lock\x18\x05 \x01(\v2\x18.blixard.log.v1.ArtifactR\x04lock\"\x89\x02\n" +
 	"\x06Runner\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12#\n" +
@@ -6013,8 +6003,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"hypervisor\x18\x03 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
 	"hypervisor\x12\x16\n" +
 	"\x06locked\x18\x04 \x01(\tR\x06locked\x12\x14\n" +
-	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\x12\x18\n" +
-	"\amovable\x18\x06 \x01(\bR\amovable\x12\x14\n" +
+	"\x05nodes\x18\x05 \x03(\x04R\x05nodes\x12\x14\n" +
 	"\x05stays\x18\a \x01(\tR\x05stays\x12\x1a\n" +
 	"\bpackages\x18\b \x01(\tR\bpackages\x12\x1f\n" +
 	"\vshares_host\x18\t \x01(\bR\n" +
@@ -6093,7 +6082,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xbd\r\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc7\r\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -6128,9 +6117,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\tsearching\x18\xc9\x01 \x01(\bR\tsearching\x122\n" +
 	"\x05found\x18\xca\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05found\x12,\n" +
 	"\x11search_incomplete\x18\xcb\x01 \x01(\bR\x10searchIncomplete\x12+\n" +
-	"\x11found_handed_over\x18\xcc\x01 \x01(\x04R\x0ffoundHandedOver\x12 \n" +
-	"\vfailed_move\x18\xcd\x01 \x01(\x04R\n" +
-	"failedMove\x12)\n" +
+	"\x11found_handed_over\x18\xcc\x01 \x01(\x04R\x0ffoundHandedOver\x12*\n" +
+	"\x10failed_migration\x18\xcd\x01 \x01(\x04R\x0ffailedMigration\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12:\n" +
 	"\fwritten_spec\x18\xe8\x01 \x01(\v2\x16.blixard.log.v1.VMSpecR\vwrittenSpec\x12?\n" +

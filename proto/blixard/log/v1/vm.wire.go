@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14585) + uint(14585-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14569) + uint(14569-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -1884,9 +1884,6 @@ func (x *Runner) sizeWire() (n int) {
 		}
 		n += 1 + protowire.SizeBytes(e)
 	}
-	if x.Movable {
-		n += 1 + 1
-	}
 	if len(x.Stays) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Stays))
 	}
@@ -1916,10 +1913,6 @@ func (x *Runner) writeWire(b []byte, i int) int {
 	if len(x.Stays) > 0 {
 		i = putString(b, i, x.Stays)
 		i = putVarint(b, i, 58)
-	}
-	if x.Movable {
-		i = putBool(b, i, x.Movable)
-		i = putVarint(b, i, 48)
 	}
 	if len(x.Nodes) > 0 {
 		end := i
@@ -2585,8 +2578,8 @@ func (x *VM) sizeWire() (n int) {
 	if x.FoundHandedOver != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.FoundHandedOver))
 	}
-	if x.FailedMove != 0 {
-		n += 2 + protowire.SizeVarint(uint64(x.FailedMove))
+	if x.FailedMigration != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.FailedMigration))
 	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
@@ -2680,8 +2673,8 @@ func (x *VM) writeWire(b []byte, i int) int {
 		}
 		i = putVarint(b, i, 1842)
 	}
-	if x.FailedMove != 0 {
-		i = putVarint(b, i, uint64(x.FailedMove))
+	if x.FailedMigration != 0 {
+		i = putVarint(b, i, uint64(x.FailedMigration))
 		i = putVarint(b, i, 1640)
 	}
 	if x.FoundHandedOver != 0 {

@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A snapshot captures memory and disk at one moment, and the guest continues. A restore resumes both
@@ -38,6 +39,9 @@ func testSnapshot(t *testing.T, r rig) {
 		t.Fatal(done.Image, err)
 	}
 	t.Logf("%d KiB, paused %d ms", done.Image.SizeBytes>>10, done.Image.PausedMs)
+	if size := hostfs.Usage(r.h.snapshots.Dir("1-50")); size >= int64(a.Spec.MemoryMib)<<20 {
+		t.Errorf("the snapshot uses %d MiB: it has the pages of zeros", size>>20)
+	}
 	taken := r.lastTick(i.UID)
 	r.awaitTicks(i.UID, taken+20)
 	if strings.Count(r.readConsole(i.UID), "up name=") != 1 {

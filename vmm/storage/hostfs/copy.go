@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -65,6 +66,45 @@ func EachBlock(ctx context.Context, in *os.File, size int64, f func(at int64, b 
 		at += blockSize
 	}
 	return nil
+}
+
+// PunchZeros frees the pages of a file that are all zeros, if its file system has holes.
+func PunchZeros(ctx context.Context, path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	st, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	var dataEnd int64
+	punchUpTo := func(at int64) error {
+		if at <= dataEnd {
+			return nil
+		}
+		return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, dataEnd, at-dataEnd)
+	}
+	err = EachBlock(ctx, f, st.Size(), func(at int64, b []byte) error {
+		for page := range slices.Chunk(b, os.Getpagesize()) {
+			if !IsZero(page) {
+				if err := punchUpTo(at); err != nil {
+					return err
+				}
+				dataEnd = at + int64(len(page))
+			}
+			at += int64(len(page))
+		}
+		return nil
+	})
+	if err == nil {
+		err = punchUpTo(st.Size())
+	}
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	return err
 }
 
 // IsZero reports whether all bytes of b are zero.

@@ -1,6 +1,8 @@
 package hostfs
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"os"
 	"path/filepath"
@@ -24,5 +26,19 @@ func TestSymlinksAreNotFollowed(t *testing.T) {
 	}
 	if SetOwnerAndMode(link, uint32(os.Geteuid()), uint32(os.Getegid()), 0o666) == nil || CopyFile(t.Context(), link, file+".copy") == nil {
 		t.Error("a symlink was followed")
+	}
+}
+
+func TestPunchZerosKeepsContent(t *testing.T) {
+	page, path := os.Getpagesize(), filepath.Join(t.TempDir(), "memory")
+	want := make([]byte, 1000*page+5)
+	for _, at := range []int{3 * page, 5*page - 1, 700 * page} {
+		want[at] = 1
+	}
+	if err := cmp.Or(os.WriteFile(path, want, 0o600), PunchZeros(t.Context(), path)); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(path); !bytes.Equal(got, want) || Usage(path) > int64(8*page) {
+		t.Errorf("the file has changed, or uses %d bytes (%v)", Usage(path), err)
 	}
 }

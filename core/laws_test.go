@@ -63,7 +63,8 @@ var layers = []string{
 	"vmm/storage vmm/network vmm/isolate",
 	"vmm/storage/* vmm/network/* vmm/isolate/* vmm/nix vmm/oci vmm/guest/*",
 	"vmm vmm/guest vmm/oci/erofs vmm/egress vmm/shim/*",
-	"vmm/bootspec vmm/hypervisor vmm/shim",
+	"vmm/hypervisor",
+	"vmm/bootspec vmm/shim",
 
 	"nixflake",
 	"proto/*",

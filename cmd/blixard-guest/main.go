@@ -54,7 +54,9 @@ func main() {
 
 // runService serves the agent's port in a system with an init of its own.
 func runService() {
-	pid1.ServeAgent(&pid1.Console{File: os.Stderr}, &agent.Server{
+	cmdline, _ := os.ReadFile("/proc/cmdline")
+	params, _ := boot.Parse(string(cmdline)) // the system may use other forms of ip=
+	pid1.ServeAgent(&pid1.Console{File: os.Stderr}, params, &agent.Server{
 		Defaults: agent.Command{Env: []string{"PATH=" + os.Getenv("PATH")}},
 		Restored: func(r agent.Restored) (time.Duration, error) {
 			r.Name = "" // the system's configuration sets the host name

@@ -38,19 +38,19 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 		}
 	}()
 	var log io.Writer = out.File
-	if port, err := pid1.OpenPort(container.LogPort); err == nil {
+	if port, err := pid1.OpenOutput(p, container.LogPort); err == nil {
 		log = port
 	}
-	exitPort, portErr := pid1.OpenPort(container.ExitPort)
+	exitPort, portErr := pid1.OpenOutput(p, container.ExitPort)
 	printk, _ := os.OpenFile("/proc/sys/kernel/printk", os.O_WRONLY, 0) // while /proc is certain to exist
 	_, _ = printk.WriteAt([]byte("4"), 0)                               // the log shows errors from now on, such as a lack of memory
 	nameservers, netErr := configureNetwork(p.Nets.List())
-	used, err := c.Enter(nameservers)
+	used, err := c.Enter(p, nameservers)
 	pid1.MarkTime("image mounted")
 
 	ns, program := &namespace{ready: make(chan struct{})}, agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname, "container=blixard"}, c.Env...), Dir: c.Dir, User: c.User}
-	go pid1.ServeAgent(out, &agent.Server{Defaults: command, Start: ns.startInside, Main: program, Restored: pid1.RefreshAfterRestore})
+	go pid1.ServeAgent(out, p, &agent.Server{Defaults: command, Start: ns.startInside, Main: program, Restored: pid1.RefreshAfterRestore})
 	if c.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"github.com/blixard/blixard/vmm/guest/pid1"
+	"github.com/blixard/blixard/vmm/guest/testparams"
 )
 
 // The guest's counter is stored on a disk, in a ring of pages: number n goes to slot n % countSlots.
@@ -19,21 +20,21 @@ const (
 )
 
 // openCounter returns a function that stores a number on a disk, and the number after the highest
-// stored one. Without a serial, put does nothing.
-func openCounter(out *pid1.Console, serial string) (put func(int) error, first int) {
-	if serial == "" {
+// stored one. Without p.Count, put does nothing.
+func openCounter(out *pid1.Console, p testparams.Params) (put func(int) error, first int) {
+	if p.Count == "" {
 		return func(int) error { return nil }, 1
 	}
-	f, last, err := openCountDisk(serial)
+	f, last, err := openCountDisk(p)
 	if err != nil {
 		return func(int) error { return err }, 1
 	}
-	out.Printf("disk %s has counted to %d", serial, last)
+	out.Printf("disk %s has counted to %d", p.Count, last)
 	return func(n int) error { return putCount(f, n) }, last + 1
 }
 
-func openCountDisk(serial string) (*os.File, int, error) {
-	dev, _, err := diskBySerial(serial)
+func openCountDisk(p testparams.Params) (*os.File, int, error) {
+	dev, _, err := findDisk(p.Params, p.Count)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -8,13 +8,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
 // reportHostKey mounts the disk with the serial host-key as a NixOS guest does, and prints a
 // hash of the key. The key itself must not be in the console log.
-func reportHostKey(out *pid1.Console) {
-	dev, _, err := diskBySerial("host-key")
+func reportHostKey(out *pid1.Console, p boot.Params) {
+	dev, _, err := findDisk(p, "host-key")
 	if err != nil {
 		return
 	}

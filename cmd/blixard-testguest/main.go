@@ -42,6 +42,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/pid1"
 	"github.com/blixard/blixard/vmm/guest/testparams"
 )
@@ -63,17 +64,14 @@ func main() {
 
 // servePort serves the agent's port. As a stand-in for NixOS, the guest does what
 // nixflake/modules/core/agent.nix does, and starts the agent on the host's disk.
-func servePort(out *pid1.Console) {
-	serials, _ := filepath.Glob("/sys/block/vd*/serial")
-	for _, file := range serials {
-		if serial, _ := os.ReadFile(file); string(serial) == pid1.ServiceName {
-			program, err := os.ReadFile("/dev/" + filepath.Base(filepath.Dir(file)))
-			service := &exec.Cmd{Path: "/run/" + pid1.ServiceName, Env: []string{"PATH=/bin"}, Stderr: out.File}
-			out.Printf("error: %v", cmp.Or(err, os.WriteFile(service.Path, program, 0o755), service.Run()))
-			return
-		}
+func servePort(out *pid1.Console, p boot.Params) {
+	if dev, _, err := findDisk(p, pid1.ServiceName); err == nil {
+		program, err := os.ReadFile(dev)
+		service := &exec.Cmd{Path: "/run/" + pid1.ServiceName, Env: []string{"PATH=/bin"}, Stderr: out.File}
+		out.Printf("error: %v", cmp.Or(err, os.WriteFile(service.Path, program, 0o755), service.Run()))
+		return
 	}
-	pid1.ServeAgent(out, &agent.Server{Restored: func(r agent.Restored) (time.Duration, error) {
+	pid1.ServeAgent(out, p, &agent.Server{Restored: func(r agent.Restored) (time.Duration, error) {
 		step, err := pid1.RefreshAfterRestore(r)
 		out.Printf("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())
 		return step, err
@@ -83,9 +81,9 @@ func servePort(out *pid1.Console) {
 // run behaves as the package comment describes, and never returns.
 func run(out *pid1.Console, p testparams.Params, pressed <-chan pid1.Press) {
 	linkApplets(out)
-	go servePort(out)
+	go servePort(out, p.Params)
 	leaveNotes(out, p)
-	reportHostKey(out)
+	reportHostKey(out, p.Params)
 	mountShares(out, p)
 	out.Printf("up name=%s uid=%s attempt=%d", p.Name, p.UID, p.Attempt)
 	if nets := p.Nets.List(); len(nets) > 0 {
@@ -111,7 +109,7 @@ func run(out *pid1.Console, p testparams.Params, pressed <-chan pid1.Press) {
 		crash = time.After(p.Behave.After)
 	}
 
-	note, n := openCounter(out, p.Count)
+	note, n := openCounter(out, p)
 	tick := time.NewTicker(p.Tick)
 	for {
 		select {

@@ -6,10 +6,10 @@ import (
 	"bytes"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
+	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/marks"
 	"github.com/blixard/blixard/vmm/guest/pid1"
 	"github.com/blixard/blixard/vmm/guest/testparams"
@@ -32,7 +32,7 @@ func leaveNotes(out *pid1.Console, p testparams.Params) {
 }
 
 func leaveNote(out *pid1.Console, serial string, p testparams.Params) error {
-	dev, readOnly, err := diskBySerial(serial)
+	dev, readOnly, err := findDisk(p.Params, serial)
 	if err != nil {
 		return err
 	}
@@ -81,18 +81,10 @@ func leaveNote(out *pid1.Console, serial string, p testparams.Params) error {
 	return nil
 }
 
-func diskBySerial(serial string) (dev string, readOnly bool, err error) {
-	disks, err := filepath.Glob("/sys/block/vd*")
-	if err != nil {
+func findDisk(p boot.Params, name string) (dev string, readOnly bool, err error) {
+	if dev, err = p.FindDisk(os.DirFS("/sys/block"), name); err != nil {
 		return "", false, err
 	}
-	for _, d := range disks {
-		b, err := os.ReadFile(filepath.Join(d, "serial"))
-		if err != nil || strings.TrimSpace(string(b)) != serial {
-			continue
-		}
-		ro, err := os.ReadFile(filepath.Join(d, "ro"))
-		return "/dev/" + filepath.Base(d), strings.TrimSpace(string(ro)) == "1", err
-	}
-	return "", false, fmt.Errorf("none of %d disks has that serial", len(disks))
+	ro, err := os.ReadFile("/sys/block/" + dev + "/ro")
+	return "/dev/" + dev, strings.TrimSpace(string(ro)) == "1", err
 }

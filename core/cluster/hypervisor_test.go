@@ -66,7 +66,7 @@ func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 		{"fits", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `}}`, "", false, []*logv1.HypervisorFact{qemu}},
 		{"none", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `}}`, "has no QEMU", true, []*logv1.HypervisorFact{process}},
 		{"less", `{"hypervisor":"HYPERVISOR_QEMU","image":{` + art + `,"disks":[{"name":"a","sizeMib":"1"}]}}`, "has QEMU, but without support for volumes", true, []*logv1.HypervisorFact{old}},
-		{"agent", `{"health":{"agent":{}},"image":{` + art + `}}`, "has no QEMU", true, []*logv1.HypervisorFact{firecracker}},
+		{"agent", `{"health":{"agent":{}},"image":{` + art + `}}`, "", true, []*logv1.HypervisorFact{firecracker}},
 		{"program", `{"process":{"argv":["/bin/true"]}}`, "does not allow process VMs (serve --allow process)", true, []*logv1.HypervisorFact{qemu}},
 		// A Nix runner includes its hypervisor, but may still need KVM.
 		{"nixos", `{"nixos":{}}`, "has no usable KVM, which cloud-hypervisor needs", false, []*logv1.HypervisorFact{qemu}},

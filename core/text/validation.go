@@ -16,9 +16,6 @@ var (
 	CmdlineWithInterfaces = define("CmdlineWithInterfaces",
 		"%[1]s bytes are too long for a VM with %[2]s interfaces, whose addresses are on the command line, too",
 		"use at most %[3]s")
-	ContainerNeedsAgent = define("ContainerNeedsAgent",
-		"container images need the guest agent, which does not work with %[1]s yet",
-		"use qemu, or leave out the hypervisor")
 	ContainerEmpty   = define("ContainerEmpty", "the configuration of the image is missing", "add it")
 	DevicesNeedImage = define("DevicesNeedImage",
 		"only VMs with image or boot can have devices",

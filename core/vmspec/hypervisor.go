@@ -134,9 +134,6 @@ func checkHypervisor(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetVcpus(); k != nil && n > k.MaxVCPUs {
 		return invalidField("spec.vcpus", text.TooManyVCPUs, k.Name, k.MaxVCPUs, n)
 	}
-	if k != nil && s.GetImage().GetProgram() != nil && k.Answer(logv1.Capability_CAPABILITY_AGENT) != hypervisor.Yes {
-		return invalidField("spec.hypervisor", text.ContainerNeedsAgent, k.Name)
-	}
 	left := hypervisor.Able(0) // the kinds that support every capability checked so far
 	if k != nil {
 		left = []*hypervisor.Kind{k}

@@ -41,14 +41,13 @@ func TestKindsAreNamedHypervisorOrAllAbleOnes(t *testing.T) {
 func TestHypervisorMustSupportSpec(t *testing.T) {
 	const q35, userNetwork = "machine: MACHINE_Q35", "nixos {networks {user {}}}"
 	f := vmForm(t, "", "%s")
-	f.wantValid(image+q35, qemu+userNetwork, qemu+container, firecracker+image+"vcpus: 32", process+"hypervisor: HYPERVISOR_PROCESS")
+	f.wantValid(image+q35, qemu+userNetwork, qemu+container, firecracker+container, firecracker+image+"vcpus: 32", process+"hypervisor: HYPERVISOR_PROCESS")
 	f.atField(".vcpus").wantError(firecracker+image+"vcpus: 33", text.TooManyVCPUs, "Firecracker", 32, 33)
 	f.atField(".machine").wantError(nixos+"machine: MACHINE_MICROVM", text.MachineNeedsQEMU)
 	f.atField(".machine").wantError(firecracker+image+q35, text.HypervisorUnable, "Firecracker", "machine types", "QEMU")
 	f.atField(".nixos.networks[0].user").wantError(userNetwork, text.HypervisorUnable, "cloud-hypervisor", "user network", "QEMU")
 	f.atField(".health.agent").wantError(process+"health {agent {}}", text.HypervisorsUnable, "process", "agent")
 	f = f.atField(".hypervisor")
-	f.wantError(firecracker+container, text.ContainerNeedsAgent, "Firecracker")
 	f.wantError(qemu+process, text.HypervisorWrong, "QEMU", "process")
 	f.wantError(qemu+process+"health {agent {}}", text.HypervisorsUnable, "QEMU", "program")
 	for _, source := range []string{image, nixos, flake} {

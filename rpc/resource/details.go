@@ -45,7 +45,11 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 		can := hypervisor.Of(h.GetCapabilities()...)
 		var lacks []string
 		for _, c := range k.Can().List() {
-			if !can.Has(hypervisor.Of(c)) && len(h.GetCapabilities()) > 0 {
+			switch {
+			case can.Has(hypervisor.Of(c)) || len(h.GetCapabilities()) == 0:
+			case k.Since(c) != "":
+				lacks = append(lacks, fmt.Sprintf("%s (needs version %s)", hypervisor.Name(c), k.Since(c)))
+			default:
 				lacks = append(lacks, hypervisor.Name(c))
 			}
 		}

@@ -24,6 +24,7 @@ type Boot struct {
 	Dir        Dir
 	Q35        bool // QEMU: a PC with PCI
 	Program    bool // the guest runs the program of a container image
+	KeepClock  bool // a restore must not advance the guest's clock: see ErrNoClock
 }
 
 // Share is one shared directory of a boot.
@@ -36,6 +37,7 @@ type Share struct {
 type Command struct {
 	Argv, Env    []string
 	Dir          string
+	Stdin        shim.Stdin // the console's input; see Dir.ConsoleInput
 	Output       shim.Log   // stdout and stderr
 	Logs         []shim.Log // logs that the program opens itself; see Dir.WithPipe
 	PIDNamespace bool

@@ -41,6 +41,9 @@ func DialHypervisor(ctx context.Context, path string) (*net.UnixConn, error) {
 	if int(owner.Uid) == os.Geteuid() {
 		return dialUnix(ctx, path, path)
 	}
+	if to, err := os.Readlink(path); err == nil { // a Nix runner chooses its own names
+		name = filepath.Base(to)
+	}
 	socket, err := unix.Openat(dirFD, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: path, Err: err}

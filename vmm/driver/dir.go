@@ -29,11 +29,21 @@ const (
 	APISocket     = "api"
 	ConsoleSocket = "con"
 	AgentSocket   = "agent"
+	// VsockSocket replaces AgentSocket for a guest with vsock. The guest's own connections arrive at vsock_PORT.
+	VsockSocket = "vsock"
 
 	// Live migration uses these sockets, and out.d0, out.d1 and so on for outgoing disks.
 	OutgoingSocket = "out"
 	IncomingSocket = "in"
 	DiskSocket     = "disks"
+)
+
+// Files in Dir.Run.
+const (
+	// InputPipe replaces ConsoleSocket for a hypervisor that reads the console from its standard input.
+	InputPipe = "input"
+	// ExitLog has the data of container.ExitPort.
+	ExitLog = "exit"
 )
 
 // Directories in Dir.Run.

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"context"
+	"errors"
 	"io"
 	"time"
 
@@ -88,6 +89,11 @@ type Saver interface {
 	// LoadMemory loads saved memory into an instance from PrepareRestore. The guest is then paused.
 	LoadMemory(ctx context.Context, dir string) error
 }
+
+// ErrNoClock means that LoadMemory could not advance the guest's clock, because KVM has not saved the
+// host's time with it. KVM does that only on a host whose clock is the TSC. The hypervisor has exited,
+// and another one can load the memory with Boot.KeepClock.
+var ErrNoClock = errors.New("the snapshot does not have the time of its host")
 
 // Ballooner is a session whose guest has a balloon. Sizes are in MiB.
 //

@@ -1,9 +1,13 @@
 package driver
 
 import (
+	"encoding/json"
+	"fmt"
+	"path/filepath"
 	"strings"
 
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -89,3 +93,17 @@ func PanicExit(console string) *vmm.Exit {
 
 // ShowsPanic reports whether a Linux guest printed that its kernel has panicked.
 func ShowsPanic(console string) bool { return strings.Contains(console, "Kernel panic") }
+
+// ProgramExit returns how the program of a guest has ended, or nil if the guest has not reported it.
+func (d Dir) ProgramExit() *vmm.Exit {
+	var exit agent.Exit
+	if data, err := vmdir.ReadFile(filepath.Join(d.Run, ExitLog), 16<<10); err != nil || json.Unmarshal(data, &exit) != nil {
+		return nil
+	}
+	if exit.Message != "" {
+		return &vmm.Exit{
+			Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message)),
+		}
+	}
+	return &vmm.Exit{Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
+}

@@ -15,6 +15,9 @@ const maxCmdline = 2047 // the kernel's limit on x86
 // CommandLine returns the kernel command line: the given words, Blixard's parameters, and then the
 // user's, which take precedence.
 func (b Boot) CommandLine(args ...string) (string, error) {
+	if b.Program {
+		args = append(args, "loglevel=3") // hides errors about hardware that a microVM lacks, until the agent starts
+	}
 	for _, w := range []string{"blixard.name=" + b.Name, "blixard.uid=" + b.Instance.UID} {
 		if strings.ContainsFunc(w, func(r rune) bool { return r <= ' ' || r == '"' || r == 0x7f }) {
 			return "", fmt.Errorf("%.100q can't be part of a kernel command line", w)

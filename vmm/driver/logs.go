@@ -10,8 +10,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/console"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // All output that a guest can cause goes through its shim, which limits the size of each log. The
@@ -34,22 +37,55 @@ func (d Dir) WithPipe(l shim.Log) shim.Log {
 	return l
 }
 
-// CreatePipes creates the FIFOs of logs, which belong to the hypervisor's user.
-func (d Dir) CreatePipes(logs []shim.Log) error {
-	for _, l := range logs {
-		if err := os.Remove(l.Pipe); err != nil && !errors.Is(err, fs.ErrNotExist) {
+// VsockLogs returns the logs that a guest with a program sends through vsock.
+func (b Boot) VsockLogs() []shim.Log {
+	if !b.Program {
+		return nil
+	}
+	from := func(c agent.Channel, l shim.Log) shim.Log {
+		l.Socket = fmt.Sprintf("%s_%d", b.Dir.SocketPath(VsockSocket), c.Vsock)
+		return l
+	}
+	return []shim.Log{from(container.LogPort, b.Dir.ConsoleLog()), from(container.ExitPort, b.Dir.HypervisorLog(ExitLog))}
+}
+
+// ConsoleInput returns the standard input of a hypervisor that passes it on to the console.
+func (d Dir) ConsoleInput(terminal bool) shim.Stdin {
+	return shim.Stdin{Pipe: filepath.Join(d.Run, InputPipe), Terminal: terminal}
+}
+
+// CreatePipes creates the FIFOs of a command. Those of logs belong to the hypervisor's user.
+func (d Dir) CreatePipes(c Command) error {
+	if err := hostfs.RemoveStale(d.Run, InputPipe); err != nil {
+		return err
+	}
+	if c.Stdin.Pipe != "" {
+		if err := createPipe(c.Stdin.Pipe, nil); err != nil {
 			return err
 		}
-		if err := unix.Mkfifo(l.Pipe, 0o600); err != nil {
-			return fmt.Errorf("create %s: %w", l.Pipe, err)
+	}
+	for _, l := range c.Logs {
+		if l.Pipe == "" {
+			continue
 		}
-		if d.User != nil {
-			if err := os.Lchown(l.Pipe, int(d.User.UID), int(d.User.GID)); err != nil {
-				return err
-			}
+		if err := createPipe(l.Pipe, d.User); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+func createPipe(path string, owner *shim.User) error {
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := unix.Mkfifo(path, 0o600); err != nil {
+		return fmt.Errorf("create %s: %w", path, err)
+	}
+	if owner == nil {
+		return nil
+	}
+	return os.Lchown(path, int(owner.UID), int(owner.GID))
 }
 
 // ConsoleTail returns the end of what the newest attempt has written to the console.

@@ -170,7 +170,7 @@ func qemuArgs(dir, kernel, initrd string, khz int, words string) []string {
 		"-qmp", "unix:" + dir + "/qmp,server=on,wait=off",
 		"-device", "virtio-serial-device,id=vs",
 		"-chardev", "socket,id=ag,path=" + dir + "/agent,server=on,wait=off",
-		"-device", "virtserialport,bus=vs.0,chardev=ag,name=" + agent.Port,
+		"-device", "virtserialport,bus=vs.0,chardev=ag,name=" + agent.Port.Name,
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=0x04",
 		"-kernel", kernel, "-initrd", initrd,
 		"-append", fmt.Sprintf("console=ttyS0 quiet tsc_early_khz=%d tsc=reliable nokaslr mitigations=off "+

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -15,7 +14,7 @@ import (
 type Agents struct {
 	mu     sync.Mutex
 	closed bool
-	conns  map[string]*agentConn // by socket
+	conns  map[string]*agentConn // by run directory
 }
 
 const (
@@ -32,9 +31,9 @@ type agentConn struct {
 	idle  *time.Timer
 }
 
-// WithConn calls do with the connection to the agent at a socket.
-func (a *Agents) WithConn(ctx context.Context, socket string, do func(*agent.Client) error) error {
-	c, err := a.acquireConn(ctx, socket)
+// WithConn calls do with the connection to the agent of the VM in a run directory.
+func (a *Agents) WithConn(ctx context.Context, run string, do func(*agent.Client) error) error {
+	c, err := a.acquireConn(ctx, run)
 	if err != nil {
 		return err
 	}
@@ -48,47 +47,47 @@ func (a *Agents) WithConn(ctx context.Context, socket string, do func(*agent.Cli
 	return err
 }
 
-func (a *Agents) acquireConn(ctx context.Context, socket string) (*agentConn, error) {
+func (a *Agents) acquireConn(ctx context.Context, run string) (*agentConn, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.closed {
 		return nil, agent.ErrClosed
 	}
-	c := a.conns[socket]
+	c := a.conns[run]
 	if c == nil || c.Closed() {
-		port, err := driver.DialHypervisor(ctx, socket) // a Unix socket connects or fails at once
+		port, err := dialAgent(ctx, run) // a Unix socket connects or fails at once
 		if err != nil {
 			return nil, err
 		}
 		c = &agentConn{Client: agent.NewClient(port)}
-		c.idle = time.AfterFunc(agentIdle, func() { a.closeIdle(socket, c) })
+		c.idle = time.AfterFunc(agentIdle, func() { a.closeIdle(run, c) })
 		if a.conns == nil {
 			a.conns = map[string]*agentConn{}
 		}
-		a.conns[socket] = c
+		a.conns[run] = c
 	}
 	c.users++
 	return c, nil
 }
 
-func (a *Agents) closeIdle(socket string, c *agentConn) {
+func (a *Agents) closeIdle(run string, c *agentConn) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if c.users > 0 {
 		return
 	}
 	c.Close()
-	if a.conns[socket] == c {
-		delete(a.conns, socket)
+	if a.conns[run] == c {
+		delete(a.conns, run)
 	}
 }
 
-// Ping returns nil when the agent at a socket responds.
-func (a *Agents) Ping(ctx context.Context, socket string) error {
+// Ping returns nil when the agent of the VM in a run directory responds.
+func (a *Agents) Ping(ctx context.Context, run string) error {
 	ping := func(c *agent.Client) error { return c.Ping(ctx) }
-	err := a.WithConn(ctx, socket, ping)
+	err := a.WithConn(ctx, run, ping)
 	if errors.Is(err, agent.ErrClosed) { // the connection led to an earlier agent
-		err = a.WithConn(ctx, socket, ping)
+		err = a.WithConn(ctx, run, ping)
 	}
 	return err
 }
@@ -106,10 +105,10 @@ func (a *Agents) Close() {
 
 // WaitUntilUp returns nil when the agent of a booting guest responds. The wait ends with the last error
 // when ctx ends, or alive returns false.
-func (a *Agents) WaitUntilUp(ctx context.Context, socket string, alive func() bool) error {
+func (a *Agents) WaitUntilUp(ctx context.Context, run string, alive func() bool) error {
 	for {
 		callCtx, cancel := context.WithTimeout(ctx, agentCallTimeout)
-		err := a.Ping(callCtx, socket)
+		err := a.Ping(callCtx, run)
 		cancel()
 		if err == nil || ctx.Err() != nil || !alive() {
 			return err

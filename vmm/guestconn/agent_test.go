@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -28,8 +29,8 @@ type guestAgent struct {
 }
 
 func newGuestAgent(t *testing.T) *guestAgent {
-	g := &guestAgent{at: filepath.Join(t.TempDir(), "agent"), conns: make(chan net.Conn, 64)}
-	l, err := net.Listen("unix", g.at)
+	g := &guestAgent{at: t.TempDir(), conns: make(chan net.Conn, 64)}
+	l, err := net.Listen("unix", filepath.Join(g.at, driver.AgentSocket))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,8 +73,8 @@ func TestCallersShareAgentConnection(t *testing.T) {
 // Concurrent writes are not interleaved. Console output is drained, so that it cannot block the
 // guest.
 func TestConsoleWritersShareConnection(t *testing.T) {
-	at := filepath.Join(t.TempDir(), "con")
-	l, err := net.Listen("unix", at)
+	at := t.TempDir()
+	l, err := net.Listen("unix", filepath.Join(at, driver.ConsoleSocket))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,18 +2,24 @@ package guestconn
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
+	"os"
+	"path/filepath"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/driver"
 )
 
-// Console output goes to a log, which any number of readers can follow. Input goes to the console
-// socket, which accepts one connection at a time. So all writers share a connection, and each write
-// is sent as a whole.
+// Console output goes to a log, which any number of readers can follow. Input goes to a FIFO, or to
+// a socket that accepts one connection at a time. So all writers share a connection, and each write is
+// sent as a whole.
 
 // Consoles holds the connections to console sockets. The zero value is ready to use.
 type Consoles struct {
@@ -30,8 +36,24 @@ type consoleConn struct {
 
 const consoleIdle = 30 * time.Second
 
-// Write sends data to the console at a socket, and reconnects once if nothing was written.
-func (cs *Consoles) Write(ctx context.Context, socket string, data []byte) error {
+// Write types on the console of the VM in a run directory.
+func (cs *Consoles) Write(ctx context.Context, run string, data []byte) error {
+	pipe, err := os.OpenFile(filepath.Join(run, driver.InputPipe), os.O_WRONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return cs.writeSocket(ctx, filepath.Join(run, driver.ConsoleSocket), data)
+	}
+	if err != nil {
+		return fmt.Errorf("the console does not accept input: %w", err)
+	}
+	defer pipe.Close()
+	defer context.AfterFunc(ctx, func() { pipe.Close() })()
+	_ = pipe.SetWriteDeadline(time.Now().Add(driver.RequestTimeout)) // a FIFO supports deadlines
+	_, err = pipe.Write(data)
+	return err
+}
+
+// writeSocket sends data to the console at a socket, and reconnects once if nothing was written.
+func (cs *Consoles) writeSocket(ctx context.Context, socket string, data []byte) error {
 	for retried := false; ; retried = true {
 		l, err := cs.getConn(ctx, socket)
 		if err != nil {

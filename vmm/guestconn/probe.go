@@ -13,10 +13,10 @@ import (
 )
 
 // CheckHealth runs one agent, TCP or HTTP check, and returns nil if the guest is healthy.
-func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, agentSocket string) error {
+func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string) error {
 	switch p := h.GetProbe().(type) {
 	case *logv1.Health_Agent:
-		return a.Ping(ctx, agentSocket)
+		return a.Ping(ctx, run)
 	case *logv1.Health_Tcp:
 		c, err := dialTCP(ctx, p.Tcp.Host, p.Tcp.Port)
 		if err == nil {

@@ -14,9 +14,9 @@ import (
 const seedSize = 64 // bytes
 
 // NotifyRestored sends r to an agent, with retries, and returns how far the guest's clock was moved.
-func (a *Agents) NotifyRestored(ctx context.Context, socket string, r agent.Restored) (time.Duration, error) {
+func (a *Agents) NotifyRestored(ctx context.Context, run string, r agent.Restored) (time.Duration, error) {
 	for {
-		step, err := a.notifyRestoredOnce(ctx, socket, r)
+		step, err := a.notifyRestoredOnce(ctx, run, r)
 		switch {
 		case err == nil:
 			return step, nil
@@ -31,11 +31,11 @@ func (a *Agents) NotifyRestored(ctx context.Context, socket string, r agent.Rest
 	}
 }
 
-func (a *Agents) notifyRestoredOnce(ctx context.Context, socket string, r agent.Restored) (time.Duration, error) {
+func (a *Agents) notifyRestoredOnce(ctx context.Context, run string, r agent.Restored) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
 	// The handshake may be slow, so complete it before reading the clock.
-	if err := a.Ping(ctx, socket); err != nil {
+	if err := a.Ping(ctx, run); err != nil {
 		return 0, err
 	}
 	r.Seed = make([]byte, seedSize)
@@ -44,7 +44,7 @@ func (a *Agents) notifyRestoredOnce(ctx context.Context, socket string, r agent.
 	}
 	r.UnixNS = time.Now().UnixNano()
 	var step time.Duration
-	err := a.WithConn(ctx, socket, func(c *agent.Client) (err error) {
+	err := a.WithConn(ctx, run, func(c *agent.Client) (err error) {
 		step, err = c.SetRestored(ctx, r)
 		return err
 	})

@@ -20,6 +20,7 @@ import (
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Set is a bit set of capabilities.
@@ -79,6 +80,8 @@ type Kind struct {
 	// A capability that is missing from answers is No.
 	answers map[logv1.Capability]Answer
 	can     Set // the capabilities with Yes
+	// since has the first version with a capability, unless all versions in use have it.
+	since map[logv1.Capability]string
 	// why optionally explains a No, as a clause that follows Name.
 	why map[logv1.Capability]string
 }
@@ -101,6 +104,20 @@ func (k *Kind) Why(c logv1.Capability) string {
 
 // Can returns the supported capabilities.
 func (k *Kind) Can() Set { return k.can }
+
+// Since returns the first version that supports c, or "" if the version does not matter.
+func (k *Kind) Since(c logv1.Capability) string { return k.since[c] }
+
+// CanAt returns the capabilities of a version, such as 1.16.1.
+func (k *Kind) CanAt(version string) Set {
+	can := k.can
+	for _, c := range k.can.List() {
+		if since := k.since[c]; since != "" && bootspec.CompareVersions(version, since) < 0 {
+			can &^= Of(c)
+		}
+	}
+	return can
+}
 
 // withCapabilitySets computes each kind's can from its answers.
 func withCapabilitySets(table []Kind) []Kind {

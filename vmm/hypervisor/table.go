@@ -25,9 +25,8 @@ const (
 	console     = logv1.Capability_CAPABILITY_CONSOLE
 )
 
-// Table lists every kind in order of preference. QEMU is first, because its driver is tested against
-// the real program (docs/hypervisors.md). Apply reads the table, so a change here changes Apply's
-// behaviour.
+// Table lists every kind in order of preference. QEMU is first, because it has the most capabilities.
+// Apply reads the table, so a change here changes Apply's behaviour.
 var Table = withCapabilitySets([]Kind{
 	{
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Name: "QEMU", Program: "qemu-system-x86_64", MaxVCPUs: 256,
@@ -47,8 +46,10 @@ var Table = withCapabilitySets([]Kind{
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
 			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, warm: NotYet,
-			agent: NotYet, console: NotYet,
+			agent: Yes, console: Yes,
 		},
+		// Without the option image_type, a guest could change the format of its disk, and then read files of the host.
+		since: map[logv1.Capability]string{volumes: "51", qcow2: "51"},
 		why: map[logv1.Capability]string{
 			emulation: "needs KVM",
 			// The target may run only after the source has stopped permanently.
@@ -63,8 +64,9 @@ var Table = withCapabilitySets([]Kind{
 		Met: "a simulation of v1.16",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
-			volumes: Yes, networks: Yes, balloon: Yes, warm: NotYet, agent: NotYet, console: NotYet,
+			volumes: Yes, networks: Yes, balloon: Yes, warm: NotYet, agent: Yes, console: Yes,
 		},
+		since: map[logv1.Capability]string{snapshot: "1.16"}, // with earlier versions, a restored guest may hang
 		why: map[logv1.Capability]string{
 			emulation:   "needs KVM",
 			migrate:     "can't move a running guest",

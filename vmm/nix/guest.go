@@ -6,7 +6,10 @@ import "regexp"
 const AgentImage = ".agent.img"
 
 // StartsAgent reports whether the guest of a runner starts the program on AgentImage.
-func StartsAgent(runner string) bool { return TakesArgs(runner) && scriptContains(runner, AgentImage) }
+func StartsAgent(runner string) bool {
+	name, _ := Fact(runner, "hypervisor")
+	return (name != "qemu" || TakesArgs(runner)) && scriptContains(runner, AgentImage)
+}
 
 // UsesPCI reports whether the virtio devices of a QEMU runner are PCI devices. An added disk must be on
 // the same bus, or the guest could find it before the runner's own disks.

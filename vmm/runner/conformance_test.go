@@ -74,6 +74,7 @@ var conformance = []scenario{
 	{"paused and stopped", []logv1.Capability{logv1.Capability_CAPABILITY_PAUSE, logv1.Capability_CAPABILITY_POWER_BUTTON}, testStopWhilePaused},
 	{"balloon", []logv1.Capability{logv1.Capability_CAPABILITY_BALLOON}, testBalloon},
 	{"snapshot and restore", []logv1.Capability{logv1.Capability_CAPABILITY_SNAPSHOT}, testSnapshot},
+	{"agent", []logv1.Capability{logv1.Capability_CAPABILITY_AGENT, logv1.Capability_CAPABILITY_CONSOLE}, testAgent},
 	{"stats", nil, testUsage},
 	{"volume", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testOwnDisks},
 	{"volumes of the cluster", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testVolumes},
@@ -190,6 +191,8 @@ func testExitReasons(t *testing.T, r rig) {
 		r.must(vmm.Start, i, r.vm(i.UID, behave))
 		if e := r.awaitExit(i, want.Reason); e.Code != want.Code {
 			t.Errorf("%s: code %d, want %d", behave, e.Code, want.Code)
+		} else if behave == "panic" && !strings.Contains(e.Message, "not syncing") {
+			t.Errorf("the text of the panic is missing in %q; the console has:\n%s", e.Message, r.readConsole(i.UID))
 		}
 		r.must(vmm.Remove, i, nil)
 	}

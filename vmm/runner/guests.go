@@ -5,14 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/microvm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/storage"
@@ -44,8 +43,8 @@ func (h *Host) whyUnsupported(uid string, c logv1.Capability) string {
 	case rec == nil:
 		return ErrNotRunning.Error()
 	case rec.Nix != nil:
-		if _, err := os.Lstat(filepath.Join(h.paths.runOf(uid), driver.AgentSocket)); err != nil {
-			return "a NixOS VM needs QEMU and the service blixard-agent, and its host needs the program blixard-guest"
+		if c == logv1.Capability_CAPABILITY_AGENT && !microvm.HasAgent(h.paths.runOf(uid)) {
+			return "a NixOS VM needs the service blixard-agent, and its host needs the program blixard-guest"
 		}
 		return ""
 	}
@@ -69,12 +68,12 @@ func (h *Host) WithAgent(ctx context.Context, uid string, do func(*agent.Client)
 	if why := h.whyUnsupported(uid, logv1.Capability_CAPABILITY_AGENT); why != "" {
 		return fmt.Errorf("%w: %s", ErrNoAgent, why)
 	}
-	socket := filepath.Join(h.paths.runOf(uid), driver.AgentSocket)
+	run := h.paths.runOf(uid)
 	waiting, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	switch err := h.agents.Ping(waiting, socket); {
+	switch err := h.agents.Ping(waiting, run); {
 	case err == nil:
-		return h.agents.WithConn(ctx, socket, do)
+		return h.agents.WithConn(ctx, run, do)
 	case waiting.Err() != nil:
 		return cmp.Or(ctx.Err(), fmt.Errorf("%w within %s", ErrNoAgent, agentTimeout))
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ECONNREFUSED):

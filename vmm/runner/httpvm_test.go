@@ -141,3 +141,24 @@ func TestNixVMPausesAndResumes(t *testing.T) {
 	b.must(vmm.Stop, i, nil)
 	b.awaitDown(i)
 }
+
+// On a host whose clock is not the TSC, Firecracker exits if it is to advance the clock of a guest.
+func TestFirecrackerRestoresSnapshotWithoutHostTime(t *testing.T) {
+	t.Parallel()
+	b := fakeBench(t, firecrackerKind)
+	i, a := newInstance("1-1", 1), b.fakeVM(firecrackerKind, "1-1", "blixard.tick=20ms fake.clockless=1")
+	b.must(vmm.Start, i, a)
+	b.awaitReady(i)
+	b.awaitConsole(i.UID, "tick 2 ")
+	if _, err := b.doAction(vmm.Action{Verb: vmm.Snapshot, Instance: i, Assignment: a, Snapshot: "1-50"}); err != nil {
+		t.Fatal(err)
+	}
+	b.must(vmm.Kill, i, nil)
+	b.awaitExit(i, driver.Killed)
+	i.Attempt++
+	from := &logv1.RestoreFrom{Uid: "1-50", Name: "snap", Index: 60, Memory: true}
+	if _, err := b.doAction(vmm.Action{Verb: vmm.Start, Instance: i, Assignment: a, Restore: from}); err != nil {
+		t.Fatal(err)
+	}
+	b.awaitReport("restored", i, func(v vmm.Report) bool { return v.Ready && !v.Paused && v.Restored == 60 })
+}

@@ -39,7 +39,7 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 		c.User = v.h.withAccess(*v.rec.User, c.Argv[0], v.rec.Plugs > 0)
 		c.User.LowPorts = isolate.HasLowPorts(a.Assignment.GetSpec())
 	}
-	if err := v.dirWithUser().CreatePipes(c.Logs); err != nil {
+	if err := v.dirWithUser().CreatePipes(c); err != nil {
 		v.releaseResources()
 		return v.failStart(driver.StartFailed, err)
 	}
@@ -52,8 +52,8 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 	defer cancel()
 	s, err := v.h.cfg.Spawner.Spawn(ctx, v.paths.Run, shim.Start{
 		Instance: a.Instance, Host: a.Host, Page: v.rec.Lease.Page,
-		Argv: c.Argv, Env: c.Env, Dir: c.Dir, Console: c.Output, Logs: c.Logs, PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps,
-		Cgroup: cgroup,
+		Argv: c.Argv, Env: c.Env, Dir: c.Dir, Stdin: c.Stdin, Console: c.Output, Logs: c.Logs,
+		PIDNamespace: c.PIDNamespace, User: c.User, Steps: c.Steps, Cgroup: cgroup,
 	})
 	if err == nil {
 		v.attachShim(s)

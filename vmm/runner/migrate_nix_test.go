@@ -52,7 +52,7 @@ func TestNixCommandAddsQMPSocketIfSupported(t *testing.T) {
 		return c
 	}
 	c := prepared(false)
-	if words(c) != "none" || c.Shape != "" || fileExists(filepath.Join(p.Run, driver.WorkLink)) {
+	if words(c) != "none" || c.Shape != "" {
 		t.Errorf("%q, %q", words(c), c.Shape)
 	}
 	if _, err := b.h.nix.PrepareIncoming(p, c); err == nil {
@@ -67,8 +67,9 @@ func TestNixCommandAddsQMPSocketIfSupported(t *testing.T) {
 		t.Errorf("%q, %v", words(c), err)
 	}
 	// The symlinks of the previous start are removed.
-	if c := prepared(false); fileExists(filepath.Join(p.Run, driver.WorkLink)) || fileExists(filepath.Join(p.Run, driver.QMPSocket)) {
-		t.Errorf("%q, and the links are there", words(c))
+	prepared(false)
+	if to, err := os.Readlink(filepath.Join(p.Run, driver.QMPSocket)); err == nil {
+		t.Errorf("the link to %s is left", to)
 	}
 }
 

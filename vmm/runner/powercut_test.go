@@ -19,7 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// What a guest has synced survives a power cut of its host, on each kind of disk. Killing the
+// The synced writes of a guest survive a power cut of its host, on each kind of disk. Killing the
 // hypervisor would prove nothing, because the host's page cache survives that.
 func testPowerCut(t *testing.T, r rig) {
 	switch {

@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guestconn"
 )
 
@@ -26,7 +24,7 @@ func (h *Host) runProbe(a vmm.Action) {
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
 	meter, start := newStallMeter(), time.Now()
-	err := h.agents.CheckHealth(ctx, a.Health, filepath.Join(h.paths.runOf(a.Instance.UID), driver.AgentSocket))
+	err := h.agents.CheckHealth(ctx, a.Health, h.paths.runOf(a.Instance.UID))
 	stall := meter.stopAndMeasure()
 	if h.ctx.Err() != nil {
 		return // the host is closing

@@ -135,8 +135,8 @@ func (v *vm) commitRestore() error {
 
 // resumeFromSnapshot loads a snapshot's memory into a new instance, and resumes the guest unless it
 // should be paused. If loading fails, the instance is killed and its disks are rolled back.
-func (v *vm) resumeFromSnapshot(ctx context.Context, a vmm.Action) error {
-	ctx, cancel := v.withCancel(ctx, &v.stopStart)
+func (v *vm) resumeFromSnapshot(parent context.Context, a vmm.Action) error {
+	ctx, cancel := v.withCancel(parent, &v.stopStart)
 	defer cancel()
 	s, ok := v.session.(driver.Saver)
 	if !ok {
@@ -157,6 +157,9 @@ func (v *vm) resumeFromSnapshot(ctx context.Context, a vmm.Action) error {
 		}
 		if rollbackErr := v.resolveRestore(); rollbackErr != nil {
 			err = errors.Join(err, rollbackErr)
+		} else if errors.Is(err, driver.ErrNoClock) && v.clockless != a.Restore.Uid {
+			v.clockless = a.Restore.Uid // only the agent sets the clock then
+			return v.startInstance(parent, a)
 		}
 		return v.failStart(driver.StartFailed, err)
 	}

@@ -2,10 +2,8 @@ package runner
 
 import (
 	"context"
-	"path/filepath"
 	"time"
 
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -37,7 +35,7 @@ func (v *vm) resyncGuest() {
 	v.h.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, resyncTimeout)
 		defer cancel()
-		step, err := v.h.agents.NotifyRestored(ctx, filepath.Join(v.paths.Run, driver.AgentSocket),
+		step, err := v.h.agents.NotifyRestored(ctx, v.paths.Run,
 			agent.Restored{Name: name, UID: i.UID, Attempt: uint64(i.Attempt)})
 		if v.h.ctx.Err() != nil {
 			return // the next daemon repeats the resync

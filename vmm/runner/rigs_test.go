@@ -83,7 +83,7 @@ func realRig(h logv1.Hypervisor, jailer string) func(*testing.T) rig {
 			c.Hypervisors, c.Jailer = []logv1.Hypervisor{h}, jailer
 			c.Programs = map[logv1.Hypervisor]string{h: vmmPath(hypervisor.Get(h).Program)}
 		}))
-		r.real = true
+		r.real, r.agent = true, true
 		return r
 	}
 }

@@ -22,7 +22,9 @@ import (
 )
 
 // hypervisorSockets are the sockets that hypervisors listen on.
-var hypervisorSockets = []string{driver.QMPSocket, driver.ConsoleSocket, driver.AgentSocket, driver.IncomingSocket, driver.DiskSocket, driver.APISocket}
+var hypervisorSockets = []string{
+	driver.QMPSocket, driver.ConsoleSocket, driver.AgentSocket, driver.VsockSocket, driver.IncomingSocket, driver.DiskSocket, driver.APISocket,
+}
 
 // findUsers sets h.users from the configuration, or returns why hypervisors run as the daemon's
 // user.

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"regexp"
 	"time"
 
@@ -178,7 +177,7 @@ func (v *vm) saveBootWhenUp() {
 	v.h.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, warmAgentTimeout)
 		defer cancel()
-		if err := v.h.agents.WaitUntilUp(ctx, filepath.Join(v.paths.Run, driver.AgentSocket), v.mayBeAlive); err != nil {
+		if err := v.h.agents.WaitUntilUp(ctx, v.paths.Run, v.mayBeAlive); err != nil {
 			v.h.cfg.Log.Info("the boot of a VM is not saved, because no guest agent has responded", "vm", i, "err", err)
 			return
 		}

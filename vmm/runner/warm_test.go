@@ -241,7 +241,7 @@ func BenchmarkWarmStart(t *testing.B) {
 				b.must(vmm.Start, i, a)
 				b.awaitConsoleFrom(i.UID, mark, "tick ")
 				word += time.Since(begin)
-				for b.h.agents.Ping(t.Context(), filepath.Join(b.h.paths.runOf(i.UID), driver.AgentSocket)) != nil {
+				for b.h.agents.Ping(t.Context(), b.h.paths.runOf(i.UID)) != nil {
 					time.Sleep(5 * time.Millisecond)
 				}
 				answer += time.Since(begin)

@@ -26,6 +26,8 @@ type Start struct {
 	Dir  string   `json:"dir,omitempty"`  // working directory; default: the VM's
 	User *User    `json:"user,omitempty"` // default: the shim's own
 
+	// Stdin is the program's standard input; default: no data.
+	Stdin Stdin `json:"stdin,omitzero"`
 	// Console takes the program's stdout and stderr, appended; default: nowhere.
 	Console Log `json:"console,omitzero"`
 	// Logs are those that the program opens itself.
@@ -41,20 +43,30 @@ type Start struct {
 	Steps *Steps `json:"steps,omitempty"`
 }
 
+// Stdin is a source of input that does not end when a writer leaves.
+type Stdin struct {
+	Pipe string `json:"pipe"` // an existing FIFO
+	// Terminal passes the data through a raw pseudo-terminal, for a program that reads no other input.
+	Terminal bool `json:"terminal,omitempty"`
+}
+
 // Log is a file that a program's output is copied to. The shim keeps its newest bytes, so
 // that no program can fill the disk.
 type Log struct {
 	File string `json:"file"`
 	// Pipe is an existing FIFO that the program opens in place of the file. Console has none.
 	Pipe string `json:"pipe,omitempty"`
+	// Socket replaces Pipe: the shim listens there, for the owner of the directory. The shim confirms
+	// the data that it has stored with their length, in 4 bytes, big-endian. A connection replaces the previous one.
+	Socket string `json:"socket,omitempty"`
 	// Keep is how many bytes are kept; the file uses up to a quarter more.
 	Keep int64 `json:"keep"`
 }
 
 func (l Log) validate() error {
 	switch {
-	case !goodPath(l.File) || l.Pipe != "" && !goodPath(l.Pipe):
-		return fmt.Errorf("a log's file and pipe must be absolute paths of at most %d bytes", maxPath)
+	case !goodPath(l.File) || l.Pipe != "" && !goodPath(l.Pipe) || l.Socket != "" && !goodPath(l.Socket):
+		return fmt.Errorf("a log's file, pipe and socket must be absolute paths of at most %d bytes", maxPath)
 	case l.Keep < 1<<12 || l.Keep > 1<<40:
 		return errors.New("a log must keep 4 KiB to 1 TiB")
 	}
@@ -70,7 +82,8 @@ func (l Log) validate() error {
 //	Stop     whenever the shim is asked to send a SIGTERM   as User, with MAINPID
 //
 // Steps have the program's environment, directory and console, and end with it. The standard input
-// of the program and of Stop is an open pipe without data. A step that fails or exceeds Seconds
+// of Stop, and of a program without Stdin, is an open pipe without data.
+// A step that fails or exceeds Seconds
 // ends the VM with the exit code StepFailed, and writes the reason to the console. Without Stop,
 // the program receives the SIGTERM.
 //
@@ -82,8 +95,6 @@ type Steps struct {
 	Sockets []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
 	Stop    []string   `json:"stop,omitempty"`
 	Seconds uint32     `json:"seconds,omitempty"` // default: 60
-	// Input is an existing FIFO that becomes the standard input of the program.
-	Input string `json:"input,omitempty"`
 }
 
 // Self as the first word of a step, or of Argv where there are Steps, is the shim's own
@@ -158,21 +169,21 @@ func (s Start) Validate() error {
 		return bad("argv[0] must be an absolute path")
 	}
 	for _, f := range []struct{ name, path string }{
-		{"page", s.Page}, {"dir", s.Dir}, {"cgroup", s.Cgroup},
+		{"page", s.Page}, {"dir", s.Dir}, {"cgroup", s.Cgroup}, {"stdin", s.Stdin.Pipe},
 	} {
 		if f.path != "" && !goodPath(f.path) {
 			return bad(fmt.Sprintf("%s must be an absolute path of at most %d bytes", f.name, maxPath))
 		}
 	}
-	if s.Console != (Log{}) && (s.Console.Pipe != "" || s.Console.validate() != nil) {
+	if s.Console != (Log{}) && (s.Console.Pipe+s.Console.Socket != "" || s.Console.validate() != nil) {
 		return bad("console must be a file with a limit, and without a pipe")
 	}
 	if len(s.Logs) > 16 {
 		return bad("at most 16 logs")
 	}
 	for _, l := range s.Logs {
-		if err := l.validate(); err != nil || l.Pipe == "" {
-			return bad(fmt.Sprintf("log %.100q needs a pipe, and a limit: %v", l.File, err))
+		if err := l.validate(); err != nil || (l.Pipe == "") == (l.Socket == "") {
+			return bad(fmt.Sprintf("log %.100q needs a pipe or a socket, and a limit: %v", l.File, err))
 		}
 	}
 	for _, a := range s.Argv {

@@ -9,8 +9,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
-	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
 // Driver boots images with cloud-hypervisor.
@@ -50,12 +49,13 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 
 func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error) {
 	dir := b.Dir
-	if err := hostfs.RemoveStale(dir.Run, driver.APISocket, eventsFile, httpvm.LogFile); err != nil {
+	if err := httpvm.RemoveStale(dir, eventsFile); err != nil {
 		return driver.Command{}, err
 	}
 	return b.AddShareSteps(driver.Command{
 		Argv: argv, Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.Run, BalloonMiB: b.BalloonMiB(),
-		Output: dir.ConsoleLog(), Logs: []shim.Log{dir.WithPipe(dir.HypervisorLog(eventsFile)), dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))},
+		Stdin: dir.ConsoleInput(true), Output: dir.ConsoleLog(), // cloud-hypervisor reads only from a terminal
+		Logs: append(b.VsockLogs(), dir.WithPipe(dir.HypervisorLog(eventsFile)), dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))),
 	}), nil
 }
 
@@ -72,7 +72,7 @@ func (d *Driver) baseArgv(dir driver.Dir) []string {
 
 // buildArgv returns the command line that boots b.
 func (d *Driver) buildArgv(b driver.Boot) ([]string, error) {
-	cmdline, err := b.CommandLine("console=ttyS0", "quiet", "panic=-1", "reboot=t")
+	cmdline, err := b.CommandLine("console=ttyS0", "quiet", "panic=-1", "reboot=t", boot.VsockParam)
 	if err != nil {
 		return nil, err
 	}
@@ -85,6 +85,7 @@ func (d *Driver) buildArgv(b driver.Boot) ([]string, error) {
 		"--memory", memory,
 		"--serial", "tty", "--console", "off", // stdout is the VM's console log
 		"--pvpanic",
+		"--vsock", fmt.Sprintf("cid=%d,socket=%s", httpvm.GuestCID, quoteOption(b.Dir.SocketPath(driver.VsockSocket))),
 		"--kernel", b.Kernel, "--cmdline", cmdline,
 	)
 	if b.Initrd != "" {

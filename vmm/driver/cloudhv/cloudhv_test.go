@@ -33,8 +33,9 @@ func TestCommandLine(t *testing.T) {
 --serial tty
 --console off
 --pvpanic
+--vsock cid=3,socket=/r/v/ab/vsock
 --kernel /s/kernel
---cmdline console=ttyS0 quiet panic=-1 reboot=t blixard.name=web blixard.uid=1-5 blixard.attempt=2 root=/dev/vda x="a b"
+--cmdline console=ttyS0 quiet panic=-1 reboot=t blixard.agent=vsock blixard.name=web blixard.uid=1-5 blixard.attempt=2 root=/dev/vda x="a b"
 --initramfs /s/initrd
 --balloon size=0,deflate_on_oom=on
 --disk path=/s/vms/1-5/disks/root.raw,image_type=raw,serial=root,bw_size=1000000,bw_refill_time=1000,ops_size=100,ops_refill_time=1000 path="/s/a,b/data.raw",image_type=qcow2,serial=data,readonly=on`
@@ -116,11 +117,11 @@ func TestOnlyNewResetsEndVM(t *testing.T) {
 // Disks are matched by serial, and taps by order. Unknown fields are preserved, and a mismatch is an
 // error.
 func TestRewriteConfigReplacesPaths(t *testing.T) {
-	b := driver.Boot{Kernel: "/k2", Initrd: "/i2", Disks: []storage.Disk{{Name: "b", Path: "/2/b"}, {Name: "a", Path: "/2/a"}}, NICs: []network.NIC{{Tap: "t2"}}}
+	b := driver.Boot{Dir: driver.Dir{Run: "/2"}, Kernel: "/k2", Initrd: "/i2", Disks: []storage.Disk{{Name: "b", Path: "/2/b"}, {Name: "a", Path: "/2/a"}}, NICs: []network.NIC{{Tap: "t2"}}}
 	got, err := rewriteConfig(b, []byte(`{"payload":{"kernel":"/k1","initramfs":"/i1","cmdline":"c","more":1},"cpus":{"boot_vcpus":1},
-		"memory":{"size":12345678901234567},"disks":[{"path":"/1/a","serial":"a","id":"_disk0"},{"path":"/1/b","serial":"b"}],"net":[{"tap":"t1","mac":"m"}],"vsock":null}`))
+		"memory":{"size":12345678901234567},"disks":[{"path":"/1/a","serial":"a","id":"_disk0"},{"path":"/1/b","serial":"b"}],"net":[{"tap":"t1","mac":"m"}],"vsock":{"cid":3,"socket":"/1/vsock"}}`))
 	const want = `{"cpus":{"boot_vcpus":1},"disks":[{"id":"_disk0","path":"/2/a","serial":"a"},{"path":"/2/b","serial":"b"}],` +
-		`"memory":{"size":12345678901234567},"net":[{"mac":"m","tap":"t2"}],"payload":{"cmdline":"c","initramfs":"/i2","kernel":"/k2","more":1},"vsock":null}`
+		`"memory":{"size":12345678901234567},"net":[{"mac":"m","tap":"t2"}],"payload":{"cmdline":"c","initramfs":"/i2","kernel":"/k2","more":1},"vsock":{"cid":3,"socket":"/2/vsock"}}`
 	if err != nil || string(got) != want {
 		t.Errorf("%s, %v", got, err)
 	}

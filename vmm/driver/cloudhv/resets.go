@@ -2,6 +2,7 @@ package cloudhv
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -117,5 +118,5 @@ func (r *resetWatcher) classifyExit(e shim.Exit, ready bool, console string, dir
 	case e.Code != 0:
 		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Crashed, Message: fmt.Sprintf("cloud-hypervisor ended with exit code %d: %s", e.Code, details)}
 	}
-	return &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"}
+	return cmp.Or(dir.ProgramExit(), &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"})
 }

@@ -95,16 +95,23 @@ func rewriteConfig(b driver.Boot, text []byte) ([]byte, error) {
 		return err
 	}
 
-	var payload object
-	if err := json.Unmarshal(m["payload"], &payload); err != nil {
-		return nil, fmt.Errorf("payload: %w", err)
+	update := func(name string, values map[string]string) (err error) {
+		var o object
+		if json.Unmarshal(m[name], &o) != nil || o == nil {
+			return fmt.Errorf("the snapshot has no %s", name)
+		}
+		for key, value := range values {
+			set(o, key, value)
+		}
+		m[name], err = json.Marshal(o)
+		return err
 	}
-	set(payload, "kernel", b.Kernel)
+
+	payload := map[string]string{"kernel": b.Kernel}
 	if b.Initrd != "" {
-		set(payload, "initramfs", b.Initrd)
+		payload["initramfs"] = b.Initrd
 	}
-	var err error
-	if m["payload"], err = json.Marshal(payload); err != nil {
+	if err := update("payload", payload); err != nil {
 		return nil, err
 	}
 	disks, err := list("disks", len(b.Disks))
@@ -129,7 +136,8 @@ func rewriteConfig(b driver.Boot, text []byte) ([]byte, error) {
 	for i, n := range nics {
 		set(n, "tap", b.NICs[i].Tap)
 	}
-	if err := errors.Join(put("disks", disks), put("net", nics)); err != nil {
+	vsock := map[string]string{"socket": b.Dir.SocketPath(driver.VsockSocket)}
+	if err := errors.Join(put("disks", disks), put("net", nics), update("vsock", vsock)); err != nil {
 		return nil, err
 	}
 	return json.Marshal(m)

@@ -30,6 +30,8 @@ firecracker:
           fields:
             backend_type: {type: string, enum: [File], required: true}
             backend_path: {type: string, required: true}
+        clock_realtime: {type: boolean}
+        vsock_override: {type: object, fields: {uds_path: {type: string, required: true}}}
         resume_vm: {type: boolean}
         network_overrides:
           type: array
@@ -84,6 +86,7 @@ firecracker:
               iface_id: {type: string, required: true}
               host_dev_name: {type: string, required: true}
               guest_mac: {type: string}
+        vsock: {type: object, fields: {guest_cid: {type: integer, required: true}, uds_path: {type: string, required: true}}}
         balloon:
           type: object
           fields:

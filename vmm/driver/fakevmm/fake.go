@@ -123,7 +123,7 @@ func (f *fake) failViolation(format string, args ...any) {
 var knownOptions = map[string][]string{
 	CloudHypervisor: {
 		"api-socket", "event-monitor", "log-file", "seccomp", "cpus", "memory", "serial", "console",
-		"pvpanic", "kernel", "cmdline", "initramfs", "disk", "net", "fs", "balloon",
+		"pvpanic", "kernel", "cmdline", "initramfs", "disk", "net", "fs", "balloon", "vsock",
 	},
 	Firecracker: {"id", "api-sock", "config-file", "log-path", "level", "start-time-us", "start-time-cpu-us", "parent-cpu-time-us"},
 }
@@ -290,7 +290,7 @@ func (f *fake) setUpCloud(options map[string][]string) {
 	f.socket = path("api-socket")
 	exact("seccomp", "true")
 	if _, there := options["kernel"]; !there {
-		for _, name := range []string{"cpus", "memory", "serial", "console", "pvpanic", "cmdline", "initramfs", "disk", "net", "fs", "balloon"} {
+		for _, name := range []string{"cpus", "memory", "serial", "console", "pvpanic", "cmdline", "initramfs", "disk", "net", "fs", "balloon", "vsock"} {
 			if _, there := options[name]; there {
 				f.failViolation("--%s is given, and no kernel", name)
 			}
@@ -313,6 +313,7 @@ func (f *fake) setUpCloud(options map[string][]string) {
 	if balloon {
 		exact("balloon", `size=0,deflate_on_oom=on`)
 	}
+	exact("vsock", `cid=3,socket=([^,"]+|"[^"]+")`)
 	exact("serial", "tty")
 	exact("console", "off")
 	if v, there := options["pvpanic"]; !there || len(v) != 0 {

@@ -44,6 +44,9 @@ type vmConfig struct {
 	Serial struct {
 		Mode string `json:"mode"`
 	} `json:"serial"`
+	Vsock struct {
+		Socket string `json:"socket"`
+	} `json:"vsock"`
 	Pvpanic bool     `json:"pvpanic"`
 	Balloon *balloon `json:"balloon"`
 }
@@ -126,6 +129,9 @@ func (f *fake) loadSnapshot(body []byte) string {
 	}
 	if err == nil {
 		err = readJSON(memoryPath, int64(m.MemoryMiB)<<20, &memory)
+	}
+	if _, missing := m.faultParam("clockless"); missing && strings.Contains(string(body), `"clock_realtime":true`) {
+		err = errors.New("clock_realtime requested but not present in the snapshot state")
 	}
 	if err == nil {
 		err = f.overrideTaps(body, m.Taps)

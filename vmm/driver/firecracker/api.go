@@ -1,17 +1,21 @@
 package firecracker
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"strings"
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // NewControl returns the control for the API socket of a Firecracker.
@@ -71,7 +75,11 @@ func (a api) LoadSnapshot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return a.Call(ctx, http.MethodPut, "/snapshot/load", json.RawMessage(request), nil)
+	err = a.Call(ctx, http.MethodPut, "/snapshot/load", json.RawMessage(request), nil)
+	if refusal := new(httpvm.Error); errors.As(err, &refusal) && strings.Contains(refusal.Message, "clock_realtime") {
+		return fmt.Errorf("%w: %w", driver.ErrNoClock, err)
+	}
+	return err
 }
 
 func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
@@ -80,5 +88,10 @@ func (a api) ExplainExit(e shim.Exit, ready bool, console string) *vmm.Exit {
 		message := fmt.Sprintf("Firecracker was not started: exit code %d, %s: %s", e.Code, what, driver.LastLines(console, 3, 600))
 		return &vmm.Exit{Code: int32(e.Code), Reason: driver.BootFailed, Message: message}
 	}
-	return ExplainExit(e, ready, console, log)
+	end := ExplainExit(e, ready, console, log)
+	if end.Reason != driver.Exited || !hostfs.Exists(filepath.Join(a.dir.Run, driver.ExitLog)) {
+		return end
+	}
+	// Each guest ends with a reset. A guest with a program reports its exit before, unless it reboots.
+	return cmp.Or(a.dir.ProgramExit(), &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"})
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/httpvm"
+	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -18,6 +19,12 @@ type config struct {
 	Drives  []drive    `json:"drives"`
 	NICs    []nic      `json:"network-interfaces,omitempty"`
 	Balloon balloon    `json:"balloon"`
+	Vsock   vsock      `json:"vsock"`
+}
+
+type vsock struct {
+	CID  uint32 `json:"guest_cid,omitempty"` // not in a request to load a snapshot
+	Path string `json:"uds_path"`
 }
 
 // balloon configures an initially empty balloon. Statistics are the only way to read its
@@ -84,7 +91,16 @@ func rateLimiter(d storage.Disk) *limiter {
 }
 
 func (d *Driver) buildConfig(b driver.Boot) (config, error) {
-	args, err := b.CommandLine("console=ttyS0", "quiet", "panic=-1", "reboot=k", "pci=off")
+	// The keyboard controller only sends Ctrl-Alt-Del, and Linux would wait for its other functions.
+	words := []string{"console=ttyS0", "quiet", "panic=-1", "reboot=k", "pci=off", "i8042.noaux", "i8042.nomux", "i8042.dumbkbd", boot.VsockParam}
+	if len(b.Disks) > 0 { // the guest sees no serials, only the order of the drives
+		var names []string
+		for _, disk := range b.Disks {
+			names = append(names, disk.Name)
+		}
+		words = append(words, boot.DisksParam(names))
+	}
+	args, err := b.CommandLine(words...)
 	if err != nil {
 		return config{}, err
 	}
@@ -93,6 +109,7 @@ func (d *Driver) buildConfig(b driver.Boot) (config, error) {
 		Machine: machine{b.VCPUs, b.MemoryMiB},
 		Drives:  []drive{},
 		Balloon: balloon{DeflateOnOOM: true, Statistics: 1},
+		Vsock:   vsock{httpvm.GuestCID, d.socketPath(b.Dir, driver.VsockSocket)},
 	}
 	for _, disk := range b.Disks {
 		if disk.Format != "raw" {
@@ -102,7 +119,7 @@ func (d *Driver) buildConfig(b driver.Boot) (config, error) {
 		if own, ok := ownPath(b, disk); ok {
 			path = own
 		}
-		// Drive ids cannot contain '-'. The guest sees no serials, only the order of the drives.
+		// Drive ids cannot contain '-'.
 		c.Drives = append(c.Drives, drive{strings.ReplaceAll(disk.Name, "-", "_"), path, false, disk.ReadOnly, writeback, rateLimiter(disk)})
 	}
 	for i, n := range b.NICs {

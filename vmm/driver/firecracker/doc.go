@@ -20,7 +20,7 @@
 //
 //	on the host                      in the jail
 //	RUN/v/<uid>/jail/                /  in memory, with a copy of Firecracker
-//	RUN/v/<uid>/h/                   /run/      with the API socket
+//	RUN/v/<uid>/h/                   /run/      with the sockets of the API and of vsock
 //	RUN/v/<uid>/{config.json,vmm.log}  /config.json, /vmm.log
 //	the kernel and the initrd        /kernel, /initrd
 //	STATE/vms/<uid>/disks/*.raw      /disks/*.raw

@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver/httpvm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // Driver boots images with Firecracker.
@@ -60,12 +59,20 @@ func (d *Driver) newJail(dir driver.Dir) *jail {
 	return &jail{dir: dir}
 }
 
+// socketPath returns the path at which Firecracker creates a socket, as Firecracker sees it.
+func (d *Driver) socketPath(dir driver.Dir, name string) string {
+	if d.newJail(dir) != nil {
+		return "/run/" + name
+	}
+	return dir.SocketPath(name)
+}
+
 // newCommand writes content to a JSON file, and returns the command that starts Firecracker. The
 // option, if given, is followed by the file's path. The command runs in the VM's state directory, so
 // the disk paths in a snapshot are relative and fit any VM.
 func (d *Driver) newCommand(b driver.Boot, j *jail, file string, content any, option ...string) (driver.Command, error) {
 	dir := b.Dir
-	if err := hostfs.RemoveStale(dir.Run, driver.APISocket, httpvm.LogFile); err != nil {
+	if err := httpvm.RemoveStale(dir); err != nil {
 		return driver.Command{}, err
 	}
 	if err := vmdir.WriteJSON(dir.Run, file, content); err != nil {
@@ -73,8 +80,10 @@ func (d *Driver) newCommand(b driver.Boot, j *jail, file string, content any, op
 	}
 	in := func(name string) string { return filepath.Join(dir.Run, name) }
 	log := dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))
-	// Firecracker writes the serial console to stdout.
-	c := driver.Command{Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.State, Output: dir.ConsoleLog(), Logs: []shim.Log{log}, BalloonMiB: b.BalloonMiB()}
+	c := driver.Command{
+		Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.State, BalloonMiB: b.BalloonMiB(),
+		Stdin: dir.ConsoleInput(false), Output: dir.ConsoleLog(), Logs: append(b.VsockLogs(), log),
+	}
 	if len(option) > 0 {
 		c.ConfigFiles = []string{in(file)}
 	}
@@ -88,7 +97,7 @@ func (d *Driver) newCommand(b driver.Boot, j *jail, file string, content any, op
 	}
 	j.addMount(in(driver.HypervisorDir), "run", false)
 	j.addMount(filepath.Join(dir.State, driver.SavedDir), driver.SavedDir, false)
-	args := []string{"--api-sock", "/run/" + driver.APISocket, "--log-path", j.addMount(log.Pipe, httpvm.LogFile, false), "--level", "Warning"}
+	args := []string{"--api-sock", d.socketPath(dir, driver.APISocket), "--log-path", j.addMount(log.Pipe, httpvm.LogFile, false), "--level", "Warning"}
 	for _, o := range option {
 		args = append(args, o, j.addMount(in(file), file, true))
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // A Firecracker snapshot is a memory file and a state file. Loading must be the first request, and
-// Firecracker exits if it fails. Only the taps can be overridden, which is why disk paths are
+// Firecracker exits if it fails. Only the taps and vsock can be overridden, which is why disk paths are
 // relative (see newCommand).
 //
 // Firecracker maps the memory file and reads it on demand while the guest runs. Snapshot files are
@@ -30,6 +30,9 @@ type loadRequest struct {
 	Memory memoryBackend `json:"mem_backend"`
 	Resume bool          `json:"resume_vm"`
 	NICs   []tapOverride `json:"network_overrides,omitempty"`
+	Vsock  vsock         `json:"vsock_override"`
+	// AdvanceClock adds the time since the snapshot to the guest's clock.
+	AdvanceClock bool `json:"clock_realtime"`
 }
 
 type memoryBackend struct {
@@ -67,7 +70,10 @@ func (d *Driver) PrepareRestore(_ context.Context, b driver.Boot, dir string) (d
 	if j != nil {
 		b = j.mountBootFiles(b)
 	}
-	request := loadRequest{State: in(stateFile), Memory: memoryBackend{"File", in(memoryFile)}}
+	request := loadRequest{
+		State: in(stateFile), Memory: memoryBackend{"File", in(memoryFile)},
+		Vsock: vsock{Path: d.socketPath(b.Dir, driver.VsockSocket)}, AdvanceClock: !b.KeepClock,
+	}
 	for i, n := range b.NICs {
 		request.NICs = append(request.NICs, tapOverride{nicID(i), n.Tap})
 	}

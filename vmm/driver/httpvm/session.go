@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // API is the requests of one hypervisor, for one instance.
@@ -208,3 +209,12 @@ func (s *Session) GuestMemory(ctx context.Context, boot uint64) (uint64, error) 
 // RefillMs is the refill time of a rate limiter's token bucket, so the bucket size is a rate per
 // second.
 const RefillMs = 1000
+
+// GuestCID is the vsock address of each guest. The hypervisors implement vsock themselves, so the
+// address need not be unique on the host.
+const GuestCID = 3
+
+// RemoveStale removes what the previous instance has left in a run directory.
+func RemoveStale(dir driver.Dir, more ...string) error {
+	return hostfs.RemoveStale(dir.Run, append(more, driver.APISocket, driver.AgentSocket, driver.VsockSocket, driver.ExitLog, LogFile)...)
+}

@@ -1,16 +1,11 @@
 package microvm
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
@@ -24,14 +19,18 @@ import (
 // The agent and forwarded ports are added when a runner starts, so changing them needs no build.
 // The runner splits nix.ArgsEnv at spaces, which none of these arguments contains.
 
-// inputPipe is the FIFO in a VM's run directory that is the standard input of its runner.
-const inputPipe = "input"
+// runnerVsock is microvm.nix's name for the vsock socket of cloud-hypervisor and Firecracker.
+const runnerVsock = "notify.vsock"
 
-// attachAgent copies the agent into a VM's directory, and returns the arguments for QEMU. There are
-// no arguments if the guest or this host does not have the agent.
+// HasAgent reports whether the VM in a run directory was started with the agent.
+func HasAgent(run string) bool {
+	return hasLink(run, driver.AgentSocket) || hasLink(run, driver.VsockSocket)
+}
+
+// attachAgent copies the agent into a VM's directory, if the guest and this host have one. The result
+// is the arguments for QEMU. The runners of other hypervisors attach the disk and vsock themselves.
 func (d *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
-	if err := errors.Join(hostfs.RemoveStale(p.Run, driver.AgentSocket), hostfs.RemoveStale(p.WorkDir(), driver.AgentSocket, nix.AgentImage)); err != nil ||
-		!nix.StartsAgent(runner) {
+	if err := hostfs.RemoveStale(p.WorkDir(), nix.AgentImage); err != nil || !nix.StartsAgent(runner) {
 		return nil, err
 	}
 	program, err := os.Open(d.Agent)
@@ -47,15 +46,20 @@ func (d *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
 		return nil, err
 	}
 	size, err := io.Copy(disk, program)
+	if err := errors.Join(err, disk.Truncate((size+4095)&^4095), disk.Chmod(0o444), disk.Close()); err != nil {
+		return nil, err
+	}
+	if !nix.TakesArgs(runner) {
+		return nil, linkSocket(p, runnerVsock, driver.VsockSocket)
+	}
 	pci := nix.UsesPCI(runner)
 	return []string{
-			"-drive", "id=blixard-agent,format=raw,if=none,read-only=on,file=" + nix.AgentImage,
-			"-device", qemu.VirtioDevice(pci, "blk") + ",drive=blixard-agent,serial=blixard-agent",
-			"-device", qemu.VirtioDevice(pci, "serial") + ",id=blixard-serial",
-			"-chardev", "socket,id=blixard-agent,server=on,wait=off,path=" + driver.AgentSocket,
-			"-device", "virtserialport,bus=blixard-serial.0,chardev=blixard-agent,name=" + agent.Port,
-		}, errors.Join(err, disk.Truncate((size+4095)&^4095), disk.Chmod(0o444), disk.Close(),
-			os.Symlink(filepath.Join(driver.WorkLink, driver.AgentSocket), filepath.Join(p.Run, driver.AgentSocket)))
+		"-drive", "id=blixard-agent,format=raw,if=none,read-only=on,file=" + nix.AgentImage,
+		"-device", qemu.VirtioDevice(pci, "blk") + ",drive=blixard-agent,serial=blixard-agent",
+		"-device", qemu.VirtioDevice(pci, "serial") + ",id=blixard-serial",
+		"-chardev", "socket,id=blixard-agent,server=on,wait=off,path=" + driver.AgentSocket,
+		"-device", "virtserialport,bus=blixard-serial.0,chardev=blixard-agent,name=" + agent.Port.Name,
+	}, linkSocket(p, driver.AgentSocket, driver.AgentSocket)
 }
 
 // forwardPorts returns the arguments for the ports of a spec. The ports are added to the runner's user
@@ -75,17 +79,4 @@ func forwardPorts(a *logv1.Assignment, runner string) (args []string, err error)
 		return args, nil
 	}
 	return qemu.InterfaceArgs(nix.UsesPCI(runner), "blixard", nics[0]), nil
-}
-
-// WriteInput types on the console of a runner.
-func WriteInput(ctx context.Context, run string, data []byte) error {
-	pipe, err := os.OpenFile(filepath.Join(run, inputPipe), os.O_WRONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0)
-	if err != nil {
-		return fmt.Errorf("the console does not accept input: %w", err)
-	}
-	defer pipe.Close()
-	defer context.AfterFunc(ctx, func() { pipe.Close() })()
-	_ = pipe.SetWriteDeadline(time.Now().Add(driver.RequestTimeout)) // a FIFO supports deadlines
-	_, err = pipe.Write(data)
-	return err
 }

@@ -10,8 +10,6 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"golang.org/x/sys/unix"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/isolate"
@@ -110,7 +108,7 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 		}
 		return []string{path}
 	}
-	steps := &shim.Steps{Stop: script("microvm-shutdown"), Input: filepath.Join(p.Run, inputPipe)}
+	steps := &shim.Steps{Stop: script("microvm-shutdown")}
 	for _, name := range []string{"tap-up", "macvtap-up", "pci-setup"} {
 		if argv := script(name); argv != nil {
 			steps.Before = append(steps.Before, argv)
@@ -131,11 +129,35 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 		// The daemon's environment, especially NOTIFY_SOCKET, must not be inherited.
 		Env: []string{runnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
 		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.HasPIDNamespaces, User: d.User, Steps: steps,
+		Stdin: p.ConsoleInput(hypervisorOf(runner) == logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR),
+	}
+	if err := linkWorkDir(p); err != nil {
+		return driver.Command{}, err
 	}
 	agentArgs, agentErr := d.attachAgent(p, runner)
 	portArgs, portErr := forwardPorts(a, runner)
-	if err := errors.Join(agentErr, portErr, hostfs.RemoveStale(p.Run, inputPipe), unix.Mkfifo(steps.Input, 0o600)); err != nil {
+	if err := errors.Join(agentErr, portErr); err != nil {
 		return driver.Command{}, err
 	}
 	return c, d.addQMPSocket(p, &c, runner, append(agentArgs, portArgs...)...)
+}
+
+// linkWorkDir creates driver.WorkLink, and removes the links of an earlier start that lead through it.
+func linkWorkDir(p driver.Dir) error {
+	sockets := []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket, driver.AgentSocket}
+	return errors.Join(
+		hostfs.RemoveStale(p.Run, append(sockets, driver.VsockSocket, driver.WorkLink)...),
+		hostfs.RemoveStale(p.WorkDir(), append(sockets, driver.OutgoingSocket)...),
+		os.Symlink(p.WorkDir(), filepath.Join(p.Run, driver.WorkLink)))
+}
+
+// linkSocket gives a socket in the working directory a name in the run directory.
+func linkSocket(p driver.Dir, socket, name string) error {
+	return os.Symlink(filepath.Join(driver.WorkLink, socket), filepath.Join(p.Run, name))
+}
+
+// hasLink reports whether linkSocket has created a name, even if the socket does not exist yet.
+func hasLink(run, name string) bool {
+	_, err := os.Lstat(filepath.Join(run, name))
+	return err == nil
 }

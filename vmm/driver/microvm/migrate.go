@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -19,7 +18,6 @@ import (
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A Nix runner that accepts extra QEMU arguments (nix.TakesArgs) gets a second QMP socket. The
@@ -32,7 +30,7 @@ import (
 //
 //	RUN/w -> the VM's directory "vm"     RUN/qmp, RUN/in, RUN/disks -> w/...
 //
-// An instance without RUN/w is monitored by socketSession and cannot
+// An instance without RUN/qmp is monitored by socketSession and cannot
 // migrate.
 
 // The arguments of such a QEMU, and those that are added for a migration target.
@@ -44,21 +42,13 @@ const (
 // addQMPSocket adds the second QMP socket to c, if the runner supports it. The shape is set if the
 // guest can also migrate.
 func (d *Driver) addQMPSocket(p driver.Dir, c *driver.Command, runner string, more ...string) error {
-	sockets := []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket}
-	if err := errors.Join(hostfs.RemoveStale(p.Run, append(sockets, driver.WorkLink)...),
-		hostfs.RemoveStale(c.Dir, append(sockets, driver.OutgoingSocket)...)); err != nil {
-		return err
-	}
 	if !nix.TakesArgs(runner) {
 		return nil
 	}
-	for _, name := range sockets {
-		if err := os.Symlink(filepath.Join(driver.WorkLink, name), filepath.Join(p.Run, name)); err != nil {
+	for _, name := range []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket} {
+		if err := linkSocket(p, name, name); err != nil {
 			return err
 		}
-	}
-	if err := os.Symlink(c.Dir, filepath.Join(p.Run, driver.WorkLink)); err != nil {
-		return err
 	}
 	if nix.WhyNotMigratable(runner) == "" {
 		c.Shape = runnerShape(runner, d.HasKVM)

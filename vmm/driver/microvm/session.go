@@ -23,7 +23,6 @@ import (
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // socketSession polls the runner's own hypervisor socket until the guest runs, and later connects only
@@ -39,7 +38,7 @@ type socketSession struct {
 
 // OpenSession implements driver.Driver.
 func (d *Driver) OpenSession(p driver.Dir, onState func(driver.State)) driver.Session {
-	if hostfs.Exists(filepath.Join(p.Run, driver.WorkLink)) {
+	if hasLink(p.Run, driver.QMPSocket) {
 		return d.openQMPSession(p, onState)
 	}
 	ctx, cancel := context.WithCancel(context.Background())

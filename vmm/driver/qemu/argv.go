@@ -75,13 +75,13 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 		"-serial", "chardev:con",
 		"-device", VirtioDevice(b.Q35, "serial") + ",id=vs",
 		"-chardev", "socket,id=ag,path=" + socket(driver.AgentSocket),
-		"-device", "virtserialport,bus=vs.0,chardev=ag,name=" + agent.Port,
+		"-device", "virtserialport,bus=vs.0,chardev=ag,name=" + agent.Port.Name,
 		"-device", VirtioDevice(b.Q35, "rng"),
 		"-device", "isa-debug-exit,iobase=0xf4,iosize=0x04",
 	}
 	if b.Program {
-		argv = append(argv, outputPort(b, "log", container.LogPort, b.Dir.ConsoleLog())...)
-		argv = append(argv, outputPort(b, "exit", container.ExitPort, b.Dir.HypervisorLog(exitLog))...)
+		argv = append(argv, outputPort(b, "log", container.LogPort.Name, b.Dir.ConsoleLog())...)
+		argv = append(argv, outputPort(b, "exit", container.ExitPort.Name, b.Dir.HypervisorLog(driver.ExitLog))...)
 	}
 	if !b.Q35 {
 		argv = append(argv, "-global", "virtio-mmio.force-legacy=false")
@@ -175,9 +175,6 @@ func (m Machine) kernelCmdline(b driver.Boot) (string, error) {
 		if m.TSCKHz > 0 {
 			words = append(words, fmt.Sprintf("tsc_early_khz=%d", m.TSCKHz), "tsc=reliable")
 		}
-	}
-	if b.Program {
-		words = append(words, "loglevel=3") // hides errors about hardware that a microVM lacks, until the agent starts
 	}
 	return b.CommandLine(words...)
 }

@@ -2,14 +2,12 @@ package qemu
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"path/filepath"
 	"time"
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
-	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
@@ -48,7 +46,7 @@ func (s *Session) ClassifyExit(e shim.Exit, ready bool) *vmm.Exit {
 	case e.Code != 0:
 		return &vmm.Exit{Code: int32(e.Code), Reason: driver.Exited, Message: fmt.Sprintf("the guest ended with exit code %d", e.Code)}
 	}
-	return cmp.Or(programExit(s.dir), &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"})
+	return cmp.Or(s.dir.ProgramExit(), &vmm.Exit{Reason: driver.Exited, Message: "the guest powered off"})
 }
 
 // KVMExit returns the exit of a guest that KVM could not continue, or nil if KVM has not failed.
@@ -63,20 +61,6 @@ func (s *Session) KVMExit() *vmm.Exit {
 
 func kvmExit() *vmm.Exit {
 	return &vmm.Exit{Code: 1, Reason: driver.Crashed, Message: "KVM could not continue the guest (internal error)"}
-}
-
-// programExit returns how the program of a guest has ended, or nil if the guest has not reported it.
-func programExit(dir driver.Dir) *vmm.Exit {
-	var exit agent.Exit
-	if data, err := vmdir.ReadFile(filepath.Join(dir.Run, exitLog), 16<<10); err != nil || json.Unmarshal(data, &exit) != nil {
-		return nil
-	}
-	if exit.Message != "" {
-		return &vmm.Exit{
-			Code: int32(exit.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message)),
-		}
-	}
-	return &vmm.Exit{Code: int32(exit.Code), Reason: driver.Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
 }
 
 // readLog returns the output of QEMU and its helper processes.

@@ -27,7 +27,6 @@ var (
 const (
 	logFile    = "qemu.log" // QEMU's own output
 	configFile = "qemu.cfg" // the kernel arguments
-	exitLog    = "exit"     // the data of container.ExitPort
 )
 
 // New returns the driver for a machine.
@@ -43,7 +42,7 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 	if err != nil {
 		return driver.Command{}, err
 	}
-	if err := hostfs.RemoveStale(dir.Run, logFile, configFile, exitLog,
+	if err := hostfs.RemoveStale(dir.Run, logFile, configFile, driver.ExitLog,
 		driver.QMPSocket, driver.ConsoleSocket, driver.AgentSocket, driver.OutgoingSocket, driver.IncomingSocket, driver.DiskSocket); err != nil {
 		return driver.Command{}, err
 	}
@@ -53,7 +52,7 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 		Shape: d.machine.shapeOf(b), BalloonMiB: d.machine.balloonMiB(b),
 	}
 	if b.Program {
-		c.Logs = append(c.Logs, dir.WithPipe(dir.HypervisorLog(exitLog)))
+		c.Logs = append(c.Logs, dir.WithPipe(dir.HypervisorLog(driver.ExitLog)))
 	}
 	if err := moveKernelArgs(&c, filepath.Join(dir.Run, configFile)); err != nil {
 		return driver.Command{}, err

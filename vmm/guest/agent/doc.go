@@ -3,9 +3,9 @@
 //
 // # Connections
 //
-// Both use one byte stream, under QEMU the virtio-serial port named [Port]. A serial port has no
-// connections: a daemon that is killed leaves half a frame in each direction. So each connection
-// begins with a handshake that both sides find after any other bytes:
+// Both use one byte stream, [Port]: virtio-serial under QEMU, and vsock under other hypervisors. A serial
+// port has no connections: a daemon that is killed leaves half a frame in each direction. So each
+// connection begins with a handshake that both sides find after any other bytes:
 //
 //	host  -> FE FE 01 NONCE      elsewhere, the host sends the byte FE as FE 00
 //	guest -> NONCE
@@ -37,8 +37,14 @@
 // unknown operations. TestClientTalksToFirstAgent has the bytes of the first version.
 package agent
 
-// Port is the name of the agent's virtio-serial port.
-const Port = "org.blixard.agent"
+// Channel is a byte stream between a guest and its host.
+type Channel struct {
+	Name  string // of a virtio-serial port
+	Vsock uint32 // a port below 1024, which only root can listen on
+}
+
+// Port is the agent's channel. With vsock, the guest listens.
+var Port = Channel{"org.blixard.agent", 1}
 
 // Operations of a request.
 const (

@@ -23,7 +23,17 @@ type Params struct {
 	UID     string // blixard.uid: the VM's uid
 	Attempt uint64 // blixard.attempt: the number of this start
 	Nets    Nets   // ip, ifname
+	Vsock   bool   // blixard.agent=vsock: the channels to the host use vsock, not virtio-serial
+	// Disks is blixard.disks: the names of vda, vdb and so on, with commas between them. Without it, the
+	// name of a disk is its serial number.
+	Disks string
 }
+
+// VsockParam sets Params.Vsock.
+const VsockParam = "blixard.agent=vsock"
+
+// DisksParam returns the parameter that sets Params.Disks.
+func DisksParam(names []string) string { return "blixard.disks=" + strings.Join(names, ",") }
 
 // Parse reads the guest's parameters from a kernel command line. On an error, Params still holds all
 // valid parameters, so that the guest can boot and report the error.
@@ -60,6 +70,12 @@ func (p *Params) Set(key, value string) (err error) {
 		if n, err = strconv.ParseUint(value, 10, 64); err == nil {
 			p.Attempt = n
 		}
+	case "blixard.agent":
+		if p.Vsock = value == "vsock"; !p.Vsock {
+			err = errors.New("want vsock")
+		}
+	case "blixard.disks":
+		p.Disks = value
 	case "ip":
 		err = p.Nets.parseIP(value)
 	case "ifname":

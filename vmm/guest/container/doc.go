@@ -14,18 +14,20 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
 // ConfigFile is the path of the configuration in the initramfs.
 const ConfigFile = "blixard/program.json"
 
-// The virtio-serial ports that a guest with a program writes to. The VM's shim stores their data, so
-// nothing is lost while no daemon runs.
-const (
+// The channels that a guest with a program writes to. The VM's shim stores their data, so nothing is
+// lost while no daemon runs. With vsock, the shim listens, and confirms the data: see shim.Log.
+var (
 	// LogPort receives the output of the program.
-	LogPort = "org.blixard.log"
+	LogPort = agent.Channel{Name: "org.blixard.log", Vsock: 2}
 	// ExitPort receives the end of the program: an agent.Exit in JSON.
-	ExitPort = "org.blixard.exit"
+	ExitPort = agent.Channel{Name: "org.blixard.exit", Vsock: 3}
 )
 
 // Config describes the program that a guest runs.
@@ -50,7 +52,7 @@ type Config struct {
 
 // Mount is a volume or a directory of the host. One of Disk and Share is set.
 type Mount struct {
-	// Disk is the serial of a disk. One without a file system gets one.
+	// Disk is the name of a disk. One without a file system gets one.
 	Disk string `json:"disk,omitempty"`
 	// Share is the tag of a directory that virtiofs shares.
 	Share    string `json:"share,omitempty"`

@@ -10,16 +10,16 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/guest/archive"
+	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// The serials of the disks with the image and the writable layer.
+// The names of the disks with the image and the writable layer.
 const (
 	imageDisk = "root"
 	layerDisk = "layer"
@@ -35,8 +35,8 @@ const (
 
 // Enter makes the image the root directory of this process, and mounts everything that the program
 // sees. Enter reports whether the writable layer was used by an earlier start.
-func (c *Config) Enter(nameservers []netip.Addr) (used bool, err error) {
-	if used, err = mountRoot(); err != nil {
+func (c *Config) Enter(p boot.Params, nameservers []netip.Addr) (used bool, err error) {
+	if used, err = mountRoot(p); err != nil {
 		return used, err
 	}
 	if err := switchRoot(); err != nil {
@@ -46,7 +46,7 @@ func (c *Config) Enter(nameservers []netip.Addr) (used bool, err error) {
 		return used, err
 	}
 	for _, m := range c.Mounts {
-		if err := m.mountInRoot(); err != nil {
+		if err := m.mountInRoot(p); err != nil {
 			return used, fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
 		}
 	}
@@ -62,12 +62,12 @@ func (c *Config) Leave() {
 	}
 }
 
-func mountRoot() (used bool, err error) {
-	image, err := findDisk(imageDisk)
+func mountRoot(p boot.Params) (used bool, err error) {
+	image, err := findDisk(p, imageDisk)
 	if err != nil {
 		return false, err
 	}
-	layer, err := findDisk(layerDisk)
+	layer, err := findDisk(p, layerDisk)
 	if err != nil {
 		return false, err
 	}
@@ -111,7 +111,7 @@ func switchRoot() error {
 		os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 2147483647"), 0))
 }
 
-func (m Mount) mountInRoot() error {
+func (m Mount) mountInRoot(p boot.Params) error {
 	if m.Share != "" {
 		var flags uintptr
 		if m.ReadOnly {
@@ -119,7 +119,7 @@ func (m Mount) mountInRoot() error {
 		}
 		return mountAt(m.Share, m.Path, "virtiofs", flags, "")
 	}
-	device, err := findDisk(m.Disk)
+	device, err := findDisk(p, m.Disk)
 	if err != nil {
 		return err
 	}
@@ -193,17 +193,11 @@ func (c *Config) writeNames(nameservers []netip.Addr) error {
 // diskTimeout is how long a disk may take to appear.
 const diskTimeout = 10 * time.Second
 
-// findDisk returns the device of the disk with a serial.
-func findDisk(serial string) (string, error) {
+// findDisk waits for the disk with a name, and returns its device.
+func findDisk(p boot.Params, name string) (string, error) {
 	for end := time.Now().Add(diskTimeout); ; time.Sleep(5 * time.Millisecond) {
-		disks, _ := filepath.Glob("/sys/block/vd*/serial")
-		for _, file := range disks {
-			if b, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(b)) == serial {
-				return "/dev/" + filepath.Base(filepath.Dir(file)), nil
-			}
-		}
-		if time.Now().After(end) {
-			return "", fmt.Errorf("this machine has no disk with the serial %q, and %d others", serial, len(disks))
+		if device, err := p.FindDisk(os.DirFS("/sys/block"), name); err == nil || time.Now().After(end) {
+			return "/dev/" + device, err
 		}
 	}
 }

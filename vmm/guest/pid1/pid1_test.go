@@ -43,7 +43,7 @@ func TestPowerPresses(t *testing.T) {
 
 func TestFindPort(t *testing.T) {
 	class := t.TempDir()
-	for port, name := range map[string]string{"vport0p1": "org.qemu.guest_agent.0\n", "vport1p1": agent.Port + "\n"} {
+	for port, name := range map[string]string{"vport0p1": "org.qemu.guest_agent.0\n", "vport1p1": agent.Port.Name + "\n"} {
 		if err := os.Mkdir(filepath.Join(class, port), 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -51,7 +51,7 @@ func TestFindPort(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := findPort(class, agent.Port); got != "/dev/vport1p1" {
+	if got := findPort(class, agent.Port.Name); got != "/dev/vport1p1" {
 		t.Errorf("got %q", got)
 	}
 	if got := findPort(class, "org.blixard"); got != "" {

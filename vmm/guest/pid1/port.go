@@ -15,27 +15,32 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/guest/agent"
+	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
 // ServiceName is the agent's name as a service of another system, and the serial of the disk that has it.
 const ServiceName = "blixard-agent"
 
 // ServeAgent serves the agent's port, and returns only if the port is missing or cannot be opened.
-func ServeAgent(out *Console, server *agent.Server) {
-	port, err := OpenPort(agent.Port)
+func ServeAgent(out *Console, p boot.Params, server *agent.Server) {
+	if p.Vsock {
+		out.Printf("error: agent port: %v", serveVsock(server))
+		return
+	}
+	serial, err := openPort(agent.Port.Name)
 	if errors.Is(err, errNoPort) {
 		return
 	}
 	changed := make(chan os.Signal, 1)
 	if err == nil {
-		err = port.notifyChanges(changed)
+		err = serial.notifyChanges(changed)
 	}
 	if err != nil {
 		out.Printf("error: agent port: %v", err)
 		return
 	}
 	for {
-		if err := server.Serve(port); err != io.EOF {
+		if err := server.Serve(serial); err != io.EOF {
 			out.Printf("error: agent port: %v", err)
 		}
 		select {
@@ -43,6 +48,15 @@ func ServeAgent(out *Console, server *agent.Server) {
 		case <-time.After(2 * time.Second): // the driver does not always send its signal
 		}
 	}
+}
+
+// OpenOutput opens a channel that the VM's shim stores. A write returns when the host has the data.
+func OpenOutput(p boot.Params, c agent.Channel) (io.Writer, error) {
+	if p.Vsock {
+		w := &confirmedWriter{dial: func() (io.ReadWriteCloser, error) { return dialHost(c.Vsock) }}
+		return w, w.connect()
+	}
+	return openPort(c.Name)
 }
 
 // findPort returns the device of the virtio-serial port with that name, or "".
@@ -56,18 +70,18 @@ func findPort(class, name string) string {
 	return ""
 }
 
-// Port is the descriptor of a virtio-serial port. Go's poller does not work with these devices, so
+// port is the descriptor of a virtio-serial port. Go's poller does not work with these devices, so
 // all calls block.
-type Port int
+type port int
 
 var errNoPort = errors.New("the machine does not have this port")
 
-// OpenPort opens the port with a name, and waits about a minute for it to appear.
-func OpenPort(name string) (Port, error) {
+// openPort opens the port with a name, and waits about a minute for it to appear.
+func openPort(name string) (port, error) {
 	for wait := 2 * time.Millisecond; wait < 15*time.Second; wait += wait / 4 {
 		if path := findPort("/sys/class/virtio-ports", name); path != "" {
 			fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC, 0)
-			return Port(fd), err
+			return port(fd), err
 		}
 		time.Sleep(wait)
 	}
@@ -75,7 +89,7 @@ func OpenPort(name string) (Port, error) {
 }
 
 // notifyChanges sends to a channel when a host connects or disconnects.
-func (p Port) notifyChanges(changed chan<- os.Signal) error {
+func (p port) notifyChanges(changed chan<- os.Signal) error {
 	signal.Notify(changed, unix.SIGIO)
 	if _, err := unix.FcntlInt(uintptr(p), unix.F_SETOWN, os.Getpid()); err != nil {
 		return err
@@ -85,7 +99,7 @@ func (p Port) notifyChanges(changed chan<- os.Signal) error {
 }
 
 // Read returns io.EOF while no host is connected.
-func (p Port) Read(b []byte) (int, error) {
+func (p port) Read(b []byte) (int, error) {
 	for {
 		switch n, err := unix.Read(int(p), b); {
 		case err == unix.EINTR || err == unix.EAGAIN:
@@ -98,7 +112,7 @@ func (p Port) Read(b []byte) (int, error) {
 }
 
 // Write blocks while no host is connected.
-func (p Port) Write(b []byte) (written int, err error) {
+func (p port) Write(b []byte) (written int, err error) {
 	for written < len(b) {
 		switch n, err := unix.Write(int(p), b[written:]); {
 		case err == unix.ENOMEM: // the driver needs contiguous memory

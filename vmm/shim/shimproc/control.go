@@ -34,9 +34,19 @@ func (d *controlSocket) open(dir string) error {
 	if err != nil {
 		return err
 	}
-	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	fd, err := listenUnix(path)
 	if err != nil {
 		return err
+	}
+	d.path, d.fd = path, fd
+	return nil
+}
+
+// listenUnix returns a listening socket that does not block, with the mode 0600.
+func listenUnix(path string) (int, error) {
+	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return -1, err
 	}
 	mask := unix.Umask(0o177)
 	err = unix.Bind(fd, &unix.SockaddrUnix{Name: path})
@@ -46,10 +56,9 @@ func (d *controlSocket) open(dir string) error {
 	}
 	if err != nil {
 		unix.Close(fd)
-		return os.NewSyscallError("listen on "+path, err)
+		return -1, os.NewSyscallError("listen on "+path, err)
 	}
-	d.path, d.fd = path, fd
-	return nil
+	return fd, nil
 }
 
 func (d *controlSocket) close() {

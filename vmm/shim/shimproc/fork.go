@@ -41,11 +41,11 @@ func (p *process) startVM() error {
 	p.vm = vm{pidfd: -1, ctl: -1}
 	attr.Sys.PidFD = &p.vm.pidfd
 
-	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	stdin, err := p.openStdin()
 	if err != nil {
-		return fmt.Errorf("%s: %w", os.DevNull, err)
+		return fmt.Errorf("standard input: %w", err)
 	}
-	defer unix.Close(null)
+	defer unix.Close(stdin)
 	if err := p.openLogs(); err != nil {
 		p.vm.abortStart()
 		return err
@@ -56,7 +56,7 @@ func (p *process) startVM() error {
 		return err
 	}
 	defer unix.Close(console)
-	attr.Files = []uintptr{uintptr(null), uintptr(console), uintptr(console)}
+	attr.Files = []uintptr{uintptr(stdin), uintptr(console), uintptr(console)}
 
 	// The VM inherits the lock.
 	held, err := unix.FcntlInt(uintptr(p.lockFD), unix.F_DUPFD, inheritedLock)

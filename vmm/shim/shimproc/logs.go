@@ -12,7 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/console"
 )
 
-// [][]string don't write into their logs. They write into pipes, and the shim copies those
+// Programs don't write into their logs. They write into pipes, and the shim copies those
 // to the logs, which it keeps within their limits. A full disk or a log that can't be
 // written loses output, and never stops a VM.
 //
@@ -40,16 +40,15 @@ const (
 // openLogs begins to copy the logs that the program opens itself.
 func (p *process) openLogs() error {
 	for _, l := range p.start.Logs {
-		// Open for writing, too: the pipe has no end when the program closes it, and the
-		// program doesn't wait when it opens it.
-		fd, err := unix.Open(l.Pipe, unix.O_RDWR|unix.O_NONBLOCK|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
-		if err != nil {
-			return fmt.Errorf("log %s: %w", l.Pipe, err)
+		if l.Socket != "" {
+			if err := listenForLog(l); err != nil {
+				return fmt.Errorf("log %s: %w", l.Socket, err)
+			}
+			continue
 		}
-		var st unix.Stat_t
-		if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO {
-			unix.Close(fd)
-			return fmt.Errorf("log %s is not a FIFO (%v)", l.Pipe, err)
+		fd, err := openFIFO(l.Pipe, unix.O_NONBLOCK)
+		if err != nil {
+			return fmt.Errorf("log: %w", err)
 		}
 		if err := p.vm.startCopier(fd, l); err != nil {
 			return err
@@ -61,7 +60,7 @@ func (p *process) openLogs() error {
 // openConsole returns what becomes the program's stdout and stderr. The caller closes it.
 func (p *process) openConsole() (int, error) {
 	if p.start.Console.File == "" {
-		return unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+		return openNull()
 	}
 	var pair [2]int
 	if err := unix.Pipe2(pair[:], unix.O_CLOEXEC); err != nil {

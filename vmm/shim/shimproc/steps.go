@@ -66,7 +66,7 @@ func (s *stepRunner) runSteps(argv []string) shim.Status {
 		return *end
 	}
 	var err error
-	if s.main, err = s.startChild(argv, s.user, s.openInput); err != nil {
+	if s.main, err = s.startChild(argv, s.user, nil); err != nil {
 		return s.reportFailure(argv, err.Error())
 	}
 	for {
@@ -97,7 +97,7 @@ func (s *stepRunner) awaitAfterHelper(argv []string, st shim.Status) shim.Status
 
 // runStep runs one step to its end, and returns nil if it succeeded.
 func (s *stepRunner) runStep(argv []string) *shim.Status {
-	pid, err := s.startChild(argv, nil, nil)
+	pid, err := s.startChild(argv, nil, openNull)
 	if err != nil {
 		return s.failureStatus(argv, err.Error())
 	}
@@ -131,7 +131,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 	}
 	s.beside = map[int][]string{}
 	for _, argv := range s.steps.Beside {
-		pid, err := s.startChild(argv, nil, nil)
+		pid, err := s.startChild(argv, nil, openNull)
 		if err != nil {
 			return s.failureStatus(argv, err.Error())
 		}
@@ -213,7 +213,8 @@ func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 	return nil
 }
 
-// startChild starts a child with the same console, which ends when init does.
+// startChild starts a child with the same console, which ends when init does. Without openStdin, the
+// child gets the standard input of init.
 func (s *stepRunner) startChild(argv []string, user *shim.User, openStdin func() (int, error), more ...string) (int, error) {
 	attr := &syscall.ProcAttr{Env: append(os.Environ(), more...), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
@@ -305,19 +306,4 @@ func killChildren() {
 			return
 		}
 	}
-}
-
-// openIdlePipe returns a pipe without data and without an end: its other descriptor is never closed.
-func openIdlePipe() (int, error) {
-	var p [2]int
-	err := unix.Pipe2(p[:], unix.O_CLOEXEC)
-	return p[0], err
-}
-
-// openInput opens the program's input, also for writing, so that it does not end when a writer leaves.
-func (s *stepRunner) openInput() (int, error) {
-	if s.steps.Input == "" {
-		return openIdlePipe()
-	}
-	return unix.Open(s.steps.Input, unix.O_RDWR|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }

@@ -41,13 +41,13 @@ type RunCmd struct {
 	Size       specfile.Size     `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
 	Pull       string            `enum:"missing,always,never" default:"missing" placeholder:"WHEN" help:"${run_pull_help}"`
 	Restart    string            `enum:"no,never,on-failure,always,unless-stopped" default:"no" placeholder:"POLICY" help:"${run_restart_help}"`
-	Network    []string          `sep:"none" default:"user" placeholder:"NAME" help:"${run_network_help}" predictor:"network"`
+	Network    []string          `sep:"none" placeholder:"NAME" help:"${run_network_help}" predictor:"network"`
 	Label      map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Label of the VM. Repeatable."`
 	Require    map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
 	Health     string            `placeholder:"PROBE" help:"Health check: agent, tcp://HOST:PORT or http://HOST:PORT/PATH."`
 	OnHostLoss string            `placeholder:"WHAT" help:"${run_on_host_loss_help}"`
 	StopGrace  time.Duration     `default:"10s" placeholder:"TIME" help:"Time to shut down before the VM is killed (default 10s)."`
-	Hypervisor string            `placeholder:"NAME" help:"Hypervisor. Only qemu runs container images."`
+	Hypervisor string            `placeholder:"NAME" help:"Hypervisor: qemu, cloud-hypervisor or firecracker (default: any suitable one)."`
 }
 
 func (*RunCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
@@ -115,8 +115,14 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 	}
 	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Port: c.Publish, Label: c.Label, Require: c.Require,
 		OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace}
-	if !offline {
+	switch {
+	case offline:
+	case len(c.Network) > 0:
 		flags.Network = c.Network
+	case len(c.Publish) == 0 && (c.Hypervisor == "cloud-hypervisor" || c.Hypervisor == "firecracker"):
+		fmt.Fprintf(t.Err, "The VM has no network, because %s has no user network (see --network).\n", c.Hypervisor)
+	default:
+		flags.Network = []string{"user"}
 	}
 	if c.Rm && len(c.Volume) == 0 {
 		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")

@@ -47,6 +47,6 @@ var LongHelp = kong.Vars{
 	"spec_set_help":         "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
 	"run_pull_help":         "When to pull the image: missing, always or never (default missing).",
 	"run_restart_help":      "Restart the program after its end: no, on-failure or always (default no).",
-	"run_network_help":      "Network to attach: its name, none, or user for NAT (default user). Repeatable.",
+	"run_network_help":      "Network to attach: its name, none, or user for NAT (default: user, or none with a hypervisor without it). Repeatable.",
 	"run_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm).",
 }

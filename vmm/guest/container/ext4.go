@@ -86,15 +86,19 @@ func mountExt4(device, dir string, readOnly bool) error {
 	if err := formatIfBlank(disk); err != nil {
 		return fmt.Errorf("format %s: %w", device, err)
 	}
-	// Both options keep the host's file sparse.
-	if err := mountAt(device, dir, "ext4", 0, "noinit_itable,discard"); err != nil {
+	if err := mountAt(device, dir, "ext4", 0, "discard"); err != nil {
 		return err
 	}
 	size, err := disk.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
 	}
-	return growExt4(dir, uint64(size)/blockSize)
+	if err := growExt4(dir, uint64(size)/blockSize); err != nil {
+		return err
+	}
+	// Both options keep the host's file sparse. With the first one set earlier, growing would zero the new
+	// inode tables at once: 16 MiB for each GiB, which Firecracker really writes.
+	return mountAt(device, dir, "ext4", unix.MS_REMOUNT, "noinit_itable,discard")
 }
 
 func growExt4(dir string, blocks uint64) error {

@@ -205,8 +205,9 @@ func slowerKillsAfterBackup(s *sim.Story) {
 		s.Wait(5 * time.Second)
 		s.MustDo(client.Uncordon, "n2", nil)
 		_, host = s.AwaitRunning("a")
-		s.ArmFailpointFor(host, "SlowKill", 59*time.Second)
 	})
+	s.Phase = world.Safety // a healed world has no failpoints
+	s.ArmFailpointFor(host, "SlowKill", 59*time.Second)
 	s.Inject(fault.Isolate{Node: host.Number(), For: 3 * time.Minute})
 	s.MustDo(client.Uncordon, "n1", nil)
 	s.Wait(2 * time.Minute)

@@ -66,7 +66,7 @@ var layers = []string{
 	"vmm/hypervisor",
 	"vmm/bootspec vmm/shim",
 
-	"nixflake",
+	"nixflake durable",
 	"proto/*",
 }
 

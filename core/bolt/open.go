@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/durable"
 	"go.etcd.io/bbolt"
 )
 
@@ -188,7 +189,7 @@ func createDatabase(path string) error {
 	for _, s := range stale {
 		os.Remove(s)
 	}
-	return syncDir(dir)
+	return durable.SyncDir(dir)
 }
 
 // formatDatabase writes an empty database into an empty file.
@@ -224,13 +225,4 @@ func formatDatabase(name string) (err error) {
 func (s *summaries) put(b *bbolt.Bucket) error {
 	v, _ := sealValue(ownTable, summaryKey, s.encode())
 	return b.Put(summaryKey, v)
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return d.Sync()
 }

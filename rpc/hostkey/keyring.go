@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/blixard/blixard/durable"
 )
 
 // KeyringFile is the name of a server's keyring in its data directory.
@@ -80,19 +82,7 @@ func (r *Keyring) AddSecrets(secrets []string) error {
 	if len(all) == before {
 		return nil
 	}
-	next := r.path + ".new"
-	if err := errors.Join(os.WriteFile(next, []byte(strings.Join(all, "\n")+"\n"), 0o600), syncPath(next)); err != nil {
-		return err
-	}
-	return errors.Join(os.Rename(next, r.path), syncPath(filepath.Dir(r.path)))
-}
-
-func syncPath(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
+	return durable.WriteFile(r.path, []byte(strings.Join(all, "\n")+"\n"), 0o600)
 }
 
 func (r *Keyring) loadCiphers() (list []cipher.AEAD, err error) {

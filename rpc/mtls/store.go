@@ -12,6 +12,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/blixard/blixard/durable"
 )
 
 // The files in the directory of a node's or user's credentials.
@@ -136,28 +138,8 @@ func (t *TLS) readOrCreate(name string, create func() ([]byte, error)) ([]byte, 
 
 // writeFile replaces a file atomically and durably. Only its owner can read it.
 func (t *TLS) writeFile(name string, content []byte) error {
-	if err := os.MkdirAll(t.dir, 0o700); err != nil {
+	if err := durable.MkdirAll(t.dir, 0o700); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(t.dir, "."+name)
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(content)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), filepath.Join(t.dir, name)); err != nil {
-		return err
-	}
-	return errors.Join(syncDir(t.dir), syncDir(filepath.Dir(t.dir)))
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return durable.WriteFile(filepath.Join(t.dir, name), content, 0o600)
 }

@@ -11,6 +11,8 @@ import (
 	"strconv"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/durable"
 )
 
 const (
@@ -96,7 +98,7 @@ func (l *Listener) bindSocket() error {
 	}
 	l.SetUnlinkOnClose(false)
 	if err = l.setPermissions(temporary); err == nil {
-		err = os.Rename(temporary, l.path)
+		err = durable.Rename(temporary, l.path)
 	}
 	if err != nil {
 		l.UnixListener.Close()

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm/guest"
 )
 
@@ -67,9 +68,5 @@ func ensureELFKernel(kernel, state string) (string, error) {
 		return "", fmt.Errorf("this hypervisor boots only ELF kernels: %w; use a vmlinux", err)
 	}
 	path := filepath.Join(state, KernelFile)
-	tmp := path + ".new"
-	if err := os.WriteFile(tmp, unpacked, 0o600); err != nil {
-		return "", err
-	}
-	return path, os.Rename(tmp, path)
+	return path, durable.WriteFile(path, unpacked, 0o600)
 }

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -143,37 +144,13 @@ func readRunner(dir string) *runner {
 func (r *runner) saveFile() error {
 	b, err := json.Marshal(r)
 	if err == nil {
-		err = replaceFile(filepath.Join(r.dir, runnerFile), b)
+		err = durable.WriteFile(filepath.Join(r.dir, runnerFile), b, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("record the runner %s: %w", r.Path, wrapDiskFull(err))
 	}
 	r.changed = false
 	return nil
-}
-
-func replaceFile(path string, b []byte) error {
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(b)
-	err = errors.Join(err, f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(path+".new", path)
-	}
-	if err == nil {
-		err = syncDir(filepath.Dir(path))
-	}
-	return err
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // wrapDiskFull wraps an out-of-space error in ErrFull.
@@ -336,7 +313,7 @@ func (b *Builder) releaseIfUnused(r *runner) error {
 	// The rename removes the root atomically. After a crash, Open empties the work directory.
 	gone, err := os.MkdirTemp(b.workRoot(), "gone-")
 	if err == nil {
-		err = os.Rename(r.dir, filepath.Join(gone, "runner"))
+		err = durable.Rename(r.dir, filepath.Join(gone, "runner"))
 	}
 	if err == nil {
 		err = os.RemoveAll(gone)

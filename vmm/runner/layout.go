@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -43,14 +44,14 @@ func (l layout) createDirs(boot string) error {
 			return fmt.Errorf("remove the files of the last boot: %w", err)
 		}
 	}
-	if err := os.WriteFile(bootFile, []byte(boot), 0o600); err != nil {
+	if err := durable.WriteFile(bootFile, []byte(boot), 0o600); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(l.trashDir()); err != nil {
 		return fmt.Errorf("empty the trash: %w", err)
 	}
 	for _, d := range []string{l.runsDir(), l.leasesDir(), l.statesDir(), l.trashDir()} {
-		if err := os.MkdirAll(d, 0o700); err != nil {
+		if err := durable.MkdirAll(d, 0o700); err != nil {
 			return err
 		}
 	}

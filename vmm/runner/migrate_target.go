@@ -8,12 +8,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // This file is the target side of a live migration. The hypervisor starts as usual, under this
@@ -225,12 +225,12 @@ func (v *vm) syncDisks() error {
 	var all []error
 	for _, o := range v.rec.Volumes {
 		if o.Writes {
-			all = append(all, hostfs.SyncFile(v.h.volumes.DiskPath(o.Volume)))
+			all = append(all, durable.SyncFile(v.h.volumes.DiskPath(o.Volume)))
 		}
 	}
 	own, err := filepath.Glob(filepath.Join(v.paths.State, "disks", "*.raw"))
 	for _, path := range own {
-		all = append(all, hostfs.SyncFile(path))
+		all = append(all, durable.SyncFile(path))
 	}
 	return errors.Join(append(all, err)...)
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 )
@@ -70,5 +71,5 @@ func replaceSymlink(dir, name, to string) error {
 	}
 	tmp := path + ".new"
 	_ = os.Remove(tmp)
-	return errors.Join(os.Symlink(to, tmp), os.Rename(tmp, path))
+	return errors.Join(os.Symlink(to, tmp), durable.Rename(tmp, path))
 }

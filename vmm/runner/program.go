@@ -1,7 +1,6 @@
 package runner
 
 import (
-	"errors"
 	"io"
 	"maps"
 	"os"
@@ -9,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest"
@@ -27,7 +27,7 @@ func withProgram(a *logv1.Assignment, b *driver.Boot) error {
 	}
 	defer from.Close()
 	path := filepath.Join(b.Dir.State, driver.ProgramFile)
-	to, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	to, err := durable.Create(path, 0o600)
 	if err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ func withProgram(a *logv1.Assignment, b *driver.Boot) error {
 		return err
 	}
 	b.Initrd, b.Program = path, true
-	return errors.Join(to.Close(), os.Rename(path+".new", path))
+	return to.Commit()
 }
 
 // programOf returns the configuration of the program that the guest's agent starts.

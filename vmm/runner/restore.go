@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
@@ -68,7 +69,7 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, name string, fro
 	if err := v.linkOtherDisks(next); err != nil {
 		return err
 	}
-	if err := hostfs.SyncTree(next); err != nil {
+	if err := durable.SyncTree(next); err != nil {
 		return err
 	}
 	// From here until commitRestore, resolveRestore rolls the disks back, even after a crash.
@@ -83,7 +84,7 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, name string, fro
 	if err := os.MkdirAll(own, 0o700); err != nil {
 		return err
 	}
-	return errors.Join(os.Rename(own, filepath.Join(v.paths.State, disksBefore)), os.Rename(next, own), hostfs.SyncDir(v.paths.State))
+	return errors.Join(durable.Rename(own, filepath.Join(v.paths.State, disksBefore)), durable.Rename(next, own))
 }
 
 // linkOtherDisks hard-links the disks that a restore does not replace into next. An example is a
@@ -112,7 +113,7 @@ func (v *vm) resolveRestore() error {
 	if v.rec != nil && v.rec.Restoring == 0 {
 		return os.RemoveAll(before)
 	}
-	return errors.Join(os.RemoveAll(own), os.Rename(before, own), hostfs.SyncDir(v.paths.State))
+	return errors.Join(os.RemoveAll(own), durable.Rename(before, own))
 }
 
 // commitRestore makes a pending restore permanent. The call must precede running the guest, whose

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -78,7 +79,7 @@ func (b *Boots) Save(uid string, memoryMiB uint64, fill func(dir string) error) 
 func (b *Boots) commit(tmp, uid string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err := errors.Join(os.RemoveAll(b.Dir(uid)), os.Rename(tmp, b.Dir(uid))); err != nil {
+	if err := errors.Join(os.RemoveAll(b.Dir(uid)), durable.Rename(tmp, b.Dir(uid))); err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(b.dir)

@@ -17,10 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/encoding/protodelim"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/shim"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // A directory is copied as a stream of VolumeData. Each entry is a header, and a file continues with
@@ -169,7 +169,7 @@ func ReceiveDirectory(dir string, r io.Reader, hypervisor *shim.User) error {
 			return fmt.Errorf("%.200s: %w", h.Name, err)
 		}
 	}
-	return hostfs.SyncDir(dir)
+	return durable.SyncDir(dir)
 }
 
 func createEntry(root *os.Root, h *logv1.VolumeHeader, next func() (*logv1.VolumeData, error)) error {

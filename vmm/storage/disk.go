@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/storage/artifact"
@@ -81,21 +82,19 @@ func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *log
 	if st, err := os.Lstat(path); err == nil {
 		return growDisk(path, st, int64(d.SizeMib)<<20)
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	tmp := path + ".new"
-	f, err := os.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_TRUNC|unix.O_NOFOLLOW, 0o600)
+	f, err := durable.Create(path, 0o600)
 	if err != nil {
 		return err
 	}
-	defer os.Remove(tmp)
 	defer f.Close()
 	size := int64(d.SizeMib) << 20
 	if d.Source != nil {
 		size = max(size, int64(d.Source.Size))
 		if store != nil {
-			if err := copyArtifact(ctx, store, f, d.Source.Digest, size); err != nil {
+			if err := copyArtifact(ctx, store, f.File, d.Source.Digest, size); err != nil {
 				return err
 			}
 		}
@@ -104,10 +103,7 @@ func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *log
 	if err := f.Truncate((size + 511) &^ 511); err != nil {
 		return err
 	}
-	if err := errors.Join(f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(tmp, path)
+	return f.Commit()
 }
 
 // growDisk grows an existing disk to size, and never shrinks it.

@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -68,20 +69,20 @@ func (l *Leftovers) Add(path string, r Leftover) error {
 	id := hostfs.ShortHash(10, r.VMUID, r.Disk, r.UID, r.Time.String())
 	dir := filepath.Join(l.root, id)
 	tmp := dir + tempSuffix
-	if err := os.MkdirAll(tmp, 0o700); err != nil {
+	if err := durable.MkdirAll(tmp, 0o700); err != nil {
 		return err
 	}
 	if err := vmdir.WriteJSON(tmp, leftoverFile, r); err != nil {
 		return errors.Join(err, os.RemoveAll(tmp)) // the data is not in there yet
 	}
 	data := filepath.Join(tmp, leftoverData)
-	if err := os.Rename(path, data); err != nil {
+	if err := durable.Rename(path, data); err != nil {
 		return fmt.Errorf("keep the disk %s: %w", r.Disk, errors.Join(err, os.Remove(filepath.Join(tmp, leftoverFile)), os.Remove(tmp)))
 	}
 	if err := hostfs.ReclaimFile(data); err != nil {
 		warnIfError(l.log, "failed to change the owner of a left-behind disk", err)
 	}
-	if err := errors.Join(os.Rename(tmp, dir), hostfs.SyncDir(l.root)); err != nil {
+	if err := durable.Rename(tmp, dir); err != nil {
 		return err
 	}
 	l.log.Warn("keeping a disk that no VM uses: 'blixard disk list --left' shows it", "id", id, "vm", r.VM, "uid", r.VMUID, "disk", r.Disk, "why", r.Reason)
@@ -90,13 +91,13 @@ func (l *Leftovers) Add(path string, r Leftover) error {
 
 // Recover creates the directory, and completes or discards interrupted calls of Add.
 func (l *Leftovers) Recover() error {
-	if err := os.MkdirAll(l.root, 0o700); err != nil {
+	if err := durable.MkdirAll(l.root, 0o700); err != nil {
 		return err
 	}
 	incomplete, err := filepath.Glob(filepath.Join(l.root, "*"+tempSuffix))
 	for _, tmp := range incomplete {
 		if hostfs.Exists(filepath.Join(tmp, leftoverData)) {
-			err = errors.Join(err, os.Rename(tmp, strings.TrimSuffix(tmp, tempSuffix)))
+			err = errors.Join(err, durable.Rename(tmp, strings.TrimSuffix(tmp, tempSuffix)))
 		} else {
 			err = errors.Join(err, os.RemoveAll(tmp))
 		}
@@ -234,7 +235,7 @@ func (l *Leftovers) Delete(id string) error {
 		return err
 	}
 	trash := filepath.Join(l.trash, fmt.Sprintf("left.%s.%d", id, time.Now().UnixNano()))
-	if err := errors.Join(os.Rename(dir, trash), hostfs.SyncDir(filepath.Dir(dir))); err != nil {
+	if err := durable.Rename(dir, trash); err != nil {
 		return err
 	}
 	return os.RemoveAll(trash)

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // Snapshots tracks the snapshots of this host. Each is a directory:
@@ -49,7 +49,7 @@ func (s *Snapshots) Recover() error {
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
 	warnIfError(s.log, "failed to remove incomplete snapshots", err)
-	return os.MkdirAll(s.root, 0o700)
+	return durable.MkdirAll(s.root, 0o700)
 }
 
 // Dir returns the directory of a snapshot.
@@ -71,7 +71,7 @@ func (s *Snapshots) Create(ctx context.Context, uid string, fill func(ctx contex
 		err = fill(ctx, tmp)
 	}
 	if err == nil {
-		err = hostfs.SyncTree(tmp)
+		err = durable.SyncTree(tmp)
 	}
 	if err == nil {
 		err = s.commit(tmp, dir, uid)
@@ -137,7 +137,7 @@ func (s *Snapshots) commit(tmp, dir, uid string) error {
 	if err := os.RemoveAll(dir); err != nil { // a leftover without a manifest
 		return err
 	}
-	return errors.Join(os.Rename(tmp, dir), hostfs.SyncDir(filepath.Dir(dir)))
+	return durable.Rename(tmp, dir)
 }
 
 // Keep removes the snapshots that k does not keep.
@@ -156,7 +156,7 @@ func (s *Snapshots) Keep(k *vmm.KeepList) {
 			continue
 		}
 		trash := filepath.Join(s.trash, fmt.Sprintf("snapshot.%s.%d", uid, time.Now().UnixNano()))
-		err := os.Rename(s.Dir(uid), trash)
+		err := durable.Rename(s.Dir(uid), trash)
 		if err == nil {
 			err = os.RemoveAll(trash)
 		}

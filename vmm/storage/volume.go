@@ -16,9 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
-	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
@@ -88,7 +88,7 @@ func (v *Volumes) Recover() error {
 	for _, dir := range incomplete {
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
-	return errors.Join(err, os.MkdirAll(v.root, 0o700))
+	return errors.Join(err, durable.MkdirAll(v.root, 0o700))
 }
 
 // Inventory returns all local volumes, and those that could not be created.
@@ -208,14 +208,15 @@ func (v *Volumes) checkSpace(bytes int64) error {
 // create atomically creates a volume whose file is written by fill.
 func (v *Volumes) create(o *logv1.VolumeOrder, fill func(*os.File) error) error {
 	return v.install(o, func(path string) error {
-		f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+		f, err := durable.Create(path, 0o600)
 		if err != nil {
 			return err
 		}
-		if err = fill(f); err == nil {
-			err = f.Sync()
+		defer f.Close()
+		if err := fill(f.File); err != nil {
+			return err
 		}
-		return errors.Join(err, f.Close())
+		return f.Commit()
 	})
 }
 
@@ -235,10 +236,7 @@ func (v *Volumes) install(o *logv1.VolumeOrder, write func(path string) error) e
 	if err := vmdir.WriteJSON(tmp, volumeFile, volumeRecord{1, o.Uid, o.Name, o.Format, o.Copy, o.Arriving}); err != nil {
 		return err
 	}
-	if err := os.Rename(tmp, v.dirOf(o.Uid)); err != nil {
-		return err
-	}
-	return hostfs.SyncDir(v.root)
+	return durable.Rename(tmp, v.dirOf(o.Uid))
 }
 
 // grow grows an unused volume to the ordered size.
@@ -311,7 +309,7 @@ func (v *Volumes) remove(o *logv1.VolumeOrder) error {
 	}
 	delete(v.existed, o.Uid)
 	trash := filepath.Join(v.trash, fmt.Sprintf("volume.%s.%d", o.Uid, time.Now().UnixNano()))
-	if err := errors.Join(os.Rename(v.dirOf(o.Uid), trash), hostfs.SyncDir(v.root)); err != nil {
+	if err := durable.Rename(v.dirOf(o.Uid), trash); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(trash); err != nil {

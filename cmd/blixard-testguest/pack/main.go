@@ -18,6 +18,7 @@ import (
 	"os/exec"
 	"path/filepath"
 
+	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm/guest"
 )
 
@@ -67,7 +68,7 @@ func packInitrd(o options) error {
 		return err
 	}
 	fmt.Printf("%s: %d bytes, %d modules, sha256 %x\n", o.out, b.Len(), len(modules), sha256.Sum256(b.Bytes()))
-	return replaceFile(o.out, b.Bytes())
+	return durable.WriteFile(o.out, b.Bytes(), 0o644)
 }
 
 func unpackKernel(o options) error {
@@ -80,7 +81,7 @@ func unpackKernel(o options) error {
 		return fmt.Errorf("%s: %w", o.vmlinuz, err)
 	}
 	fmt.Printf("%s: %d bytes, sha256 %x\n", o.vmlinux, len(elf), sha256.Sum256(elf))
-	return replaceFile(o.vmlinux, elf)
+	return durable.WriteFile(o.vmlinux, elf, 0o644)
 }
 
 func initProgram(given string) ([]byte, error) {
@@ -100,23 +101,4 @@ func initProgram(given string) ([]byte, error) {
 		return nil, fmt.Errorf("build %s: %w", initPackage, err)
 	}
 	return os.ReadFile(built)
-}
-
-// replaceFile writes a file atomically, because a VM may be starting from the old one.
-func replaceFile(path string, data []byte) error {
-	tmp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".tmp-")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(tmp.Name()) // no effect after the rename
-	if _, err := tmp.Write(data); err != nil {
-		return err
-	}
-	if err := tmp.Chmod(0o644); err != nil {
-		return err
-	}
-	if err := tmp.Close(); err != nil {
-		return err
-	}
-	return os.Rename(tmp.Name(), path)
 }

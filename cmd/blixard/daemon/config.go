@@ -22,6 +22,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/vmm/driver/kvm"
@@ -346,8 +347,8 @@ const DefaultPort = "7946"
 
 // WriteFile writes a file, and creates its directory if it is missing.
 func WriteFile(path string, content []byte, mode fs.FileMode) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+	if err := durable.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	return os.WriteFile(path, content, mode)
+	return durable.WriteFile(path, content, mode)
 }

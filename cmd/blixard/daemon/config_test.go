@@ -3,11 +3,13 @@ package daemon
 import (
 	"path/filepath"
 	"testing"
+
+	"github.com/blixard/blixard/durable"
 )
 
 func TestJoinedNodeDoesNotDefaultToLoopback(t *testing.T) {
 	joined := t.TempDir()
-	if err := writeDurably(filepath.Join(joined, addressFileName), "10.0.0.3:7946\n"); err != nil {
+	if err := durable.WriteFile(filepath.Join(joined, addressFileName), []byte("10.0.0.3:7946\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ dir, listen, want string }{

@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
+	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
@@ -114,7 +114,7 @@ func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
 	d.self = core.Identity{Name: cfg.Name, Server: cfg.hasRole("server"), Host: cfg.hasRole("host")}
 	d.metrics = newMetrics(d)
 	for _, dir := range []string{cfg.DataDir, cfg.Cache, cfg.RunDir} {
-		if err := os.MkdirAll(dir, 0o700); err != nil {
+		if err := durable.MkdirAll(dir, 0o700); err != nil {
 			return nil, &failure.Failure{Code: failure.ExitError, What: "cannot create " + dir, Why: err.Error(),
 				Next: "use another user, or set --data-dir and --run-dir"}
 		}

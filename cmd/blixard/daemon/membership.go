@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -70,7 +71,7 @@ func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise str
 	if IsLoopback(d.self.Address) && !IsLoopback(invitation.Addresses[0]) {
 		return failedPrecondition("the servers can't reach this node at "+d.self.Address, "restart the node with --listen HOST:PORT")
 	}
-	if err := writeDurably(d.joinIDFile(), ""); err != nil {
+	if err := durable.WriteFile(d.joinIDFile(), nil, 0o600); err != nil {
 		return err
 	}
 	c := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -105,7 +106,7 @@ func (d *daemon) openPort(advertise, server string) error {
 	if err != nil {
 		return failedPrecondition(err.Error(), "use another --advertise HOST:PORT")
 	}
-	if err := writeDurably(d.addressFile(), advertise+"\n"+origin); err != nil {
+	if err := durable.WriteFile(d.addressFile(), []byte(advertise+"\n"+origin), 0o600); err != nil {
 		port.Close()
 		return err
 	}
@@ -129,6 +130,10 @@ func (d *daemon) reopenPort() ([]net.Listener, error) {
 		return nil, err
 	}
 	d.self.Address = currentAddress(string(b))
+	if _, _, err := net.SplitHostPort(d.self.Address); err != nil {
+		return nil, &failure.Failure{Code: failure.ExitError, What: d.addressFile() + " is damaged", Why: err.Error(),
+			Next: "write this node's HOST:PORT into the file; 'blixard node list -o wide' on another node shows it"}
+	}
 	port, err := d.listenFor(d.self.Address)
 	if err != nil {
 		return nil, listenError(d.self.Address, err)
@@ -182,22 +187,6 @@ func machineAddress(server string) net.IP {
 		}
 	}
 	return nil
-}
-
-func writeDurably(path, content string) error {
-	f, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString(content)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(os.Rename(f.Name(), path), dir.Sync(), dir.Close())
 }
 
 // checkAddress refuses a node without a port, unless the cluster has no other node.

@@ -5,6 +5,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/durable"
 )
 
 // tryLock locks a file until it is closed. The error is EWOULDBLOCK if another process has the lock.
@@ -34,10 +36,7 @@ func writeJSON(path string, v any) error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(path+".new", append(b, '\n'), 0o600); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
+	return durable.WriteFile(path, append(b, '\n'), 0o600)
 }
 
 func exists(path string) bool {

@@ -9,6 +9,7 @@ import (
 	"text/template"
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/durable"
 )
 
 // Unit is the name of the systemd service of a Machine.
@@ -81,7 +82,7 @@ func isWritable(dir string) bool {
 }
 
 func startUnit(args []string) error {
-	if err := os.WriteFile("/etc/systemd/system/"+Unit, []byte(unitText(os.Getenv("PATH"), args)), 0o644); err != nil {
+	if err := durable.WriteFile("/etc/systemd/system/"+Unit, []byte(unitText(os.Getenv("PATH"), args)), 0o644); err != nil {
 		return err
 	}
 	if err := systemctl("daemon-reload"); err != nil {

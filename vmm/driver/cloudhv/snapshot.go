@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -67,7 +68,7 @@ func writeRestoreDir(b driver.Boot, from, to string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", configFile, err)
 	}
-	return os.WriteFile(filepath.Join(to, configFile), machine, 0o600)
+	return durable.WriteFile(filepath.Join(to, configFile), machine, 0o600)
 }
 
 // rewriteConfig replaces the paths and tap names in a config.json with those of b. Unknown fields

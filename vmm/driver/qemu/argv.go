@@ -2,9 +2,9 @@ package qemu
 
 import (
 	"fmt"
-	"os"
 	"strings"
 
+	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
@@ -194,5 +194,5 @@ func moveKernelArgs(c *driver.Command, file string) error {
 	}
 	c.KernelArgs, c.ConfigFiles = c.Argv[last], []string{file}
 	c.Argv[last-1], c.Argv[last] = "-readconfig", file
-	return os.WriteFile(file, []byte("[machine]\nappend = \""+c.KernelArgs+"\"\n"), 0o600)
+	return durable.WriteFile(file, []byte("[machine]\nappend = \""+c.KernelArgs+"\"\n"), 0o600)
 }

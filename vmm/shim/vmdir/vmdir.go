@@ -21,6 +21,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -50,28 +51,12 @@ func SocketPath(dir string) (string, error) {
 }
 
 // WriteJSON writes a file atomically and durably.
-func WriteJSON(dir, name string, v any) (err error) {
+func WriteJSON(dir, name string, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	tmp := filepath.Join(dir, "."+name+".new")
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(append(b, '\n'))
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(tmp, filepath.Join(dir, name)); err != nil {
-		return err
-	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return durable.WriteFile(filepath.Join(dir, name), append(b, '\n'), 0o600)
 }
 
 // ReadFile reads a regular file of up to most bytes. A FIFO is rejected, because it would block.

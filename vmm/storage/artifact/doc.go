@@ -4,7 +4,6 @@
 // # The model
 //
 //	DIR/sha256/ab/ab12...   one artifact, read-only, whole
-//	DIR/tmp/                what is being written; emptied when the store is opened
 //
 // A file gets its final name only after it was hashed and synced. So a crash leaves incomplete
 // files only in tmp.

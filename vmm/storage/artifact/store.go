@@ -13,6 +13,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/durable"
 )
 
 var (
@@ -52,18 +54,15 @@ type fingerprint struct {
 // Open opens or creates the store in dir, and removes incomplete files.
 func Open(dir string) (*Store, error) {
 	s := &Store{dir: dir, verified: map[string]fingerprint{}, busy: map[string]*sync.Mutex{}}
-	if err := os.RemoveAll(s.tempDir()); err != nil {
-		return nil, fmt.Errorf("open the artifact store: %w", err)
+	incomplete, err := filepath.Glob(filepath.Join(dir, "sha256", "*", durable.TempPrefix+"*"))
+	for _, path := range incomplete {
+		err = errors.Join(err, os.Remove(path))
 	}
-	for _, d := range []string{s.tempDir(), filepath.Join(dir, "sha256")} {
-		if err := os.MkdirAll(d, 0o700); err != nil {
-			return nil, fmt.Errorf("open the artifact store: %w", err)
-		}
+	if err := errors.Join(err, durable.MkdirAll(filepath.Join(dir, "sha256"), 0o700)); err != nil {
+		return nil, fmt.Errorf("open the artifact store: %w", err)
 	}
 	return s, nil
 }
-
-func (s *Store) tempDir() string { return filepath.Join(s.dir, "tmp") }
 
 func (s *Store) pathOf(digest string) (string, error) {
 	if !ValidDigest(digest) {
@@ -125,14 +124,14 @@ func (s *Store) checkSpace(digest string, size uint64) error {
 }
 
 func (s *Store) writeVerified(ctx context.Context, r io.Reader, path, digest string, size uint64) (err error) {
-	f, err := os.CreateTemp(s.tempDir(), digest[:12]+"-")
+	if err := durable.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
+	}
+	f, err := durable.Create(path, 0o400)
 	if err != nil {
 		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
-	defer func() {
-		f.Close()
-		os.Remove(f.Name())
-	}()
+	defer f.Close()
 	sum := sha256.New()
 	// One byte more than announced is enough to know that there is too much.
 	n, err := io.Copy(io.MultiWriter(f, sum), io.LimitReader(contextReader{ctx, r}, int64(min(size, 1<<62))+1))
@@ -146,16 +145,7 @@ func (s *Store) writeVerified(ctx context.Context, r io.Reader, path, digest str
 	if got := hex.EncodeToString(sum.Sum(nil)); got != digest {
 		return fmt.Errorf("%w: the data for %s have the digest %s", ErrCorrupt, digest, got)
 	}
-	if err := errors.Join(f.Chmod(0o400), f.Sync()); err != nil {
-		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
-	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
-	}
-	if err := syncDir(filepath.Dir(path)); err != nil {
+	if err := f.Commit(); err != nil {
 		return fmt.Errorf("store artifact %s: %w", shortDigest(digest), err)
 	}
 	if p, err := readFingerprint(path); err == nil {
@@ -312,14 +302,6 @@ func readFingerprint(path string) (fingerprint, error) {
 		return fingerprint{}, fmt.Errorf("%s is not a regular file", path)
 	}
 	return fingerprint{st.Ino, st.Size, st.Ctim, st.Mtim}, nil
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 func shortDigest(digest string) string { return digest[:min(12, len(digest))] }

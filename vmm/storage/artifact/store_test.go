@@ -17,6 +17,7 @@ import (
 	"testing/iotest"
 	"time"
 
+	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -107,7 +108,7 @@ func TestWrongBytesAreRefusedAndLeaveNothing(t *testing.T) {
 		if err := s.Put(ctx, c.r, d, c.size); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
-		if left, _ := os.ReadDir(filepath.Join(dir, "tmp")); len(left) != 0 {
+		if left, _ := filepath.Glob(filepath.Join(dir, "sha256", "*", "*")); len(left) != 0 {
 			t.Errorf("%s: left %v", name, left)
 		}
 		if _, ok := s.Has(d); ok {
@@ -172,7 +173,10 @@ func TestAFlippedBitIsNoticedBeforeUse(t *testing.T) {
 func TestACrashLeavesOnlyWhatTheNextStartRemoves(t *testing.T) {
 	dir := t.TempDir()
 	open(t, dir)
-	left := filepath.Join(dir, "tmp", "half")
+	left := filepath.Join(dir, "sha256", "00", durable.TempPrefix+"half")
+	if err := os.MkdirAll(filepath.Dir(left), 0o700); err != nil {
+		t.Fatal(err)
+	}
 	if err := os.WriteFile(left, []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}

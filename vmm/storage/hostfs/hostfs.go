@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/blixard/blixard/durable"
 )
 
 // Exists reports whether path exists. A dangling symlink does.
@@ -51,7 +53,7 @@ func EmptyDir(dir string) error {
 func MoveAll(from, to string) error {
 	entries, err := os.ReadDir(from)
 	for _, e := range entries {
-		err = errors.Join(err, os.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
+		err = errors.Join(err, durable.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
 	}
 	return err
 }

@@ -2,38 +2,25 @@ package backupfile
 
 import (
 	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
-
-	"golang.org/x/sys/unix"
-
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/durable"
+	"os"
 )
 
-// File is a file that gets its name when it is complete. Until then it has none, so
-// the kernel removes it when this process ends, however that happens. On file systems
-// without nameless files it has a temporary name, which stays after a SIGKILL.
-type File struct {
-	*os.File
-	path string
-	temp string // the temporary name, if it needs one
-}
+// File is a backup that gets its name when it is complete. Its errors tell the user what to do next.
+type File struct{ *durable.File }
 
-// Create creates a file that Commit will name path.
+// Create creates a file that Commit will name path. The caller closes the file.
 func Create(path string) (*File, error) {
-	fd, err := unix.Open(filepath.Dir(path), unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
-	if err == nil {
-		return &File{File: os.NewFile(uintptr(fd), path), path: path}, nil
+	if st, err := os.Stat(path); err == nil && !st.Mode().IsRegular() { // Commit would replace a device
+		return nil, writeError(path, errors.New("the path is not a regular file"))
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), tempPattern(path))
+	f, err := durable.Create(path, 0o600)
 	if err != nil {
 		return nil, writeError(path, err)
 	}
-	return &File{File: f, path: path, temp: f.Name()}, nil
+	return &File{f}, nil
 }
-
-func tempPattern(path string) string { return "." + filepath.Base(path) + ".*" }
 
 func writeError(path string, err error) error {
 	return &failure.Failure{
@@ -46,38 +33,8 @@ func writeError(path string, err error) error {
 
 // Commit syncs the file and gives it its final name, replacing any existing file.
 func (f *File) Commit() error {
-	err := f.Sync()
-	if err == nil {
-		err = f.linkTemp()
-	}
-	if err == nil {
-		err = os.Rename(f.temp, f.path)
-	}
-	if err != nil {
-		return writeError(f.path, err)
-	}
-	f.temp = ""
-	return nil
-}
-
-// linkTemp gives a nameless file a temporary name, because only a rename can replace another file.
-func (f *File) linkTemp() error {
-	for try := 0; f.temp == ""; try++ {
-		name := filepath.Join(filepath.Dir(f.path), fmt.Sprintf(".%s.%d-%d", filepath.Base(f.path), os.Getpid(), try))
-		err := unix.Linkat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", f.Fd()), unix.AT_FDCWD, name, unix.AT_SYMLINK_FOLLOW)
-		if err == nil {
-			f.temp = name
-		} else if !errors.Is(err, unix.EEXIST) {
-			return err
-		}
+	if err := f.File.Commit(); err != nil {
+		return writeError(f.Name(), err)
 	}
 	return nil
-}
-
-// Close closes the file, and removes it unless it was committed.
-func (f *File) Close() error {
-	if f.temp != "" {
-		os.Remove(f.temp)
-	}
-	return f.File.Close()
 }

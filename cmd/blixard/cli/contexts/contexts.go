@@ -13,8 +13,8 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/durable"
 )
 
 // Store is the directory with the logins of a user:
@@ -72,7 +72,10 @@ func (s Store) Current() string {
 
 // Use makes a context the current one.
 func (s Store) Use(name string) error {
-	return daemon.WriteFile(s.Path(currentFile), []byte(name+"\n"), 0o600)
+	if err := durable.MkdirAll(s.Path(), 0o700); err != nil {
+		return err
+	}
+	return durable.WriteFile(s.Path(currentFile), []byte(name+"\n"), 0o600)
 }
 
 // Read returns the login of a context.
@@ -81,10 +84,14 @@ func (s Store) Read(name string) (l Login, err error) {
 	if !validName.MatchString(name) || errors.Is(err, os.ErrNotExist) {
 		return l, &failure.Failure{Code: failure.ExitNotFound, What: "no context is named " + name, Next: "'blixard context list' shows the existing ones"}
 	}
-	if err == nil {
-		err = json.Unmarshal(b, &l)
+	if err != nil {
+		return l, err
 	}
-	return l, err
+	if err := json.Unmarshal(b, &l); err != nil {
+		return l, &failure.Failure{Code: failure.ExitError, What: "the context " + name + " is damaged", Why: s.Path(name, loginFile) + ": " + err.Error(),
+			Next: "delete " + s.Path(name) + ", and run 'blixard login' with a new invitation"}
+	}
+	return l, nil
 }
 
 // All returns the names and the logins of all contexts, sorted by name.
@@ -123,11 +130,11 @@ func (s Store) Add(name, dir string, l Login) error {
 		}
 	}
 	b, _ := json.MarshalIndent(l, "", "  ") // only strings
-	if err := os.WriteFile(filepath.Join(dir, loginFile), append(b, '\n'), 0o600); err != nil {
+	if err := durable.WriteFile(filepath.Join(dir, loginFile), append(b, '\n'), 0o600); err != nil {
 		return err
 	}
 	if dir != s.Path(name) {
-		if err := errors.Join(os.RemoveAll(s.Path(name)), os.Rename(dir, s.Path(name))); err != nil {
+		if err := errors.Join(os.RemoveAll(s.Path(name)), durable.Rename(dir, s.Path(name))); err != nil {
 			return err
 		}
 	}

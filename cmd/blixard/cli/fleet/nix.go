@@ -73,7 +73,7 @@ func (l *localNix) evaluateFlake(ctx context.Context, reference string) (e draft
 
 // uploadClosure builds an evaluated VM, and makes the result the source of its spec.
 func (l *localNix) uploadClosure(s *session.Session, name string, flake *blixardv1.Flake) error {
-	f, err := os.Create(filepath.Join(l.dir, name+".closure"))
+	f, err := os.CreateTemp(l.dir, "closure-")
 	if err != nil {
 		return err
 	}

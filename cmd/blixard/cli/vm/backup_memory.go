@@ -3,7 +3,6 @@ package vm
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
@@ -49,7 +48,7 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 		return err
 	}
 	defer f.Close()
-	if err := backupSnapshot(s, name, c.Name, f.File); err != nil {
+	if err := backupSnapshot(s, name, c.Name, f); err != nil {
 		return err
 	}
 	header, err := commitBackup(f)
@@ -100,7 +99,7 @@ func takeSnapshot(s *session.Session, sessionID uint64, name, vm string) error {
 	})
 }
 
-func backupSnapshot(s *session.Session, name, vm string, to *os.File) error {
+func backupSnapshot(s *session.Session, name, vm string, to *backupfile.File) error {
 	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
 	if err != nil {
 		return err
@@ -171,7 +170,7 @@ func backupSnapshot(s *session.Session, name, vm string, to *os.File) error {
 }
 
 // checkFreeSpace returns an error if the file system of f has less than need bytes free.
-func checkFreeSpace(f *os.File, need uint64) error {
+func checkFreeSpace(f *backupfile.File, need uint64) error {
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(int(f.Fd()), &st); err != nil {
 		return err

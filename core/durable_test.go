@@ -1,0 +1,54 @@
+package core_test
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/tools/go/packages"
+)
+
+// directWrites are the names with which code creates or replaces a file without package durable.
+var directWrites = []string{"os.WriteFile", "os.Create", "os.Rename", "os.O_TRUNC", "unix.O_TRUNC", "unix.O_TMPFILE", "unix.Rename", "unix.Renameat",
+	"unix.Renameat2", "unix.Fsync", "unix.Fdatasync", "syscall.Rename", "syscall.Fsync"}
+
+// mayWriteDirectly lists the files that may use directWrites, as patterns for matchesAny.
+var mayWriteDirectly = []struct{ files, reason string }{
+	{"durable/*", "implements the one way"},
+	{"sim/* cmd/blixard-sim/* rpc/rpctest/* vmm/driver/fakevmm/* vmm/hosttest/*", "are tools and fakes for tests"},
+	{"cmd/blixard-guest/* cmd/blixard-testguest/* vmm/guest/container/* vmm/guest/pid1/*", "run in guests"},
+	{"vmm/isolate/cgroup/* vmm/nix/keeper.go vmm/shim/shimproc/fork.go vmm/shim/vmdir/process.go", "write to the kernel's control files"},
+	{"vmm/shim/shimproc/jail.go vmm/shim/shimproc/user.go", "create mount points"},
+	{"vmm/shim/shimproc/share.go", "renames a socket"},
+	{"vmm/nix/build.go", "writes the input of one build, which the next start removes"},
+}
+
+func TestFilesAreWrittenDurably(t *testing.T) {
+	root, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	fset := token.NewFileSet()
+	for _, p := range loadPackages(t, packages.NeedFiles, "...") {
+		for _, path := range p.GoFiles {
+			name := strings.TrimPrefix(path, root+"/")
+			if slices.ContainsFunc(mayWriteDirectly, func(e struct{ files, reason string }) bool { return matchesAny(e.files, name) }) {
+				continue
+			}
+			f, err := parser.ParseFile(fset, path, nil, parser.SkipObjectResolution)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for n := range ast.Preorder(f) {
+				if s, ok := n.(*ast.SelectorExpr); ok && slices.Contains(directWrites, types.ExprString(s)) {
+					t.Errorf("%s:%d: %s does not survive a power cut: use package durable", name, fset.Position(s.Pos()).Line, types.ExprString(s))
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,147 @@
+// Package durable writes files that survive a power cut.
+//
+// A new file gets its name only when its content is on the disk, and the directory is synced afterwards.
+// So a reader finds the complete old file or the complete new one, also after a crash.
+//
+// All of Blixard writes and renames its files with this package. TestFilesAreWrittenDurably in package core
+// lists the exceptions.
+package durable
+
+import (
+	"crypto/rand"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+)
+
+// WriteFile creates or replaces the file at path. The umask applies to perm. A symlink at path is replaced, not followed.
+func WriteFile(path string, content []byte, perm fs.FileMode) error {
+	f, err := Create(path, perm)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if _, err := f.Write(content); err != nil {
+		return err
+	}
+	return f.Commit()
+}
+
+// File is a new file that has no name until Commit, so that even a killed process leaves nothing behind.
+// On a file system without O_TMPFILE, the file has a temporary name that starts with TempPrefix.
+type File struct {
+	*os.File
+	path string
+	temp string // the temporary name, while the file has one
+}
+
+// Create returns an empty file that Commit names path. The umask applies to perm. The caller closes the file.
+func Create(path string, perm fs.FileMode) (*File, error) {
+	if f := openNameless(path, perm); f != nil {
+		return &File{File: f, path: path}, nil
+	}
+	return createNamed(path, perm)
+}
+
+func createNamed(path string, perm fs.FileMode) (*File, error) {
+	temp := tempName(path)
+	f, err := os.OpenFile(temp, os.O_CREATE|os.O_EXCL|os.O_RDWR, perm)
+	if err != nil {
+		return nil, &fs.PathError{Op: "create", Path: path, Err: errors.Unwrap(err)}
+	}
+	return &File{File: f, path: path, temp: temp}, nil
+}
+
+// TempPrefix starts each temporary name. A crash can leave such a file behind.
+const TempPrefix = ".new-"
+
+func tempName(path string) string { return filepath.Join(filepath.Dir(path), TempPrefix+rand.Text()) }
+
+// Commit syncs the file and gives it its name. An existing file with that name is replaced.
+func (f *File) Commit() error {
+	if f.temp == "" { // only a rename can replace a file, and a rename needs a name
+		temp := tempName(f.path)
+		if err := linkNameless(f.File, temp); err != nil {
+			return &fs.PathError{Op: "create", Path: f.path, Err: err}
+		}
+		f.temp = temp
+	}
+	if err := f.Sync(); err != nil { // after the link, because btrfs skips a file without a name
+		return err
+	}
+	return Rename(f.temp, f.path)
+}
+
+// Name returns the path that Commit gives the file.
+func (f *File) Name() string { return f.path }
+
+// Close closes the file, and discards it unless it was committed.
+func (f *File) Close() error {
+	if f.temp != "" {
+		os.Remove(f.temp) // no effect after the rename
+	}
+	return f.File.Close()
+}
+
+// Rename renames a file or directory, and syncs both parent directories. The content must already be synced.
+func Rename(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return err
+	}
+	if err := SyncDir(filepath.Dir(to)); err != nil || filepath.Dir(from) == filepath.Dir(to) {
+		return err
+	}
+	return SyncDir(filepath.Dir(from))
+}
+
+// MkdirAll is [os.MkdirAll], and also syncs the parent of each new directory.
+func MkdirAll(path string, perm fs.FileMode) error {
+	parent := filepath.Dir(filepath.Clean(path))
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) || parent == path {
+		return os.MkdirAll(path, perm)
+	}
+	if err := MkdirAll(parent, perm); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(path, perm); err != nil {
+		return err
+	}
+	return SyncDir(parent)
+}
+
+// SyncFile makes a file durable that was changed in place, also by other processes. A symlink is an error.
+func SyncFile(path string) error { return syncPath(path, fileFlags) }
+
+// SyncDir makes the entries of a directory durable.
+func SyncDir(path string) error {
+	err := syncPath(path, dirFlags)
+	if errors.Is(err, syscall.EINVAL) { // some network file systems can't sync directories
+		return nil
+	}
+	return err
+}
+
+// SyncTree makes dir durable, with all files and directories below it.
+func SyncTree(dir string) error {
+	return filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case e.IsDir():
+			return SyncDir(path)
+		case e.Type().IsRegular():
+			return SyncFile(path)
+		}
+		return nil
+	})
+}
+
+func syncPath(path string, flags int) error {
+	f, err := os.OpenFile(path, os.O_RDONLY|flags, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}

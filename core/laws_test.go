@@ -17,7 +17,7 @@ const module = "github.com/blixard/blixard/"
 // layers orders the packages of this module, highest first. A package may import only those of later
 // lines. "dir/*" stands for the packages below dir that are not listed, which may import each other.
 var layers = []string{
-	"docs fuzz cmd/blixard/e2e",
+	"docs fuzz cmd/blixard/packaging/generate cmd/blixard/e2e",
 
 	"cmd/blixard cmd/blixard-guest cmd/blixard-shim cmd/blixard-sim cmd/blixard-testguest cmd/blixard-testguest/pack",
 	"cmd/blixard/cli cmd/blixard/cli/clitest",
@@ -26,7 +26,7 @@ var layers = []string{
 	"cmd/blixard/cli/session",
 	"cmd/blixard/cli/vmview cmd/blixard/cli/contexts cmd/blixard/local",
 	"cmd/blixard/cli/output cmd/blixard/daemon",
-	"cmd/blixard/failure cmd/blixard/version",
+	"cmd/blixard/packaging cmd/blixard/failure cmd/blixard/version",
 
 	"sim/mutants sim/mutants/*",
 	"sim/report sim/shrink",
@@ -66,11 +66,12 @@ var layers = []string{
 	"vmm/hypervisor",
 	"vmm/bootspec vmm/shim",
 
-	"nixflake durable",
+	"nixflake vmm/durable",
 	"proto/*",
 }
 
 // forbiddenImports lists the imports that the layers would allow, as patterns for matchesAny.
+// Each package may import vmm/durable.
 var forbiddenImports = []struct{ from, to, reason string }{
 	{"sim sim/*", "rpc rpc/*", "the simulator runs the code below the I/O line"},
 	{"cmd/blixard cmd/blixard/* cmd/blixard-guest cmd/blixard-shim", "sim sim/*", "production has no simulator and no planted bugs"},
@@ -143,7 +144,7 @@ func TestImportsFollowLayers(t *testing.T) {
 				t.Errorf("%s must not import %s, which is not in a lower layer", from, to)
 			}
 			for _, f := range forbiddenImports {
-				if matchesAny(f.from, from) && matchesAny(f.to, to) {
+				if matchesAny(f.from, from) && matchesAny(f.to, to) && to != "vmm/durable" {
 					t.Errorf("%s must not import %s: %s", from, to, f.reason)
 				}
 			}

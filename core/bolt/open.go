@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core"
-	"github.com/blixard/blixard/durable"
+	"github.com/blixard/blixard/vmm/durable"
 	"go.etcd.io/bbolt"
 )
 

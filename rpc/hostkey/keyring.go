@@ -13,7 +13,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/blixard/blixard/durable"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // KeyringFile is the name of a server's keyring in its data directory.

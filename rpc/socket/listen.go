@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/durable"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 const (

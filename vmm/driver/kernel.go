@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/blixard/blixard/durable"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest"
 )
 

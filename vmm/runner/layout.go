@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/blixard/blixard/durable"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"

@@ -5,9 +5,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // nixRunners holds a VM's Nix runners, which are GC roots until the VM is removed from this host. The

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/guest/container"
 )

@@ -9,10 +9,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 

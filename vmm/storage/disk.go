@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )

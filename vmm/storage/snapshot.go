@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // Snapshots tracks the snapshots of this host. Each is a directory:

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
 )

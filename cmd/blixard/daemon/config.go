@@ -22,10 +22,11 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/runner"
 )
@@ -43,16 +44,16 @@ type Config struct {
 	RunDir string `toml:"run_dir"`
 	// Cache is the directory for files that can be recreated.
 	Cache string `toml:"cache"`
-	// Listen and Advertise are HOST:PORT. With Listen = NoPort, only programs of this machine reach
-	// the node, by the Unix socket in RunDir.
+	// Listen and Advertise are HOST:PORT. With Listen = NoPort, the default, only programs of this
+	// machine reach the node, until it joins a cluster or invites others.
 	Listen    string `toml:"listen"`
 	Advertise string `toml:"advertise"`
 	// Moved and Servers are core.Config.Moved and ServerAddresses. They are not in the file, which
 	// would be copied with the disk.
 	Moved   bool     `toml:"-"`
 	Servers []string `toml:"-"`
-	// NoInit keeps a node without a port from creating a cluster of its own.
-	NoInit bool `toml:"-"`
+	// Init makes a node that is in no cluster create one.
+	Init bool `toml:"-"`
 	// Allow lists the kinds of VMs that may run programs on this host: process and nix.
 	Allow []string `toml:"allow"`
 	// Roles contains "server", "host" or both.
@@ -95,8 +96,8 @@ type NixConfig struct {
 	Jobs int `toml:"jobs"`
 	// Timeout limits one build, such as "30m" (default 1h).
 	Timeout string `toml:"timeout"`
-	// MemoryMib limits the memory of one evaluation (default 4096).
-	MemoryMib uint64 `toml:"memory_mib"`
+	// Memory limits the memory of one evaluation (default 4GiB).
+	Memory specfile.Size `toml:"memory"`
 	// AllowPaths are the directories that may contain shares, and NixOS volumes with an absolute path.
 	// By default, no directory is allowed.
 	AllowPaths []string `toml:"allow_paths"`
@@ -107,9 +108,9 @@ type NixConfig struct {
 
 // CapacityConfig overrides the measured capacity of the host. A zero field keeps the measured value.
 type CapacityConfig struct {
-	Vcpus     uint32 `toml:"vcpus"`
-	MemoryMib uint64 `toml:"memory_mib"`
-	DiskMib   uint64 `toml:"disk_mib"`
+	Vcpus  uint32        `toml:"vcpus"`
+	Memory specfile.Size `toml:"memory"`
+	Disk   specfile.Size `toml:"disk"`
 }
 
 type LogConfig struct {
@@ -144,6 +145,11 @@ func ParseConfig(b []byte, cfg *Config) error {
 }
 
 func (c *Config) Defaults() (err error) {
+	if c.Listen == "" && c.Advertise != "" {
+		_, port, _ := net.SplitHostPort(c.Advertise) // Validate reports a bad address
+		c.Listen = ":" + port
+	}
+	c.Listen = cmp.Or(c.Listen, NoPort)
 	if c.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
@@ -156,7 +162,7 @@ func (c *Config) Defaults() (err error) {
 		}
 	}
 	c.DataDir = cmp.Or(c.DataDir, DefaultDataDir())
-	c.RunDir = cmp.Or(c.RunDir, runner.DefaultRunRoot())
+	c.RunDir = cmp.Or(c.RunDir, runDirInUse(c.DataDir), runner.DefaultRunRoot())
 	for _, d := range []*string{&c.DataDir, &c.RunDir, &c.Nix.Path} {
 		if *d == "" {
 			continue // Nix.Path is optional
@@ -166,10 +172,6 @@ func (c *Config) Defaults() (err error) {
 		}
 	}
 	c.Cache = cmp.Or(c.Cache, filepath.Join(c.DataDir, "cache"))
-	if _, err := os.Stat(filepath.Join(c.DataDir, addressFileName)); err == nil && c.Listen == "" && c.Advertise == "" {
-		c.Listen = NoPort // reopens the port of 'cluster init' or 'cluster join'
-	}
-	c.Listen = cmp.Or(c.Listen, "127.0.0.1:"+DefaultPort)
 	c.VMUsers = cmp.Or(c.VMUsers, isolate.AutoUsers)
 	c.KVM = cmp.Or(c.KVM, kvm.Auto)
 	c.Log.Level = cmp.Or(c.Log.Level, "info")
@@ -178,19 +180,6 @@ func (c *Config) Defaults() (err error) {
 		c.Roles = []string{"server", "host"}
 	}
 	return nil
-}
-
-// DefaultDataDir returns the default of Config.DataDir.
-func DefaultDataDir() string {
-	home, err := os.UserHomeDir()
-	if os.Geteuid() == 0 || err != nil {
-		return "/var/lib/blixard"
-	}
-	data := os.Getenv("XDG_DATA_HOME")
-	if !filepath.IsAbs(data) {
-		data = filepath.Join(home, ".local", "share")
-	}
-	return filepath.Join(data, "blixard")
 }
 
 var nodeName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
@@ -321,7 +310,7 @@ func (c *NixConfig) parseTimeout() (time.Duration, error) {
 func (c *Config) hasRole(role string) bool { return slices.Contains(c.Roles, role) }
 
 func (c *Config) capacityOverride() *logv1.Resources {
-	return &logv1.Resources{Vcpus: c.Capacity.Vcpus, MemoryMib: c.Capacity.MemoryMib, DiskMib: c.Capacity.DiskMib}
+	return &logv1.Resources{Vcpus: c.Capacity.Vcpus, MemoryMib: c.Capacity.Memory.MiB(), DiskMib: c.Capacity.Disk.MiB()}
 }
 
 func (c LogConfig) newLogger(w io.Writer) (*slog.Logger, error) {

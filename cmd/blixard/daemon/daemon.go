@@ -19,13 +19,13 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/bolt"
-	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/rpc"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/hostkey"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/peer"
 	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/storage/artifact"
 )
@@ -129,6 +129,7 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 	if err != nil {
 		return nil, err
 	}
+	d.recordRunDir()
 	id, known, err := core.ReadIdentity(image)
 	if err == nil {
 		err = d.openCredentials(id, known)
@@ -159,7 +160,7 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 			err = d.startNode(id, image, in)
 		}
 	}
-	if err == nil && !known && d.cfg.Listen == NoPort && !d.cfg.NoInit {
+	if err == nil && !known && d.cfg.Init {
 		err = d.initAlone()
 	}
 	return listeners, err
@@ -190,13 +191,17 @@ func (d *daemon) newServer() *rpc.Server {
 
 func (d *daemon) openDisk() (core.Image, *inbox, error) {
 	in := newInbox()
-	disk, image, err := bolt.Open(filepath.Join(d.cfg.DataDir, "blixard.db"), bolt.Options{
+	disk, image, err := bolt.Open(filepath.Join(d.cfg.DataDir, DatabaseFile), bolt.Options{
 		Wrote:  func(w core.Wrote) { in.put(w) },
 		Failed: d.reportFatal,
 		Took:   d.metrics.observeWrite,
 		// VMs can fill the disk, and the daemon must still be able to delete them.
 		Reserve: 64 << 20,
 	})
+	if errors.Is(err, bolt.ErrInUse) {
+		err = &failure.Failure{Code: failure.ExitError, What: "another daemon uses the data directory " + d.cfg.DataDir, Why: err.Error(),
+			Next: "stop the other daemon ('systemctl stop blixard' if it is the service), or use another --data-dir"}
+	}
 	if err != nil {
 		return image, nil, err
 	}

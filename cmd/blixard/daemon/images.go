@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 	"github.com/blixard/blixard/vmm/oci"
 	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // containerConfig returns the configuration for storing container images. A node without a port
@@ -35,16 +36,22 @@ func (d *daemon) containerConfig() *api.Containers {
 	}
 }
 
-// agentPath returns the path of the program that runs in guests. The file is next to blixard.
-func agentPath() string {
+// AgentPath returns the path of the program that runs in guests. The file is next to blixard, or in ../libexec/blixard.
+func AgentPath() string {
 	self, _ := os.Executable()
-	return filepath.Join("/", filepath.Dir(self), "blixard-guest")
+	dir := filepath.Join("/", filepath.Dir(self))
+	if packaged := filepath.Join(dir, "..", "libexec", "blixard", agentName); !hostfs.Exists(filepath.Join(dir, agentName)) && hostfs.Exists(packaged) {
+		return packaged
+	}
+	return filepath.Join(dir, agentName)
 }
+
+const agentName = "blixard-guest"
 
 // findKernel implements api.Containers.Kernel. findKernel packs a kernel of this machine with the
 // guest agent, and verifies it with a test boot.
 func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
-	path := agentPath()
+	path := AgentPath()
 	program, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("the agent for VMs with container images is missing: %s; scripts/build makes it", path)

@@ -12,13 +12,13 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // The daemon implements api.Membership, here and in restore.go and port.go.
@@ -48,7 +48,7 @@ func (d *daemon) Init(ctx context.Context, settings *logv1.Settings, ca *logv1.A
 	return d.awaitLeader(ctx)
 }
 
-// initAlone creates the cluster of a node that no other node can reach.
+// initAlone creates a cluster of only this node, without opening a port.
 func (d *daemon) initAlone() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

@@ -14,13 +14,13 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/durable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // A node with Config.Listen = NoPort opens a port when it invites a machine or a user, or joins a

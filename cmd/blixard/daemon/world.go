@@ -119,7 +119,7 @@ func (d *daemon) openBuilder() (*nix.Builder, error) {
 	}
 	b, err := nix.Open(nix.Config{
 		Dir: filepath.Join(d.cfg.DataDir, "nix"), Path: dir, Timeout: timeout,
-		MemoryMiB: cfg.MemoryMib, Jobs: cfg.Jobs, Peer: d.server.Hosts.OpenClosure, Log: d.log,
+		MemoryMiB: cfg.Memory.MiB(), Jobs: cfg.Jobs, Peer: d.server.Hosts.OpenClosure, Log: d.log,
 		LimitInputs: !slices.Contains(cfg.AllowInputs, "any"), Inputs: cfg.AllowInputs,
 	})
 	if errors.Is(err, nix.ErrNoNix) && cfg.Path == "" {
@@ -152,7 +152,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.
 		RunRoot:   d.cfg.RunDir,
 		Store:     d.store,
 		Fetcher:   d.server.Hosts,
-		Agent:     agentPath(),
+		Agent:     AgentPath(),
 		Observe:   func(o vmm.Observed) { in.put(core.Observed(o)) },
 		Log:       d.log,
 		Answered:  d.metrics.observeOrder,

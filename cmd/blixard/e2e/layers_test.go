@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/cmd/blixard/packaging"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
@@ -203,5 +203,5 @@ func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
 	await("test -s /starts && sync")
 	c.Must("vm", "restart", "machine")
 	await("test $(wc -l </starts) = 2")
-	c.expectOutput(`^inactive\ndisabled\n$`, "exec", "machine", "sh", "-c", "blixard down; systemctl is-active "+local.Unit+"; systemctl is-enabled "+local.Unit+" || :")
+	c.expectOutput(`^inactive\ndisabled\n$`, "exec", "machine", "sh", "-c", "blixard down; systemctl is-active "+packaging.DaemonUnit+"; systemctl is-enabled "+packaging.DaemonUnit+" || :")
 }

@@ -3,6 +3,7 @@ package e2e
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -49,7 +50,7 @@ type machine struct {
 func newLocal(t testing.TB) *machine {
 	t.Helper()
 	dirs := orPanic(local.NewNode(t.TempDir(), "local"))
-	onDemand := local.NewMachine(dirs.DataDir, dirs.RunDir, local.Output{})
+	onDemand := local.NewMachine(dirs.DataDir, dirs.RunDir, local.Output{Messages: io.Discard})
 	m := &machine{Cluster: &Cluster{t: t}, node: onDemand.Node}
 	m.env = []string{"BLIXARD_SERVER=", "BLIXARD_DATA_DIR=" + dirs.DataDir, "BLIXARD_RUN_DIR=" + dirs.RunDir}
 	t.Cleanup(func() {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -17,10 +18,11 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/packaging"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
-	"github.com/blixard/blixard/vmm/runner"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // Machine is the node that commands start on demand. The node listens only on a Unix socket until it joins
@@ -29,15 +31,23 @@ import (
 //	DATA/local.json   exists once the node was started; see machineState
 //	DATA/local.lock   held by the command that starts or stops the node
 //	DATA/local.log    the log of the daemon, unless systemd runs it
+//	DATA/local.env    the settings of a node outside the configured directories
 type Machine struct {
 	Node *Node
-	out  Output
+	// Service is nil if the node can't be a service.
+	Service *Service
+	// Config is the node's configuration file with defaults. ConfigError is why that file can't be used.
+	Config      daemon.Config
+	ConfigError error
+
+	dataDir, runDir string // the arguments of NewMachine
+	configFile      string
+	settingsFile    string
+	out             Output
 }
 
 // machineState is DATA/local.json.
 type machineState struct {
-	// Flags are passed to serve.
-	Flags []string `json:"flags,omitempty"`
 	// Down is true after 'blixard down'. Otherwise, the next command starts a node that does not
 	// run, as after a reboot.
 	Down bool `json:"down"`
@@ -62,62 +72,137 @@ type Demand struct {
 	Policy StartPolicy
 	// NoInit is true if the command itself creates or joins a cluster.
 	NoInit bool
-	// Flags are the sorted flags of serve that such a command was given.
-	Flags []string
+	// Allow and AllowInputs are the flags of serve that such a command was given.
+	Allow, AllowInputs []string
 }
 
-func (d Demand) serveFlags() []string { return append(slices.Clip(d.Flags), "--no-init") }
+// HasFlags reports whether the command was given flags of serve.
+func (d Demand) HasFlags() bool { return len(d.Allow)+len(d.AllowInputs) > 0 }
 
-// systemSocket is the socket of a daemon that root has started.
-const systemSocket = "/run/blixard/" + socket.Name
+func (d Demand) settings() settings {
+	list := func(values []string) string { return strings.Join(slices.Sorted(slices.Values(values)), ",") }
+	return settings{allowVariable: list(d.Allow), allowInputsVariable: list(d.AllowInputs)}
+}
 
-// NewMachine returns the node in dataDir and runDir. An empty path stands for the default of serve.
+// AlreadyRunningError returns the error for flags of serve that a running node can't get.
+func (d Demand) AlreadyRunningError() error {
+	var flags []string
+	for _, kind := range d.Allow {
+		flags = append(flags, "--allow="+kind)
+	}
+	for _, input := range d.AllowInputs {
+		flags = append(flags, "--allow-input="+input)
+	}
+	list := strings.Join(flags, " ")
+	return &failure.Failure{Code: failure.ExitConflict, What: list + " can't be applied", Why: "the node is already running",
+		Next: "run 'blixard down' and repeat the command, or move " + list + " to the node's 'blixard serve'"}
+}
+
+// SystemSocket is the socket of a daemon that root has started.
+const SystemSocket = "/run/blixard/" + socket.Name
+
+// NewMachine returns the node in dataDir and runDir. An empty path stands for that of the node's configuration.
 func NewMachine(dataDir, runDir string, out Output) *Machine {
-	dataDir, runDir = cmp.Or(dataDir, daemon.DefaultDataDir()), cmp.Or(runDir, runner.DefaultRunRoot())
-	return &Machine{out: out,
-		Node: &Node{Address: daemon.NoPort, DataDir: dataDir, RunDir: runDir, LogFile: filepath.Join(dataDir, "local.log"), Detached: true}}
+	m := &Machine{Node: &Node{Detached: true}, dataDir: dataDir, runDir: runDir, out: out}
+	m.configure()
+	return m
+}
+
+// configure finds the node's directories as serve does. Only the node in the configured directories can be the service.
+func (m *Machine) configure() {
+	m.Service, m.settingsFile, m.Config = findService(), defaultSettingsFile(), daemon.Config{}
+	stored, _ := readSettings(m.settingsFile) // start reports the error
+	m.configFile = cmp.Or(os.Getenv(configVariable), stored[configVariable], daemon.DefaultConfigFile())
+	m.ConfigError = daemon.ReadConfig(m.configFile, &m.Config)
+	m.ConfigError = cmp.Or(m.ConfigError, m.Config.Defaults())
+	if cmp.Or(m.dataDir, m.Config.DataDir) != m.Config.DataDir || cmp.Or(m.runDir, m.Config.RunDir) != m.Config.RunDir {
+		m.Service, m.configFile = nil, os.Getenv(configVariable)
+		m.Config = daemon.Config{}
+		m.ConfigError = daemon.ReadConfig(m.configFile, &m.Config)
+		daemon.Set(&m.Config.DataDir, m.dataDir)
+		daemon.Set(&m.Config.RunDir, m.runDir)
+		m.ConfigError = cmp.Or(m.ConfigError, m.Config.Defaults())
+		m.settingsFile = filepath.Join(m.Config.DataDir, "local.env")
+	}
+	m.Node.DataDir, m.Node.RunDir, m.Node.LogFile = m.Config.DataDir, m.Config.RunDir, filepath.Join(m.Config.DataDir, "local.log")
 }
 
 func (m *Machine) stateFile() string { return filepath.Join(m.Node.DataDir, "local.json") }
 
-// Exists reports whether the node was ever started.
+func (m *Machine) databaseFile() string { return filepath.Join(m.Node.DataDir, daemon.DatabaseFile) }
+
+// Exists reports whether a command has ever started the node.
 func (m *Machine) Exists() bool { return exists(m.stateFile()) }
+
+// readState returns the zero state if the file is missing or damaged. The next start or stop replaces the file.
+func (m *Machine) readState() (state machineState) {
+	if err := readJSON(m.stateFile(), &state); err != nil && !errors.Is(err, os.ErrNotExist) {
+		fmt.Fprintf(m.out.Messages, "Ignoring the damaged file %s (%v). VMs that 'blixard down' has stopped need 'blixard start'.\n", m.stateFile(), err)
+		return machineState{}
+	}
+	return state
+}
+
+// Find returns the address of a running node that this user can use, or "".
+func (m *Machine) Find() string {
+	for _, path := range []string{m.Node.socketPath(), SystemSocket} {
+		if socket.CheckDir(filepath.Dir(path)) == nil && isListening(path) {
+			return client.UnixScheme + path
+		}
+	}
+	return ""
+}
 
 // FindOrStart returns the address of a node on this machine, and starts one if the demand allows that.
 func (m *Machine) FindOrStart(ctx context.Context, demand Demand) (string, error) {
-	var state machineState
-	err := readJSON(m.stateFile(), &state) // missing if the user has started the node
-	for _, path := range []string{m.Node.socketPath(), systemSocket} {
-		if socket.CheckDir(filepath.Dir(path)) != nil || !isListening(path) {
-			continue
+	if address := m.Find(); address != "" {
+		stored, _ := readSettings(m.settingsFile)
+		for name, value := range demand.settings() {
+			if demand.HasFlags() && (stored[name] != value || m.readState().Down) {
+				return "", demand.AlreadyRunningError()
+			}
 		}
-		if len(demand.Flags) > 0 && (state.Down || !slices.Equal(state.Flags, demand.serveFlags())) {
-			return "", AlreadyRunningError(demand.Flags)
-		}
-		return client.UnixScheme + path, nil
+		return address, nil
 	}
-	switch missing := errors.Is(err, os.ErrNotExist); {
-	case err != nil && !missing:
-		return "", err
+	var state machineState
+	switch err := readJSON(m.stateFile(), &state); { // start reports a damaged file
+	case m.ConfigError != nil:
+		return "", m.ConfigError
 	case state.Down && demand.Policy < StartIfExists:
 		return "", &failure.Failure{Code: failure.ExitError, What: "the node of this machine is stopped",
 			Next: "'blixard start VM' or 'blixard run IMAGE' starts it again; 'blixard serve' runs it in the foreground"}
-	case missing && demand.Policy < StartAlways:
-		if errors.Is(unix.Access(systemSocket, unix.W_OK), unix.EACCES) {
+	case errors.Is(err, os.ErrNotExist) && demand.Policy < StartAlways:
+		if errors.Is(unix.Access(SystemSocket, unix.W_OK), unix.EACCES) {
 			return "", &failure.Failure{Code: failure.ExitError, What: "you may not use the cluster of this machine",
-				Next: "ask root to add you to the group " + socket.Group}
+				Next: "use sudo, or ask root to add you to the group " + socket.Group}
 		}
 		return "", &failure.Failure{Code: failure.ExitError, What: "there is no cluster on this machine",
 			Next: "'blixard run IMAGE' starts one; 'blixard login TOKEN' uses another cluster"}
 	}
-	return m.Node.Socket(), m.start(ctx, demand)
+	lock, err := m.lock(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer lock.Close()
+	m.configure() // another command may have started the node meanwhile
+	err = m.start(ctx, demand)
+	return m.Node.Socket(), err
 }
 
-// AlreadyRunningError returns the error for flags of serve that a running node can't get.
-func AlreadyRunningError(flags []string) error {
-	list := strings.Join(flags, " ")
-	return &failure.Failure{Code: failure.ExitConflict, What: list + " can't be applied", Why: "the node is already running",
-		Next: "run 'blixard down' and repeat the command, or move " + list + " to the node's 'blixard serve'"}
+// Restart restarts the daemon with its current configuration, or starts it. VMs continue to run.
+func (m *Machine) Restart(ctx context.Context) error {
+	lock, err := m.lockExisting(ctx, "restart")
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if m.ConfigError != nil {
+		return m.ConfigError
+	}
+	if err := m.stopDaemon(ctx); err != nil {
+		return err
+	}
+	return m.start(ctx, Demand{NoInit: true})
 }
 
 func isListening(path string) bool {
@@ -130,7 +215,7 @@ func isListening(path string) bool {
 
 // lock keeps other commands from starting or stopping the node until the file is closed.
 func (m *Machine) lock(ctx context.Context) (*os.File, error) {
-	if err := os.MkdirAll(m.Node.DataDir, 0o700); err != nil {
+	if err := durable.MkdirAll(m.Node.DataDir, 0o700); err != nil {
 		return nil, err
 	}
 	for {
@@ -146,31 +231,31 @@ func (m *Machine) lock(ctx context.Context) (*os.File, error) {
 	}
 }
 
-// start starts the daemon, and the VMs that Down has stopped.
+// lockExisting locks a node that a command or systemd has started. verb is what the caller does with the node.
+func (m *Machine) lockExisting(ctx context.Context, verb string) (*os.File, error) {
+	if m.Exists() || m.Service.IsEnabled(ctx) || m.Service.IsActive(ctx) {
+		return m.lock(ctx)
+	}
+	f := &failure.Failure{Code: failure.ExitConflict, What: "there is no local cluster to " + verb, Why: "'blixard run' has not started one on this machine",
+		Next: verb + " a node of another cluster with its 'blixard serve'"}
+	if os.Geteuid() != 0 && !errors.Is(unix.Access(SystemSocket, unix.F_OK), unix.ENOENT) {
+		f.Why, f.Next = "the node of this machine belongs to root", "repeat the command with sudo"
+	}
+	return nil, cmp.Or[error](m.ConfigError, f)
+}
+
+// start starts the daemon, and the VMs that Down has stopped. The caller has the lock.
 func (m *Machine) start(ctx context.Context, demand Demand) error {
-	lock, err := m.lock(ctx)
-	if err != nil {
-		return err
-	}
-	defer lock.Close()
-	var state machineState
-	err = readJSON(m.stateFile(), &state)
-	first := errors.Is(err, os.ErrNotExist)
-	switch {
-	case err != nil && !first:
-		return err
-	case demand.NoInit && (first || len(demand.Flags) > 0):
-		state.Flags = demand.serveFlags()
-	case first:
-		state.Flags = []string{"--allow=process,nix", "--allow-input=any"}
-	}
+	state, first := m.readState(), !m.Exists() && !exists(m.databaseFile())
 	if !isListening(m.Node.socketPath()) {
-		m.Node.Flags = state.Flags
-		if err := m.startDaemon(ctx); err != nil {
-			return m.startError(err)
+		if err := m.startWithSettings(ctx, demand); err != nil {
+			if first && m.Service.isUsable() { // a service that has never worked must not restart for ever
+				err = errors.Join(err, m.Service.stop(context.WithoutCancel(ctx)), m.Service.disable(context.WithoutCancel(ctx)))
+			}
+			return err
 		}
 	}
-	if err := writeJSON(m.stateFile(), machineState{Flags: state.Flags}); err != nil {
+	if err := writeJSON(m.stateFile(), machineState{}); err != nil {
 		return err
 	}
 	if first && demand.NoInit {
@@ -178,22 +263,88 @@ func (m *Machine) start(ctx context.Context, demand Demand) error {
 	} else if first {
 		fmt.Fprintf(m.out.Messages, "Started a cluster on this machine. Its data are in %s, and 'blixard down' stops it.\n", m.Node.DataDir)
 	}
+	if what, next := m.BootProblem(); what != "" && exists("/run/systemd/system") {
+		fmt.Fprintf(m.out.Messages, "Warning: %s: %s.\n", what, next)
+	}
 	return m.restartVMs(ctx, state.VMs)
 }
 
-// startDaemon starts the daemon, and waits until it responds. A cluster of only this node must also
-// be able to run VMs.
-func (m *Machine) startDaemon(ctx context.Context) (err error) {
-	m.out.Progress("starting the local cluster")
-	defer m.out.Progress("")
-	if usesSystemd() {
-		err = startUnit(m.Node.Command().Args)
-	} else {
-		err = m.Node.Start()
+// BootProblem returns why the node can't start with the machine, and the remedy. Both are empty if it can.
+func (m *Machine) BootProblem() (what, next string) {
+	const noService = "the node is not a service, so its VMs don't start at boot"
+	switch {
+	case !exists("/run/systemd/system"):
+		return noService, "let your init system run 'blixard serve', and 'blixard shutdown' before a shutdown"
+	case m.Service == nil:
+		return noService, "leave HOME, BLIXARD_DATA_DIR and BLIXARD_RUN_DIR at their defaults, and set data_dir in " + daemon.ConfigDir() + "/blixard.toml"
+	case m.Service.LingerCommand() != "" && m.Service.hasManager():
+		return "your VMs stop when you log out, and don't start at boot", "run '" + m.Service.LingerCommand() + "'"
+	case m.Service.LingerCommand() != "":
+		return noService, "run '" + m.Service.LingerCommand() + "', and then 'blixard node restart'"
+	case !m.Service.isUsable():
+		return noService, "set services.blixard.enable on NixOS; a user's service needs libpam-systemd"
 	}
+	return "", ""
+}
+
+// startWithSettings stores the settings of the demand and of the caller's environment, and starts the daemon with them.
+func (m *Machine) startWithSettings(ctx context.Context, demand Demand) error {
+	if m.Service.isUsable() && m.Service.isDeclared() {
+		return m.startDaemon(ctx)
+	}
+	stored, err := readSettings(m.settingsFile)
 	if err != nil {
 		return err
 	}
+	switch isNew := !exists(m.databaseFile()); {
+	case demand.HasFlags() || isNew && demand.NoInit:
+		maps.Copy(stored, demand.settings())
+	case isNew:
+		maps.Copy(stored, Demand{Allow: []string{"nix", "process"}, AllowInputs: []string{"any"}}.settings())
+	}
+	delete(stored, initVariable)
+	next := stored.withCallers()
+	if next[configVariable] == "" && m.configFile != "" {
+		m.Node.Flags = []string{"--config", m.configFile}
+	}
+	if !demand.NoInit && !m.Exists() {
+		next[initVariable] = "true"
+	}
+	if err := next.write(m.settingsFile); err != nil {
+		return err
+	}
+	m.Node.Env = next.environ()
+	if err := m.startDaemon(ctx); err != nil {
+		return errors.Join(err, stored.write(m.settingsFile)) // the caller's variables may be the cause
+	}
+	delete(next, initVariable) // a node that has lost its database must not create another cluster
+	return next.write(m.settingsFile)
+}
+
+// startDaemon starts the daemon, as the service if possible, and waits until it is ready.
+func (m *Machine) startDaemon(ctx context.Context) (err error) {
+	m.out.Progress("starting the local cluster")
+	defer m.out.Progress("")
+	if m.Service != nil {
+		m.Service.tryLinger(ctx)
+	}
+	if m.Service.isUsable() {
+		err = m.Service.start(ctx)
+		m.configure() // the service may have another run directory than this command
+	} else {
+		err = m.Node.Start()
+	}
+	if err == nil {
+		err = m.awaitReady(ctx)
+	}
+	if err != nil {
+		return m.startError(context.WithoutCancel(ctx), err)
+	}
+	return nil
+}
+
+// awaitReady waits until the daemon responds. A cluster of only this node must also be able to run VMs.
+func (m *Machine) awaitReady(ctx context.Context) error {
 	return poll(ctx, []*Node{m.Node}, func() error {
 		c, err := m.Node.Status(ctx)
 		if connect.CodeOf(err) == connect.CodePermissionDenied {
@@ -206,12 +357,16 @@ func (m *Machine) startDaemon(ctx context.Context) (err error) {
 	})
 }
 
-// startError returns the error for a failed start, and prints the end of the daemon's log file.
-func (m *Machine) startError(err error) error {
-	f := &failure.Failure{Code: failure.ExitError, What: "the local cluster did not start", Why: err.Error(), Next: "see journalctl -u " + Unit}
-	if !usesSystemd() {
-		f.Next = "see " + m.Node.LogFile
+// startError returns the error for a failed start, and prints the end of the daemon's log.
+func (m *Machine) startError(ctx context.Context, err error) error {
+	f := &failure.Failure{Code: failure.ExitError, What: "the local cluster did not start", Why: err.Error(), Next: "see " + m.Node.LogFile}
+	if !m.Service.isUsable() {
 		m.Node.printLogTail(m.out.Messages)
+		return f
+	}
+	f.Next = "see " + m.Service.Command("journalctl", "-u "+packaging.DaemonUnit)
+	if log, err := m.Service.run(ctx, "journalctl", "--quiet", "--lines=10", "--output=cat", "-u", packaging.DaemonUnit); err == nil {
+		fmt.Fprintf(m.out.Messages, "--- the end of the log\n%s\n", log)
 	}
 	return f
 }
@@ -234,112 +389,4 @@ func (m *Machine) restartVMs(ctx context.Context, vms map[string]string) error {
 		}
 	}
 	return ctx.Err()
-}
-
-// Down stops the VMs and the daemon. The next start runs these VMs again.
-func (m *Machine) Down(ctx context.Context) error {
-	if !m.Exists() {
-		return &failure.Failure{Code: failure.ExitConflict, What: "there is no local cluster to stop", Why: "'blixard run' has not started one on this machine",
-			Next: "stop a node of another cluster with its 'blixard serve'"}
-	}
-	lock, err := m.lock(ctx)
-	if err != nil {
-		return err
-	}
-	defer lock.Close()
-	var state machineState
-	if err := readJSON(m.stateFile(), &state); err != nil {
-		return err
-	}
-	if isListening(m.Node.socketPath()) {
-		if err := m.stop(ctx, &state); err != nil {
-			return err
-		}
-	}
-	state.Down = true
-	return errors.Join(writeJSON(m.stateFile(), state), m.Node.KillVMs()) // a killed daemon has left its VMs running
-}
-
-// stop shuts the VMs down, then ends the daemon.
-func (m *Machine) stop(ctx context.Context, state *machineState) error {
-	c := m.Node.Dial()
-	defer c.Close()
-	defer m.out.Progress("")
-	self, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
-	if connect.CodeOf(err) == connect.CodePermissionDenied && len(m.Node.RunningVMs()) == 0 {
-		return m.stopDaemon(ctx)
-	}
-	if err != nil {
-		return err
-	}
-	if !isOnlyNode(self) { // the VMs of other machines must continue
-		if name := self.GetStatus().GetNode(); len(m.Node.RunningVMs()) > 0 {
-			return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines",
-				Next: "blixard node drain --stop-local " + name}
-		}
-		return m.stopDaemon(ctx)
-	}
-	m.out.Progress("stopping the VMs")
-	running, err := activeVMs(ctx, c)
-	if err != nil {
-		return err
-	}
-	if state.VMs == nil {
-		state.VMs = map[string]string{}
-	}
-	for _, vm := range running {
-		state.VMs[vm.GetName()] = vm.GetUid()
-	}
-	if err := writeJSON(m.stateFile(), state); err != nil { // before the first VM is stopped: this command can be killed
-		return err
-	}
-	var errs []error
-	for _, vm := range running {
-		r, err := c.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()})
-		if err == nil {
-			vm.Revision = r.GetRevision()
-		} else if connect.CodeOf(err) != connect.CodeNotFound {
-			errs = append(errs, err)
-		}
-	}
-	for i, vm := range running {
-		m.out.Progress(fmt.Sprintf("stopping the VMs: %d of %d", i, len(running)))
-		_, err := c.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Revision: vm.GetRevision(),
-			Condition: blixardv1.VMCondition_VM_CONDITION_STOPPED})
-		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
-			errs = append(errs, err)
-		}
-	}
-	m.out.Progress("stopping the local cluster")
-	return errors.Join(errors.Join(errs...), m.stopDaemon(ctx))
-}
-
-// activeVMs returns the VMs that run, or will run without another command.
-func activeVMs(ctx context.Context, c *client.Client) (list []*blixardv1.VM, err error) {
-	for token := ""; ; {
-		r, err := c.API.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{PageToken: token})
-		if err != nil {
-			return nil, err
-		}
-		for _, vm := range r.GetVms() {
-			phase, wanted := vm.GetStatus().GetPhase(), vm.GetDesiredState()
-			if (wanted == blixardv1.DesiredState_DESIRED_STATE_RUNNING || wanted == blixardv1.DesiredState_DESIRED_STATE_PAUSED) &&
-				phase != blixardv1.VMPhase_VM_PHASE_STOPPED && phase != blixardv1.VMPhase_VM_PHASE_FAILED {
-				list = append(list, vm)
-			}
-		}
-		if token = r.GetNextPageToken(); token == "" {
-			return list, nil
-		}
-	}
-}
-
-func (m *Machine) stopDaemon(ctx context.Context) error {
-	if usesSystemd() {
-		return stopUnit()
-	}
-	if err := m.Node.Attach(); err != nil {
-		return err
-	}
-	return m.Node.Stop(ctx)
 }

@@ -9,8 +9,8 @@ import (
 
 func TestStartPolicies(t *testing.T) {
 	t.Parallel()
-	if exists(systemSocket) || usesSystemd() {
-		t.Skip("the test would use the daemon or the services of this machine")
+	if exists(SystemSocket) {
+		t.Skip("the test would use the daemon of this machine")
 	}
 	const missing, stopped, started = "there is no cluster", "is stopped", "the daemon has ended"
 	for _, test := range []struct {

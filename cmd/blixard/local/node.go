@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/shim"
@@ -26,9 +27,9 @@ import (
 
 // Node is a 'blixard serve' process and its directories. Changed fields take effect at the next start.
 type Node struct {
-	Name    string `json:"name"` // empty for the default of serve
-	Address string `json:"address"`
-	PID     int    `json:"pid"` // set by Start and Attach
+	Name    string `json:"name"`    // empty for the default of serve
+	Address string `json:"address"` // empty for the default of serve
+	PID     int    `json:"pid"`     // set by Start and Attach
 	DataDir string `json:"data"`
 	RunDir  string `json:"run"`
 	LogFile string `json:"log"`
@@ -75,7 +76,10 @@ func NewNode(dir, name string) (*Node, error) {
 // Command returns the command that runs the daemon. The arguments override the flags of the node.
 func (n *Node) Command(flags ...string) *exec.Cmd {
 	self, err := os.Executable()
-	args := []string{cmp.Or(n.Program, self), "serve", "--listen", n.Address, "--data-dir", n.DataDir, "--run-dir", n.RunDir}
+	args := []string{cmp.Or(n.Program, self), "serve", "--data-dir", n.DataDir, "--run-dir", n.RunDir}
+	if n.Address != "" {
+		args = append(args, "--listen", n.Address)
+	}
 	if n.Name != "" {
 		args = append(args, "--name", n.Name)
 	}
@@ -236,10 +240,7 @@ func (n *Node) printLogTail(w io.Writer) {
 }
 
 // VMDirs returns the run directory of each VM on the node. The daemon need not be running.
-func (n *Node) VMDirs() []string {
-	dirs, _ := filepath.Glob(filepath.Join(n.RunDir, "*", "v", "*"))
-	return dirs
-}
+func (n *Node) VMDirs() []string { return daemon.VMDirs(n.RunDir) }
 
 // RunningVMs returns the shim's state of each VM that runs on the node, by uid.
 func (n *Node) RunningVMs() map[string]shim.State {

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/blixard/blixard/durable"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/shim"

@@ -64,7 +64,7 @@ type system struct{ proc string }
 
 // Open creates the tree of the daemon with an identity, below the named directory. Without one, the
 // base is the parent of the daemon's cgroup, if systemd has delegated it (Delegate=yes with
-// DelegateSubgroup=). A daemon in the root cgroup creates a base there.
+// DelegateSubgroup=), or if it is blixard.slice. A daemon in the root cgroup creates a base there.
 func Open(named, identity string) (*Tree, error) { return system{"/proc"}.openTree(named, identity) }
 
 func (s system) openTree(named, identity string) (*Tree, error) {
@@ -226,12 +226,16 @@ func (s system) findBase() (string, error) {
 		return filepath.Join(mount, "blixard"), nil
 	}
 	parent := filepath.Join(mount, filepath.Dir(own))
-	if parent != mount && isDelegated(parent) {
+	if parent != mount && isDelegated(parent) || filepath.Base(parent) == slice {
 		return parent, nil
 	}
 	return "", fmt.Errorf("the daemon can't create cgroups below its own (%s): "+
-		"set Delegate=yes and DelegateSubgroup=daemon in its systemd unit, or name another cgroup (serve --cgroup)", own)
+		"run it as blixard.service, or name another cgroup (serve --cgroup)", own)
 }
+
+// slice contains only blixard.service. Before version 254, systemd starts a service in the delegated
+// cgroup itself, which rules that cgroup out as a base. The slice has the same controllers.
+const slice = "blixard.slice"
 
 // isDelegated reports whether a service manager has marked a cgroup as delegated. Ownership is not
 // enough: a user owns the slices of a session, but the service manager controls them.

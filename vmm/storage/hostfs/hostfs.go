@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/blixard/blixard/durable"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // Exists reports whether path exists. A dangling symlink does.

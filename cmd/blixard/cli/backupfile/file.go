@@ -3,7 +3,7 @@ package backupfile
 import (
 	"errors"
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/durable"
+	"github.com/blixard/blixard/vmm/durable"
 	"os"
 )
 

@@ -3,7 +3,6 @@ package cluster
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -42,15 +41,7 @@ type NodeFlags struct {
 
 // demand returns the node to start for a command that creates or joins a cluster.
 func (f *NodeFlags) demand() local.Demand {
-	var flags []string
-	for _, kind := range f.Allow {
-		flags = append(flags, "--allow="+kind)
-	}
-	for _, input := range f.AllowInput {
-		flags = append(flags, "--allow-input="+input)
-	}
-	slices.Sort(flags)
-	return local.Demand{Policy: local.StartAlways, NoInit: true, Flags: flags}
+	return local.Demand{Policy: local.StartAlways, NoInit: true, Allow: f.Allow, AllowInputs: f.AllowInput}
 }
 
 type initCmd struct {

@@ -25,6 +25,7 @@ type NodeCmd struct {
 	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs without data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
 	Restore  nodeRestoreCmd    `cmd:"" help:"End a drain. VMs that it stopped are started; moved VMs stay where they are."`
+	Restart  nodeRestartCmd    `cmd:"" help:"Restart the daemon of this machine, to apply its configuration. VMs continue to run."`
 }
 
 type nodeListCmd struct {

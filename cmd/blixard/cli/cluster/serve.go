@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/cmd/blixard/version"
 	"github.com/blixard/blixard/rpc/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
@@ -20,7 +22,7 @@ import (
 
 // ServeCmd is 'blixard serve'. A flag overrides the environment, which overrides the configuration file.
 type ServeCmd struct {
-	Config     string            `short:"c" env:"BLIXARD_CONFIG" placeholder:"FILE" help:"Configuration file (TOML)."`
+	Config     string            `short:"c" env:"BLIXARD_CONFIG" placeholder:"FILE" help:"${config_help}"`
 	Name       string            `env:"BLIXARD_NAME" help:"Name of the node (default: the host name)."`
 	DataDir    string            `env:"BLIXARD_DATA_DIR" placeholder:"DIR" help:"${data_dir_help}"`
 	RunDir     string            `env:"BLIXARD_RUN_DIR" placeholder:"DIR" help:"${run_dir_help}"`
@@ -41,7 +43,7 @@ type ServeCmd struct {
 	KVM        string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"${kvm_help}"`
 	Nix        string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that builds NixOS VMs (default: nix in PATH)."`
 	Allow      []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"${allow_help}"`
-	NoInit     bool              `hidden:"" help:"With --listen none: do not create a cluster."`
+	Init       bool              `env:"BLIXARD_INIT" hidden:"" help:"Create a cluster of only this node, unless the node is in one."`
 	AllowPath  []string          `env:"BLIXARD_ALLOW_PATHS" placeholder:"DIR" help:"Directory that VMs may share. Repeatable."`
 	AllowInput []string          `env:"BLIXARD_ALLOW_INPUTS" placeholder:"PATH|HOST" help:"${allow_input_help}"`
 	Registry   []string          `env:"BLIXARD_REGISTRIES" placeholder:"HOST[:PORT]" help:"${registry_help}"`
@@ -51,9 +53,10 @@ type ServeCmd struct {
 
 // LongHelp has the help texts that don't fit in the line of their flag.
 var LongHelp = kong.Vars{
+	"config_help":      "Configuration file (default without --data-dir: /etc/blixard/blixard.toml, or ~/.config/blixard/blixard.toml).",
 	"data_dir_help":    "Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root).",
 	"run_dir_help":     "Directory for sockets and runtime files; use a short path in memory (default /run/blixard).",
-	"listen_help":      "Address to listen on (default: that of invite or join, or 127.0.0.1:7946). With none, only invite and join open a port.",
+	"listen_help":      "Address to listen on (default none: only cluster init, cluster join and invitations open a port).",
 	"advertise_help":   "Address or DNS name that other nodes use to reach this one (default: --listen).",
 	"cgroup_help":      "Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root).",
 	"vm_users_help":    "User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root).",
@@ -62,6 +65,14 @@ var LongHelp = kong.Vars{
 	"allow_input_help": "Path or internal server that flakes may use as an input, or any. Repeatable.",
 	"registry_help":    "Registry that may have a private address, and may lack TLS. Repeatable.",
 	"pins_file_help":   "YAML file with nixpkgs, flake_parts, microvm, modules and lock. Missing keys get their default.",
+}
+
+// BeforeReset gives this machine's node the environment of its service, before kong reads the environment.
+func (c *ServeCmd) BeforeReset(k *kong.Context) error {
+	if os.Getenv("BLIXARD_DATA_DIR") != "" || slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag != nil && p.Flag.Name == "data-dir" }) {
+		return nil
+	}
+	return local.LoadSettings()
 }
 
 func (c *ServeCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
@@ -76,14 +87,11 @@ func (c *ServeCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 // merged), and fills in defaults.
 func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	cfg := &daemon.Config{Version: version.String()}
-	if c.Config != "" {
-		b, err := os.ReadFile(c.Config)
-		if err != nil {
-			return nil, failure.Usagef("configuration: %v", err)
-		}
-		if err := daemon.ParseConfig(b, cfg); err != nil {
-			return nil, failure.Usagef("configuration: %s: %v", c.Config, err)
-		}
+	if c.DataDir == "" {
+		c.Config = cmp.Or(c.Config, daemon.DefaultConfigFile())
+	}
+	if err := daemon.ReadConfig(c.Config, cfg); err != nil {
+		return nil, err
 	}
 	daemon.Set(&cfg.Name, c.Name)
 	daemon.Set(&cfg.DataDir, c.DataDir)
@@ -95,10 +103,10 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	if g.TLSCert != "" || g.TLSKey != "" || g.TLSCA != "" {
 		return nil, failure.Usagef("a node gets its certificate from its cluster, not from --tls-cert: 'blixard cluster init --ca FILE' uses your own CA")
 	}
-	cfg.Allow, cfg.NoInit = append(cfg.Allow, c.Allow...), c.NoInit
+	cfg.Allow, cfg.Init = append(cfg.Allow, c.Allow...), c.Init
 	daemon.Set(&cfg.Capacity.Vcpus, c.Vcpus)
-	daemon.Set(&cfg.Capacity.MemoryMib, c.Memory.MiB())
-	daemon.Set(&cfg.Capacity.DiskMib, c.Disk.MiB())
+	daemon.Set(&cfg.Capacity.Memory, c.Memory)
+	daemon.Set(&cfg.Capacity.Disk, c.Disk)
 	daemon.Set(&cfg.Cgroup, c.Cgroup)
 	daemon.Set(&cfg.VMUsers, c.VMUsers)
 	daemon.Set(&cfg.Jailer, c.Jailer)

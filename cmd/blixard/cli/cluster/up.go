@@ -93,3 +93,14 @@ func (c *DownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal)
 	defer cancel()
 	return session.LocalMachine(t).Down(limited)
 }
+
+type nodeRestartCmd struct{}
+
+func (c *nodeRestartCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
+	if len(g.Server) > 0 || g.Context != "" {
+		return failure.Usagef("only the node of this machine can be restarted: run the command on the node's machine, without --server and --context")
+	}
+	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
+	defer cancel()
+	return session.LocalMachine(t).Restart(limited)
+}

@@ -14,7 +14,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/durable"
+	"github.com/blixard/blixard/vmm/durable"
 )
 
 // Store is the directory with the logins of a user:

@@ -44,8 +44,8 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Dema
 	if err != nil {
 		return nil, err
 	}
-	if len(node.Flags) > 0 && len(flags.Server) > 0 {
-		return nil, local.AlreadyRunningError(node.Flags)
+	if node.HasFlags() && len(flags.Server) > 0 {
+		return nil, node.AlreadyRunningError()
 	}
 	if len(flags.Server) == 0 {
 		flags.Server = servers

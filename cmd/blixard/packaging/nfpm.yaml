@@ -1,0 +1,45 @@
+# The .deb and the .rpm. scripts/package runs nfpm in a directory with the tree "usr" and this directory.
+name: blixard
+version: ${VERSION}
+version_schema: none
+release: "1"
+arch: amd64
+section: admin
+priority: optional
+maintainer: The Blixard authors <blixard@users.noreply.github.com>
+homepage: https://github.com/blixard/blixard
+description: |-
+  microVMs on one machine or on a cluster
+  Blixard runs container images, NixOS configurations and kernels as virtual
+  machines. It chooses a host for each VM and keeps the VM running. Two copies
+  of a VM never run.
+
+contents:
+  - {src: usr, dst: /usr, type: tree}
+  - {src: packaging/blixard.toml, dst: /etc/blixard/blixard.toml, type: config|noreplace, file_info: {mode: 0644}}
+  - {dst: /etc/blixard, type: dir}
+
+scripts:
+  postinstall: packaging/hooks/postinstall
+  preremove: packaging/hooks/preremove
+  postremove: packaging/hooks/postremove
+
+overrides:
+  deb:
+    depends:
+      - ca-certificates
+      - qemu-system-x86
+      - systemd
+      # Guests boot a kernel of their host. The generic kernel is first, because the host may boot it too.
+      - linux-image-amd64 | linux-image-cloud-amd64 | linux-image-generic | linux-image
+    recommends: [libpam-systemd]
+    suggests: [virtiofsd, nix-bin]
+  rpm:
+    depends: [ca-certificates, /usr/bin/qemu-system-x86_64, systemd, kernel]
+    suggests: [virtiofsd]
+
+deb:
+  compression: gzip
+rpm:
+  buildhost: reproducible
+  compression: gzip

@@ -1,0 +1,37 @@
+// Package packaging has the files that install Blixard on a machine: systemd units, the configuration file,
+// and the description of the .deb and the .rpm. scripts/package builds the packages from them.
+package packaging
+
+import (
+	"embed"
+	"strings"
+)
+
+// The systemd units of a node.
+const (
+	// DaemonUnit runs 'blixard serve'. A restart of this unit disturbs no VM.
+	DaemonUnit = "blixard.service"
+	// GuestsUnit shuts the guests down when it stops.
+	GuestsUnit = "blixard-guests.service"
+)
+
+//go:embed systemd
+var files embed.FS
+
+// Units returns the text of each unit by its name, for the system's service manager or for a user's.
+// program is the absolute path of blixard, or empty if systemd finds it in /usr/local/bin or /usr/bin.
+func Units(program string, user bool) map[string]string {
+	var changes []string
+	if program != "" {
+		changes = append(changes, "=blixard ", `="`+strings.NewReplacer(`\`, `\\`, `"`, `\"`, `%`, `%%`, "\n", `\n`).Replace(program)+`" `)
+	}
+	if user {
+		changes = append(changes, "multi-user.target", "default.target")
+	}
+	units := map[string]string{}
+	for _, name := range []string{DaemonUnit, GuestsUnit} {
+		text, _ := files.ReadFile("systemd/" + name) // embedded
+		units[name] = strings.NewReplacer(changes...).Replace(string(text))
+	}
+	return units
+}

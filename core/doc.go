@@ -40,5 +40,6 @@
 //	round.go                      confirmation of leadership (ReadIndex)
 //	leader.go, migration.go       the duties of a leader
 //	granter.go, host.go           the leader's and the host's side of leases
+//	shutdown.go                   the orderly shutdown of the machine
 //	counts.go                     counters for metrics
 package core

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -62,7 +63,7 @@ func (l *leader) detectClone(v *hostView, n *logv1.Node, boot string) {
 			v.otherBoots = map[string]int64{}
 		}
 		v.otherBoots[boot] = l.now.Boot
-	case v.lastSyncAt > first && l.now.Boot-v.cloneProposedAt >= hostProposalRetry && !cluster.RefusedBoot(n, "HostCloned", boot):
+	case v.lastSyncAt > first && l.now.Boot-v.cloneProposedAt >= hostProposalRetry && !epoch.HasEvent(n, epoch.Cloned, boot):
 		v.cloneProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_Clone{Clone: &logv1.CloneOp{
 			NodeId: n.Id, BootId: boot, Epoch: n.Host.Epoch,
@@ -97,10 +98,10 @@ func (l *leader) recordSync(v *hostView, n *logv1.Node, m *logv1.Sync) {
 		v.foundProposedAt = l.now.Boot
 		l.propose(&logv1.Command{Op: &logv1.Command_Found{Found: &logv1.FoundOp{NodeId: n.Id, Found: m.Found}}})
 	}
-	if h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
+	if h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE || m.Epoch == 0 && !l.state.NeedsFence(n, m.BootId, m.Facts.GetMachineIds()) {
 		// A boot that is already recorded as refused must not use up the rate limit, or it would starve a
 		// valid boot.
-		known := cluster.RefusedBoot(n, "HostRefused", m.BootId) && l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds()) != ""
+		known := epoch.HasEvent(n, epoch.Refused, m.BootId) && l.state.MayNotBoot(n, m.BootId, m.Facts.GetMachineIds()) != ""
 		if l.now.Boot-v.bootProposedAt >= hostProposalRetry && (m.Facts != nil || h.BootId == m.BootId) && !known {
 			v.bootProposedAt = l.now.Boot
 			l.propose(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{
@@ -136,13 +137,14 @@ func (l *leader) proposeReport(v *hostView, h *logv1.HostState, m *logv1.Sync) {
 	if !l.state.AwaitsKept(m.NodeId, kept, missing) {
 		kept, missing = 0, nil
 	}
-	if len(fresh) == 0 && facts == nil && len(ready) == 0 && kept == 0 && volumes == nil {
+	sameShutdown := epoch.NextShutdown(h.Shutdown, m.Shutdown, 0) == h.Shutdown
+	if sameShutdown && len(fresh) == 0 && facts == nil && len(ready) == 0 && kept == 0 && volumes == nil {
 		return
 	}
 	v.reportProposedAt = l.now.Boot
 	if !l.propose(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
 		NodeId: m.NodeId, BootId: m.BootId, Epoch: m.Epoch, Observations: fresh, Facts: facts, Prepared: ready,
-		Volumes: volumes, SnapshotsKept: kept, SnapshotsMissing: missing,
+		Volumes: volumes, SnapshotsKept: kept, SnapshotsMissing: missing, Shutdown: m.Shutdown,
 	}}}) {
 		return // leave proposedSequence: a later report without these observations would make them stale
 	}
@@ -196,7 +198,7 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 			g.Snapshots, g.Known = l.state.KeptSnapshots(m.NodeId), l.state.Meta().Known
 		}
 		v.assignmentRevision = g.To
-		g.Disposals = l.state.Disposals(m.NodeId, m.Found)
+		g.Disposals, g.Shutdown = l.state.Disposals(m.NodeId, m.Found), h.Shutdown
 		l.answerSync(m, g)
 	}
 }

@@ -23,7 +23,7 @@ import (
 //   - Only a Grant extends a lease, and the lease is measured from when the Sync was sent.
 //   - No VM starts before the runner has reported which VMs already run here (hasInventory).
 //   - No VM is stopped before all assignments have arrived (hasAssignments), unless the host was
-//     removed.
+//     removed or shuts down.
 type host struct {
 	*Node
 	hasInventory bool
@@ -176,12 +176,14 @@ func (h *host) planMatching(needs func(*vmm.Unit) bool) {
 // is dropped.
 func (h *host) planVM(uid string) {
 	u := h.units[uid]
-	if u == nil || !h.hasInventory || !h.hasAssignments && !h.removed {
+	if u == nil || !h.hasInventory || !h.hasAssignments && !h.removed && h.shutdown.begunAt == 0 {
 		return
 	}
 	next := u.Plan
 	if h.removed {
 		next = u.End
+	} else if !h.hasAssignments && h.shutdown.begunAt != 0 {
+		next = u.ShutDown
 	}
 	for range 4 { // an action that needs no result may be followed by another
 		a := next(h.now.Boot, h.planContext)
@@ -265,6 +267,9 @@ func (h *host) maybeSync() {
 	if h.refused {
 		renew = min(renew, refusedRetryInterval)
 	}
+	if h.hasShutdownNews() {
+		renew = min(renew, shutdownSyncInterval)
+	}
 	due := h.now.Boot-h.lastRenewalAt >= renew
 	if h.removed || !h.hasInventory || !due && !((h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval) {
 		return
@@ -287,7 +292,7 @@ func (h *host) maybeSync() {
 		Observations: h.unackedObservations(), Lapsed: h.lapsed, Address: h.ownAddress(),
 		PrepareRevision: h.prepareRevision, Prepared: h.prepared, News: news, VolumeRevision: h.volumeRevision, Volumes: h.volumes,
 		SnapshotRevision: h.snapshotRevision, SnapshotsKept: h.appliedSnapshotRevision, SnapshotsMissing: h.missingSnapshots,
-		Found: h.unclaimedVMs(), Searched: true,
+		Found: h.unclaimedVMs(), Searched: true, Shutdown: h.shutdownReport(),
 	}
 	if h.epoch == 0 {
 		s.Alive = h.aliveVMs()
@@ -420,6 +425,7 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	if sent >= h.grantedSyncAt {
 		h.grantedSyncAt, h.grantedTime = sent, cluster.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
 	}
+	h.takeShutdown(g)
 	h.takeVolumeOrders(g)
 	h.takeAssignments(g)
 	h.takeDisposals(g)

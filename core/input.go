@@ -40,6 +40,10 @@ type Wrote struct{ Seq uint64 }
 // Observed delivers observations from the runner, which executes the VM manager's actions.
 type Observed vmm.Observed
 
+// Shutdown begins the orderly shutdown of the node's machine, or cancels it. A node that is opened
+// during a shutdown must get this input before its inventory.
+type Shutdown struct{ Cancel bool }
+
 // Request is a client's read or mutation. The node sends exactly one Reply with the same ID within
 // Timeout.
 type Request struct {
@@ -66,4 +70,5 @@ func (PeerLost) isInput()     {}
 func (SnapshotSent) isInput() {}
 func (Wrote) isInput()        {}
 func (Observed) isInput()     {}
+func (Shutdown) isInput()     {}
 func (Request) isInput()      {}

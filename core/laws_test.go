@@ -51,7 +51,7 @@ var layers = []string{
 	"core",
 	"core/cluster",
 	"core/vmspec",
-	"core/schedule core/text/texttest",
+	"core/epoch core/schedule core/text/texttest",
 	"core/text",
 
 	"vmm/runner vmm/hosttest",
@@ -87,7 +87,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/cluster", "core/schedule", "core/text", "core/vmspec",
+	"core", "core/cluster", "core/epoch", "core/schedule", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/shim", "vmm/storage/diskimage",
 }
 

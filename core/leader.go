@@ -294,17 +294,23 @@ func (l *leader) caughtUp(id uint64) (ok bool) {
 	return ok
 }
 
-// transferLeadership asks the active voter with the longest log to take over, and reports whether
-// there is one.
+// transferLeadership asks the successor to take over, and reports whether there is one.
 func (l *leader) transferLeadership() bool {
-	var best, match uint64
+	to := l.successor()
+	if to != 0 {
+		l.raft.TransferLeader(to)
+	}
+	return to != 0
+}
+
+// successor returns the active voter with the longest log that is not shutting down, or 0.
+func (l *leader) successor() (best uint64) {
+	var match uint64
 	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
-		if peer != l.id.ID && t == raft.ProgressTypePeer && pr.RecentActive && pr.Match >= match && (best == 0 || pr.Match > match) {
+		stays := l.state.Node(peer).GetHost().GetShutdown() == nil
+		if peer != l.id.ID && t == raft.ProgressTypePeer && pr.RecentActive && stays && (best == 0 || pr.Match > match) {
 			best, match = peer, pr.Match
 		}
 	})
-	if best != 0 {
-		l.raft.TransferLeader(best)
-	}
-	return best != 0
+	return best
 }

@@ -208,14 +208,14 @@ func TestLeavingLeaderHandsOverFirst(t *testing.T) {
 	r.expect(r.recipients(raftpb.MsgTimeoutNow), peerID)
 }
 
-func TestResignChoosesTheVoterWithTheLongestLog(t *testing.T) {
+func TestHandoverChoosesTheVoterWithTheLongestLog(t *testing.T) {
 	for ahead, want := range map[uint64]uint64{cluster.FirstID: cluster.FirstID, thirdID: thirdID, 14: peerID} {
 		r := newRig(t)
 		r.meta.Voters = append(r.meta.Voters, r.addNode(cluster.FirstID, voting).Id)
 		r.meta.Learners = []uint64{r.addNode(14, learner).Id}
 		r.open().campaign().hear(thirdID, raftpb.MsgPreVoteResp, &raftpb.Message{Term: proto.Uint64(leaderTerm)}).hear(thirdID, raftpb.MsgVoteResp, &raftpb.Message{})
 		r.commit().acknowledge(thirdID, r.lastIndex()).step(Request{Command: cordonCommand(1)}).acknowledge(ahead, r.lastIndex())
-		r.node.Resign()
+		r.step(Shutdown{})
 		r.expect(r.node.server.raft.BasicStatus().LeadTransferee, want)
 		r.expectNone(r.step(Request{Command: cordonCommand(2)}).proposals())
 		r.expect(r.node.Status().Counts, Counts{LeaderChanges: 1, Proposed: 2, Dropped: 1})

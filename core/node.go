@@ -82,6 +82,7 @@ type Node struct {
 
 	serversRevision uint64 // of the state that had servers
 	nextHello       int64
+	shutdown        shutdown
 
 	// State of the current step.
 	now      Time
@@ -157,6 +158,7 @@ func (n *Node) handleInput(in Input) error {
 	case Tick:
 		if n.server != nil {
 			n.server.tick()
+			n.handOver()
 		}
 		if n.host != nil {
 			n.host.tick()
@@ -191,6 +193,8 @@ func (n *Node) handleInput(in Input) error {
 		if n.host != nil {
 			n.host.handleObserved(in)
 		}
+	case Shutdown:
+		n.handleShutdown(in)
 	case Request:
 		if n.server == nil {
 			n.replyError(in.ID, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "this node is not a server", "ask a server")
@@ -301,13 +305,6 @@ func (n *Node) saveServers(list []*logv1.Node, revision uint64) {
 	}
 }
 
-// Resign hands the leadership over before a planned stop, if this node leads.
-func (n *Node) Resign() {
-	if n.server != nil && n.server.leading != nil {
-		n.server.leading.transferLeadership()
-	}
-}
-
 // View returns a frozen copy of the applied state in constant time, or nil if the node is not a
 // server.
 func (n *Node) View() *cluster.State {
@@ -366,12 +363,13 @@ type Status struct {
 	Granted bool   // the short lease is valid
 	Refusal string // why the last Sync was refused, if that was recent
 
-	Counts Counts
+	Shutdown ShutdownStatus
+	Counts   Counts
 }
 
 // Status returns the node's status. Call it only between steps.
 func (n *Node) Status() Status {
-	st := Status{Identity: n.id, Servers: n.servers, Counts: n.counts}
+	st := Status{Identity: n.id, Servers: n.servers, Shutdown: n.shutdownStatus(), Counts: n.counts}
 	if s := n.server; s != nil {
 		b := s.raft.BasicStatus()
 		st.Leader, st.Term, st.Committed, st.Applied = b.Lead, b.GetTerm(), b.GetCommit(), s.state.Revision()

@@ -453,10 +453,10 @@ func TestServerIgnoresMessagesThatAreNotForIt(t *testing.T) {
 
 func TestNodeIgnoresInputsOfRoleThatItLacks(t *testing.T) {
 	r := newRig(t).follow()
-	r.node.Resign()
+	r.expect(r.step(Shutdown{}).out, Output{})
 	r.expect(r.step(Observed{Inventory: true}).out, Output{})
 
-	r.startHost().node.Resign()
+	r.expect(r.startHost().step(Shutdown{Cancel: true}).out, Output{})
 	for _, in := range []Input{
 		PeerLost{peerID}, SnapshotSent{To: peerID}, r.raftFrom(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}),
 		r.envelopeFrom(peerID, &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: &logv1.Sync{NodeId: peerID}}}),

@@ -26,7 +26,7 @@ type record struct {
 	Sender     Sender            `json:",omitzero"`
 	Request    *Request          `json:",omitempty"`
 	Number     uint64            `json:",omitempty"` // peer, recipient, sequence, lapsed epoch
-	Flag       bool              `json:",omitempty"` // ok, inventory
+	Flag       bool              `json:",omitempty"` // ok, inventory, cancel
 }
 
 // Encode returns an input and its time as one line of JSON.
@@ -42,6 +42,8 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind, r.Number = "PeerLost", in.Peer
 	case SnapshotSent:
 		r.Kind, r.Number, r.Flag = "SnapshotSent", in.To, in.OK
+	case Shutdown:
+		r.Kind, r.Flag = "Shutdown", in.Cancel
 	case Wrote:
 		r.Kind, r.Number = "Wrote", in.Seq
 	case Observed:
@@ -96,6 +98,8 @@ func (r *record) toInput() (Input, error) {
 		return PeerLost{r.Number}, nil
 	case "SnapshotSent":
 		return SnapshotSent{r.Number, r.Flag}, nil
+	case "Shutdown":
+		return Shutdown{r.Flag}, nil
 	case "Wrote":
 		return Wrote{r.Number}, nil
 	case "Observed":

@@ -132,6 +132,9 @@ type Action struct {
 	Restore *logv1.RestoreFrom
 	// Disposal lists the data that Remove may delete. Nil allows none.
 	Disposal *logv1.Disposal
+	// Shutdown is set while the host shuts down. Stop and Kill then first record durably that the
+	// shutdown ends a live instance: see Report.Shutdown.
+	Shutdown bool
 }
 
 // Lease is one lease page of a host's epoch. All VMs with the same lease length share a page.
@@ -173,6 +176,11 @@ type Report struct {
 	RunGeneration uint32
 	// SpecGeneration comes from the same assignment.
 	SpecGeneration uint32
+	// StopGraceMs is the grace period in the spec of that assignment, in milliseconds.
+	StopGraceMs uint32
+	// Shutdown is set if the instance was alive at a Stop or Kill with Action.Shutdown. The value
+	// survives the exit and a reboot, until another attempt starts.
+	Shutdown bool
 	// Ready is set once the hypervisor has reported a running guest. A plain process is ready once
 	// started.
 	Ready bool
@@ -264,7 +272,7 @@ func (e *Exit) isSignalCrash() bool {
 // isBlameless reports whether the host ended the VM or the guest rebooted. Such a VM is restarted
 // regardless of its policy, and no failure is counted.
 func (e *Exit) isBlameless() bool {
-	return e.Reason == "Lapsed" || e.Reason == "Interrupted" || e.Reason == "HostRestarted" || e.Reason == Rebooted
+	return e.Reason == "Lapsed" || e.Reason == "Interrupted" || e.Reason == "HostRestarted" || e.Reason == HostShutdown || e.Reason == Rebooted
 }
 
 // Rebooted is the exit reason of a guest that requested a reboot.

@@ -34,7 +34,8 @@
 //     removed.
 //   - A VM that its user stopped stays stopped. A VM that exits is restarted according to its
 //     policy, with increasing delays.
-//   - An expired lease, or a daemon exit during a start, does not count as a failure of the VM.
+//   - An expired lease, a shutdown of the host, or a daemon exit during a start does not count as a
+//     failure of the VM.
 //   - A VM that its user paused is paused again after every start.
 //   - An unhealthy VM is stopped only after the number of consecutive failed probes in its spec. A
 //     probe is ignored if it could not run, or if the host stalled during it.

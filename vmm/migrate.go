@@ -92,6 +92,9 @@ func (u *Unit) planHandedOver(now int64, c Context) *Action {
 // because the source would not connect to a second instance. Any failure fails the migration.
 func (u *Unit) planReceive(now int64, c Context) *Action {
 	m := u.Want.Migration
+	if c.forbidsStarts() {
+		u.failMigration("the new host is shutting down")
+	}
 	switch {
 	case m.Offline:
 		return u.planCopyDisks(c)

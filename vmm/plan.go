@@ -19,6 +19,11 @@ type Context struct {
 	Deadline func(lengthMs uint32) int64
 	// NextID returns ascending action IDs.
 	NextID func() uint64
+	// ShutdownAt is when the host began to shut down, or 0. Guests are then stopped, and none starts.
+	ShutdownAt int64
+	// Held is set while the cluster records a shutdown of the host. No guest starts, even if the
+	// shutdown was cancelled.
+	Held bool
 }
 
 // Plan returns the next action for the VM, or nil, and updates the status that Observation returns.
@@ -43,7 +48,7 @@ func (u *Unit) Plan(now int64, c Context) *Action {
 // Due returns when Plan must be called again. An earlier call returns nil and changes nothing,
 // except after these events:
 //   - Observe or Finish was called.
-//   - The assignment or the host's epoch changed.
+//   - The assignment, the host's epoch or its shutdown changed.
 //   - A lease was extended while the unit is Starved.
 func (u *Unit) Due() int64 { return u.due }
 
@@ -91,7 +96,7 @@ func (u *Unit) recordExit(now int64) {
 	u.health = health{}
 	u.aliveAt, u.readyAt, u.stopDeadline, u.killedAt, u.bootTimedOut, u.lease.rebindFailed = 0, 0, 0, 0, false, false
 	u.pause.reason, u.pause.message, u.pause.retryAt = "", "", 0
-	u.balloon = balloon{}
+	u.balloon, u.shutdownOrdered = balloon{}, false
 	u.migration.takeOverAt = 0
 	if u.Seen.Liveness != Down || u.exitedAttempt >= u.Seen.Instance.Attempt {
 		return
@@ -103,7 +108,9 @@ func (u *Unit) recordExit(now int64) {
 	if exit == nil {
 		exit = &Exit{Code: 137, Reason: "Killed", Message: "the shim was killed, and the VM with it"}
 	}
-	if hung {
+	if u.Seen.Shutdown && !exit.isBlameless() {
+		exit = &Exit{Code: exit.Code, Reason: HostShutdown, Message: "the VM was stopped for a shutdown of its host"}
+	} else if hung {
 		exit = &Exit{
 			Code: exit.Code, Reason: "BootTimedOut",
 			Message: "the VM did not become ready within two minutes of its start, and was killed; its console may show the reason",
@@ -134,7 +141,7 @@ func (u *Unit) recordExit(now int64) {
 }
 
 func (u *Unit) planAlive(now int64, c Context) *Action {
-	if u.isBusy() && !(u.pendingVerb == Snapshot && u.mustStop()) {
+	if u.isBusy() && !(u.pendingVerb == Snapshot && (u.mustStop() || c.ShutdownAt != 0)) {
 		return nil
 	}
 	w := u.Want
@@ -142,12 +149,16 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	case w == nil || !u.isCurrent():
 		u.setStatus(logv1.Phase_PHASE_STOPPING, "NotAssigned", "the VM is not assigned to this host any more")
 		return u.planKill(now, c)
+	case u.abandonsMigration(now, c):
+		return u.planKill(now, c)
 	case u.Seen.HandedOver != 0:
 		return u.planHandedOver(now, c)
 	case u.Seen.Incoming != 0:
 		return u.planIncoming(now, c)
-	case u.shouldRemove() || !w.Run, u.health.mustRestart:
+	case u.shouldRemove() || !w.Run, u.health.mustRestart && !u.stopsForShutdown(c):
 		return u.planStop(now, c)
+	case u.stopsForShutdown(c):
+		return u.planShutdown(now, c)
 	case u.needsRestart():
 		// The old instance runs until the new spec is built, because a build may be slow or fail.
 		if u.needsRestore() && u.build.builtSpec == u.assignedSpec() { // no clean shutdown: the restore discards the guest's state
@@ -268,7 +279,7 @@ func (u *Unit) cancelBuild(c Context) *Action {
 // Start may have to build the spec. The Kill is repeated, because it cancels only a build that has begun.
 func (u *Unit) planCancelStart(now int64, c Context) *Action {
 	w := u.Want
-	wanted := w.GetRun() && !u.shouldRemove() && w.Incarnation.GetIndex() == u.incarnation
+	wanted := c.ShutdownAt == 0 && w.GetRun() && !u.shouldRemove() && w.Incarnation.GetIndex() == u.incarnation
 	if u.pendingVerb != Start || u.build.builtSpec == (spec{u.incarnation, u.specGeneration}) || wanted {
 		return nil
 	}
@@ -297,11 +308,13 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 	switch {
 	case u.shouldRemove():
 		phase, reason = logv1.Phase_PHASE_DELETING, "Deleting"
-	case u.health.mustRestart && u.Want.Run:
+	case u.shutdownOrdered:
+		reason = HostShutdown
+	case u.health.mustRestart && u.Want.GetRun():
 		reason = "Unhealthy"
 	}
 	if u.stopDeadline == 0 {
-		u.stopDeadline = now + max(int64(u.Want.GetSpec().GetStopGraceMs())*milli, 1)
+		u.stopDeadline = now + u.gracePeriod()
 		u.setStatus(phase, reason, "asked to power off")
 		return u.newAction(c, Stop)
 	}
@@ -310,6 +323,11 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 	}
 	u.setStatus(phase, reason, "the VM did not power off within its grace time, and was killed")
 	return u.planKill(now, c)
+}
+
+// gracePeriod returns how long the guest may take to power off, in nanoseconds.
+func (u *Unit) gracePeriod() int64 {
+	return max(int64(cmp.Or(u.Want.GetSpec().GetStopGraceMs(), u.Seen.StopGraceMs))*milli, 1)
 }
 
 func (u *Unit) planKill(now int64, c Context) *Action {
@@ -408,7 +426,7 @@ func (u *Unit) planAbsent(now int64, c Context) *Action {
 //   - The assignment has Run set.
 //   - The user has requested a new start, or the restart policy allows one.
 //   - The backoff has passed. A new request or a new spec resets it.
-//   - The host has a lease.
+//   - The host has a lease, and is not shutting down.
 //   - The spec is built. Until then, an older spec is started if fallbackSpec returns one.
 func (u *Unit) planStart(now int64, c Context) *Action {
 	w := u.Want
@@ -456,6 +474,10 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		u.build.failed = failedBuilds{}
 	}
 	if u.waitsUntil(now, u.retryAt) {
+		return nil
+	}
+	if c.forbidsStarts() {
+		u.setStatus(logv1.Phase_PHASE_PENDING, HostShutdown, u.shutdownMessage())
 		return nil
 	}
 	if !u.hasLease(now, c) {
@@ -545,7 +567,7 @@ func (u *Unit) mayRestart() bool {
 // newAction returns an action that does not block later actions.
 func (u *Unit) newAction(c Context, v Verb) *Action {
 	u.removed = u.removed && v != Build && v != Start && v != Receive // these leave files even if they fail
-	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: u.Want, Host: c.Host}
+	return &Action{ID: c.NextID(), Verb: v, Instance: u.Instance(), Assignment: u.Want, Host: c.Host, Shutdown: c.ShutdownAt != 0}
 }
 
 // blockingAction returns an action, and marks the unit as busy until Finish gets the result.

@@ -51,6 +51,9 @@ type rig struct {
 	plan   func(int64, Context) *Action
 	last   map[Verb]*Action
 	lastID uint64
+
+	shutdownAt int64
+	held       bool
 }
 
 // newRig returns a VM that was just assigned. All its numbers differ, so that a mix-up shows.
@@ -151,7 +154,7 @@ func (r *rig) wantOrders(want ...Verb) (last *Action) {
 	r.deliverReport()
 	c := Context{
 		Host: r.host, Deadline: func(ms uint32) int64 { return r.leases[ms] },
-		NextID: func() uint64 { r.lastID++; return r.lastID },
+		NextID: func() uint64 { r.lastID++; return r.lastID }, ShutdownAt: r.shutdownAt, Held: r.held,
 	}
 	var got []Verb
 	for len(got) <= len(want) {

@@ -57,6 +57,7 @@ type Unit struct {
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
 	stopDeadline    int64  // end of the grace period; 0 unless stopping
+	shutdownOrdered bool   // Stop was ordered for a shutdown of the host
 	killedAt        int64  // when Kill was last ordered
 	failures        uint32
 	retryAt         int64

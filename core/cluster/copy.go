@@ -39,7 +39,7 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 			NodeId: p.NodeId, Epoch: p.Epoch, Incarnation: p.Incarnation, Lease: p.Lease, TargetLease: p.TargetLease,
 			Hypervisor: p.Hypervisor, Vcpus: p.Vcpus, MemoryMib: p.MemoryMib, DiskMib: p.DiskMib, Node: p.Node,
 			LeaseMs: p.LeaseMs, TargetLeaseMs: p.TargetLeaseMs,
-			Leaving: p.Leaving, Held: p.Held, Starts: p.Starts, HasDisks: p.HasDisks, UnlessRun: p.UnlessRun,
+			Leaving: p.Leaving, Held: p.Held, Starts: p.Starts, HasDisks: p.HasDisks, UnlessRun: p.UnlessRun, Evacuated: p.Evacuated,
 			Ports: slices.Clone(p.Ports), Devices: slices.Clone(p.Devices),
 		}
 	}
@@ -59,7 +59,7 @@ func copyNode(n *logv1.Node) *logv1.Node {
 			Instances: h.Instances, Revision: h.Revision, Sequence: h.Sequence,
 			PrepareRevision: h.PrepareRevision, RefusedBoots: slices.Clone(h.RefusedBoots), SilentSince: h.SilentSince,
 			HeardRevision: h.HeardRevision, SnapshotRevision: h.SnapshotRevision, VolumeSequence: h.VolumeSequence,
-			OrphanVolumes: slices.Clone(h.OrphanVolumes), Unsearched: h.Unsearched, WithdrawnRevision: h.WithdrawnRevision,
+			OrphanVolumes: slices.Clone(h.OrphanVolumes), Unsearched: h.Unsearched, WithdrawnRevision: h.WithdrawnRevision, Shutdown: h.Shutdown,
 		}
 		if a := h.Allocated; a != nil {
 			c.Host.Allocated = &logv1.Resources{Vcpus: a.Vcpus, MemoryMib: a.MemoryMib, DiskMib: a.DiskMib}

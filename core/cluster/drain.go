@@ -31,10 +31,16 @@ const (
 	// defaultParallel is low, because each move may stop a VM and copy a Nix closure.
 	defaultParallel = 2
 	maxParallel     = 1000
+	hostShutdown    = "HostShutdown" // vmm.HostShutdown
 )
 
 // isBeingRemoved reports whether the VM's host must stop and remove it.
 func isBeingRemoved(vm *logv1.VM) bool { return vm.Deleting || vm.Placement.GetLeaving() }
+
+// isBeingEmptied reports whether a node is drained or shuts down.
+func isBeingEmptied(n *logv1.Node) bool {
+	return n.GetDrain() != nil || n.GetHost().GetShutdown() != nil
+}
 
 // MayDrain returns the error that op would be refused with, or nil.
 func (s *State) MayDrain(op *logv1.DrainOp) *logv1.Error {
@@ -130,7 +136,30 @@ func (tx *tx) advanceDrains() {
 			if r == nil {
 				r = tx.newRoom()
 			}
-			tx.drainNode(n, r)
+			tx.evacuateHost(n, r)
+			if n.Drain != nil {
+				tx.drainNode(tx.Node(id), r)
+			}
+		}
+	}
+}
+
+// evacuateHost orders the VMs that a shutdown has stopped to leave, if they lose no data and another host fits.
+func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
+	if n.Host.Shutdown == nil || isUnresponsive(n) {
+		return
+	}
+	for _, vm := range tx.placedByPriority(n.Id) {
+		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vm.Status.GetReason() == hostShutdown
+		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
+		if !stopped || busy || !vm.Run || holdsData(vm) || waitsForHost(vm) {
+			continue
+		}
+		if _, _, ok := r.claimHost(vm); ok {
+			vm = copyVM(vm)
+			vm.Placement.Leaving, vm.Placement.Evacuated = true, true
+			tx.putAssignment(vm, copyNode(tx.Node(n.Id)))
+			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMEvacuated.With())
 		}
 	}
 }
@@ -232,7 +261,7 @@ func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
 // whyLeft returns the reason for which a VM leaves its host.
 func whyLeft(vm *logv1.VM) string {
 	switch {
-	case isMigratingOffline(vm):
+	case isMigratingOffline(vm), vm.Placement.GetEvacuated():
 		return text.ToStartElsewhere.With()
 	case vm.Placement.GetUnlessRun():
 		return text.WhereItDidNotStart.With()
@@ -521,12 +550,12 @@ func (r *room) whyNoHost(beside []uint64, need schedule.Need, unfit func(*logv1.
 
 // explainStop adds the reason to the reported status of a leaving or held VM. The host gets the
 // order without its reason.
-func (s *State) explainStop(n *logv1.Node, vm *logv1.VM, st *logv1.VMStatus) {
+func explainStop(n *logv1.Node, vm *logv1.VM, st *logv1.VMStatus) {
 	switch p := vm.Placement; {
 	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
 		st.Phase, st.Reason = logv1.Phase_PHASE_STOPPING, "Moving"
 		st.Message = text.LeavesDrained.With(n.Name)
-		if isMigratingOffline(vm) || p.UnlessRun {
+		if isMigratingOffline(vm) || p.UnlessRun || p.Evacuated {
 			st.Message = text.Leaves.With(n.Name)
 		}
 	case StoppedForMigration(vm) && st.Phase == logv1.Phase_PHASE_STOPPING:

@@ -91,13 +91,15 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why = text.DeletingBecause.With(s.describeDeletion(vm))
 	case s.Held(node) != "":
 		why += "; " + text.But.With(s.Held(node))
+	case node.Host.Shutdown.GetComplete() && s.Refused(node) == "":
+		why += "; " + text.But.With(text.NodeShutDown.With())
 	case isUnresponsive(node):
 		why = s.explainHostWait(vm, node)
 	case lacksData != "":
 		why += "; " + text.But.With(lacksData)
 	case isMigrating(vm):
-		why += "; " + text.BeingMigrated.With(s.describeMigration(vm), vm.Migration.Message)
-	case isMigratingOffline(vm) && p.Leaving:
+		why += "; " + text.BeingMigrated.With(describeMigration(vm), vm.Migration.Message)
+	case isMigratingOffline(vm) && p.Leaving, p.Evacuated:
 		why += "; " + text.LeavesIt.With()
 	case p.Leaving && p.UnlessRun:
 		why += "; " + text.TriedElsewhere.With()

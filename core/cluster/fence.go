@@ -77,7 +77,7 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 			tx.releasePlacement(vm, n, text.HostLost.With(n.Name))
 		case tx.isFencedFor(n, vm.Placement.Lease) && isBeingRemoved(vm) && !needsHostToLeave(vm):
 			tx.releasePlacement(vm, n, text.HostLostDeleting.With(n.Name))
-		case !vm.Deleting && !op.Long && !HasFinished(vm):
+		case !vm.Deleting && !op.Long && !n.Host.Shutdown.GetComplete() && !HasFinished(vm):
 			vm = clone(vm)
 			vm.HostLoss = lossOf(vm, n)
 			if vm.HostLoss != nil {

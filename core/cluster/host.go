@@ -3,15 +3,15 @@ package cluster
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // hostBoot starts a new epoch for one boot of a host's kernel.
 //
-// The first epoch starts immediately. A later one requires a fence of the previous one, even after a
-// reboot: the new boot could be a clone of a running machine. After the fence, a boot that can't
-// prove to be the same machine also waits for VMs with longer leases (machine.go).
+// The first epoch starts immediately. A later one usually requires a fence of the previous one, even
+// after a reboot: the new boot could be a clone of a running machine. Package epoch has the rules.
 func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
 	if old.GetHost() == nil || old.Lost || old.Host.Epoch != op.Epoch || op.BootId == "" {
@@ -19,17 +19,17 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	}
 	h := old.Host
 	reboot := h.BootId != op.BootId
-	if h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
+	if tx.NeedsFence(old, op.BootId, op.Facts.GetMachineIds()) {
 		return nil
 	}
 	if why := tx.MayNotBoot(old, op.BootId, op.Facts.GetMachineIds()); why != "" {
-		tx.recordRefusedBoot(old, refusedEvent, op, why)
+		tx.recordRefusedBoot(old, epoch.Refused, op, why)
 		return nil
 	}
 	n := clone(old)
 	h = n.Host
 	h.BootId, h.Epoch, h.EpochState = op.BootId, h.Epoch+1, logv1.EpochState_EPOCH_STATE_ACTIVE
-	h.RefusedBoot, h.RefusedMachineIds = "", nil
+	h.RefusedBoot, h.RefusedMachineIds, h.Shutdown = "", nil, nil
 	h.Suspect, h.Off, h.SilentSince, h.Sequence, h.VolumeSequence = false, false, nil, 0, 0
 	h.HeardRevision = tx.index
 	if op.Facts != nil {
@@ -51,7 +51,22 @@ func (s *State) MayNotBoot(n *logv1.Node, boot string, machine []string) string 
 	if h := n.GetHost(); h.GetEpoch() == 0 || h.BootId == boot {
 		return ""
 	}
-	return s.whyBootRefused(n, machine)
+	return s.previousEpoch(n).Refusal(boot, machine)
+}
+
+// NeedsFence reports whether a boot gets no new epoch before the host's current one is fenced.
+func (s *State) NeedsFence(n *logv1.Node, boot string, machine []string) bool {
+	return n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE && (s.Earlier(n) || s.previousEpoch(n).NeedsFence(boot, machine))
+}
+
+func (s *State) previousEpoch(n *logv1.Node) epoch.Previous {
+	p := epoch.Previous{
+		Node: n, VMs: map[logv1.LeaseClass]string{}, OnlyVoter: slices.Equal(s.meta.Voters, []uint64{n.Id}), LongWindowEnd: s.windowEndClause(n, true),
+	}
+	for _, vm := range s.placedOn(n.Id) {
+		p.VMs[placementOn(vm, n.Id).Lease] = vm.Name
+	}
+	return p
 }
 
 // isAboutToGetLease reports whether a host responds, and the reason for which it got no lease has ended.
@@ -82,8 +97,12 @@ func (s *State) Unready(n *logv1.Node) string {
 		return text.NodeLostMayRun.With(n.Name)
 	case h.Epoch == 0:
 		return text.NodeNeverResponded.With()
+	case h.Shutdown.GetComplete():
+		return text.NodeShutDown.With()
 	case isUnresponsive(n):
 		return text.NodeSilent.With(silentSince(n), n.Name)
+	case h.Shutdown != nil:
+		return text.HostShutsDown.With()
 	case n.Drain != nil:
 		return text.NodeDrainedUntil.With(n.Name)
 	case n.Cordoned:
@@ -100,24 +119,16 @@ func (tx *tx) recordClone(op *logv1.CloneOp) *logv1.Response {
 	if n.GetHost() == nil || n.Host.Epoch != op.Epoch || n.Host.BootId == op.BootId {
 		return nil
 	}
-	tx.recordRefusedBoot(n, "HostCloned", &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
+	tx.recordRefusedBoot(n, epoch.Cloned, &logv1.HostBootOp{BootId: op.BootId}, text.TwoMachines.With(n.Host.BootId))
 	return nil
 }
-
-// refusedEvent is the event of a boot that may run on another machine.
-const refusedEvent = "HostRefused"
 
 // maxRefusedBoots limits the length of HostState.refused_boots.
 const maxRefusedBoots = 8
 
-// RefusedBoot reports whether an event of the given kind was already added for a boot.
-func RefusedBoot(n *logv1.Node, kind, boot string) bool {
-	return slices.Contains(n.GetHost().GetRefusedBoots(), kind+" "+boot)
-}
-
 // recordRefusedBoot records that a boot was refused, with only one event per boot and kind.
 func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBootOp, why string) {
-	if RefusedBoot(old, kind, op.BootId) {
+	if epoch.HasEvent(old, kind, op.BootId) {
 		return
 	}
 	n := clone(old)
@@ -138,14 +149,16 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 // the count of attempts.
 func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 	for _, vm := range tx.placedOn(n.Id) {
-		vm = clone(vm)
+		if vm = clone(vm); isMigrating(vm) { // the previous epoch has ended without a fence
+			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
+		}
 		p := placementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
 		if reboot {
 			p.Lease, p.LeaseMs = 0, 0
 			tx.setTargetLease(vm, p, n)
 		}
-		if isStandbyOn(vm, n.Id) { // the fence has ended the migration, so only the removal is left
+		if isStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left
 			vm.Migration.AssignmentRevision = tx.index
 			tx.putRecord(vmKey(vm.Name), vm)
 			continue
@@ -181,7 +194,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		tx.addEvent("HostNotOff", "", n.Name, text.HostNotOff.With())
 	}
 	if h.RefusedBoot != "" {
-		h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return b == refusedEvent+" "+h.RefusedBoot })
+		h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return b == epoch.Refused+" "+h.RefusedBoot })
 		h.RefusedBoot, h.RefusedMachineIds = "", nil
 		tx.retryPending() // VMs may have waited for its lease
 	}

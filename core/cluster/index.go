@@ -209,7 +209,7 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 		(o.GetServer() != n.GetServer() || o.GetName() != n.GetName() || o.GetAddress() != n.GetAddress()) {
 		s.serversVersion++
 	}
-	switch was, is := o.GetDrain() != nil, n.GetDrain() != nil; {
+	switch was, is := isBeingEmptied(o), isBeingEmptied(n); {
 	case was && !is:
 		s.idx.DrainedNodes.Delete(o.Id)
 	case is && !was:

@@ -150,7 +150,7 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 	case len(s.snapshotOrders(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
 	case isMigrating(vm), vm.GetMigration().GetOther() != nil, isMigratingOffline(vm):
-		return text.IsBeingMigrated.With(s.describeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
+		return text.IsBeingMigrated.With(describeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
 	case NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
 	case p == nil, !vm.Run, HasFinished(vm):
@@ -587,7 +587,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 }
 
 // describeMigration describes the kind and the hosts of a move.
-func (s *State) describeMigration(vm *logv1.VM) string {
+func describeMigration(vm *logv1.VM) string {
 	m := vm.Migration
 	if m.GetOffline() {
 		return text.OfflineFrom.With(m.From)
@@ -601,5 +601,5 @@ func (s *State) refuseIfMigrating(vm *logv1.VM, what string) *logv1.Response {
 	if !isMigrating(vm) {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, s.describeMigration(vm), what)
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, describeMigration(vm), what)
 }

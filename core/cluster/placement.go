@@ -21,7 +21,7 @@ func scheduleHost(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	f := h.GetFacts()
 	host := loadOf(n, overcommitMilli)
 	host.Labels, host.Nix = LabelsOf(n), f.GetNix()
-	host.Cordoned, host.Suspect = n.Cordoned, h.GetSuspect()
+	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect(), h.GetShutdown() != nil
 	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil
 	host.NoKVM = f.GetKvm() != nil && !f.Kvm.Usable
 	if d := f.GetDiskShortage(); d != nil {
@@ -68,7 +68,7 @@ func loadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
 
 func isSchedulable(n *logv1.Node) bool {
 	h := n.GetHost()
-	return h != nil && h.Facts != nil && !n.Cordoned && !n.Lost && !h.Suspect &&
+	return h != nil && h.Facts != nil && h.Shutdown == nil && !n.Cordoned && !n.Lost && !h.Suspect &&
 		h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 

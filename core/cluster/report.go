@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -21,6 +22,11 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 	tx.recordPrepared(op.NodeId, op.Prepared)
 	tx.applyVolumeNews(n, op.Volumes)
 	tx.applyKeepReport(n, op.SnapshotsKept, op.SnapshotsMissing)
+	if n.Host.Shutdown = epoch.NextShutdown(old.Host.Shutdown, op.Shutdown, tx.index); n.Host.Shutdown != old.Host.Shutdown {
+		kind, message := epoch.ShutdownEvent(n.Host.Shutdown)
+		tx.addEvent(kind, "", n.Name, message)
+		tx.retryPending()
+	}
 	for _, o := range op.Observations {
 		if o.Sequence <= n.Host.Sequence {
 			continue
@@ -90,9 +96,9 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
-	tx.explainStop(n, vm, st)
-	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil {
-		tx.retryDrains() // a running VM can migrate live
+	explainStop(n, vm, st)
+	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil || n.Host.Shutdown != nil {
+		tx.retryDrains() // a running VM can migrate live, and one that a shutdown has stopped can leave
 	}
 	if vm.Status = st; current {
 		tx.recordFinished(vm, o.Finished && !vm.Placement.Leaving)

@@ -145,10 +145,6 @@ func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
 	tx.notifyPrebuildHosts(slices.Concat(old, nodes))
 }
 
-func (tx *tx) releasePrebuildHosts(vm *logv1.VM) {
-	tx.notifyPrebuildHosts(vm.PreparedNodes)
-}
-
 // notifyPrebuildHosts advances the PrepareRevision of nodes, so that they receive their new list of
 // runners.
 func (tx *tx) notifyPrebuildHosts(nodes []uint64) {

@@ -265,7 +265,7 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 	h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 	h.Used.MemoryMiB -= p.MemoryMib
 	h.Used.DiskMiB -= p.DiskMib
-	h.Away, h.Cordoned, h.Suspect = false, false, false // these only prevent new placements
+	h.Away, h.Cordoned, h.Suspect, h.ShuttingDown = false, false, false, false // these only prevent new placements
 	var why []string
 	n := s.specNeed(spec)
 	s.addVolumeNeeds(&n, spec)

@@ -320,7 +320,7 @@ func TestUpdateRefusals(t *testing.T) {
 
 	s.reportRunning("web")
 	vm := s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm()
-	refuseAll(codePrecondition, text.BusyMoving, "web", s.describeMigration(vm), "changed")
+	refuseAll(codePrecondition, text.BusyMoving, "web", describeMigration(vm), "changed")
 	s.accept(&logv1.CancelMigrationOp{Name: "web"})
 	s.refuse(updateCmd("web", specWithVolumes("data")), codePrecondition, text.VolumesWhileMoving, "web")
 	s.accept(updateCmd("web", imageSpec()))

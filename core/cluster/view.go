@@ -27,7 +27,7 @@ func (s *State) VM(name string) *logv1.VM { return getRecord[*logv1.VM](s, vmKey
 // outdated, so an active VM is shown as unreachable.
 func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 	n := s.Node(vm.GetPlacement().GetNodeId())
-	if n.GetHost() == nil || !isUnresponsive(n) {
+	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Shutdown.GetComplete() && s.Refused(n) == "" {
 		return vm
 	}
 	st, refused := vm.GetStatus(), s.Refused(n)

@@ -159,7 +159,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), -1)
 	tx.setHistory(vm.Name, nil)
-	tx.releasePrebuildHosts(vm)
+	tx.notifyPrebuildHosts(vm.PreparedNodes)
 	tx.deleteRecord(vmKey(vm.Name))
 	tx.deleteRecord(hostKeyPrefix + vm.Name)
 	tx.freeVolumes(vm)

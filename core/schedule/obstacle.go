@@ -35,6 +35,7 @@ const (
 	Folder
 	Full
 	Interface
+	ShuttingDown
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -70,6 +71,8 @@ func (o Obstacle) Text() string {
 		return text.HostCordoned.With()
 	case Suspect:
 		return text.HostNotHeard.With()
+	case ShuttingDown:
+		return text.HostIsShuttingDown.With()
 	case Away:
 		return text.HostHasNoLease.With()
 	case Hypervisors:
@@ -157,6 +160,9 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	}
 	if h.Suspect {
 		to = append(to, Obstacle{Kind: Suspect})
+	}
+	if h.ShuttingDown {
+		to = append(to, Obstacle{Kind: ShuttingDown})
 	}
 	if h.Full != nil && need.Only != h.ID && !slices.ContainsFunc(need.Local, func(l Local) bool { return l.Host == h.ID }) {
 		to = append(to, Obstacle{Kind: Full, Need: h.Full.NeededMiB, Free: h.Full.FreeMiB})

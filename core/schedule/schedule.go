@@ -53,6 +53,8 @@ type Host struct {
 	Cordoned bool
 	// Suspect hosts have missed their Syncs.
 	Suspect bool
+	// ShuttingDown hosts stop their VMs, or have stopped them.
+	ShuttingDown bool
 	// Away hosts hold no lease: not joined yet, fenced, or gone.
 	Away bool
 	// Full is set if the disk is nearly full. The host then takes only VMs whose data it has.

@@ -18,6 +18,8 @@ var (
 	HostFenced        = define("HostFenced", "epoch %[1]s has ended: the longest lease has certainly expired", "")
 	HostFencedOff     = define("HostFencedOff", "epoch %[1]s has ended: the machine was off", "")
 	HostHeard         = define("HostHeard", "the host responds again", "")
+	HostShutsDown     = define("HostShutsDown", "the host is shutting down, and stops its VMs", "")
+	ShutdownCancelled = define("ShutdownCancelled", "the shutdown of the host was cancelled, and its VMs start again", "")
 	HostLostVMStays   = define("HostLostVMStays", "the host was lost%[1]s; the VM stays there", "")
 	HostNotOff        = define("HostNotOff", "the machine was confirmed to be off, but it responds: the confirmation no longer applies", "")
 	HostOff           = define("HostOff",
@@ -53,6 +55,7 @@ var (
 	VMCrashLoop           = define("VMCrashLoop", "the VM has failed %[1]s times in a row, each time within a minute; the delay before each restart grows", "")
 	VMDeleted             = define("VMDeleted", "the VM and its disks are deleted", "")
 	VMDrained             = define("VMDrained", "the VM leaves its host, which is being drained", "")
+	VMEvacuated           = define("VMEvacuated", "the VM leaves its host, which is shutting down", "")
 	VMFailed              = define("VMFailed", "attempt %[1]s: %[2]s: %[3]s", "")
 	VMHandedOver          = define("VMHandedOver", "the guest has stopped here permanently, so it can resume on the new host", "")
 	VMHealthy             = define("VMHealthy", "the health check succeeds again", "")

@@ -68,6 +68,7 @@ var (
 	HostCPUs              = define("HostCPUs", "has %[1]s free vCPUs, and %[2]s are needed", "")
 	HostCPUsOnly          = define("HostCPUsOnly", "has only %[1]s vCPUs, and %[2]s are needed", "")
 	HostCordoned          = define("HostCordoned", "is cordoned", "")
+	HostIsShuttingDown    = define("HostIsShuttingDown", "is shutting down, or has shut down", "")
 	HostDeletedIt         = define("HostDeletedIt", "the host has deleted the files", "")
 	HostDevices           = define("HostDevices", "has %[1]s free devices of the kind %[3]s, and %[2]s are needed", "")
 	HostDevicesOnly       = define("HostDevicesOnly", "has only %[1]s devices of the kind %[3]s, and %[2]s are needed", "")
@@ -179,6 +180,7 @@ var (
 	NoOtherHost         = define("NoOtherHost", "there is no other host", "")
 	NoSuitableHost      = define("NoSuitableHost", "no host can run it now; 'blixard vm explain %[1]s' shows the reasons", "")
 	NodeCordonedUntil   = define("NodeCordonedUntil", "the node is cordoned until 'blixard node uncordon %[1]s'", "")
+	NodeShutDown        = define("NodeShutDown", "the host has shut down, and runs no VM until its next boot or 'blixard shutdown --cancel' on its machine", "")
 	NodeDiskNearlyFull  = define("NodeDiskNearlyFull",
 		"the disk of the node is nearly full; new VMs are placed here when %[1]s MiB are free; 'blixard disk list --left' shows what can be deleted", "")
 	NodeDrainedUntil = define("NodeDrainedUntil", "the node is drained until 'blixard node restore %[1]s'", "")

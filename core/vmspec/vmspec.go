@@ -30,7 +30,7 @@ const (
 	maxProgram   = 64 << 10 // bytes of all of argv and env
 	minLeaseMs   = 1000
 	maxLeaseMs   = 3600000
-	maxGraceMs   = 600000
+	MaxGraceMs   = 600000
 	maxPriority  = 1000
 )
 
@@ -332,8 +332,8 @@ func checkTimes(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetLeaseMs(); n != 0 && (n < minLeaseMs || n > maxLeaseMs) {
 		return durationOutOfRange("spec.lease_ms", n, minLeaseMs, maxLeaseMs)
 	}
-	if n := s.GetStopGraceMs(); n > maxGraceMs {
-		return durationOutOfRange("spec.stop_grace_ms", n, 0, maxGraceMs)
+	if n := s.GetStopGraceMs(); n > MaxGraceMs {
+		return durationOutOfRange("spec.stop_grace_ms", n, 0, MaxGraceMs)
 	}
 	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
 		return invalidField("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)

@@ -52,6 +52,10 @@ func nodeReason(n *logv1.Node) string {
 		return "NoLease"
 	case h.GetEpochState() == logv1.EpochState_EPOCH_STATE_OFF:
 		return "MachineOff"
+	case h.GetShutdown().GetComplete():
+		return "ShutDown"
+	case h.GetShutdown() != nil:
+		return "ShuttingDown"
 	case h.GetFacts().GetDiskShortage() != nil:
 		return "DiskFull"
 	}

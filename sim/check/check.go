@@ -42,8 +42,8 @@ var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "convergence", "copies",
 	"delays", "devices", "disks", "drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
-	"quorum", "requests", "roots", "shares", "snapshots", "specs", "spread", "starts", "states", "status", "texts",
-	"undisturbed", "updates", "volumes", "warmstarts", "watch", "witness",
+	"quorum", "requests", "roots", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
+	"texts", "undisturbed", "updates", "volumes", "warmstarts", "watch", "witness",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
@@ -58,7 +58,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
 		&e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
-		&rootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{},
+		&rootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 	} {
 		c.subscribe(e)
 	}

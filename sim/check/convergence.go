@@ -261,7 +261,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		v.Snapshot(vm.Restore.Name).GetState() != logv1.SnapshotState_SNAPSHOT_STATE_READY: // the snapshot was deleted
 	case vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_ALWAYS && n == 0:
 		if p := st.GetPhase(); p != logv1.Phase_PHASE_STOPPED && p != logv1.Phase_PHASE_FAILED ||
-			st.GetReason() == world.ReasonInterrupted || st.GetReason() == vmm.Rebooted {
+			st.GetReason() == world.ReasonInterrupted || st.GetReason() == vmm.Rebooted || st.GetReason() == vmm.HostShutdown {
 			return at("has ended")
 		}
 		if !newest.ForbidsRestart(vm.Spec.Restart, st.ExitCode == 0 && st.Reason == "Exited") || st.Reason == "Lapsed" || st.Reason == "HostRestarted" {

@@ -43,7 +43,7 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 		node, under := n.Nodes[is.NodeId], 0
 		// any order: a number
 		for _, vm := range n.VMs {
-			if p := vm.GetPlacement(); p != nil && p.NodeId == is.NodeId && p.Leaving {
+			if p := vm.GetPlacement(); p != nil && p.NodeId == is.NodeId && p.Leaving && !p.Evacuated {
 				under++
 			}
 		}
@@ -53,6 +53,7 @@ func (ck *drainsChecker) onEntry(w *env, n *newest.State) {
 			if staysOnHost(c.New) && (world.HasWritableDisks(c.New.Spec) || len(c.New.Spec.Volumes) > 0) {
 				w.FailRun("a drain moves what it may", "index %d: %s leaves %s, where its disks are, and for which it waits", n.Index, c.Name, is.Node)
 			}
+		case is.Evacuated: // see shutdownsChecker
 		case is.UnlessRun:
 			w.CountEvent("NotStarted")
 		case node.GetDrain() == nil || !node.Cordoned:
@@ -100,7 +101,7 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 // hasRoomElsewhere reports whether another usable host has the labels, CPUs and memory for a VM.
 func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
 	return slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool {
-		usable := !o.Cordoned && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
+		usable := !o.Cordoned && o.Host.GetShutdown() == nil && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 		return usable && o.Id != vm.Placement.NodeId && hasLabels(o, vm) && hasFeatures(o, vm) && hasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
 	})
 }

@@ -62,6 +62,9 @@ var nodeEventRules = []eventRule[logv1.Node]{
 	{[]string{"NodeCordoned", "NodeDraining", "NodeLost", "NodeRemoved"}, func(was, is *logv1.Node) bool { return is.GetCordoned() && !was.Cordoned }},
 	{[]string{"NodeUncordoned", "NodeRestored"}, func(was, is *logv1.Node) bool { return is != nil && !is.Cordoned && was.Cordoned }},
 	{[]string{"NodeDrained"}, func(was, is *logv1.Node) bool { return is.GetDrain().GetDone() && !was.Drain.GetDone() }},
+	{[]string{"HostShuttingDown", "HostShutDown", "HostShutdownCancelled", "HostEpoch"}, func(was, is *logv1.Node) bool {
+		return is.GetHost() != nil && !proto.Equal(is.Host.Shutdown, was.Host.GetShutdown()) && !is.Host.Unsearched
+	}},
 	{[]string{"HostEpoch"}, func(was, is *logv1.Node) bool { return is.GetHost().GetEpoch() > was.Host.GetEpoch() }},
 	{[]string{"HostSuspect", "HostFenced", "NodeLost"}, func(was, is *logv1.Node) bool { return is.GetHost().GetSuspect() && !was.Host.GetSuspect() }},
 	{[]string{"NodeMoved", "NodeReadmitted", "NodeLost"}, func(was, is *logv1.Node) bool { return is != nil && is.Address != was.Address }},

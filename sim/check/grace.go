@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/blixard/blixard/sim/world"
@@ -39,7 +40,7 @@ func (ck *graceChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
 		ck.shutdowns[dir] = s
 	}
 	if a.Verb == vmm.Stop {
-		s.deadline = now + int64(as.GetSpec().GetStopGraceMs())*int64(time.Millisecond)
+		s.deadline = now + int64(cmp.Or(as.GetSpec().GetStopGraceMs(), dir.StopGraceMs))*int64(time.Millisecond)
 	}
 	if a.Verb != vmm.Kill || s.killed {
 		return

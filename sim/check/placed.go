@@ -12,7 +12,7 @@ import (
 // placedChecker checks placements:
 //   - A guest starts and runs only where the newest state has placed it. So its resources and name
 //     aren't released before it exits.
-//   - No VM is placed on a host that is cordoned, suspect, or lacks an epoch, a required label or a feature.
+//   - No VM is placed on a host that is cordoned, suspect, shutting down, or lacks an epoch, a required label or a feature.
 //   - No VM is placed while a VM with a higher priority and no greater needs is waiting.
 type placedChecker struct{}
 
@@ -48,6 +48,8 @@ func (ck *placedChecker) checkPlacement(w *env, n *newest.State, vm *logv1.VM, p
 	switch {
 	case node.GetCordoned():
 		why = "is cordoned"
+	case h.GetShutdown() != nil:
+		why = "shuts down"
 	case h.GetSuspect():
 		why = "is suspect"
 	case h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || h.GetEpoch() != p.Epoch:

@@ -34,28 +34,3 @@ func (f Suspend) inject(w *target) bool {
 	w.RecordPause(m, until)
 	return true
 }
-
-// Reboot is a planned restart of a machine: its daemon hands its leadership over,
-// then everything ends and starts again, in another boot, with the disk as it was.
-type Reboot struct {
-	Node world.Number
-	For  time.Duration
-}
-
-func (Reboot) draw(d drawer) Fault { return Reboot{d.drawNode(), d.drawDuration() / 4} }
-
-func (f Reboot) inject(w *target) bool {
-	m := w.MachineAt(f.Node)
-	if m == nil || !m.On || m.Daemon == nil || m.Daemon.Paused {
-		return false
-	}
-	m.Daemon.Node.Resign()
-	boots := m.Boots
-	m.RunLater(int64(500*time.Millisecond), func() {
-		if m.On && m.Boots == boots && w.Phase == world.Safety {
-			m.PowerOff()
-			w.undoAfter(f, f.For, m.PowerOn)
-		}
-	})
-	return true
-}

@@ -107,7 +107,7 @@ const (
 )
 
 // All lists the planted bugs, grouped by subject.
-var All = slices.Concat(consensusBugs, hostBugs, vmBugs)
+var All = slices.Concat(consensusBugs, hostBugs, shutdownBugs, vmBugs)
 
 // drilled returns a change of worlds that ends each run with the named drill.
 func drilled(name string) func(*sim.Config) {

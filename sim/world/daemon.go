@@ -95,6 +95,9 @@ func (m *Machine) StartDaemon() {
 	Emit(w, LevelDeclared{m.ID, m.Level})
 	w.TraceText(m, "daemon starts")
 	w.push(queued{at: w.Now + m.Rand.Int64N(int64(w.Config.Tick)), kind: evTick, m: m, owner: d.PID})
+	if m.ShuttingDown {
+		m.announceShutdown()
+	}
 	if m.Host {
 		d.sendInventory()
 	}

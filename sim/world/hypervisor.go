@@ -190,6 +190,9 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 			return
 		}
 	}
+	if a.Verb == vmm.Stop || a.Verb == vmm.Kill {
+		dir.recordShutdown(a)
+	}
 	switch a.Verb {
 	case vmm.Start:
 		d.buildAndStart(o, a, dir)
@@ -298,6 +301,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	dir.Lease, dir.nextLease, dir.pendingMs = leaseOf(a), nil, 0
 	dir.Exit, dir.state, dir.Reason, dir.RunGeneration = nil, nil, "", a.Assignment.GetRunGeneration()
 	dir.Policy, dir.bootID = a.Assignment.GetSpec().GetRestart(), m.BootID
+	dir.StopGraceMs, dir.shutdown = a.Assignment.GetSpec().GetStopGraceMs(), false
 	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
 	dir.Incoming, dir.incomingState, dir.HandedOver = a.Verb == vmm.Receive, 0, 0
 	dir.mounts, dir.startFailure, dir.WarmStart = a.Assignment.GetVolumes(), nil, WarmStart{}

@@ -26,8 +26,9 @@ type Machine struct {
 	location
 	Spare bool // in no cluster at first
 
-	w              *World
-	On             bool
+	w  *World
+	On bool
+	shutdownState
 	Boots          uint64
 	AsleepUntil    int64 // real time at which a suspend ends
 	BootID         string
@@ -161,7 +162,7 @@ func (m *Machine) PowerOff() {
 	}
 	clear(m.Pages)
 	clear(m.SavedBoots)
-	m.On, m.AsleepUntil = false, 0
+	m.On, m.ShuttingDown, m.AsleepUntil = false, false, 0
 }
 
 // BootTime returns the machine's CLOCK_BOOTTIME.

@@ -90,7 +90,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 	} else {
 		r.Instance.UID = dir.UID
 	}
-	r.Restored = dir.Restored
+	r.Restored, r.StopGraceMs, r.Shutdown = dir.Restored, dir.StopGraceMs, dir.shutdown
 	if now, ok := m.Dirs.Get(dir.UID); !ok || now != dir {
 		r.Liveness = vmm.Absent
 		if ok {

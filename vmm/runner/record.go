@@ -79,6 +79,10 @@ type record struct {
 	// Warm is set if the guest starts from its saved boot. Warming is set until that boot is loaded.
 	Warm    bool `json:"warm,omitempty"`
 	Warming bool `json:"warming,omitempty"`
+	// StopGraceMs is the grace period of the spec, for a shutdown without the cluster.
+	StopGraceMs uint32 `json:"stopGraceMs,omitempty"`
+	// Shutdown is set if a shutdown of the host ends the instance.
+	Shutdown bool `json:"shutdown,omitempty"`
 	// Exit is how the instance ended, once that is known.
 	Exit *vmm.Exit `json:"exit,omitempty"`
 	// Boot is the host's boot id at the start, and is cleared when the exit is recorded.

@@ -34,6 +34,7 @@ type rootCmd struct {
 	Network  cluster.NetworkCmd  `cmd:"" group:"Resources:" help:"Manage networks that VMs attach to."`
 	Up       cluster.UpCmd       `cmd:"" group:"Clusters:" help:"Run a development cluster on this machine."`
 	Serve    cluster.ServeCmd    `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
+	Shutdown cluster.ShutdownCmd `cmd:"" group:"Clusters:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`
 	Down     cluster.DownCmd     `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
 	Cluster  cluster.Cmd         `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
 

@@ -82,6 +82,8 @@ type Config struct {
 	KVM kvm.Use   `toml:"kvm"`
 	Nix NixConfig `toml:"nix"`
 	Log LogConfig `toml:"log"`
+	// Incomplete is set if the configuration file could not be used. Shutdown then does not act as the daemon.
+	Incomplete bool `toml:"-"`
 	// Version is the version of the program.
 	Version string `toml:"-"`
 }

@@ -56,6 +56,9 @@ type daemon struct {
 
 	metrics *metrics
 
+	shutdown         shutdownFiles
+	shutdownListener net.Listener
+
 	failed chan error // the first fatal error
 }
 
@@ -119,7 +122,9 @@ func newDaemon(cfg *Config, log *slog.Logger) (*daemon, error) {
 				Next: "use another user, or set --data-dir and --run-dir"}
 		}
 	}
-	return d, nil
+	var err error
+	d.shutdown, err = newShutdownFiles(cfg)
+	return d, err
 }
 
 // startUp opens the disk and the listeners, and starts the node if it is in a cluster. The database
@@ -130,6 +135,9 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 		return nil, err
 	}
 	d.recordRunDir()
+	if d.shutdownListener, err = d.serveShutdown(); err != nil {
+		return nil, fmt.Errorf("open the socket for 'blixard shutdown': %w", err)
+	}
 	id, known, err := core.ReadIdentity(image)
 	if err == nil {
 		err = d.openCredentials(id, known)
@@ -283,6 +291,9 @@ func (d *daemon) close(timeout time.Duration) error {
 	}
 	if w != nil {
 		w.close()
+	}
+	if d.shutdownListener != nil {
+		d.shutdownListener.Close()
 	}
 	if d.disk != nil {
 		errs = append(errs, d.disk.Close())

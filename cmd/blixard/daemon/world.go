@@ -64,6 +64,11 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	}
 	w := &world{inbox: in, log: d.log, stopTicks: make(chan struct{})}
 	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &w.clients, Hypervisor: noHost{}}
+	shuttingDown := d.shutdown.isRequested()
+	if shuttingDown { // before the runner's inventory
+		d.log.Warn("this machine is shutting down: no VM starts until the next boot, or 'blixard shutdown --cancel'")
+		in.put(core.Shutdown{})
+	}
 	if id.Host {
 		if w.builder, err = d.openBuilder(); err != nil {
 			return nil, err
@@ -92,6 +97,7 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	w.cancel = cancel
 	r := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}
 	w.working.Go(func() { r.Run(ctx) })
+	w.working.Go(func() { d.shutdown.followShutdown(ctx, in, shuttingDown) })
 	if id.Server {
 		w.working.Go(func() { d.server.Keys.Sync(ctx) })
 	}

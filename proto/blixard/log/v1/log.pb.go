@@ -3907,8 +3907,10 @@ type HostReportOp struct {
 	// See Sync.
 	SnapshotsKept    uint64   `protobuf:"varint,140,opt,name=snapshots_kept,json=snapshotsKept,proto3" json:"snapshots_kept,omitempty"`
 	SnapshotsMissing []string `protobuf:"bytes,141,rep,name=snapshots_missing,json=snapshotsMissing,proto3" json:"snapshots_missing,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Unset: the host does not shut down.
+	Shutdown      *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostReportOp) Reset() {
@@ -4000,6 +4002,13 @@ func (x *HostReportOp) GetSnapshotsKept() uint64 {
 func (x *HostReportOp) GetSnapshotsMissing() []string {
 	if x != nil {
 		return x.SnapshotsMissing
+	}
+	return nil
+}
+
+func (x *HostReportOp) GetShutdown() *Shutdown {
+	if x != nil {
+		return x.Shutdown
 	}
 	return nil
 }
@@ -6565,7 +6574,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12/\n" +
-	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\x8a\x03\n" +
+	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xc1\x03\n" +
 	"\fHostReportOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -6575,7 +6584,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bprepared\x18\x06 \x03(\v2\x18.blixard.log.v1.PreparedR\bprepared\x124\n" +
 	"\avolumes\x18x \x01(\v2\x1a.blixard.log.v1.VolumeNewsR\avolumes\x12&\n" +
 	"\x0esnapshots_kept\x18\x8c\x01 \x01(\x04R\rsnapshotsKept\x12,\n" +
-	"\x11snapshots_missing\x18\x8d\x01 \x03(\tR\x10snapshotsMissing\";\n" +
+	"\x11snapshots_missing\x18\x8d\x01 \x03(\tR\x10snapshotsMissing\x125\n" +
+	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\";\n" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
@@ -6912,26 +6922,27 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*SnapshotImage)(nil),         // 91: blixard.log.v1.SnapshotImage
 	(*HostFacts)(nil),             // 92: blixard.log.v1.HostFacts
 	(*VolumeNews)(nil),            // 93: blixard.log.v1.VolumeNews
-	(Phase)(0),                    // 94: blixard.log.v1.Phase
-	(LeaseClass)(0),               // 95: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                // 96: blixard.log.v1.Runner
-	(HealthState)(0),              // 97: blixard.log.v1.HealthState
-	(*SnapshotResult)(nil),        // 98: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),               // 99: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),     // 100: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),       // 101: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),           // 102: blixard.log.v1.GuestKernel
-	(*VM)(nil),                    // 103: blixard.log.v1.VM
-	(*Node)(nil),                  // 104: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),        // 105: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),        // 106: blixard.log.v1.ClusterNetwork
-	(*ClusterVolume)(nil),         // 107: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),            // 108: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                 // 109: blixard.log.v1.Token
-	(*User)(nil),                  // 110: blixard.log.v1.User
-	(*Session)(nil),               // 111: blixard.log.v1.Session
-	(*Generation)(nil),            // 112: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil), // 113: google.protobuf.Timestamp
+	(*Shutdown)(nil),              // 94: blixard.log.v1.Shutdown
+	(Phase)(0),                    // 95: blixard.log.v1.Phase
+	(LeaseClass)(0),               // 96: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                // 97: blixard.log.v1.Runner
+	(HealthState)(0),              // 98: blixard.log.v1.HealthState
+	(*SnapshotResult)(nil),        // 99: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),               // 100: blixard.log.v1.Failure
+	(*MigrationProgress)(nil),     // 101: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),       // 102: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),           // 103: blixard.log.v1.GuestKernel
+	(*VM)(nil),                    // 104: blixard.log.v1.VM
+	(*Node)(nil),                  // 105: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),        // 106: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),        // 107: blixard.log.v1.ClusterNetwork
+	(*ClusterVolume)(nil),         // 108: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),            // 109: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                 // 110: blixard.log.v1.Token
+	(*User)(nil),                  // 111: blixard.log.v1.User
+	(*Session)(nil),               // 112: blixard.log.v1.Session
+	(*Generation)(nil),            // 113: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil), // 114: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -7020,45 +7031,46 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	92,  // 83: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
 	46,  // 84: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
 	93,  // 85: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	87,  // 86: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	94,  // 87: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	95,  // 88: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	96,  // 89: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	97,  // 90: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	98,  // 91: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	99,  // 92: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	48,  // 93: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 94: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	100, // 95: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	101, // 96: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	102, // 97: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 98: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	59,  // 99: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	103, // 100: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	104, // 101: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	105, // 102: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	83,  // 103: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	106, // 104: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	107, // 105: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	108, // 106: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	109, // 107: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	110, // 108: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	111, // 109: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	102, // 110: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	112, // 111: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	60,  // 112: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	83,  // 113: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	86,  // 114: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	66,  // 115: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	113, // 116: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	104, // 117: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	69,  // 118: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	72,  // 119: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	120, // [120:120] is the sub-list for method output_type
-	120, // [120:120] is the sub-list for method input_type
-	120, // [120:120] is the sub-list for extension type_name
-	120, // [120:120] is the sub-list for extension extendee
-	0,   // [0:120] is the sub-list for field type_name
+	94,  // 86: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	87,  // 87: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	95,  // 88: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	96,  // 89: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	97,  // 90: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	98,  // 91: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	99,  // 92: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	100, // 93: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	48,  // 94: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	1,   // 95: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	101, // 96: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	102, // 97: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	103, // 98: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 99: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	59,  // 100: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	104, // 101: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	105, // 102: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	106, // 103: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	83,  // 104: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	107, // 105: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	108, // 106: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	109, // 107: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	110, // 108: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	111, // 109: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	112, // 110: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	103, // 111: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	113, // 112: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	60,  // 113: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	83,  // 114: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	86,  // 115: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	66,  // 116: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	114, // 117: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	105, // 118: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	69,  // 119: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	72,  // 120: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	121, // [121:121] is the sub-list for method output_type
+	121, // [121:121] is the sub-list for method input_type
+	121, // [121:121] is the sub-list for extension type_name
+	121, // [121:121] is the sub-list for extension extendee
+	0,   // [0:121] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }

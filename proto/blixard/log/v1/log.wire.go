@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15093) + uint(15093-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15148) + uint(15148-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -2325,6 +2325,9 @@ func (x *HostReportOp) sizeWire() (n int) {
 	for _, v := range x.SnapshotsMissing {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
+	if x.Shutdown != nil {
+		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2334,6 +2337,14 @@ func (x *HostReportOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Shutdown != nil {
+		{
+			end := i
+			i = x.Shutdown.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3442)
+	}
 	for k := len(x.SnapshotsMissing) - 1; k >= 0; k-- {
 		i = putString(b, i, x.SnapshotsMissing[k])
 		i = putVarint(b, i, 1130)

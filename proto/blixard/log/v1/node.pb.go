@@ -773,8 +773,10 @@ type HostState struct {
 	Unsearched bool `protobuf:"varint,200,opt,name=unsearched,proto3" json:"unsearched,omitempty"`
 	// Log index of the last entry that took an assignment away without an order to remove the VM.
 	WithdrawnRevision uint64 `protobuf:"varint,201,opt,name=withdrawn_revision,json=withdrawnRevision,proto3" json:"withdrawn_revision,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Set from the begin of an orderly shutdown until its cancellation or the next epoch.
+	Shutdown      *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostState) Reset() {
@@ -954,6 +956,69 @@ func (x *HostState) GetWithdrawnRevision() uint64 {
 	return 0
 }
 
+func (x *HostState) GetShutdown() *Shutdown {
+	if x != nil {
+		return x.Shutdown
+	}
+	return nil
+}
+
+// Shutdown is the progress of the orderly shutdown of a host, in one epoch.
+type Shutdown struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Log index of the entry that recorded the begin; 0: the host has not received it yet.
+	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	// No VM has a process. The host starts none until it has received a later state without this
+	// shutdown.
+	Complete      bool `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Shutdown) Reset() {
+	*x = Shutdown{}
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Shutdown) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Shutdown) ProtoMessage() {}
+
+func (x *Shutdown) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Shutdown.ProtoReflect.Descriptor instead.
+func (*Shutdown) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Shutdown) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *Shutdown) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
 // Node is a member of the cluster: a server, a host, or both.
 type Node struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -992,7 +1057,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1069,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1082,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1161,7 +1226,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1173,7 +1238,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1186,7 +1251,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Drain) GetParallel() uint32 {
@@ -1248,7 +1313,7 @@ type DrainMove struct {
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1260,7 +1325,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1273,7 +1338,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -1369,7 +1434,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xe2\x06\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\x99\a\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1394,8 +1459,12 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"unsearched\x18\xc8\x01 \x01(\bR\n" +
 	"unsearched\x12.\n" +
-	"\x12withdrawn_revision\x18\xc9\x01 \x01(\x04R\x11withdrawnRevisionJ\x04\b\n" +
-	"\x10\v\"\xb2\x04\n" +
+	"\x12withdrawn_revision\x18\xc9\x01 \x01(\x04R\x11withdrawnRevision\x125\n" +
+	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdownJ\x04\b\n" +
+	"\x10\v\"<\n" +
+	"\bShutdown\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xb2\x04\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1466,7 +1535,7 @@ func file_blixard_log_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_blixard_log_v1_node_proto_goTypes = []any{
 	(EpochState)(0),               // 0: blixard.log.v1.EpochState
 	(ServerState)(0),              // 1: blixard.log.v1.ServerState
@@ -1478,44 +1547,46 @@ var file_blixard_log_v1_node_proto_goTypes = []any{
 	(*KVM)(nil),                   // 7: blixard.log.v1.KVM
 	(*HypervisorFact)(nil),        // 8: blixard.log.v1.HypervisorFact
 	(*HostState)(nil),             // 9: blixard.log.v1.HostState
-	(*Node)(nil),                  // 10: blixard.log.v1.Node
-	(*Drain)(nil),                 // 11: blixard.log.v1.Drain
-	(*DrainMove)(nil),             // 12: blixard.log.v1.DrainMove
-	nil,                           // 13: blixard.log.v1.HostFacts.LabelsEntry
-	(*Device)(nil),                // 14: blixard.log.v1.Device
-	(Hypervisor)(0),               // 15: blixard.log.v1.Hypervisor
-	(Capability)(0),               // 16: blixard.log.v1.Capability
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
-	(*VolumeReport)(nil),          // 18: blixard.log.v1.VolumeReport
-	(*Tags)(nil),                  // 19: blixard.log.v1.Tags
+	(*Shutdown)(nil),              // 10: blixard.log.v1.Shutdown
+	(*Node)(nil),                  // 11: blixard.log.v1.Node
+	(*Drain)(nil),                 // 12: blixard.log.v1.Drain
+	(*DrainMove)(nil),             // 13: blixard.log.v1.DrainMove
+	nil,                           // 14: blixard.log.v1.HostFacts.LabelsEntry
+	(*Device)(nil),                // 15: blixard.log.v1.Device
+	(Hypervisor)(0),               // 16: blixard.log.v1.Hypervisor
+	(Capability)(0),               // 17: blixard.log.v1.Capability
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*VolumeReport)(nil),          // 19: blixard.log.v1.VolumeReport
+	(*Tags)(nil),                  // 20: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	3,  // 0: blixard.log.v1.HostFacts.capacity:type_name -> blixard.log.v1.Resources
 	8,  // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
-	13, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
+	14, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
 	7,  // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
-	14, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
+	15, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
 	6,  // 5: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
 	5,  // 6: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
-	15, // 7: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	16, // 8: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
+	16, // 7: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	17, // 8: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
 	0,  // 9: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
 	4,  // 10: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
 	3,  // 11: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
-	17, // 12: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
-	18, // 13: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
-	1,  // 14: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
-	9,  // 15: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
-	17, // 16: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	11, // 17: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
-	19, // 18: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
-	17, // 19: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
-	2,  // 20: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	18, // 12: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
+	19, // 13: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
+	10, // 14: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
+	1,  // 15: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
+	9,  // 16: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
+	18, // 17: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	12, // 18: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
+	20, // 19: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
+	18, // 20: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
+	2,  // 21: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_node_proto_init() }
@@ -1531,7 +1602,7 @@ func file_blixard_log_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_node_proto_rawDesc), len(file_blixard_log_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

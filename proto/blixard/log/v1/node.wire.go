@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3774) + uint(3774-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3891) + uint(3891-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -451,6 +451,9 @@ func (x *HostState) sizeWire() (n int) {
 	if x.WithdrawnRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.WithdrawnRevision))
 	}
+	if x.Shutdown != nil {
+		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -460,6 +463,14 @@ func (x *HostState) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Shutdown != nil {
+		{
+			end := i
+			i = x.Shutdown.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3442)
+	}
 	if x.WithdrawnRevision != 0 {
 		i = putVarint(b, i, uint64(x.WithdrawnRevision))
 		i = putVarint(b, i, 1608)
@@ -559,6 +570,36 @@ func (x *HostState) writeWire(b []byte, i int) int {
 	if len(x.BootId) > 0 {
 		i = putString(b, i, x.BootId)
 		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Shutdown) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Index != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Index))
+	}
+	if x.Complete {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Shutdown) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Complete {
+		i = putBool(b, i, x.Complete)
+		i = putVarint(b, i, 16)
+	}
+	if x.Index != 0 {
+		i = putVarint(b, i, uint64(x.Index))
+		i = putVarint(b, i, 8)
 	}
 	return i
 }

@@ -488,7 +488,9 @@ type Sync struct {
 	// incarnation.
 	Found []*FoundVM `protobuf:"bytes,200,rep,name=found,proto3" json:"found,omitempty"`
 	// The host has searched its disk, so found is complete.
-	Searched      bool `protobuf:"varint,201,opt,name=searched,proto3" json:"searched,omitempty"`
+	Searched bool `protobuf:"varint,201,opt,name=searched,proto3" json:"searched,omitempty"`
+	// Set while the host shuts down.
+	Shutdown      *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -661,6 +663,13 @@ func (x *Sync) GetSearched() bool {
 		return x.Searched
 	}
 	return false
+}
+
+func (x *Sync) GetShutdown() *Shutdown {
+	if x != nil {
+		return x.Shutdown
+	}
+	return nil
 }
 
 type AliveVM struct {
@@ -906,7 +915,9 @@ type Grant struct {
 	Known []*KnownHistory `protobuf:"bytes,142,rep,name=known,proto3" json:"known,omitempty"`
 	// The decisions about VMs in Sync.found. The host keeps the files of a VM until it gets a
 	// decision.
-	Disposals     []*Disposal `protobuf:"bytes,200,rep,name=disposals,proto3" json:"disposals,omitempty"`
+	Disposals []*Disposal `protobuf:"bytes,200,rep,name=disposals,proto3" json:"disposals,omitempty"`
+	// With granted: HostState.shutdown at servers_revision.
+	Shutdown      *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1112,6 +1123,13 @@ func (x *Grant) GetKnown() []*KnownHistory {
 func (x *Grant) GetDisposals() []*Disposal {
 	if x != nil {
 		return x.Disposals
+	}
+	return nil
+}
+
+func (x *Grant) GetShutdown() *Shutdown {
+	if x != nil {
+		return x.Shutdown
 	}
 	return nil
 }
@@ -1878,7 +1896,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
-	"\x06active\x18\x05 \x01(\bR\x06active\"\xfe\x05\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\"\xb5\x06\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1900,7 +1918,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x11snapshots_missing\x18\x8e\x01 \x03(\tR\x10snapshotsMissing\x12.\n" +
 	"\x05alive\x18\xd2\x01 \x03(\v2\x17.blixard.log.v1.AliveVMR\x05alive\x12.\n" +
 	"\x05found\x18\xc8\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x12\x1b\n" +
-	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\"Z\n" +
+	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\x125\n" +
+	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\"Z\n" +
 	"\aAliveVM\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\"\x83\x01\n" +
@@ -1913,7 +1932,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\x9e\a\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xd5\a\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1941,7 +1960,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x11snapshot_revision\x18\x8c\x01 \x01(\x04R\x10snapshotRevision\x12\x1d\n" +
 	"\tsnapshots\x18\x8d\x01 \x03(\tR\tsnapshots\x123\n" +
 	"\x05known\x18\x8e\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x127\n" +
-	"\tdisposals\x18\xc8\x01 \x03(\v2\x18.blixard.log.v1.DisposalR\tdisposals\"m\n" +
+	"\tdisposals\x18\xc8\x01 \x03(\v2\x18.blixard.log.v1.DisposalR\tdisposals\x125\n" +
+	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\"m\n" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
@@ -2054,22 +2074,23 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*Prepared)(nil),        // 19: blixard.log.v1.Prepared
 	(*VolumeInventory)(nil), // 20: blixard.log.v1.VolumeInventory
 	(*FoundVM)(nil),         // 21: blixard.log.v1.FoundVM
-	(*Incarnation)(nil),     // 22: blixard.log.v1.Incarnation
-	(*Settings)(nil),        // 23: blixard.log.v1.Settings
-	(*VolumeOrder)(nil),     // 24: blixard.log.v1.VolumeOrder
-	(*KnownHistory)(nil),    // 25: blixard.log.v1.KnownHistory
-	(*Runner)(nil),          // 26: blixard.log.v1.Runner
-	(*VMSpec)(nil),          // 27: blixard.log.v1.VMSpec
-	(LeaseClass)(0),         // 28: blixard.log.v1.LeaseClass
-	(Hypervisor)(0),         // 29: blixard.log.v1.Hypervisor
-	(*Pins)(nil),            // 30: blixard.log.v1.Pins
-	(*Generation)(nil),      // 31: blixard.log.v1.Generation
-	(*Device)(nil),          // 32: blixard.log.v1.Device
-	(*SnapshotOrder)(nil),   // 33: blixard.log.v1.SnapshotOrder
-	(*RestoreFrom)(nil),     // 34: blixard.log.v1.RestoreFrom
-	(*DiskLimit)(nil),       // 35: blixard.log.v1.DiskLimit
-	(*Artifact)(nil),        // 36: blixard.log.v1.Artifact
-	(*Command)(nil),         // 37: blixard.log.v1.Command
+	(*Shutdown)(nil),        // 22: blixard.log.v1.Shutdown
+	(*Incarnation)(nil),     // 23: blixard.log.v1.Incarnation
+	(*Settings)(nil),        // 24: blixard.log.v1.Settings
+	(*VolumeOrder)(nil),     // 25: blixard.log.v1.VolumeOrder
+	(*KnownHistory)(nil),    // 26: blixard.log.v1.KnownHistory
+	(*Runner)(nil),          // 27: blixard.log.v1.Runner
+	(*VMSpec)(nil),          // 28: blixard.log.v1.VMSpec
+	(LeaseClass)(0),         // 29: blixard.log.v1.LeaseClass
+	(Hypervisor)(0),         // 30: blixard.log.v1.Hypervisor
+	(*Pins)(nil),            // 31: blixard.log.v1.Pins
+	(*Generation)(nil),      // 32: blixard.log.v1.Generation
+	(*Device)(nil),          // 33: blixard.log.v1.Device
+	(*SnapshotOrder)(nil),   // 34: blixard.log.v1.SnapshotOrder
+	(*RestoreFrom)(nil),     // 35: blixard.log.v1.RestoreFrom
+	(*DiskLimit)(nil),       // 36: blixard.log.v1.DiskLimit
+	(*Artifact)(nil),        // 37: blixard.log.v1.Artifact
+	(*Command)(nil),         // 38: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
@@ -2084,43 +2105,45 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	20, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
 	5,  // 10: blixard.log.v1.Sync.alive:type_name -> blixard.log.v1.AliveVM
 	21, // 11: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
-	22, // 12: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	22, // 13: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
-	23, // 14: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	10, // 15: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	16, // 16: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	9,  // 17: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	24, // 18: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
-	25, // 19: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	6,  // 20: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
-	26, // 21: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	22, // 22: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	27, // 23: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
-	28, // 24: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	29, // 25: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	14, // 26: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
-	30, // 27: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	26, // 28: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	31, // 29: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	13, // 30: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	32, // 31: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	12, // 32: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	33, // 33: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
-	34, // 34: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	11, // 35: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	7,  // 36: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
-	6,  // 37: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
-	22, // 38: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
-	0,  // 39: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	24, // 40: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	35, // 41: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
-	36, // 42: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
-	37, // 43: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	22, // 12: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
+	23, // 13: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	23, // 14: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
+	24, // 15: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	10, // 16: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	16, // 17: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	9,  // 18: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	25, // 19: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	26, // 20: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	6,  // 21: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
+	22, // 22: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	27, // 23: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	23, // 24: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	28, // 25: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
+	29, // 26: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	30, // 27: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	14, // 28: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	31, // 29: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	27, // 30: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	32, // 31: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	13, // 32: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	33, // 33: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	12, // 34: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	34, // 35: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	35, // 36: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	11, // 37: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
+	7,  // 38: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
+	6,  // 39: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
+	23, // 40: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
+	0,  // 41: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	25, // 42: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	36, // 43: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
+	37, // 44: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
+	38, // 45: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }

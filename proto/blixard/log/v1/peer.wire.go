@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5382) + uint(5382-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5492) + uint(5492-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -308,6 +308,9 @@ func (x *Sync) sizeWire() (n int) {
 	for _, v := range x.Alive {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.Shutdown != nil {
+		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -317,6 +320,14 @@ func (x *Sync) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Shutdown != nil {
+		{
+			end := i
+			i = x.Shutdown.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3442)
+	}
 	for k := len(x.Alive) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -629,6 +640,9 @@ func (x *Grant) sizeWire() (n int) {
 	if x.LoggedTime != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.LoggedTime))
 	}
+	if x.Shutdown != nil {
+		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -638,6 +652,14 @@ func (x *Grant) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Shutdown != nil {
+		{
+			end := i
+			i = x.Shutdown.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3442)
+	}
 	if x.LoggedTime != 0 {
 		i = putVarint(b, i, uint64(x.LoggedTime))
 		i = putVarint(b, i, 3368)

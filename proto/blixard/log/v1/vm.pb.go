@@ -4095,7 +4095,9 @@ type Placement struct {
 	// The VM had disks on the host before it was placed there.
 	HasDisks bool `protobuf:"varint,240,opt,name=has_disks,json=hasDisks,proto3" json:"has_disks,omitempty"`
 	// With leaving: only if the VM has never run on the host.
-	UnlessRun     bool `protobuf:"varint,241,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
+	UnlessRun bool `protobuf:"varint,241,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
+	// With leaving: the reason is a shutdown of the host.
+	Evacuated     bool `protobuf:"varint,430,opt,name=evacuated,proto3" json:"evacuated,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4259,6 +4261,13 @@ func (x *Placement) GetHasDisks() bool {
 func (x *Placement) GetUnlessRun() bool {
 	if x != nil {
 		return x.UnlessRun
+	}
+	return false
+}
+
+func (x *Placement) GetEvacuated() bool {
+	if x != nil {
+		return x.Evacuated
 	}
 	return false
 }
@@ -6028,7 +6037,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xb3\x05\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xd2\x05\n" +
 	"\tPlacement\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12=\n" +
@@ -6053,7 +6062,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\adevices\x18Z \x03(\v2\x16.blixard.log.v1.DeviceR\adevices\x12\x1c\n" +
 	"\thas_disks\x18\xf0\x01 \x01(\bR\bhasDisks\x12\x1e\n" +
 	"\n" +
-	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\"\xe2\x05\n" +
+	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
+	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\"\xe2\x05\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +

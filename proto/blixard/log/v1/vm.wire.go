@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14569) + uint(14569-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14600) + uint(14600-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -2168,6 +2168,9 @@ func (x *Placement) sizeWire() (n int) {
 	if x.UnlessRun {
 		n += 2 + 1
 	}
+	if x.Evacuated {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2177,6 +2180,10 @@ func (x *Placement) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Evacuated {
+		i = putBool(b, i, x.Evacuated)
+		i = putVarint(b, i, 3440)
+	}
 	if x.UnlessRun {
 		i = putBool(b, i, x.UnlessRun)
 		i = putVarint(b, i, 1928)

@@ -1,0 +1,119 @@
+// Package epoch decides when a new boot of a host may follow the previous one.
+//
+// An epoch is the time in which one boot has the host's leases. The next epoch may begin when no VM of
+// the previous boot can be running. Usually a fence and the identities of the hardware show that.
+// After an orderly shutdown, the previous boot has reported it: see [NextShutdown].
+package epoch
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// The events of a boot that gets no epoch.
+const (
+	// Refused is the event of a boot that may run on another machine.
+	Refused = "HostRefused"
+	// Cloned is the event of a boot that runs at the same time as the boot with the epoch.
+	Cloned = "HostCloned"
+)
+
+// HasEvent reports whether the event Refused or Cloned was already added for a boot.
+func HasEvent(n *logv1.Node, event, boot string) bool {
+	return slices.Contains(n.GetHost().GetRefusedBoots(), event+" "+boot)
+}
+
+// Previous is the newest epoch of a host, as a new boot finds it.
+type Previous struct {
+	Node *logv1.Node
+	// VMs has the name of one placed VM for each lease class that is in use.
+	VMs map[logv1.LeaseClass]string
+	// OnlyVoter is set if the node is the only voter of its cluster.
+	OnlyVoter bool
+	// LongWindowEnd is a clause with the estimated end of the long window, or "".
+	LongWindowEnd string
+}
+
+// Refusal returns why a new boot gets no leases after the fence, with the remedy. The result is "" if
+// no VM of the previous boot can be running. machine has the identities of the new boot's hardware.
+//
+//	proof                       VMs under a long lease     VMs under no lease
+//	same machine                accepted                   accepted
+//	none                        after the long window      after a confirmation
+//	none, of the only voter     after the long window      accepted
+//	none, after a shutdown      accepted                   accepted
+//	another machine             after the long window      after a confirmation; the only voter: after the long window
+//	confirmed to be off         accepted                   accepted
+//
+// The only voter has the whole cluster on its disk. A copy of that disk is a separate cluster that
+// this one can't control, and a plain reboot must succeed.
+func (p Previous) Refusal(boot string, machine []string) string {
+	h := p.Node.Host
+	was := h.GetFacts().GetMachineIds()
+	if h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || sameMachine(was, machine) {
+		return ""
+	}
+	why := text.RebootedUnproven.With()
+	another := len(was) > 0 && len(machine) > 0
+	if another {
+		why = text.OtherMachine.With()
+	}
+	long, none := p.VMs[logv1.LeaseClass_LEASE_CLASS_LONG], p.VMs[logv1.LeaseClass_LEASE_CLASS_NONE]
+	confirm := "; " + text.ConfirmOffGivesLeases.With(p.Node.Name)
+	switch {
+	case h.Shutdown.GetComplete() && !another && !HasEvent(p.Node, Cloned, boot): // the disks of a known copy are outdated
+		return ""
+	case none != "" && !p.OnlyVoter:
+		return text.OldMachineNoLease.With(why, none, confirm)
+	case (long != "" || none != "" && another) && h.EpochState != logv1.EpochState_EPOCH_STATE_FENCED_LONG:
+		return text.OldMachineUntilLease.With(why, cmp.Or(long, none), p.LongWindowEnd, confirm)
+	}
+	return ""
+}
+
+// NeedsFence reports whether a boot must wait for the fence of an active epoch. The fence waits for
+// short leases, so it is not needed in two cases:
+//   - The previous boot has completed a shutdown.
+//   - The host is the only voter, and has no VM with a short lease.
+func (p Previous) NeedsFence(boot string, machine []string) bool {
+	h := p.Node.Host
+	if h.BootId == boot || HasEvent(p.Node, Cloned, boot) || p.Refusal(boot, machine) != "" {
+		return true
+	}
+	return !h.Shutdown.GetComplete() && (!p.OnlyVoter || p.VMs[logv1.LeaseClass_LEASE_CLASS_SHORT] != "")
+}
+
+// NextShutdown returns a host's record of its shutdown after the report in the entry at index. nil
+// stands for no shutdown. The result is recorded itself if the report changes nothing.
+//
+//	none ──► begun ──► complete
+//	 ▲         │          │
+//	 └─────────┴──────────┘ cancelled
+//
+// Reports may arrive late, after a cancelled shutdown. So a report completes only the shutdown whose
+// index it has. A host that has received this index starts no VM until the record is gone.
+func NextShutdown(recorded, reported *logv1.Shutdown, index uint64) *logv1.Shutdown {
+	switch {
+	case reported == nil:
+		return nil
+	case recorded == nil:
+		return &logv1.Shutdown{Index: index}
+	case reported.Complete && reported.Index == recorded.Index && !recorded.Complete:
+		return reported
+	}
+	return recorded
+}
+
+// ShutdownEvent returns the event of a new result of NextShutdown.
+func ShutdownEvent(s *logv1.Shutdown) (kind, message string) {
+	switch {
+	case s == nil:
+		return "HostShutdownCancelled", text.ShutdownCancelled.With()
+	case s.Complete:
+		return "HostShutDown", text.NodeShutDown.With()
+	}
+	return "HostShuttingDown", text.HostShutsDown.With()
+}

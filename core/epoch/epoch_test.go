@@ -1,0 +1,66 @@
+package epoch
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestNeedsFence(t *testing.T) {
+	const (
+		none  = logv1.LeaseClass_LEASE_CLASS_NONE
+		long  = logv1.LeaseClass_LEASE_CLASS_LONG
+		short = logv1.LeaseClass_LEASE_CLASS_SHORT
+	)
+	begun, complete := &logv1.Shutdown{Index: 7}, &logv1.Shutdown{Index: 7, Complete: true}
+	same, other := []string{"dmi:1"}, []string{"dmi:2"}
+	for _, c := range []struct {
+		name      string
+		shutdown  *logv1.Shutdown
+		onlyVoter bool
+		lease     logv1.LeaseClass
+		boot      string
+		machine   []string
+		want      bool
+	}{
+		{"power cut", nil, false, long, "new", same, true},
+		{"power cut during a shutdown", begun, false, long, "new", same, true},
+		{"shutdown", complete, false, short, "new", same, false},
+		{"shutdown, unknown machine", complete, false, long, "new", nil, false},
+		{"shutdown, another machine", complete, false, long, "new", other, true},
+		{"shutdown, known clone", complete, false, short, "clone", nil, true},
+		{"shutdown, same boot", complete, false, short, "old", same, true},
+		{"only voter", nil, true, none, "new", nil, false},
+		{"only voter, another machine", nil, true, none, "new", other, true},
+		{"only voter with a short lease", nil, true, short, "new", same, true},
+		{"only voter with a long lease, unknown machine", nil, true, long, "new", nil, true},
+	} {
+		host := &logv1.HostState{
+			BootId: "old", EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Shutdown: c.shutdown,
+			Facts: &logv1.HostFacts{MachineIds: same}, RefusedBoots: []string{Cloned + " clone"},
+		}
+		p := Previous{Node: &logv1.Node{Host: host}, VMs: map[logv1.LeaseClass]string{c.lease: "db"}, OnlyVoter: c.onlyVoter}
+		if got := p.NeedsFence(c.boot, c.machine); got != c.want {
+			t.Errorf("%s: NeedsFence is %t", c.name, got)
+		}
+	}
+}
+
+func TestReportCompletesOnlyTheShutdownThatItNames(t *testing.T) {
+	begun, complete := &logv1.Shutdown{Index: 7}, &logv1.Shutdown{Index: 7, Complete: true}
+	for _, c := range []struct{ recorded, reported, want *logv1.Shutdown }{
+		{nil, nil, nil},
+		{nil, complete, &logv1.Shutdown{Index: 9}},
+		{begun, &logv1.Shutdown{Index: 5, Complete: true}, begun},
+		{begun, begun, begun},
+		{begun, complete, complete},
+		{complete, begun, complete},
+		{complete, nil, nil},
+	} {
+		if got := NextShutdown(c.recorded, c.reported, 9); !proto.Equal(got, c.want) {
+			t.Errorf("recorded %v, reported %v: got %v, want %v", c.recorded, c.reported, got, c.want)
+		}
+	}
+}

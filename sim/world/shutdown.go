@@ -1,0 +1,50 @@
+package world
+
+import (
+	"github.com/blixard/blixard/core"
+	"github.com/blixard/blixard/vmm"
+)
+
+// shutdownState is the orderly shutdown of a machine.
+type shutdownState struct {
+	ShuttingDown bool  // requested in this boot, and not cancelled
+	resumedAt    int64 // when the last shutdown was cancelled
+}
+
+// ShutdownSince reports whether a shutdown was in effect on the machine at or after a time.
+func (m *Machine) ShutdownSince(since int64) bool {
+	return m.ShuttingDown || m.resumedAt >= since || m.Daemon != nil && m.Daemon.Node.Status().Shutdown.Begun
+}
+
+// BeginShutdown does what 'blixard shutdown' does. The request lasts until CancelShutdown or the end of
+// the boot, also across restarts of the daemon.
+func (m *Machine) BeginShutdown() {
+	m.w.TraceText(m, "shutdown begins")
+	m.ShuttingDown = true
+	m.announceShutdown()
+}
+
+// CancelShutdown does what 'blixard shutdown --cancel' does.
+func (m *Machine) CancelShutdown() {
+	m.w.TraceText(m, "shutdown is cancelled")
+	m.ShuttingDown, m.resumedAt = false, m.w.Now
+	m.announceShutdown()
+}
+
+func (m *Machine) announceShutdown() {
+	if d := m.Daemon; d != nil {
+		d.runLater(0, func() { d.stepNode(core.Shutdown{Cancel: !m.ShuttingDown}) })
+	}
+}
+
+// HasShutDown reports whether 'blixard shutdown' would return now.
+func (m *Machine) HasShutDown() bool {
+	return m.ShuttingDown && m.Daemon != nil && !m.Daemon.Paused && m.Daemon.Node.Status().Shutdown.Done
+}
+
+// recordShutdown records that a shutdown ends the live instance, as the runner does for Stop and Kill.
+func (d *Dir) recordShutdown(a vmm.Action) {
+	if d != nil && a.Shutdown && d.HasProcess() {
+		d.shutdown, d.AskedToStop = true, a.Instance
+	}
+}

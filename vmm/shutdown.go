@@ -1,0 +1,67 @@
+package vmm
+
+// HostShutdown is the reason of a VM that is stopped because its host shuts down. Such a stop is not a
+// failure, and the VM starts again regardless of its restart policy.
+const HostShutdown = "HostShutdown"
+
+func (c Context) forbidsStarts() bool {
+	return c.ShutdownAt != 0 || c.Held
+}
+
+// ShutDown replaces Plan on a host that shuts down before it has received its assignments. ShutDown
+// stops the guest, and does nothing else.
+func (u *Unit) ShutDown(now int64, c Context) *Action {
+	u.due, u.starved = never, false
+	u.recordExit(now)
+	var a *Action
+	switch {
+	case u.Seen.Liveness != Alive:
+	case u.abandonsMigration(now, c):
+		a = u.planKill(now, c)
+	case u.Seen.HandedOver == 0 && u.Seen.Incoming == 0:
+		a = u.planShutdown(now, c)
+	}
+	if a != nil {
+		u.due = now
+	}
+	return a
+}
+
+// MayHaveProcess reports whether the VM has a process, or may get one from an action that was ordered.
+func (u *Unit) MayHaveProcess() bool {
+	return u.Seen.Liveness == Alive || u.pendingVerb == Start || u.pendingVerb == Receive || u.reportDeadline != 0
+}
+
+// stopsForShutdown reports whether a shutdown ends the live instance. The stop continues after a
+// cancelled shutdown, because the guest may have stopped half of its programs.
+func (u *Unit) stopsForShutdown(c Context) bool {
+	return c.ShutdownAt != 0 || u.shutdownOrdered || u.Seen.Shutdown
+}
+
+// planShutdown stops the guest for a shutdown. A stop for another reason begins again, so that the
+// runner records the shutdown.
+func (u *Unit) planShutdown(now int64, c Context) *Action {
+	if !u.shutdownOrdered && u.killedAt == 0 {
+		u.stopDeadline = 0
+	}
+	u.shutdownOrdered = true
+	return u.planStop(now, c)
+}
+
+// shutdownMessage returns the status message of a VM that waits for the end of a shutdown.
+func (u *Unit) shutdownMessage() string {
+	const waits = "the VM starts again after the shutdown of its host"
+	if u.exitForced {
+		return waits + "; the guest did not power off within its grace time, and was killed"
+	}
+	return waits
+}
+
+// abandonsMigration reports whether a shutdown kills an instance whose guest may not run here. A
+// migration that may be past its handover gets the grace period to finish, because the guest can't return.
+func (u *Unit) abandonsMigration(now int64, c Context) bool {
+	if c.ShutdownAt == 0 || u.Seen.HandedOver == 0 && u.Seen.Incoming == 0 || u.migration.takeOverAt != 0 {
+		return false
+	}
+	return u.Seen.Incoming == Listening || !u.waitsUntil(now, c.ShutdownAt+u.gracePeriod())
+}

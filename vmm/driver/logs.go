@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/shim"
@@ -89,8 +90,14 @@ func createPipe(path string, owner *shim.User) error {
 }
 
 // ConsoleTail returns the end of what the newest attempt has written to the console.
-func (d Dir) ConsoleTail() string {
-	b, _ := console.Tail(d.Console, 8<<10) // a missing log has no output
+func (d Dir) ConsoleTail() string { return d.consoleTail(8 << 10) }
+
+// ReportedPanic returns the exit of a guest whose hypervisor has reported a panic. The cause may be far
+// from the end of the console, after the stacks of all CPUs or the output of the next boot.
+func (d Dir) ReportedPanic() *vmm.Exit { return PanicExit(d.consoleTail(1 << 20)) }
+
+func (d Dir) consoleTail(bytes int64) string {
+	b, _ := console.Tail(d.Console, bytes) // a missing log has no output
 	text := string(b)
 	if i := strings.LastIndex(text, "--- attempt "); i >= 0 {
 		_, text, _ = strings.Cut(text[i:], "\n")

@@ -93,7 +93,11 @@ func TestOnlyNewResetsEndVM(t *testing.T) {
 	if !r.reset || !r.panicked {
 		t.Errorf("%+v", r)
 	}
-	if e := r.classifyExit(shim.Exit{}, true, "Kernel panic - not syncing: x", driver.Dir{Run: dir}); e.Reason != driver.Panicked {
+	vm := driver.Dir{Run: dir, Console: filepath.Join(dir, "console")}
+	if err := os.WriteFile(vm.Console, []byte("Kernel panic - not syncing: x\n"+strings.Repeat("the next boot\n", 2000)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if e := r.classifyExit(shim.Exit{}, true, vm.ConsoleTail(), vm); e.Reason != driver.Panicked || !strings.HasSuffix(e.Message, "not syncing: x") {
 		t.Errorf("%+v", e)
 	}
 

@@ -109,7 +109,9 @@ func (r *resetWatcher) classifyExit(e shim.Exit, ready bool, console string, dir
 		details = text + " / " + details
 	}
 	switch {
-	case panicked || reset && driver.ShowsPanic(console):
+	case panicked:
+		return dir.ReportedPanic()
+	case reset && driver.ShowsPanic(console):
 		return driver.PanicExit(console)
 	case reset:
 		return &vmm.Exit{Reason: driver.Rebooted, Message: "the guest rebooted"}

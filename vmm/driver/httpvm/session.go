@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/blixard/blixard/vmm"
@@ -44,6 +45,8 @@ type Session struct {
 	api    API
 	cancel context.CancelFunc
 	done   chan struct{}
+	// pressed is the time of the last press of the power button, or nil.
+	pressed atomic.Pointer[time.Time]
 
 	// stateMu serializes requests that read or change the guest's state. lastState is the last reported
 	// state, or NotRunning to force another report.
@@ -81,6 +84,9 @@ func (s *Session) pollLoop(ctx context.Context, onState func(driver.State)) {
 	for {
 		if p, ok := s.api.(Poller); ok {
 			p.Poll(ctx)
+		}
+		if at := s.pressed.Load(); at != nil && time.Since(*at) > driver.ButtonRetry && time.Now().Before(s.dir.BootDeadline(driver.APISocket)) {
+			_ = s.pressButton(ctx) // the first press has been reported
 		}
 		select {
 		case <-ctx.Done():
@@ -152,9 +158,9 @@ func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
 			if err := s.api.Resume(ctx); err != nil {
 				return err
 			}
-			return s.api.PressButton(ctx)
+			return s.pressButton(ctx)
 		case err == nil && state == driver.Running:
-			return s.api.PressButton(ctx)
+			return s.pressButton(ctx)
 		case err != nil && !IsNotListening(err):
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
@@ -164,6 +170,13 @@ func (s *Session) RequestStop(ctx context.Context, _ *shims.Shim) error {
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
+}
+
+func (s *Session) pressButton(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
+	defer cancel()
+	s.pressed.Store(new(time.Now()))
+	return s.api.PressButton(ctx)
 }
 
 var errNoDiskCounters = errors.New("the hypervisor does not report what its guest reads and writes")

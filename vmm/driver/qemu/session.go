@@ -155,7 +155,7 @@ func (s *Session) serveConn(ctx context.Context, c *qmp.Client) {
 		case <-poll.C:
 		case <-s.stateChanged:
 		case <-s.pressed:
-			press = time.After(buttonRetry)
+			press = time.After(driver.ButtonRetry)
 			query = false
 		case <-press:
 			pressing, cancel := context.WithTimeout(ctx, qmpTimeout)

@@ -24,15 +24,13 @@ type bootWatch struct {
 	stuck bool      // result of the previous check
 }
 
-const bootWindow = time.Minute
-
 // armIfBooting enables the checks if the first state of an emulated guest is running. A restored or
 // migrated guest does not boot.
 func (b *bootWatch) armIfBooting(first driver.State) {
 	if b.s.kvm || first != driver.Running {
 		return
 	}
-	b.until = b.s.bootDeadline()
+	b.until = b.s.dir.BootDeadline(driver.QMPSocket)
 }
 
 // resetIfStuck resets the guest if this check and the previous one found it without a timer.

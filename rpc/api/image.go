@@ -5,6 +5,7 @@ import (
 	"io"
 	"log/slog"
 	"sync"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -30,7 +31,8 @@ type Images struct {
 	log        *slog.Logger
 
 	kernelMu      sync.Mutex
-	kernelOffered bool // by this process
+	kernelOffered bool      // by this process
+	kernelFailed  time.Time // zero unless the last offer has failed
 }
 
 // NewImages returns the Images of a node. containers may be nil on a node that stores no container images.

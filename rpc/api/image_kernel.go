@@ -45,7 +45,7 @@ func (s *Images) ensureKernel(ctx context.Context, report func(step string)) err
 		return err
 	}
 	stored := view.Kernels()
-	if len(stored) > 0 && s.kernelOffered {
+	if len(stored) > 0 && s.kernelOffered && (s.kernelFailed.IsZero() || time.Since(s.kernelFailed) < kernelRetry) {
 		return nil
 	}
 	k, err := c.Kernel(ctx, func(version, agent string) bool {
@@ -58,12 +58,14 @@ func (s *Images) ensureKernel(ctx context.Context, report func(step string)) err
 	if k != nil {
 		err = s.storeKernel(ctx, k)
 	}
+	s.kernelFailed = time.Time{}
 	var missing *hostkernel.NotFoundError
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil && len(stored) > 0:
 		s.log.Warn("the kernel of this machine is not stored; new VMs get the kernel that the cluster has", "err", err)
+		s.kernelFailed = time.Now()
 	case errors.As(err, &missing):
 		return apierr.FailedPrecondition(missing.Error(), "install the package "+missing.Package+" on this node; a reboot is not necessary")
 	case err != nil:
@@ -72,6 +74,9 @@ func (s *Images) ensureKernel(ctx context.Context, report func(step string)) err
 	s.kernelOffered = true
 	return nil
 }
+
+// kernelRetry is the delay before a kernel is offered again whose test has failed, perhaps on a busy machine.
+const kernelRetry = 15 * time.Minute
 
 // needsKernel reports whether a kernel is newer than all stored ones, or replaces one with another agent.
 func needsKernel(stored []*logv1.GuestKernel, version, agent string) bool {

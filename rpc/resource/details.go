@@ -20,44 +20,7 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 		}
 		notes = append(notes, fmt.Sprintf("KVM is %s: %s", how, k.GetWhy()))
 	}
-	has := map[logv1.Hypervisor]*logv1.HypervisorFact{}
-	for _, h := range f.GetHypervisors() {
-		has[h.GetHypervisor()] = h
-	}
-	for _, k := range hypervisor.Table {
-		h := has[k.Hypervisor]
-		if h == nil && k.Program == "" {
-			notes = append(notes, k.Name+": not allowed (serve --allow process)")
-			continue
-		}
-		if h == nil {
-			notes = append(notes, k.Name+": not installed")
-			continue
-		}
-		note := fmt.Sprintf("%s %s", k.Name, strings.TrimPrefix(h.GetVersion(), k.Name+": "))
-		switch {
-		case h.GetKvm() || k.Program == "":
-		case k.Answer(logv1.Capability_CAPABILITY_EMULATION) == hypervisor.Yes:
-			note += ", emulates"
-		default:
-			note += ", not usable without KVM"
-		}
-		can := hypervisor.Of(h.GetCapabilities()...)
-		var lacks []string
-		for _, c := range k.Can().List() {
-			switch {
-			case can.Has(hypervisor.Of(c)) || len(h.GetCapabilities()) == 0:
-			case k.Since(c) != "":
-				lacks = append(lacks, fmt.Sprintf("%s (needs version %s)", hypervisor.Name(c), k.Since(c)))
-			default:
-				lacks = append(lacks, hypervisor.Name(c))
-			}
-		}
-		if len(lacks) > 0 {
-			note += "; without " + strings.Join(lacks, ", ")
-		}
-		notes = append(notes, note)
-	}
+	notes = append(notes, hypervisorNotes(f)...)
 	for _, d := range f.GetDevices() {
 		notes = append(notes, fmt.Sprintf("device %s: %s", d.GetKind(), d.GetAddress()))
 	}
@@ -97,6 +60,57 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 		notes = append(notes, "Nix can build NixOS VMs and flakes")
 	} else {
 		notes = append(notes, "Nix is missing or not allowed (serve --allow nix): NixOS VMs and flakes can't be built")
+	}
+	return notes
+}
+
+// hypervisorNotes returns a sentence for each kind of hypervisor.
+func hypervisorNotes(f *logv1.HostFacts) (notes []string) {
+	has := map[logv1.Hypervisor]*logv1.HypervisorFact{}
+	for _, h := range f.GetHypervisors() {
+		has[h.GetHypervisor()] = h
+	}
+	unusable := map[logv1.Hypervisor]string{}
+	for _, h := range f.GetUnusableHypervisors() {
+		unusable[h.GetHypervisor()] = h.GetWhy()
+	}
+	for _, k := range hypervisor.Table {
+		h := has[k.Hypervisor]
+		if why := unusable[k.Hypervisor]; why != "" {
+			notes = append(notes, k.Name+" is not usable: "+why)
+			continue
+		}
+		if h == nil && k.Program == "" {
+			notes = append(notes, k.Name+": not allowed (serve --allow process)")
+			continue
+		}
+		if h == nil {
+			notes = append(notes, k.Name+": not installed")
+			continue
+		}
+		note := fmt.Sprintf("%s %s", k.Name, strings.TrimPrefix(h.GetVersion(), k.Name+": "))
+		switch {
+		case h.GetKvm() || k.Program == "":
+		case k.Answer(logv1.Capability_CAPABILITY_EMULATION) == hypervisor.Yes:
+			note += ", emulates"
+		default:
+			note += ", not usable without KVM"
+		}
+		can := hypervisor.Of(h.GetCapabilities()...)
+		var lacks []string
+		for _, c := range k.Can().List() {
+			switch {
+			case can.Has(hypervisor.Of(c)) || len(h.GetCapabilities()) == 0:
+			case k.Since(c) != "":
+				lacks = append(lacks, fmt.Sprintf("%s (needs version %s)", hypervisor.Name(c), k.Since(c)))
+			default:
+				lacks = append(lacks, hypervisor.Name(c))
+			}
+		}
+		if len(lacks) > 0 {
+			note += "; without " + strings.Join(lacks, ", ")
+		}
+		notes = append(notes, note)
 	}
 	return notes
 }

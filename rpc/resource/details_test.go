@@ -38,3 +38,18 @@ func TestNodeDetailsListHypervisors(t *testing.T) {
 		t.Error("a node that is no host has hypervisors")
 	}
 }
+
+func TestNodeDetailsExplainOldAndUnusableHypervisors(t *testing.T) {
+	const firecracker = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
+	notes := NodeDetails(&logv1.HostFacts{
+		Hypervisors: []*logv1.HypervisorFact{
+			{Hypervisor: firecracker, Version: "1.12.1", Kvm: true, Capabilities: hypervisor.Get(firecracker).CanAt("1.12.1").List()},
+		},
+		UnusableHypervisors: []*logv1.UnusableHypervisor{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Why: "no answer"}},
+	})
+	for _, want := range []string{"QEMU is not usable: no answer", "Firecracker 1.12.1; without snapshot (needs version 1.16)"} {
+		if !slices.Contains(notes, want) {
+			t.Errorf("%q is missing in %q", want, notes)
+		}
+	}
+}

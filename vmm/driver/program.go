@@ -2,15 +2,43 @@ package driver
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 )
 
-// VersionTimeout limits a call with --version.
-const VersionTimeout = 10 * time.Second
+// ErrNoAnswer means that the test of a program has no result, usually because the host is busy. The
+// caller must draw no conclusion, and repeat the test later.
+var ErrNoAnswer = errors.New("the program did not answer")
+
+// RunTest runs a command that tests a program, and returns its standard output. The command must end
+// with ctx. The error is ErrNoAnswer unless the program itself has failed.
+func RunTest(ctx context.Context, cmd *exec.Cmd) (string, error) {
+	cmd.WaitDelay = time.Second
+	out, err := cmd.Output()
+	var exit *exec.ExitError
+	switch exited := errors.As(err, &exit); {
+	case err == nil:
+		return string(out), nil
+	case ctx.Err() != nil:
+		return "", fmt.Errorf("%w in time", ErrNoAnswer)
+	case exited && exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL:
+		return "", fmt.Errorf("%w: %s", err, LastLines(string(exit.Stderr), 1, 200))
+	case exited, errors.Is(err, exec.ErrWaitDelay), IsShortage(err):
+		return "", fmt.Errorf("%w: %w", ErrNoAnswer, err)
+	}
+	return "", err
+}
+
+// IsShortage reports whether err is a temporary lack of memory, processes or descriptors.
+func IsShortage(err error) bool {
+	var errno syscall.Errno
+	return errors.As(err, &errno) && (errno.Temporary() || errno == syscall.ENOMEM)
+}
 
 // FindProgram returns the absolute path of a program, and the version that --version prints. The query
 // also proves that the program runs. A program may hang, so ctx needs a deadline.
@@ -21,13 +49,11 @@ func FindProgram(ctx context.Context, name string) (path, version string, err er
 	if path, err = filepath.Abs(path); err != nil {
 		return "", "", err
 	}
-	cmd := exec.CommandContext(ctx, path, "--version")
-	cmd.WaitDelay = time.Second
-	out, err := cmd.Output()
+	out, err := RunTest(ctx, exec.CommandContext(ctx, path, "--version"))
 	if err != nil {
 		return "", "", fmt.Errorf("%s --version: %w", path, err)
 	}
-	if version = ParseVersion(string(out)); version == "" {
+	if version = ParseVersion(out); version == "" {
 		return "", "", fmt.Errorf("%s --version prints no version: %.100q", path, out)
 	}
 	return path, version, nil

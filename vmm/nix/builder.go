@@ -205,6 +205,10 @@ func (b *Builder) findNix() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	out, err := b.commandOutput(ctx, command{what: "nix --version", program: b.tools.nix, args: []string{"--version"}})
+	if ctx.Err() != nil { // the machine is busy, and only logs need the version
+		b.version = "(version unknown)"
+		return nil
+	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoNix, err)
 	}

@@ -4,16 +4,18 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
 )
 
 // A hypervisor that fails to start, hangs or is not allowed is left out of the facts.
 func TestFactsListOnlyUsableHypervisors(t *testing.T) {
-	defer func(d time.Duration) { versionTimeout = d }(versionTimeout)
+	defer func(d time.Duration) { firstTestTimeout = d }(firstTestTimeout)
 	dir := t.TempDir()
 	program := func(name, script string) string {
 		path := filepath.Join(dir, name)
@@ -35,9 +37,9 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 		{"forbidden", map[logv1.Hypervisor]string{ch: good, fc: good, q: good}, []logv1.Hypervisor{ch}, []logv1.Hypervisor{ch}},
 	} {
 		if c.name == "broken" { // these programs fail with any timeout
-			versionTimeout = time.Second
+			firstTestTimeout = time.Second
 		} else {
-			versionTimeout = waitTimeout
+			firstTestTimeout = waitTimeout
 		}
 		b := newBench(t, func(cfg *Config) { cfg.Programs, cfg.Hypervisors = c.programs, c.allowed })
 		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Facts != nil }).Facts
@@ -55,6 +57,60 @@ func TestFactsListOnlyUsableHypervisors(t *testing.T) {
 			t.Errorf("%s: %v", c.name, f.Kvm)
 		}
 	}
+}
+
+func writeScript(t *testing.T, script string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "program")
+	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// A test of a program that times out is reported as that, and is repeated.
+func TestTimeOutIsNotALastingFact(t *testing.T) {
+	defer func(d time.Duration) { firstTestTimeout = d }(firstTestTimeout)
+	firstTestTimeout = time.Second
+	const q = logv1.Hypervisor_HYPERVISOR_QEMU
+	for _, slow := range []string{"--version", "-M"} {
+		program := writeScript(t, `[ "$1" = `+slow+` ] && until [ -e "$0.fast" ]; do sleep 0.1; done; echo QEMU 9.0`)
+		b := newBench(t, func(c *Config) {
+			c.Programs, c.Hypervisors = map[logv1.Hypervisor]string{q: program}, []logv1.Hypervisor{q}
+		})
+		f := b.awaitObserved("facts", func(o vmm.Observed) bool { return o.Inventory }).Facts
+		if len(f.Hypervisors) != 0 || len(f.UnusableHypervisors) != 1 || !strings.Contains(f.UnusableHypervisors[0].Why, "did not answer in time") {
+			t.Errorf("with a slow %s: %v", slow, f)
+		}
+		if err := os.WriteFile(program+".fast", nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		b.awaitObserved("QEMU", func(o vmm.Observed) bool {
+			return len(o.Facts.GetHypervisors()) == 1 && len(o.Facts.GetUnusableHypervisors()) == 0
+		})
+	}
+}
+
+// A guest keeps its power button while its hypervisor's program is missing. The next start finds the program.
+func TestGuestSurvivesFailedTestOfItsHypervisor(t *testing.T) {
+	t.Parallel()
+	r := cloudRig(t)
+	i, a := newInstance("1-1", 1), r.vm("1-1", "")
+	r.must(vmm.Start, i, a)
+	r.awaitConsole(i.UID, "tick 1 ")
+	program := r.cfg.Programs[cloudKind]
+	if err := os.Rename(program, program+".away"); err != nil {
+		t.Fatal(err)
+	}
+	r.reopenHost()
+	r.must(vmm.Stop, i, a)
+	r.awaitConsole(i.UID, "power button, shutting down")
+	r.awaitExit(i, driver.Exited)
+	if err := os.Rename(program+".away", program); err != nil {
+		t.Fatal(err)
+	}
+	i.Attempt++
+	r.must(vmm.Start, i, a)
 }
 
 func TestHostKeepsSixteenthOfItsMemory(t *testing.T) {

@@ -513,7 +513,7 @@ func TestKillEndsUnresponsiveShim(t *testing.T) {
 
 func TestForkedChildrenEndWithShim(t *testing.T) {
 	t.Parallel()
-	if !canCreatePIDNamespace() {
+	if can, _ := canCreatePIDNamespace(); !can {
 		t.Skip("no PID namespaces here (needs root)")
 	}
 	b := newBench(t)
@@ -612,7 +612,7 @@ func TestHungBuildBlocksNoOtherVM(t *testing.T) {
 	gone := &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
 	slow.Spec = &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: gone}}}
 	slow.Sources = []*logv1.ArtifactSource{{Artifact: gone, Addresses: []string{"hangs:1"}}}
-	if b.h.drivers[slow.Hypervisor] == nil {
+	if b.h.installed(slow.Hypervisor).driver == nil {
 		t.Skip("no QEMU: run scripts/setup")
 	}
 	i := newInstance("1-1", 1)

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
-	"github.com/blixard/blixard/vmm/driver/process"
 	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim"
@@ -103,16 +102,9 @@ func (v *vm) ensureWatched() {
 // queue.
 func (v *vm) watchInstance() {
 	attempt := v.rec.Instance
-	d, err := v.h.driverOf(v.rec)
-	if err != nil { // the hypervisor is no longer allowed or installed, but the VM still needs monitoring
-		d = process.Driver{}
-		if v.rec.Hypervisor != 0 {
-			v.h.cfg.Log.Warn("a running VM could not be started again on this host now", "vm", attempt, "err", err)
-		}
-	}
 	v.sessionID++ // a failed warm start reuses its attempt number, so the number can't identify the session
 	watched := v.sessionID
-	v.session = d.OpenSession(v.paths, func(s driver.State) {
+	v.session = v.h.driverOf(v.rec).OpenSession(v.paths, func(s driver.State) {
 		v.q.push(func() {
 			if v.alive && v.rec.Instance == attempt && v.sessionID == watched {
 				v.onGuestState(s)
@@ -243,7 +235,7 @@ func (v *vm) readExit() *vmm.Exit {
 	case st.Fate == shims.Ended && st.Exit.Instance == v.rec.Instance:
 		s := v.session
 		if s == nil { // the instance exited while no daemon was running
-			s = v.exitSession()
+			s = v.h.driverOf(v.rec).OpenSession(v.paths, func(driver.State) {})
 			defer s.Close()
 		}
 		e := translateExit(*st.Exit, s, v.ready || st.Shim != nil && v.session == nil)
@@ -263,15 +255,6 @@ func (v *vm) readExit() *vmm.Exit {
 		return &vmm.Exit{Code: 137, Reason: driver.Lapsed, Message: "the lease of its host expired, so it was ended and can run elsewhere"}
 	}
 	return nil
-}
-
-// exitSession returns a session for an instance that has exited, only to call ClassifyExit.
-func (v *vm) exitSession() driver.Session {
-	d, err := v.h.driverOf(v.rec)
-	if err != nil {
-		d = process.Driver{}
-	}
-	return d.OpenSession(v.paths, func(driver.State) {})
 }
 
 // withShim calls f with a connection to the shim, and reconnects once if the connection is broken.

@@ -48,7 +48,7 @@ func (v *vm) prepareCgroup(a vmm.Action) (string, error) {
 	}
 	i := a.Instance
 	attempt := fmt.Sprintf("%d.%d.%d", i.Generation, i.Index, i.Attempt)
-	return v.h.cgroups.Prepare(v.uid, attempt, isolate.LimitsOf(a.Assignment, !v.h.hasKVM))
+	return v.h.cgroups.Prepare(v.uid, attempt, isolate.LimitsOf(a.Assignment, !v.h.hasKVM()))
 }
 
 func (v *vm) removeCgroup() error {

@@ -108,7 +108,7 @@ func TestJailIsolatesFirecracker(t *testing.T) {
 	fds, err := os.ReadDir(proc + "fd")
 	for _, fd := range fds {
 		to, _ := os.Readlink(proc + "fd/" + fd.Name())
-		if strings.HasPrefix(to, run) || strings.Contains(to, "/lock") {
+		if strings.HasPrefix(to, run) && to != filepath.Join(run, driver.InputPipe) || strings.Contains(to, "/lock") {
 			t.Errorf("it has %s open", to)
 		}
 	}
@@ -195,12 +195,14 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 	if err := errors.Join(os.Link(self, dynamic), os.WriteFile(older, []byte("#!/bin/sh\necho Jailer v1.7.0\n"), 0o755)); err != nil {
 		t.Fatal(err)
 	}
+	unable := writeScript(t, `[ "$1" = --version ] && exec echo Jailer v1.16.1; echo Failed to pivot root >&2; exit 1`)
 	base := newBench(t).cfg
 	for _, c := range []struct{ users, program, jailer, why string }{
 		{testUsers, firecracker, noJailer, "turned off"},
 		{"", firecracker, jailer, "--vm-users"},
 		{testUsers, firecracker, jailer + "-not", "install the jailer of Firecracker's release"},
 		{testUsers, firecracker, older, `has version "1.7.0"`},
+		{testUsers, firecracker, unable, "can't create a jail on this host: exit status 1: Failed to pivot root"},
 		{testUsers, dynamic, jailer, "linked dynamically"},
 	} {
 		t.Run(c.why, func(t *testing.T) {
@@ -233,7 +235,7 @@ func TestUnusableJailerIsExplained(t *testing.T) {
 		t.Setenv("PATH", t.TempDir())
 		b := newBench(t, func(c *Config) { c.Programs = map[logv1.Hypervisor]string{firecrackerKind: firecracker} })
 		f := b.awaitObserved("inventory", func(o vmm.Observed) bool { return o.Inventory }).Facts
-		if b.h.jailer != nil || !strings.Contains(f.Isolation.JailerWhy, "executable file not found") {
+		if b.h.installed(firecrackerKind).jailer != nil || !strings.Contains(f.Isolation.JailerWhy, "executable file not found") {
 			t.Errorf("facts %v", f.Isolation)
 		}
 	})
@@ -261,13 +263,13 @@ func TestJailerFailureIsReported(t *testing.T) {
 			b := jailBench(t, firecrackerKind)
 			i := newInstance("1-1", 1)
 			a := b.fakeVM(firecrackerKind, i.UID, c.word)
-			switch jailer := b.h.jailer.Program; {
+			switch jailer := b.h.installed(firecrackerKind).jailer.Program; {
 			case c.jailer != "":
 				fake := filepath.Join(t.TempDir(), "jailer")
 				if err := os.WriteFile(fake, []byte("#!/bin/sh\n"+c.jailer+"\n"), 0o755); err != nil {
 					t.Fatal(err)
 				}
-				b.h.jailer.Program = fake
+				b.h.installed(firecrackerKind).jailer.Program = fake
 			case c.word == "":
 				if err := os.Remove(jailer); err != nil {
 					t.Fatal(err)

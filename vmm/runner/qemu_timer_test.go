@@ -17,7 +17,7 @@ import (
 func TestGuestWithoutTimerIsReset(t *testing.T) {
 	t.Parallel()
 	b := newGuestBench(t)
-	if b.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver).Machine().KVM {
+	if b.h.installed(logv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver).Machine().KVM {
 		t.Skip("with KVM Linux needs to measure nothing")
 	}
 	for try := uint64(1); try <= 3; try++ {

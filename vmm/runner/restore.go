@@ -40,7 +40,7 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, name string, fro
 		return err
 	}
 	if from.Memory {
-		if err := checkCompatible(m, d, r.Hypervisor, v.h.versions[r.Hypervisor], r.Machine); err != nil {
+		if err := checkCompatible(m, d, r.Hypervisor, v.h.installed(r.Hypervisor).version, r.Machine); err != nil {
 			return err
 		}
 	}
@@ -185,7 +185,7 @@ func (h *Host) checkRestorable(m *storage.Manifest) error {
 			machines = append(machines, r.MachineName(&logv1.VMSpec{Machine: t}))
 		}
 	}
-	return checkCompatible(m, d, m.Hypervisor, h.versions[m.Hypervisor], slices.Compact(machines)...)
+	return checkCompatible(m, d, m.Hypervisor, h.installed(m.Hypervisor).version, slices.Compact(machines)...)
 }
 
 // checkCompatible returns an error unless the driver can restore the snapshot's memory on one of the

@@ -155,7 +155,7 @@ func fakeBench(t *testing.T, h logv1.Hypervisor) *bench {
 		t.Fatal(err)
 	}
 	b := newBench(t, func(c *Config) { c.Programs, c.Jailer = map[logv1.Hypervisor]string{h: fake}, noJailer })
-	if b.h.drivers[h] == nil {
+	if b.h.installed(h).driver == nil {
 		t.Fatal("the host has not found the fake")
 	}
 	return b

@@ -38,7 +38,7 @@ func (b *bench) writeFakeSnapshot(t *testing.T, uid string, change func(*storage
 	if err != nil {
 		t.Skip(err)
 	}
-	m := &storage.Manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}, Hypervisor: k, Version: b.h.versions[k], Machine: d.(driver.Restorer).MachineName(&logv1.VMSpec{}), TSC: d.(driver.TSCReporter).TSCFrequency()}
+	m := &storage.Manifest{Instance: shim.Instance{UID: "1-1", Attempt: 1}, Hypervisor: k, Version: b.h.installed(k).version, Machine: d.(driver.Restorer).MachineName(&logv1.VMSpec{}), TSC: d.(driver.TSCReporter).TSCFrequency()}
 	change(m)
 	if err := m.Seal(t.Context(), dir); err != nil {
 		t.Fatal(err)

@@ -3,10 +3,7 @@ package runner
 import (
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/storage"
 )
 
@@ -14,20 +11,19 @@ import (
 var spaceCheckInterval = 5 * time.Second
 
 // watchSpace reports when the disk becomes nearly full, and when it no longer is.
-func (h *Host) watchSpace(facts *logv1.HostFacts) {
-	h.runEvery(spaceCheckInterval, func() {
-		now := storage.MeasureShortage(h.paths.statesDir(), facts.DiskShortage)
-		if now == facts.DiskShortage {
-			return
-		}
-		facts = proto.CloneOf(facts) // the node owns the reported message
+func (h *Host) watchSpace() {
+	h.runEvery(spaceCheckInterval, func() { h.updateFacts(h.measureShortage) })
+}
+
+func (h *Host) measureShortage(facts *logv1.HostFacts) {
+	switch now := storage.MeasureShortage(h.paths.statesDir(), facts.DiskShortage); {
+	case now == facts.DiskShortage:
+	case now != nil:
 		facts.DiskShortage = now
-		if now != nil {
-			h.cfg.Log.Warn("the disk is nearly full: no new VMs are placed on this host",
-				"free_mib", now.FreeMib, "needed_mib", now.NeededMib, "dir", h.paths.statesDir())
-		} else {
-			h.cfg.Log.Info("the disk has enough free space again: new VMs are placed on this host")
-		}
-		h.sendObservation(vmm.Observed{Facts: facts})
-	})
+		h.cfg.Log.Warn("the disk is nearly full: no new VMs are placed on this host",
+			"free_mib", now.FreeMib, "needed_mib", now.NeededMib, "dir", h.paths.statesDir())
+	default:
+		facts.DiskShortage = nil
+		h.cfg.Log.Info("the disk has enough free space again: new VMs are placed on this host")
+	}
 }

@@ -25,7 +25,7 @@ func testUser(h *Host, program string) *shim.User {
 
 func testMachine(h *Host) qemu.Machine {
 	if h != nil {
-		if q, ok := h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver); ok {
+		if q, ok := h.installed(logv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver); ok {
 			return q.Machine()
 		}
 	}

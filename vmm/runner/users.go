@@ -71,7 +71,7 @@ func (h *Host) checkUsers() error {
 
 // withAccess returns u with the paths and devices that its hypervisor needs on this host.
 func (h *Host) withAccess(u shim.User, program string, taps bool) *shim.User {
-	return isolate.WithAccess(u, isolate.Needs{Dirs: []string{filepath.Dir(h.cfg.StateDir), h.cfg.RunRoot}, Program: program, KVM: h.hasKVM, Taps: taps})
+	return isolate.WithAccess(u, isolate.Needs{Dirs: []string{filepath.Dir(h.cfg.StateDir), h.cfg.RunRoot}, Program: program, KVM: h.hasKVM(), Taps: taps})
 }
 
 // userFor returns the user for an assignment's hypervisor, or nil if it gets no dedicated user. Nix

@@ -21,7 +21,7 @@ import (
 
 func TestUserGetsOnlyItsPathsAndDevices(t *testing.T) {
 	t.Parallel()
-	if os.Geteuid() != 0 || !canCreatePIDNamespace() {
+	if can, _ := canCreatePIDNamespace(); os.Geteuid() != 0 || !can {
 		t.Skip("only root can run VMs as other users")
 	}
 	dir := t.TempDir()

@@ -88,7 +88,7 @@ var variableArguments = regexp.MustCompile(`\s(blixard\.attempt|tsc_early_khz|ts
 
 // bootKey returns a hash that is equal for two starts that can use the same saved boot.
 func (v *vm) bootKey(r driver.Restorer, a vmm.Action, c driver.Command) (string, error) {
-	words := []string{"1", v.h.versions[v.rec.Hypervisor], r.MachineName(a.Assignment.GetSpec())}
+	words := []string{"1", v.h.installed(v.rec.Hypervisor).version, r.MachineName(a.Assignment.GetSpec())}
 	for _, w := range append([]string{c.Shape, c.KernelArgs}, c.Argv...) {
 		words = append(words, variableArguments.ReplaceAllString(w, " $1"))
 	}
@@ -201,7 +201,7 @@ func (v *vm) saveBoot(i shim.Instance, key string) (*storage.Manifest, error) {
 	}
 	ctx, cancel := v.withCancel(v.h.ctx, &v.stopSave)
 	defer cancel()
-	m := &storage.Manifest{Instance: i, Hypervisor: v.rec.Hypervisor, Version: v.h.versions[v.rec.Hypervisor], Machine: v.rec.Machine, Key: key}
+	m := &storage.Manifest{Instance: i, Hypervisor: v.rec.Hypervisor, Version: v.h.installed(v.rec.Hypervisor).version, Machine: v.rec.Machine, Key: key}
 	return m, v.h.boots.Save(v.uid, v.rec.BootMiB, func(dir string) error {
 		if err := v.saveGuest(ctx, s, 0, dir, m); err != nil {
 			return err

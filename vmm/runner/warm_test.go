@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -68,9 +69,9 @@ func TestWarmStartResumesSavedBoot(t *testing.T) {
 	r.reopenHost()
 	r.awaitReport("warm still", i, func(v vmm.Report) bool { return v.Ready && v.Warm })
 	end()
-	machine := r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU].(*qemu.Driver).Machine()
+	machine := r.h.installed(logv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver).Machine()
 	machine.TSCKHz += 10 // two measurements can differ
-	r.h.drivers[logv1.Hypervisor_HYPERVISOR_QEMU] = qemu.New(machine, r.h.cfg.Log)
+	r.h.changeQEMU(func(q *installedHypervisor) { q.driver = qemu.New(machine, r.h.cfg.Log) })
 	start(true)
 	if again := r.awaitResync(i, "vm-c-warm"); again == chance {
 		t.Error("two starts draw alike:", again)
@@ -159,7 +160,8 @@ func TestInterruptedWarmStartRestartsCold(t *testing.T) {
 
 // The key covers everything that the guest's memory depends on, but not the attempt.
 func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
-	h := &Host{versions: map[logv1.Hypervisor]string{logv1.Hypervisor_HYPERVISOR_QEMU: "7.2"}}
+	h := new(Host)
+	h.changeQEMU(func(q *installedHypervisor) { q.version = "7.2" })
 	v := &vm{h: h, rec: &record{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}, paths: driver.Dir{State: t.TempDir()}}
 	disk := storage.DiskPath(v.paths.State, "seed")
 	if err := os.MkdirAll(filepath.Dir(disk), 0o700); err != nil {
@@ -206,7 +208,7 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 		{"initrd", func() { image.Initrd.Digest = "i2" }},
 		{"disk", func() { image.Disks[0].Source.Digest = "d2" }},
 		{"disk's file", func() { _ = os.Chtimes(disk, time.Time{}, time.Unix(1, 0)) }},
-		{"version", func() { h.versions[logv1.Hypervisor_HYPERVISOR_QEMU] = "9.0" }},
+		{"version", func() { h.changeQEMU(func(q *installedHypervisor) { q.version = "9.0" }) }},
 		{"machine", func() { b.Q35 = true }},
 		{"accelerator", func() { machine.KVM = true }},
 	} {
@@ -254,4 +256,15 @@ func BenchmarkWarmStart(t *testing.B) {
 			b.must(vmm.Kill, i, nil)
 		})
 	}
+}
+
+// changeQEMU changes what a host has found of QEMU.
+func (h *Host) changeQEMU(change func(*installedHypervisor)) {
+	h.toolsMu.Lock()
+	defer h.toolsMu.Unlock()
+	t := *cmp.Or(h.tools.Load(), new(tools))
+	q := t.hypervisors[logv1.Hypervisor_HYPERVISOR_QEMU]
+	change(&q)
+	t.hypervisors = map[logv1.Hypervisor]installedHypervisor{logv1.Hypervisor_HYPERVISOR_QEMU: q}
+	h.tools.Store(&t)
 }

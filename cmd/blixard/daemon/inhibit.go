@@ -2,10 +2,10 @@ package daemon
 
 import (
 	"bytes"
-	"io"
+	"context"
+	"fmt"
 	"log/slog"
 	"os/exec"
-	"strings"
 	"syscall"
 	"time"
 )
@@ -16,34 +16,33 @@ import (
 // A child process holds the inhibitor lock and reads a pipe from the daemon, so the lock ends even
 // if the daemon is killed.
 func inhibitSleep(log *slog.Logger) (stop func()) {
-	said := func(why string) func() {
-		log.Warn("can't prevent this machine from suspending: make sure that it never does", "why", why)
-		return func() {}
-	}
-	path, err := exec.LookPath("systemd-inhibit")
-	if err != nil {
-		return said("systemd-inhibit is not installed")
-	}
-	var errs bytes.Buffer
-	cmd := exec.Command(path, "--what=sleep", "--who=blixard", "--why=VMs run here", "--mode=block", "cat")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must reach only the daemon
-	cmd.Stderr, cmd.Stdout = &errs, io.Discard
-	pipe, err := cmd.StdinPipe()
-	if err != nil {
-		return said(err.Error())
-	}
-	if err := cmd.Start(); err != nil {
-		return said(err.Error())
-	}
-	ended := make(chan struct{})
-	go func() { cmd.Wait(); close(ended) }()
+	ctx, stop := context.WithCancel(context.Background())
 	go func() {
-		select {
-		case <-ended:
-			said("systemd-inhibit ended: " + strings.TrimSpace(errs.String()))
-		case <-time.After(time.Second):
-			log.Debug("sleep is inhibited")
+		// During the boot of a machine, logind may not respond yet.
+		for delay, warned := time.Second, ""; ; delay = min(2*delay, time.Hour) {
+			if why := holdInhibitor(ctx); ctx.Err() == nil && why != warned {
+				log.Warn("can't prevent this machine from suspending: make sure that it never does", "why", why)
+				warned = why
+			}
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(delay):
+			}
 		}
 	}()
-	return func() { pipe.Close() }
+	return stop
+}
+
+// holdInhibitor holds the lock until ctx ends, or returns why it can't.
+func holdInhibitor(ctx context.Context) (why string) {
+	cmd := exec.CommandContext(ctx, "systemd-inhibit", "--what=sleep", "--who=blixard", "--why=VMs run here", "--mode=block", "cat")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C must reach only the daemon
+	pipe, err := cmd.StdinPipe()
+	if err != nil {
+		return err.Error()
+	}
+	cmd.Cancel = pipe.Close
+	output, err := cmd.CombinedOutput()
+	return fmt.Sprintf("systemd-inhibit ended (%v): %s", err, bytes.TrimSpace(output))
 }

@@ -44,7 +44,7 @@ func Called() bool {
 func Main() {
 	f := &fake{vendor: filepath.Base(os.Args[0]), started: make(chan int, 1)}
 	f.calls = loadCalls()[f.vendor]
-	if len(os.Args) == 2 && os.Args[1] == "--version" {
+	if os.Args[len(os.Args)-1] == "--version" && !slices.Contains(os.Args, "--") {
 		fmt.Println(map[string]string{CloudHypervisor: "cloud-hypervisor v53.0", Firecracker: "Firecracker v1.16.1\n", Jailer: "Jailer v1.16.1\n"}[f.vendor])
 		os.Exit(0)
 	}

@@ -33,6 +33,13 @@ func OpenJailer(ctx context.Context, name, firecracker, version string) (*Jailer
 	return &Jailer{program, version}, checkStatic(firecracker)
 }
 
+// TestArgv returns a command line that makes Firecracker print its version in a jail. The directory
+// driver.JailDir must exist in dir.Run. A jailer fails without certain rights, and where the root
+// directory is an initramfs, which does not support pivot_root.
+func (r *Jailer) TestArgv(dir driver.Dir, firecracker string) ([]string, error) {
+	return r.buildArgv(&jail{dir: dir}, firecracker, "--version")
+}
+
 // checkStatic returns an error if a program is dynamically linked, because a jail has no libraries.
 func checkStatic(program string) error {
 	f, err := elf.Open(program)

@@ -80,8 +80,9 @@ type Result struct {
 
 const cache = "kvm.json"
 
-// Probe returns whether VMs use KVM. An empty use means Auto. A probe takes at most 5 s, and its
-// measurement is cached in dir until the next boot. An error means that KVM is required but
+// Probe returns whether VMs use KVM. An empty use means Auto. A probe takes at most 5 s. A usable KVM
+// is recorded in dir until the next boot. Any other result may be due to a busy machine, so the caller
+// should probe again later. An error means that KVM is required but
 // unavailable.
 func Probe(use Use, dir, boot string) (Result, error) {
 	if use == No {
@@ -99,20 +100,20 @@ func Probe(use Use, dir, boot string) (Result, error) {
 	}
 	if b, err := vmdir.ReadFile(filepath.Join(dir, cache), 4096); err == nil {
 		var a Result
-		if json.Unmarshal(b, &a) == nil && a.Boot == boot {
+		if json.Unmarshal(b, &a) == nil && a.Boot == boot && a.Usable {
 			return a, nil
 		}
 	}
-	a, measured := runProbe()
-	if a.Boot = boot; measured {
+	a := runProbe()
+	if a.Boot = boot; a.Usable {
 		// Without the file, the next start of the daemon probes again.
 		_ = vmdir.WriteJSON(dir, cache, a)
 	}
 	return a, nil
 }
 
-// runProbe runs the counting guest. The result measured is false if the guest could not run at all.
-func runProbe() (a Result, measured bool) {
+// runProbe runs the counting guest.
+func runProbe() Result {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
 	var out, stderr bytes.Buffer
@@ -125,20 +126,20 @@ func runProbe() (a Result, measured bool) {
 	err := cmd.Run()
 	switch {
 	case ctx.Err() != nil:
-		return emulatedResult(fmt.Sprintf("did not end within %v", probeTimeout)), true
+		return emulatedResult(fmt.Sprintf("did not end within %v", probeTimeout))
 	case err != nil:
-		return Result{Why: fmt.Sprintf("%s exists, but can't run a guest: %v: %s", device, err, stderr.Bytes())}, false
+		return Result{Why: fmt.Sprintf("%s exists, but can't run a guest: %v: %s", device, err, stderr.Bytes())}
 	}
 	var took time.Duration
 	if _, err := fmt.Sscan(out.String(), (*int64)(&took)); err != nil {
-		return Result{Why: "the probe printed no result"}, false
+		return Result{Why: "the probe printed no result"}
 	}
 	if took > fast {
-		return emulatedResult(fmt.Sprintf("took %v", took.Round(time.Millisecond))), true
+		return emulatedResult(fmt.Sprintf("took %v", took.Round(time.Millisecond)))
 	}
-	return Result{Usable: true, Why: fmt.Sprintf("a loop of 100,000 iterations took %v", took)}, true
+	return Result{Usable: true, Why: fmt.Sprintf("a loop of 100,000 iterations took %v", took)}
 }
 
 func emulatedResult(how string) Result {
-	return Result{Why: fmt.Sprintf("%s exists, but is emulated, because a loop of 100,000 iterations %s ('serve --kvm yes' uses it anyway)", device, how)}
+	return Result{Why: fmt.Sprintf("%s exists, but seems to be emulated, because a loop of 100,000 iterations %s ('serve --kvm yes' uses it anyway)", device, how)}
 }

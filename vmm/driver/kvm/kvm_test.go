@@ -41,11 +41,8 @@ func TestDecide(t *testing.T) {
 	if a := decide(Yes, "1"); !a.Usable {
 		t.Errorf("yes: %+v", a)
 	}
-	if _, err := os.Stat(filepath.Join(dir, cache)); err != nil {
-		return // no guest ran, so the next start probes again
-	}
-	if again := decide(Auto, "1"); again != a {
-		t.Errorf("the kept answer is %+v, want %+v", again, a)
+	if _, err := os.Stat(filepath.Join(dir, cache)); (err == nil) != a.Usable {
+		t.Errorf("only a usable KVM is a lasting fact: %+v, and its file: %v", a, err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, cache), []byte(`{"usable":true,"why":"a test","boot":"1"}`), 0o600); err != nil {
 		t.Fatal(err)

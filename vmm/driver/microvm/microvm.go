@@ -31,7 +31,8 @@ type Driver struct {
 	// HostKey returns the private SSH host key of a VM.
 	HostKey func(ctx context.Context, dir driver.Dir, uid string) ([]byte, error)
 
-	HasKVM, HasPIDNamespaces bool
+	HasKVM           func() bool
+	HasPIDNamespaces bool
 }
 
 var (

@@ -51,7 +51,7 @@ func (d *Driver) addQMPSocket(p driver.Dir, c *driver.Command, runner string, mo
 		}
 	}
 	if nix.WhyNotMigratable(runner) == "" {
-		c.Shape = runnerShape(runner, d.HasKVM)
+		c.Shape = runnerShape(runner, d.HasKVM())
 	}
 	c.Env = append(c.Env, nix.ArgsEnv+"="+strings.Join(append(more, qmpArgs), " "))
 	return nil

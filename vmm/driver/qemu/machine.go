@@ -2,12 +2,12 @@ package qemu
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os/exec"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/tsc"
@@ -22,10 +22,13 @@ type Machine struct {
 }
 
 // Detect returns the settings for an installed QEMU. The function finds out whether QEMU can use
-// seccomp, and measures the TSC frequency for emulated guests.
-func Detect(ctx context.Context, program string, kvm bool, log *slog.Logger) Machine {
+// seccomp, and measures the TSC frequency for emulated guests. The error is driver.ErrNoAnswer: a busy
+// host must not run QEMU without seccomp.
+func Detect(ctx context.Context, program string, kvm bool, log *slog.Logger) (Machine, error) {
 	m := Machine{Program: program, KVM: kvm}
-	if err := checkSandbox(ctx, program); err != nil {
+	if err := checkSandbox(ctx, program); errors.Is(err, driver.ErrNoAnswer) {
+		return m, fmt.Errorf("%s -sandbox: %w", program, err)
+	} else if err != nil {
 		m.noSandbox = true
 		log.Warn("QEMU can't limit its system calls on this host: a guest that escapes from QEMU has the rights of this daemon", "err", err)
 	}
@@ -35,7 +38,7 @@ func Detect(ctx context.Context, program string, kvm bool, log *slog.Logger) Mac
 			log.Warn("guests may hang at boot on a busy host", "err", err)
 		}
 	}
-	return m
+	return m, nil
 }
 
 // sandbox limits a guest that escapes into QEMU. The filter denies obsolete system calls, privilege
@@ -45,15 +48,10 @@ const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecont
 // checkSandbox returns an error if QEMU cannot run under seccomp. The test starts a QEMU that quits
 // at once.
 func checkSandbox(ctx context.Context, program string) error {
-	ctx, cancel := context.WithTimeout(ctx, driver.VersionTimeout)
-	defer cancel()
 	cmd := exec.CommandContext(ctx, program, "-M", "none", "-nodefaults", "-no-user-config", "-display", "none", "-sandbox", sandbox, "-qmp", "stdio")
 	cmd.Stdin = strings.NewReader(`{"execute":"qmp_capabilities"}{"execute":"quit"}`)
-	cmd.WaitDelay = time.Second
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%w: %s", err, driver.LastLines(string(out), 1, 200))
-	}
-	return nil
+	_, err := driver.RunTest(ctx, cmd)
+	return err
 }
 
 // shapeOf returns the shape of a boot on this host.

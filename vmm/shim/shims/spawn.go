@@ -92,6 +92,17 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 	return nil, startError(dir, <-ended)
 }
 
+// Command returns the command for an argv that begins with shim.Self, to run it outside of a VM.
+func (s Spawner) Command(ctx context.Context, argv []string) (*exec.Cmd, error) {
+	binary, err := s.findBinary()
+	if err != nil {
+		return nil, err
+	}
+	cmd := exec.CommandContext(ctx, binary, argv[1:]...)
+	cmd.Args[0] = shimproc.Name
+	return cmd, nil
+}
+
 // connectStarted connects to a shim that has started its VM. If the shim has already ended, the result has no
 // connection.
 func connectStarted(ctx context.Context, dir string) (*Shim, error) {

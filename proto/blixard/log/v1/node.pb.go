@@ -306,9 +306,11 @@ type HostFacts struct {
 	// Empty: not probed.
 	PortSpace string `protobuf:"bytes,183,opt,name=port_space,json=portSpace,proto3" json:"port_space,omitempty"`
 	// Set while the host's disk is nearly full: it then takes no new VMs.
-	DiskShortage  *DiskShortage `protobuf:"bytes,220,opt,name=disk_shortage,json=diskShortage,proto3" json:"disk_shortage,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DiskShortage *DiskShortage `protobuf:"bytes,220,opt,name=disk_shortage,json=diskShortage,proto3" json:"disk_shortage,omitempty"`
+	// Hypervisors that are installed, but have failed their test. The host tests them again.
+	UnusableHypervisors []*UnusableHypervisor `protobuf:"bytes,10,rep,name=unusable_hypervisors,json=unusableHypervisors,proto3" json:"unusable_hypervisors,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *HostFacts) Reset() {
@@ -460,6 +462,67 @@ func (x *HostFacts) GetDiskShortage() *DiskShortage {
 	return nil
 }
 
+func (x *HostFacts) GetUnusableHypervisors() []*UnusableHypervisor {
+	if x != nil {
+		return x.UnusableHypervisors
+	}
+	return nil
+}
+
+// UnusableHypervisor is a hypervisor that a host can't use now.
+type UnusableHypervisor struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Hypervisor Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
+	// The error of its test, for people.
+	Why           string `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnusableHypervisor) Reset() {
+	*x = UnusableHypervisor{}
+	mi := &file_blixard_log_v1_node_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnusableHypervisor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnusableHypervisor) ProtoMessage() {}
+
+func (x *UnusableHypervisor) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_node_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnusableHypervisor.ProtoReflect.Descriptor instead.
+func (*UnusableHypervisor) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *UnusableHypervisor) GetHypervisor() Hypervisor {
+	if x != nil {
+		return x.Hypervisor
+	}
+	return Hypervisor_HYPERVISOR_UNSPECIFIED
+}
+
+func (x *UnusableHypervisor) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
 // DiskShortage is a nearly full disk, as it was when the host noticed.
 type DiskShortage struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -472,7 +535,7 @@ type DiskShortage struct {
 
 func (x *DiskShortage) Reset() {
 	*x = DiskShortage{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +547,7 @@ func (x *DiskShortage) String() string {
 func (*DiskShortage) ProtoMessage() {}
 
 func (x *DiskShortage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,7 +560,7 @@ func (x *DiskShortage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskShortage.ProtoReflect.Descriptor instead.
 func (*DiskShortage) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *DiskShortage) GetFreeMib() uint64 {
@@ -536,7 +599,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -548,7 +611,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -561,7 +624,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Isolation) GetBounds() []string {
@@ -618,7 +681,7 @@ type KVM struct {
 
 func (x *KVM) Reset() {
 	*x = KVM{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -630,7 +693,7 @@ func (x *KVM) String() string {
 func (*KVM) ProtoMessage() {}
 
 func (x *KVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -643,7 +706,7 @@ func (x *KVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KVM.ProtoReflect.Descriptor instead.
 func (*KVM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *KVM) GetUsable() bool {
@@ -674,7 +737,7 @@ type HypervisorFact struct {
 
 func (x *HypervisorFact) Reset() {
 	*x = HypervisorFact{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -686,7 +749,7 @@ func (x *HypervisorFact) String() string {
 func (*HypervisorFact) ProtoMessage() {}
 
 func (x *HypervisorFact) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -699,7 +762,7 @@ func (x *HypervisorFact) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HypervisorFact.ProtoReflect.Descriptor instead.
 func (*HypervisorFact) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HypervisorFact) GetHypervisor() Hypervisor {
@@ -781,7 +844,7 @@ type HostState struct {
 
 func (x *HostState) Reset() {
 	*x = HostState{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -793,7 +856,7 @@ func (x *HostState) String() string {
 func (*HostState) ProtoMessage() {}
 
 func (x *HostState) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -806,7 +869,7 @@ func (x *HostState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostState.ProtoReflect.Descriptor instead.
 func (*HostState) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HostState) GetBootId() string {
@@ -977,7 +1040,7 @@ type Shutdown struct {
 
 func (x *Shutdown) Reset() {
 	*x = Shutdown{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -989,7 +1052,7 @@ func (x *Shutdown) String() string {
 func (*Shutdown) ProtoMessage() {}
 
 func (x *Shutdown) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1002,7 +1065,7 @@ func (x *Shutdown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shutdown.ProtoReflect.Descriptor instead.
 func (*Shutdown) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Shutdown) GetIndex() uint64 {
@@ -1057,7 +1120,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1132,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1145,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1226,7 +1289,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +1301,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,7 +1314,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Drain) GetParallel() uint32 {
@@ -1313,7 +1376,7 @@ type DrainMove struct {
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1325,7 +1388,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1338,7 +1401,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -1385,7 +1448,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xf8\x05\n" +
+	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xcf\x06\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1408,10 +1471,17 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"allowPaths\x12\x1e\n" +
 	"\n" +
 	"port_space\x18\xb7\x01 \x01(\tR\tportSpace\x12B\n" +
-	"\rdisk_shortage\x18\xdc\x01 \x01(\v2\x1c.blixard.log.v1.DiskShortageR\fdiskShortage\x1a9\n" +
+	"\rdisk_shortage\x18\xdc\x01 \x01(\v2\x1c.blixard.log.v1.DiskShortageR\fdiskShortage\x12U\n" +
+	"\x14unusable_hypervisors\x18\n" +
+	" \x03(\v2\".blixard.log.v1.UnusableHypervisorR\x13unusableHypervisors\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"H\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"b\n" +
+	"\x12UnusableHypervisor\x12:\n" +
+	"\n" +
+	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
+	"hypervisor\x12\x10\n" +
+	"\x03why\x18\x02 \x01(\tR\x03why\"H\n" +
 	"\fDiskShortage\x12\x19\n" +
 	"\bfree_mib\x18\x01 \x01(\x04R\afreeMib\x12\x1d\n" +
 	"\n" +
@@ -1535,58 +1605,61 @@ func file_blixard_log_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_blixard_log_v1_node_proto_goTypes = []any{
 	(EpochState)(0),               // 0: blixard.log.v1.EpochState
 	(ServerState)(0),              // 1: blixard.log.v1.ServerState
 	(DrainStep)(0),                // 2: blixard.log.v1.DrainStep
 	(*Resources)(nil),             // 3: blixard.log.v1.Resources
 	(*HostFacts)(nil),             // 4: blixard.log.v1.HostFacts
-	(*DiskShortage)(nil),          // 5: blixard.log.v1.DiskShortage
-	(*Isolation)(nil),             // 6: blixard.log.v1.Isolation
-	(*KVM)(nil),                   // 7: blixard.log.v1.KVM
-	(*HypervisorFact)(nil),        // 8: blixard.log.v1.HypervisorFact
-	(*HostState)(nil),             // 9: blixard.log.v1.HostState
-	(*Shutdown)(nil),              // 10: blixard.log.v1.Shutdown
-	(*Node)(nil),                  // 11: blixard.log.v1.Node
-	(*Drain)(nil),                 // 12: blixard.log.v1.Drain
-	(*DrainMove)(nil),             // 13: blixard.log.v1.DrainMove
-	nil,                           // 14: blixard.log.v1.HostFacts.LabelsEntry
-	(*Device)(nil),                // 15: blixard.log.v1.Device
-	(Hypervisor)(0),               // 16: blixard.log.v1.Hypervisor
-	(Capability)(0),               // 17: blixard.log.v1.Capability
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
-	(*VolumeReport)(nil),          // 19: blixard.log.v1.VolumeReport
-	(*Tags)(nil),                  // 20: blixard.log.v1.Tags
+	(*UnusableHypervisor)(nil),    // 5: blixard.log.v1.UnusableHypervisor
+	(*DiskShortage)(nil),          // 6: blixard.log.v1.DiskShortage
+	(*Isolation)(nil),             // 7: blixard.log.v1.Isolation
+	(*KVM)(nil),                   // 8: blixard.log.v1.KVM
+	(*HypervisorFact)(nil),        // 9: blixard.log.v1.HypervisorFact
+	(*HostState)(nil),             // 10: blixard.log.v1.HostState
+	(*Shutdown)(nil),              // 11: blixard.log.v1.Shutdown
+	(*Node)(nil),                  // 12: blixard.log.v1.Node
+	(*Drain)(nil),                 // 13: blixard.log.v1.Drain
+	(*DrainMove)(nil),             // 14: blixard.log.v1.DrainMove
+	nil,                           // 15: blixard.log.v1.HostFacts.LabelsEntry
+	(*Device)(nil),                // 16: blixard.log.v1.Device
+	(Hypervisor)(0),               // 17: blixard.log.v1.Hypervisor
+	(Capability)(0),               // 18: blixard.log.v1.Capability
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(*VolumeReport)(nil),          // 20: blixard.log.v1.VolumeReport
+	(*Tags)(nil),                  // 21: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	3,  // 0: blixard.log.v1.HostFacts.capacity:type_name -> blixard.log.v1.Resources
-	8,  // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
-	14, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
-	7,  // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
-	15, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
-	6,  // 5: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
-	5,  // 6: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
-	16, // 7: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	17, // 8: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
-	0,  // 9: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
-	4,  // 10: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
-	3,  // 11: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
-	18, // 12: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
-	19, // 13: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
-	10, // 14: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
-	1,  // 15: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
-	9,  // 16: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
-	18, // 17: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	12, // 18: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
-	20, // 19: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
-	18, // 20: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
-	2,  // 21: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	9,  // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
+	15, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
+	8,  // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
+	16, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
+	7,  // 5: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
+	6,  // 6: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
+	5,  // 7: blixard.log.v1.HostFacts.unusable_hypervisors:type_name -> blixard.log.v1.UnusableHypervisor
+	17, // 8: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	17, // 9: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	18, // 10: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
+	0,  // 11: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
+	4,  // 12: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
+	3,  // 13: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
+	19, // 14: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
+	20, // 15: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
+	11, // 16: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
+	1,  // 17: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
+	10, // 18: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
+	19, // 19: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	13, // 20: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
+	21, // 21: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
+	19, // 22: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
+	2,  // 23: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_node_proto_init() }
@@ -1602,7 +1675,7 @@ func file_blixard_log_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_node_proto_rawDesc), len(file_blixard_log_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

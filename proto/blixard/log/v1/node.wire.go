@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-3891) + uint(3891-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4078) + uint(4078-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -74,6 +74,9 @@ func (x *HostFacts) sizeWire() (n int) {
 	}
 	if x.Kvm != nil {
 		n += 1 + protowire.SizeBytes(x.Kvm.sizeWire())
+	}
+	for _, v := range x.UnusableHypervisors {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
 	for _, v := range x.Subnets {
 		n += 2 + protowire.SizeBytes(len(v))
@@ -159,6 +162,14 @@ func (x *HostFacts) writeWire(b []byte, i int) int {
 		i = putString(b, i, x.Subnets[k])
 		i = putVarint(b, i, 562)
 	}
+	for k := len(x.UnusableHypervisors) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.UnusableHypervisors[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 82)
+	}
 	if x.Kvm != nil {
 		{
 			end := i
@@ -210,6 +221,36 @@ func (x *HostFacts) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *UnusableHypervisor) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Hypervisor != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Hypervisor))
+	}
+	if len(x.Why) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Why))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *UnusableHypervisor) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Why) > 0 {
+		i = putString(b, i, x.Why)
+		i = putVarint(b, i, 18)
+	}
+	if x.Hypervisor != 0 {
+		i = putVarint(b, i, uint64(x.Hypervisor))
+		i = putVarint(b, i, 8)
 	}
 	return i
 }

@@ -23,6 +23,10 @@
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         env.CGO_ENABLED = 0;
         ldflags = [ "-s" "-w" ];
+        postInstall = ''
+          install -D -m 644 -t $out/lib/systemd/system cmd/blixard/packaging/systemd/*
+          substituteInPlace $out/lib/systemd/system/* --replace-fail "=blixard " "=$out/bin/blixard "
+        '';
         meta = {
           description = "One machine out of many, for microVMs";
           homepage = "https://github.com/blixard/blixard";

@@ -7,6 +7,7 @@ let
   inherit (lib) mkOption mkEnableOption types literalExpression;
   cfg = config.services.blixard;
   toml = pkgs.formats.toml { };
+  configFile = toml.generate "blixard.toml" cfg.settings;
 in
 {
   _class = "nixos";
@@ -87,12 +88,24 @@ in
       (lib.toInt (lib.last (lib.splitString ":" cfg.settings.listen)))
     ];
 
+    environment.etc."blixard/blixard.toml".source = configFile;
+
+    # The units are those of the package. The settings below are added to them.
+    systemd.packages = [ cfg.package ];
+
+    # A restart of this unit would shut all guests down.
+    systemd.services.blixard-guests = {
+      inherit (config.systemd.services.blixard) path;
+      environment.NIX_REMOTE = "daemon";
+      restartIfChanged = false;
+      stopIfChanged = false;
+    };
+
     systemd.services.blixard = {
-      description = "blixard";
-      documentation = [ "https://github.com/blixard/blixard" ];
       wantedBy = [ "multi-user.target" ];
-      wants = [ "network-online.target" ];
-      after = [ "network-online.target" "nix-daemon.socket" ];
+      after = [ "nix-daemon.socket" ];
+      restartTriggers = [ configFile ];
+      stopIfChanged = false;
       # The scripts of a runner use these, and a build is a child of the daemon.
       path = [ config.nix.package pkgs.coreutils pkgs.gnused pkgs.gnugrep pkgs.iproute2 pkgs.kmod pkgs.systemd pkgs.git config.programs.ssh.package ];
       # As root, Nix would write to the store itself, which is read-only in this unit.
@@ -100,24 +113,6 @@ in
       # The daemon is root: it creates PID namespaces and interfaces, changes the user of
       # hypervisors, and runs virtiofsd-run, which requires root.
       serviceConfig = {
-        Type = "notify";
-        NotifyAccess = "main";
-        ExecStart = "${lib.getExe' cfg.package "blixard"} serve --config ${toml.generate "blixard.toml" cfg.settings}";
-        Restart = "always";
-        RestartSec = 1;
-
-        # VMs outlive the daemon: only its own process ends with the service,
-        # and the kernel's choice of a victim does not end the rest.
-        KillMode = "process";
-        OOMPolicy = "continue";
-        # Each VM has a cgroup of its own beside ours, with bounds.
-        Delegate = true;
-        DelegateSubgroup = "daemon";
-        TasksMax = "infinity";
-        LimitNOFILE = 1048576;
-        LimitMEMLOCK = "infinity";
-        OOMScoreAdjust = -500;
-
         StateDirectory = "blixard";
         StateDirectoryMode = "0711";
         CacheDirectory = "blixard";

@@ -36,6 +36,7 @@ type rootCmd struct {
 	Serve    cluster.ServeCmd    `cmd:"" group:"Clusters:" help:"Run a node of a cluster on this machine."`
 	Shutdown cluster.ShutdownCmd `cmd:"" group:"Clusters:" help:"Stop the VMs of this machine before it is switched off. They start again at the next boot."`
 	Down     cluster.DownCmd     `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
+	Doctor   cluster.DoctorCmd   `cmd:"" group:"Clusters:" help:"Check whether this machine has what VMs need, and show the remedies."`
 	Cluster  cluster.Cmd         `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
 
 	Login   cluster.LoginCmd   `cmd:"" group:"Access:" help:"Use an invitation to get access to a cluster from this machine."`

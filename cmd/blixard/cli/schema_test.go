@@ -42,7 +42,7 @@ var printed = map[string]proto.Message{
 	"node get": &blixardv1.Node{}, "node list": &blixardv1.ListNodesResponse{},
 	"node cordon": &blixardv1.Node{}, "node label": &blixardv1.Node{}, "node uncordon": &blixardv1.Node{}, "node restore": &blixardv1.Node{}, "node drain": &blixardv1.Node{},
 	"snapshot create": &blixardv1.Snapshot{}, "snapshot get": &blixardv1.Snapshot{}, "snapshot list": &blixardv1.ListSnapshotsResponse{},
-	"snapshot restore": &blixardv1.VM{}, "version": &blixardv1.ClusterStatus{},
+	"snapshot restore": &blixardv1.VM{}, "version": &blixardv1.ClusterStatus{}, "doctor": &blixardv1.MachineReport{},
 	"vm create": &blixardv1.VM{}, "vm get": &blixardv1.VM{}, "vm list": &blixardv1.ListVMsResponse{}, "vm explain": &blixardv1.ExplainVMResponse{},
 	"vm start": &blixardv1.VM{}, "vm stop": &blixardv1.VM{}, "vm restart": &blixardv1.VM{}, "vm pause": &blixardv1.VM{}, "vm resume": &blixardv1.VM{},
 	"vm delete": &blixardv1.VM{}, "vm update": &blixardv1.VM{}, "vm rollback": &blixardv1.VM{}, "vm build": &blixardv1.VM{}, "vm migrate": &blixardv1.VM{},

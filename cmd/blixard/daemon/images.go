@@ -48,22 +48,36 @@ func AgentPath() string {
 
 const agentName = "blixard-guest"
 
-// findKernel implements api.Containers.Kernel. findKernel packs a kernel of this machine with the
-// guest agent, and verifies it with a test boot.
-func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
+// ReadAgent returns the program at AgentPath, if guests can run it.
+func ReadAgent() ([]byte, error) {
 	path := AgentPath()
 	program, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("the agent for VMs with container images is missing: %s; scripts/build makes it", path)
+		return nil, fmt.Errorf("the agent for VMs with container images is missing: install %s together with blixard", path)
 	}
 	if err != nil {
 		return nil, err
 	}
 	if f, err := elf.NewFile(bytes.NewReader(program)); err != nil || f.Section(".interp") != nil {
-		return nil, fmt.Errorf("the agent %s is not a static program: build it with CGO_ENABLED=0, as scripts/build does", path)
+		return nil, fmt.Errorf("the agent %s is not a static program: build it with CGO_ENABLED=0", path)
 	}
+	return program, nil
+}
+
+// FindKernel is [hostkernel.Find] for this machine.
+func FindKernel(accept func(*hostkernel.Kernel) error) (*hostkernel.Kernel, error) {
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
+		return nil, err
+	}
+	return hostkernel.Find(os.DirFS("/"), unix.ByteSliceToString(name.Release[:]), accept, SetupCache())
+}
+
+// findKernel implements api.Containers.Kernel. findKernel packs a kernel of this machine with the
+// guest agent, and verifies it with a test boot.
+func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent string) bool) (*hostkernel.Packed, error) {
+	program, err := ReadAgent()
+	if err != nil {
 		return nil, err
 	}
 	var host *runner.Host
@@ -72,7 +86,7 @@ func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent stri
 	}
 	var tested *hostkernel.Packed
 	var bootErr error
-	_, err = hostkernel.Find(os.DirFS("/"), unix.ByteSliceToString(name.Release[:]), func(k *hostkernel.Kernel) error {
+	_, err = FindKernel(func(k *hostkernel.Kernel) error {
 		if !wanted(k.Version, hostkernel.AgentDigest(program)) {
 			return nil
 		}
@@ -88,7 +102,7 @@ func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent stri
 			tested = packed
 		}
 		return err
-	}, SetupCache())
+	})
 	if missing := new(hostkernel.NotFoundError); errors.Is(bootErr, exec.ErrNotFound) && errors.As(err, &missing) {
 		missing.Package = "qemu-system-x86"
 	}

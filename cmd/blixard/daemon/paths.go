@@ -11,21 +11,27 @@ import (
 	"github.com/blixard/blixard/vmm/durable"
 )
 
-// DatabaseFile is the name of the node's database in the data directory.
-const DatabaseFile = "blixard.db"
+const (
+	// SystemConfigDir and SystemDataDir are the directories of root's node.
+	SystemConfigDir, SystemDataDir = "/etc/blixard", "/var/lib/blixard"
+	// ConfigName is the name of the configuration file in ConfigDir.
+	ConfigName = "blixard.toml"
+	// DatabaseFile is the name of the node's database in the data directory.
+	DatabaseFile = "blixard.db"
+)
 
 // ConfigDir returns the directory with the settings of this user's node. The path is %E/blixard in the systemd units.
 func ConfigDir() string {
 	home, err := os.UserHomeDir()
 	if os.Geteuid() == 0 || err != nil {
-		return "/etc/blixard"
+		return SystemConfigDir
 	}
 	return filepath.Join(home, ".config", "blixard")
 }
 
 // DefaultConfigFile returns the configuration file of this user's node, or "" if there is none.
 func DefaultConfigFile() string {
-	path := filepath.Join(ConfigDir(), "blixard.toml")
+	path := filepath.Join(ConfigDir(), ConfigName)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return ""
 	}
@@ -51,7 +57,7 @@ func ReadConfig(path string, cfg *Config) error {
 func DefaultDataDir() string {
 	home, err := os.UserHomeDir()
 	if os.Geteuid() == 0 || err != nil {
-		return "/var/lib/blixard"
+		return SystemDataDir
 	}
 	data := os.Getenv("XDG_DATA_HOME")
 	if !filepath.IsAbs(data) {

@@ -21,7 +21,7 @@ func (m *Machine) Down(ctx context.Context) error {
 	}
 	defer lock.Close()
 	state := m.readState()
-	if isListening(m.Node.socketPath()) {
+	if m.IsRunning() {
 		err = m.stop(ctx, &state)
 	} else {
 		err = m.stopDaemon(ctx)
@@ -112,7 +112,7 @@ func (m *Machine) stopDaemon(ctx context.Context) error {
 	if err := m.Service.stop(ctx); err != nil {
 		return err
 	}
-	if isListening(m.Node.socketPath()) {
+	if m.IsRunning() {
 		if err := errors.Join(m.Node.Attach(), m.Node.Stop(ctx)); err != nil {
 			return err
 		}

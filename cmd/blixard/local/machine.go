@@ -36,13 +36,14 @@ type Machine struct {
 	Node *Node
 	// Service is nil if the node can't be a service.
 	Service *Service
-	// Config is the node's configuration file with defaults. ConfigError is why that file can't be used.
+	// Config is the content of ConfigFile, with defaults. ConfigError is why that file can't be used.
 	Config      daemon.Config
+	ConfigFile  string // empty if there is none
 	ConfigError error
+	// SettingsFile has the environment variables of the daemon.
+	SettingsFile string
 
 	dataDir, runDir string // the arguments of NewMachine
-	configFile      string
-	settingsFile    string
 	out             Output
 }
 
@@ -108,21 +109,44 @@ func NewMachine(dataDir, runDir string, out Output) *Machine {
 	return m
 }
 
+// SystemMachine returns root's node, as far as a normal user can see it.
+func SystemMachine() *Machine {
+	m := &Machine{Config: daemon.Config{DataDir: daemon.SystemDataDir, RunDir: filepath.Dir(SystemSocket)}, SettingsFile: daemon.SystemConfigDir + "/environment"}
+	if file := filepath.Join(daemon.SystemConfigDir, daemon.ConfigName); unix.Access(file, unix.R_OK) == nil {
+		m.ConfigFile = file
+	}
+	m.ConfigError = cmp.Or(daemon.ReadConfig(m.ConfigFile, &m.Config), m.Config.Defaults())
+	m.Node = &Node{DataDir: m.Config.DataDir, RunDir: m.Config.RunDir}
+	if hasSystemd() {
+		m.Service = &Service{}
+	}
+	return m
+}
+
+// Setting returns the value that the next start would give a variable of serve, or else the configured value.
+func (m *Machine) Setting(variable, configured string) string {
+	stored, _ := readSettings(m.SettingsFile) // start reports the error
+	return cmp.Or(stored.withCallers()[variable], configured)
+}
+
+// IsRunning reports whether the node's daemon accepts connections of this user.
+func (m *Machine) IsRunning() bool { return isListening(m.Node.socketPath()) }
+
 // configure finds the node's directories as serve does. Only the node in the configured directories can be the service.
 func (m *Machine) configure() {
-	m.Service, m.settingsFile, m.Config = findService(), defaultSettingsFile(), daemon.Config{}
-	stored, _ := readSettings(m.settingsFile) // start reports the error
-	m.configFile = cmp.Or(os.Getenv(configVariable), stored[configVariable], daemon.DefaultConfigFile())
-	m.ConfigError = daemon.ReadConfig(m.configFile, &m.Config)
+	m.Service, m.SettingsFile, m.Config = findService(), defaultSettingsFile(), daemon.Config{}
+	stored, _ := readSettings(m.SettingsFile) // start reports the error
+	m.ConfigFile = cmp.Or(os.Getenv(configVariable), stored[configVariable], daemon.DefaultConfigFile())
+	m.ConfigError = daemon.ReadConfig(m.ConfigFile, &m.Config)
 	m.ConfigError = cmp.Or(m.ConfigError, m.Config.Defaults())
 	if cmp.Or(m.dataDir, m.Config.DataDir) != m.Config.DataDir || cmp.Or(m.runDir, m.Config.RunDir) != m.Config.RunDir {
-		m.Service, m.configFile = nil, os.Getenv(configVariable)
+		m.Service, m.ConfigFile = nil, os.Getenv(configVariable)
 		m.Config = daemon.Config{}
-		m.ConfigError = daemon.ReadConfig(m.configFile, &m.Config)
+		m.ConfigError = daemon.ReadConfig(m.ConfigFile, &m.Config)
 		daemon.Set(&m.Config.DataDir, m.dataDir)
 		daemon.Set(&m.Config.RunDir, m.runDir)
 		m.ConfigError = cmp.Or(m.ConfigError, m.Config.Defaults())
-		m.settingsFile = filepath.Join(m.Config.DataDir, "local.env")
+		m.SettingsFile = filepath.Join(m.Config.DataDir, "local.env")
 	}
 	m.Node.DataDir, m.Node.RunDir, m.Node.LogFile = m.Config.DataDir, m.Config.RunDir, filepath.Join(m.Config.DataDir, "local.log")
 }
@@ -143,8 +167,8 @@ func (m *Machine) readState() (state machineState) {
 	return state
 }
 
-// Find returns the address of a running node that this user can use, or "".
-func (m *Machine) Find() string {
+// find returns the address of a running node that this user can use, or "".
+func (m *Machine) find() string {
 	for _, path := range []string{m.Node.socketPath(), SystemSocket} {
 		if socket.CheckDir(filepath.Dir(path)) == nil && isListening(path) {
 			return client.UnixScheme + path
@@ -155,8 +179,8 @@ func (m *Machine) Find() string {
 
 // FindOrStart returns the address of a node on this machine, and starts one if the demand allows that.
 func (m *Machine) FindOrStart(ctx context.Context, demand Demand) (string, error) {
-	if address := m.Find(); address != "" {
-		stored, _ := readSettings(m.settingsFile)
+	if address := m.find(); address != "" {
+		stored, _ := readSettings(m.SettingsFile)
 		for name, value := range demand.settings() {
 			if demand.HasFlags() && (stored[name] != value || m.readState().Down) {
 				return "", demand.AlreadyRunningError()
@@ -247,9 +271,9 @@ func (m *Machine) lockExisting(ctx context.Context, verb string) (*os.File, erro
 // start starts the daemon, and the VMs that Down has stopped. The caller has the lock.
 func (m *Machine) start(ctx context.Context, demand Demand) error {
 	state, first := m.readState(), !m.Exists() && !exists(m.databaseFile())
-	if !isListening(m.Node.socketPath()) {
+	if !m.IsRunning() {
 		if err := m.startWithSettings(ctx, demand); err != nil {
-			if first && m.Service.isUsable() { // a service that has never worked must not restart for ever
+			if first && m.Service.isUsable() { // a service that has never worked must not keep restarting
 				err = errors.Join(err, m.Service.stop(context.WithoutCancel(ctx)), m.Service.disable(context.WithoutCancel(ctx)))
 			}
 			return err
@@ -263,7 +287,7 @@ func (m *Machine) start(ctx context.Context, demand Demand) error {
 	} else if first {
 		fmt.Fprintf(m.out.Messages, "Started a cluster on this machine. Its data are in %s, and 'blixard down' stops it.\n", m.Node.DataDir)
 	}
-	if what, next := m.BootProblem(); what != "" && exists("/run/systemd/system") {
+	if what, next := m.BootProblem(); what != "" && hasSystemd() {
 		fmt.Fprintf(m.out.Messages, "Warning: %s: %s.\n", what, next)
 	}
 	return m.restartVMs(ctx, state.VMs)
@@ -273,10 +297,10 @@ func (m *Machine) start(ctx context.Context, demand Demand) error {
 func (m *Machine) BootProblem() (what, next string) {
 	const noService = "the node is not a service, so its VMs don't start at boot"
 	switch {
-	case !exists("/run/systemd/system"):
+	case !hasSystemd():
 		return noService, "let your init system run 'blixard serve', and 'blixard shutdown' before a shutdown"
 	case m.Service == nil:
-		return noService, "leave HOME, BLIXARD_DATA_DIR and BLIXARD_RUN_DIR at their defaults, and set data_dir in " + daemon.ConfigDir() + "/blixard.toml"
+		return noService, "leave HOME, BLIXARD_DATA_DIR and BLIXARD_RUN_DIR at their defaults, and set data_dir in " + daemon.ConfigDir() + "/" + daemon.ConfigName
 	case m.Service.LingerCommand() != "" && m.Service.hasManager():
 		return "your VMs stop when you log out, and don't start at boot", "run '" + m.Service.LingerCommand() + "'"
 	case m.Service.LingerCommand() != "":
@@ -292,7 +316,7 @@ func (m *Machine) startWithSettings(ctx context.Context, demand Demand) error {
 	if m.Service.isUsable() && m.Service.isDeclared() {
 		return m.startDaemon(ctx)
 	}
-	stored, err := readSettings(m.settingsFile)
+	stored, err := readSettings(m.SettingsFile)
 	if err != nil {
 		return err
 	}
@@ -304,21 +328,21 @@ func (m *Machine) startWithSettings(ctx context.Context, demand Demand) error {
 	}
 	delete(stored, initVariable)
 	next := stored.withCallers()
-	if next[configVariable] == "" && m.configFile != "" {
-		m.Node.Flags = []string{"--config", m.configFile}
+	if next[configVariable] == "" && m.ConfigFile != "" {
+		m.Node.Flags = []string{"--config", m.ConfigFile}
 	}
 	if !demand.NoInit && !m.Exists() {
 		next[initVariable] = "true"
 	}
-	if err := next.write(m.settingsFile); err != nil {
+	if err := next.write(m.SettingsFile); err != nil {
 		return err
 	}
 	m.Node.Env = next.environ()
 	if err := m.startDaemon(ctx); err != nil {
-		return errors.Join(err, stored.write(m.settingsFile)) // the caller's variables may be the cause
+		return errors.Join(err, stored.write(m.SettingsFile)) // the caller's variables may be the cause
 	}
 	delete(next, initVariable) // a node that has lost its database must not create another cluster
-	return next.write(m.settingsFile)
+	return next.write(m.SettingsFile)
 }
 
 // startDaemon starts the daemon, as the service if possible, and waits until it is ready.

@@ -25,9 +25,11 @@ type Service struct {
 	user *user.User // nil for the machine's
 }
 
+func hasSystemd() bool { return exists("/run/systemd/system") }
+
 // findService returns the service of this user, or nil without systemd.
 func findService() *Service {
-	if !exists("/run/systemd/system") {
+	if !hasSystemd() {
 		return nil
 	}
 	if os.Geteuid() == 0 {

@@ -56,8 +56,8 @@ type Limits struct {
 	Processes    uint64
 }
 
-// controllers that we use, as the kernel calls them.
-var controllers = []string{"cpu", "memory", "pids"}
+// Controllers lists the kernel's names of the controllers that limit VMs.
+var Controllers = []string{"cpu", "memory", "pids"}
 
 // system reads the mounts and the cgroup of this process from a proc file system.
 type system struct{ proc string }
@@ -90,7 +90,7 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 		return nil, fmt.Errorf("create the cgroup of the shims: %w", err)
 	}
 	missing := map[string][]string{}
-	for _, c := range controllers {
+	for _, c := range Controllers {
 		var err error
 		for _, dir := range []string{above, base, t.own} { // a controller must be enabled at every level
 			if err == nil {

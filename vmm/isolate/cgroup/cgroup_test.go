@@ -19,9 +19,10 @@ func TestWhereWeAre(t *testing.T) {
 		"hybrid, at the root": {
 			"30 25 0:26 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n31 25 0:27 / /sys/fs/cgroup/unified rw shared:9 - cgroup2 cgroup2 rw\n",
 			"4:memory:/x\n0::/\n", "/sys/fs/cgroup/unified/blixard", ""},
-		"a service":               {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/system.slice/blixard.service\n", "", "Delegate=yes"},
-		"a part of it is mounted": {"31 25 0:27 /some /mnt rw - cgroup2 cgroup2 rw\n", "0::/\n", "", "found no cgroup2"},
-		"in none":                 {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "4:memory:/\n", "", "not in a cgroup"},
+		"a service":                {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/system.slice/blixard.service\n", "", "run it as blixard.service"},
+		"the service, systemd 252": {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/blixard.slice/blixard.service\n", "/sys/fs/cgroup/blixard.slice", ""},
+		"a part of it is mounted":  {"31 25 0:27 /some /mnt rw - cgroup2 cgroup2 rw\n", "0::/\n", "", "found no cgroup2"},
+		"in none":                  {"31 25 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "4:memory:/\n", "", "not in a cgroup"},
 	} {
 		dir := t.TempDir()
 		if err := os.Mkdir(filepath.Join(dir, "self"), 0o700); err != nil {
@@ -186,7 +187,7 @@ func TestBounds(t *testing.T) {
 	if err == nil {
 		tree.Close()
 	}
-	if err == nil && slices.Equal(tree.Bounds, controllers) {
+	if err == nil && slices.Equal(tree.Bounds, Controllers) {
 		output = bounds()
 	} else {
 		output = boundsInAGuest(t)

@@ -1,0 +1,59 @@
+// Package doctor checks whether this machine has what VMs need. The checks change nothing, and need no running node.
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"github.com/blixard/blixard/cmd/blixard/local"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+type check = blixardv1.MachineCheck
+
+// doctor examines the node that this user's commands would use.
+type doctor struct {
+	*local.Machine
+	// ofRoot is true if the caller is a normal user, and the node is the service of the machine.
+	ofRoot bool
+}
+
+// Examine runs all checks for the node m. If a normal user has no node, and the machine has one, Examine checks that one.
+func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
+	d := doctor{Machine: m}
+	if system := local.SystemMachine(); os.Geteuid() != 0 && !m.Exists() && system.Service.IsEnabled(ctx) {
+		d = doctor{Machine: system, ofRoot: true}
+	}
+	report := new(blixardv1.MachineReport)
+	add := func(name string, c *check) {
+		c.Name = name
+		report.Checks = append(report.Checks, c)
+	}
+	add("config", d.checkConfig())
+	add("kvm", d.checkKVM())
+	add("qemu", checkQEMU(ctx))
+	add("agent", checkAgent())
+	add("kernel", d.checkKernel())
+	add("cgroups", d.checkCgroups())
+	add("service", d.checkService(ctx))
+	if d.ofRoot {
+		add("access", checkAccess())
+	}
+	add("port", d.checkPort(ctx))
+	add("clock", checkClock())
+	add("disk", checkDisk(d.Config.DataDir))
+	return report
+}
+
+func ok(format string, args ...any) *check {
+	return &check{Result: blixardv1.CheckResult_CHECK_RESULT_OK, Message: fmt.Sprintf(format, args...)}
+}
+
+func warning(message, advice string) *check {
+	return &check{Result: blixardv1.CheckResult_CHECK_RESULT_WARNING, Message: message, Advice: advice}
+}
+
+func failed(message, advice string) *check {
+	return &check{Result: blixardv1.CheckResult_CHECK_RESULT_FAILED, Message: message, Advice: advice}
+}

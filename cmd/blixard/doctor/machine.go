@@ -1,0 +1,161 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/guest/hostkernel"
+	"github.com/blixard/blixard/vmm/isolate/cgroup"
+)
+
+func (d doctor) checkKVM() *check {
+	const device, emulated = "/dev/kvm", ", so QEMU emulates the VMs"
+	use := kvm.Use(d.Setting("BLIXARD_KVM", string(d.Config.KVM)))
+	problem := warning
+	if use == kvm.Yes {
+		problem = func(message, advice string) *check { return failed(strings.TrimSuffix(message, emulated), advice) }
+	}
+	switch err := unix.Access(device, unix.R_OK|unix.W_OK); {
+	case use == kvm.No:
+		return warning("the node's settings turn KVM off"+emulated, "remove kvm or BLIXARD_KVM from the files in "+filepath.Dir(d.SettingsFile))
+	case errors.Is(err, unix.ENOENT):
+		return problem(device+" does not exist"+emulated, "turn virtualization on in the firmware, or nested virtualization for this VM")
+	case err != nil && d.ofRoot:
+		return ok("%s exists", device)
+	case err != nil:
+		return problem("you can't open "+device+emulated, "run 'sudo usermod -aG kvm $USER', and reboot")
+	}
+	dir, err := os.MkdirTemp("", "blixard-doctor-")
+	if err != nil {
+		return warning("KVM was not tested: "+err.Error(), "set TMPDIR to a directory that you can write to")
+	}
+	defer os.RemoveAll(dir)
+	result, err := kvm.Probe(use, dir, "")
+	if err != nil || !result.Usable {
+		return problem(result.Why+emulated, "use a machine with working KVM, or set kvm = \"yes\" to use it anyway")
+	}
+	return ok("%s", result.Why)
+}
+
+func checkQEMU(ctx context.Context) *check {
+	ctx, cancel := context.WithTimeout(ctx, driver.VersionTimeout)
+	defer cancel()
+	path, version, err := driver.FindProgram(ctx, "qemu-system-x86_64")
+	switch {
+	case errors.Is(err, exec.ErrNotFound):
+		return failed("qemu-system-x86_64 is not installed", installAdvice("qemu-system-x86"))
+	case err != nil:
+		return failed(err.Error(), "repeat the check when the machine is idle; if it fails again, reinstall QEMU")
+	}
+	return ok("%s, version %s", path, version)
+}
+
+// installAdvice returns the command that installs a package.
+func installAdvice(name string) string {
+	for _, command := range []string{"apt install", "dnf install", "zypper install", "pacman -S"} {
+		if _, err := exec.LookPath(strings.Fields(command)[0]); err == nil {
+			return "run 'sudo " + command + " " + name + "'"
+		}
+	}
+	return "install " + name
+}
+
+func checkAgent() *check {
+	if _, err := daemon.ReadAgent(); err != nil {
+		message, _, _ := strings.Cut(err.Error(), ": ")
+		return failed(message, "install the package, or run 'CGO_ENABLED=0 go install ./cmd/...' in the source")
+	}
+	return ok("%s", daemon.AgentPath())
+}
+
+func (d doctor) checkKernel() *check {
+	k, err := daemon.FindKernel(func(*hostkernel.Kernel) error { return nil })
+	missing, isMissing := errors.AsType[*hostkernel.NotFoundError](err)
+	switch {
+	case err == nil:
+		return ok("guests can boot Linux %s", k.Version)
+	case !isMissing:
+		return failed(err.Error(), "run 'blixard kernel list' to see whether the cluster has a kernel")
+	case !strings.Contains(err.Error(), unix.EACCES.Error()):
+		return failed(err.Error(), installAdvice(missing.Package))
+	case d.ofRoot:
+		return warning("only root can read the kernels", "run 'sudo blixard doctor' to check them")
+	}
+	return failed(err.Error(), "run 'sudo chmod a+r /boot/vmlinuz-*', or use Blixard with sudo")
+}
+
+func (d doctor) checkCgroups() *check {
+	const unlimited = ", so VMs have no limits"
+	switch named := d.Setting("BLIXARD_CGROUP", d.Config.Cgroup); {
+	case named == "none":
+		return warning("the node's settings turn cgroups off"+unlimited, "remove cgroup or BLIXARD_CGROUP from the files in "+filepath.Dir(d.SettingsFile))
+	case named == "" && d.Service == nil && os.Geteuid() != 0:
+		return warning("the node is not a service"+unlimited, "see the check of the service")
+	}
+	const root = "/sys/fs/cgroup"
+	if lacking := lackingControllers(root); lacking != "" {
+		return warning("cgroup v2 lacks "+lacking+unlimited, "boot with systemd.unified_cgroup_hierarchy=1, and without cgroup_disable")
+	}
+	own := fmt.Sprintf("%s/user.slice/user-%[2]d.slice/user@%[2]d.service", root, os.Geteuid())
+	if _, err := os.Stat(own); err == nil && os.Geteuid() != 0 && !d.ofRoot && lackingControllers(own) != "" {
+		return warning("your systemd lacks "+lackingControllers(own), "set Delegate=cpu memory pids with 'sudo systemctl edit user@.service', and reboot")
+	}
+	return ok("version 2, with %s", strings.Join(cgroup.Controllers, ", "))
+}
+
+// lackingControllers returns the controllers for the limits of VMs that a cgroup does not have.
+func lackingControllers(dir string) string {
+	text, _ := os.ReadFile(filepath.Join(dir, "cgroup.controllers"))
+	have := strings.Fields(string(text))
+	return strings.Join(slices.DeleteFunc(slices.Clone(cgroup.Controllers), func(c string) bool { return slices.Contains(have, c) }), ", ")
+}
+
+func checkClock() *check {
+	if state, err := unix.Adjtimex(new(unix.Timex)); err != nil || state == unix.TIME_ERROR {
+		advice := "run 'sudo timedatectl set-ntp true'"
+		if _, err := os.Stat("/usr/lib/systemd/systemd-timesyncd"); err != nil {
+			advice = installAdvice("chrony")
+		}
+		return warning("the clock is not synchronized, so guests and events can have the wrong time", advice)
+	}
+	return ok("synchronized")
+}
+
+// The free space below which an image does not fit, and below which few VMs do.
+const (
+	minFreeBytes = 1 << 30
+	lowFreeBytes = 5 << 30
+)
+
+func checkDisk(dataDir string) *check {
+	var fs unix.Statfs_t
+	for dir := dataDir; unix.Statfs(dir, &fs) != nil && dir != filepath.Dir(dir); {
+		dir = filepath.Dir(dir) // the first start creates the data directory
+	}
+	return judgeDisk(dataDir, fs.Bavail*uint64(fs.Bsize), fs.Type == unix.TMPFS_MAGIC)
+}
+
+func judgeDisk(dataDir string, freeBytes uint64, inMemory bool) *check {
+	const move = "set data_dir in blixard.toml to another file system"
+	free := fmt.Sprintf("%.1f GiB are free in %s", float64(freeBytes)/(1<<30), dataDir)
+	switch {
+	case freeBytes < minFreeBytes:
+		return failed(free, "free some space, or "+move)
+	case inMemory:
+		return warning(dataDir+" is in memory, so a reboot deletes all VMs", move)
+	case freeBytes < lowFreeBytes:
+		return warning(free, "free some space, or "+move)
+	}
+	return ok("%s", free)
+}

@@ -1,0 +1,82 @@
+package doctor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/cmd/blixard/packaging"
+	"github.com/blixard/blixard/rpc/socket"
+)
+
+func (d doctor) checkConfig() *check {
+	if d.ConfigError != nil {
+		return failed(d.ConfigError.Error(), "correct the file")
+	}
+	return ok("%s", cmp.Or(d.ConfigFile, "no file, so all settings have their defaults"))
+}
+
+func (d doctor) checkService(ctx context.Context) *check {
+	const unit = packaging.DaemonUnit
+	if what, next := d.BootProblem(); what != "" {
+		return warning(what, next)
+	}
+	restart := "run 'blixard node restart'"
+	if d.ofRoot {
+		restart = "run 'sudo blixard node restart'"
+	}
+	switch active, enabled := d.Service.IsActive(ctx), d.Service.IsEnabled(ctx); {
+	case !active && enabled:
+		return failed(unit+" does not run", "see '"+d.Service.Command("journalctl", "-u "+unit)+"', and "+restart)
+	case !active && d.IsRunning():
+		return warning("the node runs outside of "+unit+", so its VMs don't start at boot", restart)
+	case !active:
+		return ok("%s is off; 'blixard run' starts it", unit)
+	case !enabled:
+		return warning(unit+" runs, but does not start at boot", restart)
+	case !d.Service.StopsGuests(ctx):
+		return warning(packaging.GuestsUnit+" is off, so VMs don't run, or lose power at a shutdown", restart)
+	}
+	return ok("%s runs, and starts at boot", unit)
+}
+
+func checkAccess() *check {
+	if errors.Is(unix.Access(local.SystemSocket, unix.W_OK), unix.EACCES) {
+		return warning("you can use the node of this machine only with sudo", "run 'sudo usermod -aG "+socket.Group+" $USER', and log in again")
+	}
+	return ok("you can use the node of this machine")
+}
+
+// checkPort checks the port that the node has, or would open for other machines.
+func (d doctor) checkPort(ctx context.Context) *check {
+	address, problem := d.Setting("BLIXARD_LISTEN", d.Config.Listen), failed
+	if address == daemon.NoPort {
+		address, problem = ":"+daemon.DefaultPort, warning // only other machines need the port
+	}
+	if status, err := d.Node.Status(ctx); err == nil {
+		for _, n := range status.GetStatus().GetNodes() {
+			if own := n.GetStatus().GetAddress(); n.GetName() == status.GetStatus().GetNode() && own != "" {
+				return ok("the node listens at %s; firewalls must admit that TCP port", own)
+			}
+		}
+	}
+	l, err := net.Listen("tcp", address)
+	switch {
+	case err == nil:
+		l.Close()
+		return ok("%s is free", address)
+	case !errors.Is(err, unix.EADDRINUSE):
+		return problem(err.Error(), "correct listen in blixard.toml")
+	case d.ofRoot && d.Service.IsActive(ctx) && !d.IsRunning():
+		return ok("%s is in use; 'sudo blixard doctor' checks that the node has it", address)
+	case d.IsRunning() && address != ":"+daemon.DefaultPort:
+		return ok("the node listens at %s", address)
+	}
+	_, port, _ := net.SplitHostPort(address)
+	return problem("another program uses "+address, "stop the program that \"sudo ss -ltnp 'sport = :"+port+"'\" shows, or set listen in blixard.toml")
+}

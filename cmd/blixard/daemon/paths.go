@@ -29,7 +29,7 @@ func ConfigDir() string {
 	return filepath.Join(home, ".config", "blixard")
 }
 
-// DefaultConfigFile returns the configuration file of this user's node, or "" if there is none.
+// DefaultConfigFile returns the configuration file of this user's node, or "" if the file is missing.
 func DefaultConfigFile() string {
 	path := filepath.Join(ConfigDir(), ConfigName)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {

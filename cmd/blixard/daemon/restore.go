@@ -32,6 +32,12 @@ func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bo
 		return 0, failedPrecondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
 			"stop all of its servers permanently first: as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
 	}
+	if !backup.HasOnly(id.ID) {
+		if err := d.openPort("", ""); err != nil {
+			return 0, err
+		}
+		id.Address = d.self.Address
+	}
 	id, batch, err := core.Restore(id, backup, hostsOff, cluster.Level, readTime(bootClock{}))
 	if err != nil {
 		return 0, failedPrecondition(err.Error(), "give this node another --name, or another --role")

@@ -151,3 +151,31 @@ func TestLocalClusterStartsOnce(t *testing.T) {
 	}
 	l.Fails(failure.ExitError, []string{"the local cluster did not start", "the daemon has ended", "artifacts", l.node.LogFile}, "vm", "start", "vm0")
 }
+
+// A power cut has emptied local.json, and cron, which runs the commands, has no variable for the run directory.
+func TestLocalClusterSurvivesDamagedStateAndCron(t *testing.T) {
+	t.Parallel()
+	l := newLocal(t)
+	l.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
+	daemon, vms := l.daemonPID(), l.node.RunningVMs()
+	l.Must("node", "restart")
+	for uid, now := range l.node.RunningVMs() {
+		if now.VM == vms[uid].VM {
+			delete(vms, uid)
+		}
+	}
+	if l.daemonPID() == daemon || len(vms) > 0 {
+		t.Errorf("the restart has kept the daemon, or has disturbed %v", vms)
+	}
+
+	putFile(t, filepath.Join(l.node.DataDir, "local.json"), "")
+	login := l.env
+	l.env = []string{"BLIXARD_SERVER=", "BLIXARD_DATA_DIR=" + l.node.DataDir}
+	r := l.Run("down")
+	l.env = login
+	if r.code != 0 || !strings.Contains(r.err, "damaged") || l.node.Attach() == nil || len(l.node.RunningVMs()) > 0 {
+		t.Fatalf("down has not stopped the daemon and its VM: %v", r)
+	}
+	putFile(t, filepath.Join(l.node.DataDir, "local.json"), "")
+	l.Must("vm", "start", "web")
+}

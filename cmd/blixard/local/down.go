@@ -20,6 +20,11 @@ func (m *Machine) Down(ctx context.Context) error {
 		return err
 	}
 	defer lock.Close()
+	if !m.IsRunning() && len(m.Node.RunningVMs()) > 0 { // only a daemon can shut guests down
+		if err := m.start(ctx, Demand{NoInit: true}); err != nil {
+			return err
+		}
+	}
 	state := m.readState()
 	if m.IsRunning() {
 		err = m.stop(ctx, &state)
@@ -30,7 +35,7 @@ func (m *Machine) Down(ctx context.Context) error {
 		return err
 	}
 	state.Down = true
-	return errors.Join(m.Service.disable(ctx), writeJSON(m.stateFile(), state), m.Node.KillVMs()) // a killed daemon has left its VMs running
+	return errors.Join(m.Service.disable(ctx), writeJSON(m.stateFile(), state), m.Node.KillVMs()) // VMs that have not stopped in time
 }
 
 // stop shuts the VMs down, then ends the daemon.

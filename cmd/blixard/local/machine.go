@@ -38,7 +38,7 @@ type Machine struct {
 	Service *Service
 	// Config is the content of ConfigFile, with defaults. ConfigError is why that file can't be used.
 	Config      daemon.Config
-	ConfigFile  string // empty if there is none
+	ConfigFile  string // empty without a file
 	ConfigError error
 	// SettingsFile has the environment variables of the daemon.
 	SettingsFile string
@@ -111,7 +111,8 @@ func NewMachine(dataDir, runDir string, out Output) *Machine {
 
 // SystemMachine returns root's node, as far as a normal user can see it.
 func SystemMachine() *Machine {
-	m := &Machine{Config: daemon.Config{DataDir: daemon.SystemDataDir, RunDir: filepath.Dir(SystemSocket)}, SettingsFile: daemon.SystemConfigDir + "/environment"}
+	m := &Machine{Config: daemon.Config{DataDir: daemon.SystemDataDir, RunDir: filepath.Dir(SystemSocket)}}
+	m.SettingsFile = filepath.Join(daemon.SystemConfigDir, settingsName)
 	if file := filepath.Join(daemon.SystemConfigDir, daemon.ConfigName); unix.Access(file, unix.R_OK) == nil {
 		m.ConfigFile = file
 	}
@@ -300,7 +301,8 @@ func (m *Machine) BootProblem() (what, next string) {
 	case !hasSystemd():
 		return noService, "let your init system run 'blixard serve', and 'blixard shutdown' before a shutdown"
 	case m.Service == nil:
-		return noService, "leave HOME, BLIXARD_DATA_DIR and BLIXARD_RUN_DIR at their defaults, and set data_dir in " + daemon.ConfigDir() + "/" + daemon.ConfigName
+		return noService, "leave HOME, BLIXARD_DATA_DIR and BLIXARD_RUN_DIR at their defaults, and set data_dir in " +
+			filepath.Join(daemon.ConfigDir(), daemon.ConfigName)
 	case m.Service.LingerCommand() != "" && m.Service.hasManager():
 		return "your VMs stop when you log out, and don't start at boot", "run '" + m.Service.LingerCommand() + "'"
 	case m.Service.LingerCommand() != "":

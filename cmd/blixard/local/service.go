@@ -169,7 +169,7 @@ func (s *Service) start(ctx context.Context) error {
 			return err
 		}
 	}
-	return s.systemctl(ctx, "start", packaging.DaemonUnit)
+	return s.systemctl(ctx, "start", packaging.DaemonUnit, packaging.GuestsUnit)
 }
 
 // stop stops the daemon, but not the VMs.

@@ -28,18 +28,22 @@ const (
 
 // InheritedVariables are the variables that a command passes on to the node that it starts. The list has no
 // credentials. BLIXARD_MOVED is not in it either, because a copy of the machine would confirm itself.
-var InheritedVariables = strings.Fields(`
-	BLIXARD_ADVERTISE BLIXARD_ALLOW BLIXARD_ALLOW_INPUTS BLIXARD_ALLOW_PATHS BLIXARD_CACHE_DIR BLIXARD_CGROUP BLIXARD_CONFIG
-	BLIXARD_DEVICES BLIXARD_DISK BLIXARD_JAILER BLIXARD_KVM BLIXARD_LABELS BLIXARD_LISTEN BLIXARD_LOG_FORMAT BLIXARD_LOG_LEVEL
-	BLIXARD_MEMORY BLIXARD_NAME BLIXARD_NIX BLIXARD_REGISTRIES BLIXARD_ROLES BLIXARD_VCPUS BLIXARD_VM_USERS
-	HTTP_PROXY HTTPS_PROXY NO_PROXY http_proxy https_proxy no_proxy SSL_CERT_DIR SSL_CERT_FILE XDG_DATA_HOME`)
+var InheritedVariables = []string{
+	"BLIXARD_ADVERTISE", "BLIXARD_ALLOW", "BLIXARD_ALLOW_INPUTS", "BLIXARD_ALLOW_PATHS", "BLIXARD_CACHE_DIR", "BLIXARD_CGROUP",
+	"BLIXARD_CONFIG", "BLIXARD_DEVICES", "BLIXARD_DISK", "BLIXARD_JAILER", "BLIXARD_KVM", "BLIXARD_LABELS",
+	"BLIXARD_LISTEN", "BLIXARD_LOG_FORMAT", "BLIXARD_LOG_LEVEL", "BLIXARD_MEMORY", "BLIXARD_NAME",
+	"BLIXARD_NIX", "BLIXARD_REGISTRIES", "BLIXARD_ROLES", "BLIXARD_VCPUS", "BLIXARD_VM_USERS",
+	"HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy", "SSL_CERT_DIR", "SSL_CERT_FILE", "XDG_DATA_HOME",
+}
 
 const settingsHeader = `# The environment of this machine's Blixard node, which overrides blixard.toml.
 # A command that starts the node adds its own proxy and its settings of 'blixard serve'.
 # After a change, run 'blixard node restart'.
 `
 
-func defaultSettingsFile() string { return filepath.Join(daemon.ConfigDir(), "environment") }
+const settingsName = "environment"
+
+func defaultSettingsFile() string { return filepath.Join(daemon.ConfigDir(), settingsName) }
 
 // LoadSettings adds the settings of this machine's node to the environment. Existing variables are kept.
 func LoadSettings() error {

@@ -64,7 +64,7 @@ type system struct{ proc string }
 
 // Open creates the tree of the daemon with an identity, below the named directory. Without one, the
 // base is the parent of the daemon's cgroup, if systemd has delegated it (Delegate=yes with
-// DelegateSubgroup=), or if it is blixard.slice. A daemon in the root cgroup creates a base there.
+// DelegateSubgroup=). The slice of blixard.service is a base too. A daemon in the root cgroup creates one there.
 func Open(named, identity string) (*Tree, error) { return system{"/proc"}.openTree(named, identity) }
 
 func (s system) openTree(named, identity string) (*Tree, error) {

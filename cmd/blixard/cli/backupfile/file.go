@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// File is a backup that gets its name when it is complete. Its errors tell the user what to do next.
+// File is a backup that gets its name when it is complete. Errors include the next step for the user.
 type File struct{ *durable.File }
 
 // Create creates a file that Commit will name path. The caller closes the file.

@@ -101,7 +101,9 @@ type restoreCmd struct {
 	HostsOff bool   `help:"Confirm that no VM of the old cluster runs on any machine, so that VMs start without waiting."`
 }
 
-func (*restoreCmd) LocalNode() local.Demand { return local.Demand{NoInit: true} }
+func (*restoreCmd) LocalNode() local.Demand {
+	return local.Demand{Policy: local.StartAlways, NoInit: true}
+}
 
 func (c *restoreCmd) Run(s *session.Session) error {
 	f, err := os.Open(c.File)

@@ -38,5 +38,6 @@ func (c *DoctorCmd) Run(ctx context.Context, g *session.Flags, t *output.Termina
 	if err := t.Print(report, table); err != nil || len(failed) == 0 {
 		return err
 	}
-	return &failure.Failure{Code: failure.ExitError, What: "this machine can't run VMs with container images", Why: "failed checks: " + strings.Join(failed, ", ")}
+	return &failure.Failure{Code: failure.ExitError, What: "this machine can't run VMs with container images",
+		Why: "failed checks: " + strings.Join(failed, ", ")}
 }

@@ -1,12 +1,14 @@
 package cluster
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/cmd/blixard/local"
 )
 
 // Devices come from the file and the flags, and must be unique PCI addresses.
@@ -39,5 +41,19 @@ func TestAllowPathRequiresAbsolutePaths(t *testing.T) {
 	c.AllowPath = []string{"srv"}
 	if _, err := c.loadConfig(&session.Flags{}); err == nil || !strings.Contains(err.Error(), "--allow-path") {
 		t.Error(err)
+	}
+}
+
+func TestLocalNodeInheritsSettingsOfServe(t *testing.T) {
+	withheld := []string{"", "BLIXARD_MOVED", "BLIXARD_MOVED_SERVERS", "BLIXARD_INIT", "BLIXARD_DATA_DIR", "BLIXARD_RUN_DIR"}
+	var want []string
+	for field := range reflect.TypeFor[ServeCmd]().Fields() {
+		if name := field.Tag.Get("env"); !slices.Contains(withheld, name) {
+			want = append(want, name)
+		}
+	}
+	got := slices.DeleteFunc(slices.Clone(local.InheritedVariables), func(name string) bool { return !strings.HasPrefix(name, "BLIXARD_") })
+	if slices.Sort(want); !slices.Equal(got, want) {
+		t.Errorf("local.InheritedVariables has %v, want %v", got, want)
 	}
 }

@@ -1,8 +1,10 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"os"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -19,7 +21,9 @@ func (c *ShutdownCmd) Run(ctx context.Context, g *session.Flags, t *output.Termi
 	cfg, err := c.Node.loadConfig(g)
 	if err != nil && c.Node.Config != "" { // a file that was edited since the daemon's start must not cost the guests their data
 		fmt.Fprintf(t.Err, "Continuing without the configuration file: %v\n", err)
-		c.Node.Config = ""
+		var partial daemon.Config
+		_ = daemon.ReadConfig(c.Node.Config, &partial) // reported above
+		c.Node.Config, c.Node.DataDir, c.Node.RunDir = os.DevNull, cmp.Or(c.Node.DataDir, partial.DataDir), cmp.Or(c.Node.RunDir, partial.RunDir)
 		if cfg, err = c.Node.loadConfig(g); err == nil {
 			cfg.Incomplete = true
 		}

@@ -18,6 +18,8 @@ contents:
   - {src: usr, dst: /usr, type: tree}
   - {src: packaging/blixard.toml, dst: /etc/blixard/blixard.toml, type: config|noreplace, file_info: {mode: 0644}}
   - {dst: /etc/blixard, type: dir}
+  - {src: changelog.Debian.gz, dst: /usr/share/doc/blixard/changelog.Debian.gz, packager: deb}
+  - {src: packaging/lintian-overrides, dst: /usr/share/lintian/overrides/blixard, packager: deb, file_info: {mode: 0644}}
 
 scripts:
   postinstall: packaging/hooks/postinstall

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -49,7 +50,7 @@ func (d doctor) checkKVM() *check {
 }
 
 func checkQEMU(ctx context.Context) *check {
-	ctx, cancel := context.WithTimeout(ctx, driver.VersionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	path, version, err := driver.FindProgram(ctx, "qemu-system-x86_64")
 	switch {

@@ -68,6 +68,9 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 			n.Host.Suspect, n.Host.Off, n.Host.SilentSince, n.Host.HeardRevision = true, false, tx.wallTime(), tx.index
 			n.Host.RefusedBoot, n.Host.RefusedMachineIds = "", nil
 		}
+		if tx.meta.Unsettled { // the machine may have been switched on since the backup
+			n.Host.EpochState = min(n.Host.EpochState, logv1.EpochState_EPOCH_STATE_FENCED_LONG)
+		}
 		n.Host.PrepareRevision = tx.index                     // the host's list may be newer than the backup
 		if n.Name == op.Node.GetName() && n.Id != op.NodeId { // the same machine restores the cluster as a new node
 			n.Name = freeName(tx.State, n.Name, fmt.Sprintf("-gen%d", tx.earlierGeneration()))

@@ -100,6 +100,13 @@ func TestRestoreWaitsForLongestLeaseThatBackupAllows(t *testing.T) {
 	wantEqual(t, s.restored().SettledAfter(), Window(loosest, 20_000))
 }
 
+func TestHostThatIsOffInBackupNeedsConfirmation(t *testing.T) {
+	old := webScene(t, statelessSpec())
+	old.fence("bee", epochOff)
+	s := old.restored()
+	s.refuse(&logv1.ConfirmOldOffOp{NodeIds: []uint64{s.id("ant")}}, codePrecondition, text.MachineNotListed, "bee")
+}
+
 func TestRestoreWaitsForLeaseThatHostHasNotShortenedYet(t *testing.T) {
 	old := webScene(t, statefulSpec())
 	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}})

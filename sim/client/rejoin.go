@@ -69,9 +69,11 @@ func (p *Pool) ConfirmOldHostsOff() {
 	if leader == nil || p.cleaner.op != nil {
 		return
 	}
-	silent, responding := leader.Daemon.Node.View().OldHosts()
-	responds := func(m *world.Machine) bool {
-		return slices.ContainsFunc(responding, func(n *logv1.Node) bool { return n.Id == m.ID })
+	silent, _ := leader.Daemon.Node.View().OldHosts()
+	// The command names the silent hosts, and all machines that the cluster doesn't have as old hosts.
+	isNamed := func(m *world.Machine) bool {
+		view := leader.Daemon.Node.View()
+		return !view.Earlier(view.Node(m.ID)) || slices.ContainsFunc(silent, func(n *logv1.Node) bool { return n.Id == m.ID })
 	}
 	for _, m := range w.Machines {
 		lives := false
@@ -79,7 +81,7 @@ func (p *Pool) ConfirmOldHostsOff() {
 			lives = lives || d.HasProcess()
 			return !lives
 		})
-		if lives && !responds(m) {
+		if lives && isNamed(m) {
 			return
 		}
 	}

@@ -213,6 +213,29 @@ func slowerKillsAfterBackup(s *sim.Story) {
 	s.Wait(2 * time.Minute)
 }
 
+// A host is confirmed to be off in the backup. It returns, gets a VM, and misses the restore.
+func switchedOnAfterBackup(s *sim.Story) {
+	host := s.Machines[1]
+	s.MustDo(client.Cordon, "n1", nil)
+	s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Minute})
+	s.Wait(30 * time.Second)
+	s.Do(&client.Operation{Verb: client.ConfirmOff, Name: host.Name, Epoch: 1})
+	vm := sim.ReplaceVM()
+	vm.LeaseMs = 600_000
+	s.MustDo(client.Create, "a", vm)
+	s.Until("the host is off", 20*time.Second, func() bool {
+		return s.View().Node(host.ID).Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
+	})
+	s.RestoreAfter(func() {
+		s.Wait(30 * time.Second)
+		s.AwaitRunning("a")
+	})
+	s.Inject(fault.Isolate{Node: host.Number(), For: 5 * time.Minute})
+	s.MustDo(client.Uncordon, "n1", nil)
+	s.Clients.ConfirmOldHostsOff()
+	s.Wait(time.Minute)
+}
+
 var shortestLeases = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 20_000, MaxVmLeaseMs: 15_000}}
 
 var shortLongLease = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}}

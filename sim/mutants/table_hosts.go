@@ -160,6 +160,10 @@ var hostBugs = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: slowerKillsAfterBackup, Config: shortestLeases,
 	},
 	{
+		Name: "OffSurvivesRestore", What: "a host that is off in the backup needs no confirmation after a restore",
+		Caught: []string{twoCopies, placed}, Story: switchedOnAfterBackup, Config: shortLongLease,
+	},
+	{
 		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
 		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},

@@ -170,7 +170,7 @@ func (c *restoreCmd) confirmRestore(t *output.Terminal, h *blixardv1.ClusterBack
 	if !t.CanConfirm() {
 		why := "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
 			"(2) its settings for leases were not raised after the backup; " +
-			"(3) it never had only one host, where VMs need no lease. " +
+			"(3) from the backup on, it never had only one host, where VMs need no lease. " +
 			"If no VM of it is running on any machine, --hosts-off replaces (2) and (3)"
 		if c.HostsOff {
 			why = "(1) no server of the old cluster will run again: otherwise, old hosts continue to run VMs that also start here; " +
@@ -188,7 +188,7 @@ func (c *restoreCmd) confirmRestore(t *output.Terminal, h *blixardv1.ClusterBack
 			"On each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
 	} else {
 		fmt.Fprint(t.Err, ",\nthat its settings for leases were not raised after the backup,\n"+
-			"and that it never had only one host, where VMs need no lease")
+			"and that from the backup on it never had only one host, where VMs need no lease")
 	}
 	fmt.Fprintln(t.Err, ".")
 	return t.Confirm("Restore it?")
@@ -207,7 +207,7 @@ func (c *confirmOffCmd) Run(s *session.Session) error {
 		uids = append(uids, n.GetUid())
 		fmt.Fprintf(s.Err, "  %s (%s)\n", n.GetName(), output.OneLine(n.GetStatus().GetAddress()))
 	}
-	fmt.Fprint(s.Err, "  each machine that joined after the backup, or was removed from the restored cluster\n")
+	fmt.Fprint(s.Err, "  each machine that became a host after the backup, or was removed from the restored cluster\n")
 	if list := r.GetResponding(); len(list) > 0 {
 		fmt.Fprintf(s.Err, "These respond, and need not be off: %s. VMs that are placed there continue.\n", strings.Join(session.Names(list), ", "))
 	}

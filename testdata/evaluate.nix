@@ -20,7 +20,7 @@ in
   interfaces = map (pick [ "type" "id" "mac" ]) c.microvm.interfaces;
   bridges = lib.filter (lib.hasInfix " master ") (map (l: lib.last (lib.splitString "/bin/" l))
     (lib.splitString "\n" (c.microvm.binScripts.tap-up or "")));
-  volumes = map (v: pick [ "image" "mountPoint" "autoCreate" "readOnly" "size" ] v) (lib.filter (v: v.image != ".host-key.img") c.microvm.volumes);
+  volumes = map (v: pick [ "image" "mountPoint" "autoCreate" "readOnly" "size" ] v) (lib.filter (v: ! lib.elem v.image [ ".agent.img" ".host-key.img" ]) c.microvm.volumes);
   shares = map (pick [ "tag" "source" "mountPoint" "readOnly" "proto" ]) c.microvm.shares;
   mounted = lib.genAttrs mounts (m: pick [ "fsType" "options" "device" ] c.fileSystems.${m});
   firewall = lib.unique (lib.sort lib.lessThan c.networking.firewall.allowedTCPPorts);

@@ -14,6 +14,7 @@ let
       };
     })
     ./core/agent.nix
+    ./core/flush.nix
     ./core/host-key.nix
   ];
 

@@ -30,7 +30,7 @@ const (
 var Table = withCapabilitySets([]Kind{
 	{
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Name: "QEMU", Program: "qemu-system-x86_64", MaxVCPUs: 256,
-		Met: "QEMU 7.2 of Debian 12, without KVM, with real guests",
+		Met: "7.2 without KVM, and 10.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, emulation: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
 			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, userNetwork: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, machines: Yes, warm: Yes,
@@ -42,7 +42,7 @@ var Table = withCapabilitySets([]Kind{
 	},
 	{
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Name: "cloud-hypervisor", Program: "cloud-hypervisor", MaxVCPUs: 256,
-		Met: "a simulation of v53",
+		Met: "53.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
 			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, warm: NotYet,
@@ -61,7 +61,7 @@ var Table = withCapabilitySets([]Kind{
 	},
 	{
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_FIRECRACKER, Name: "Firecracker", Program: "firecracker", MaxVCPUs: 32,
-		Met: "a simulation of v1.16",
+		Met: "1.16.1 with nested KVM, with and without its jailer",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
 			volumes: Yes, networks: Yes, balloon: Yes, warm: NotYet, agent: Yes, console: Yes,

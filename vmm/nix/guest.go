@@ -5,10 +5,11 @@ import "regexp"
 // AgentImage is the disk with the guest agent, in the VM's directory.
 const AgentImage = ".agent.img"
 
-// StartsAgent reports whether the guest of a runner starts the program on AgentImage.
+// StartsAgent reports whether the guest of a runner starts the program on AgentImage. The module
+// core/agent.nix then puts a comment into the script.
 func StartsAgent(runner string) bool {
 	name, _ := Fact(runner, "hypervisor")
-	return (name != "qemu" || TakesArgs(runner)) && scriptContains(runner, AgentImage)
+	return (name != "qemu" || TakesArgs(runner)) && scriptContains(runner, "The host attaches "+AgentImage)
 }
 
 // UsesPCI reports whether the virtio devices of a QEMU runner are PCI devices. An added disk must be on

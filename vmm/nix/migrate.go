@@ -53,7 +53,12 @@ func scriptContains(runner, word string) bool {
 
 // readScript returns the script that starts the hypervisor, or nil.
 func readScript(runner string) []byte {
-	f, err := os.OpenFile(filepath.Join(runner, "bin", "microvm-run"), os.O_RDONLY|unix.O_NONBLOCK, 0)
+	return readSmallFile(filepath.Join(runner, "bin", "microvm-run"), 0)
+}
+
+// readSmallFile returns at most maxScript bytes of a regular file, or nil.
+func readSmallFile(path string, flags int) []byte {
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK|flags, 0)
 	if err != nil {
 		return nil
 	}

@@ -1,34 +1,64 @@
-# The guest agent, for 'blixard exec', 'blixard cp' and health checks. The host attaches the
+# The guest agent, for 'blixard exec', 'blixard cp' and health checks. The host provides the
 # program as a read-only disk (vmm/driver/microvm), so a guest never builds it.
 # systemd.services.blixard-agent.enable = false turns it off.
 { config, lib, pkgs, ... }:
+let
+  inherit (config) microvm;
+  image = ".agent.img";
+  enabled = config.systemd.services.blixard-agent.enable;
+  qemu = microvm.hypervisor == "qemu";
+  vsock = lib.elem microvm.hypervisor [ "cloud-hypervisor" "firecracker" ]
+    && ! lib.elem "--vsock" microvm.cloud-hypervisor.extraArgs or [ ];
+
+  # Firecracker has no serials, so the guest finds the disk as it finds the other volumes.
+  position = lib.lists.findFirstIndex (v: v.image == image) 0 microvm.volumes + (if microvm.storeOnDisk then 1 else 0);
+  # Without Blixard, the disk is missing or empty, and the service does not start.
+  disk = if qemu then ''ATTR{serial}=="blixard-agent"'' else ''KERNEL=="vd${lib.elemAt lib.lowerChars position}", ATTR{size}!="8"'';
+in
 {
   _class = "nixos";
   key = "blixard-agent"; # a flake may have its own copy of this module
 
-  config = lib.mkIf (config.microvm.hypervisor == "qemu") {
-    microvm.preStart = lib.mkIf config.systemd.services.blixard-agent.enable ''
-      # The host attaches .agent.img if microvm-run contains this name.
-    '';
-    boot.kernelModules = [ "virtio_console" ];
-
-    # Without Blixard there is no such disk, and the service does not start.
-    services.udev.extraRules = ''
-      SUBSYSTEM=="block", ATTR{serial}=="blixard-agent", TAG+="systemd", ENV{SYSTEMD_WANTS}+="blixard-agent.service"
-    '';
-    systemd.services.blixard-agent = {
-      description = "Blixard guest agent";
-      path = [ "/run/wrappers" "/run/current-system/sw" ];
-      script = ''
-        ${pkgs.coreutils}/bin/install /dev/disk/by-id/virtio-blixard-agent "$RUNTIME_DIRECTORY/blixard-agent"
-        exec "$RUNTIME_DIRECTORY/blixard-agent"
+  config = lib.mkMerge [
+    (lib.mkIf (qemu || vsock) {
+      microvm.preStart = lib.mkIf enabled ''
+        # The host attaches ${image} if microvm-run contains this sentence.
       '';
-      serviceConfig = {
-        RuntimeDirectory = "blixard-agent";
-        Restart = "always";
-        OOMPolicy = "continue";
-        IgnoreSIGPIPE = false;
+      services.udev.extraRules = lib.mkIf enabled ''
+        SUBSYSTEM=="block", ${disk}, SYMLINK+="blixard-agent", TAG+="systemd", ENV{SYSTEMD_WANTS}+="blixard-agent.service"
+      '';
+      systemd.services.blixard-agent = {
+        description = "Blixard guest agent";
+        path = [ "/run/wrappers" "/run/current-system/sw" ];
+        script = ''
+          ${pkgs.coreutils}/bin/install /dev/blixard-agent "$RUNTIME_DIRECTORY/blixard-agent"
+          exec "$RUNTIME_DIRECTORY/blixard-agent"
+        '';
+        serviceConfig = {
+          RuntimeDirectory = "blixard-agent";
+          Restart = "always";
+          OOMPolicy = "continue";
+          IgnoreSIGPIPE = false;
+        };
       };
-    };
-  };
+    })
+
+    # The host adds the disk and a virtio-serial port to QEMU's arguments.
+    (lib.mkIf qemu { boot.kernelModules = [ "virtio_console" ]; })
+
+    # This part can't depend on `enabled`, because the services of NixOS depend on the volumes.
+    (lib.mkIf vsock {
+      microvm = {
+        # After the guest's own volumes, which keep their positions.
+        volumes = lib.mkOrder 8000 [ { inherit image; mountPoint = null; size = 0; autoCreate = false; readOnly = true; } ];
+        preStart = ''
+          [ -e ${image} ] || ${(microvm.vmHostPackages or pkgs).coreutils}/bin/truncate -s 4096 ${image}
+        '';
+        # These hypervisors implement vsock themselves, so the address need not be unique. mkDefault has precedence.
+        vsock.cid = lib.mkOverride 1400 3;
+        kernelParams = [ "blixard.agent=vsock" ];
+      };
+      boot.kernelModules = [ "vmw_vsock_virtio_transport" ];
+    })
+  ];
 }

@@ -18,7 +18,7 @@ let
   volumes = map volume cfg.volumes;
 
   readOnly = lib.filter (v: v.data.readOnly or false && v.data.mountPoint or null != null) cfg.volumes;
-  images = lib.sort lib.lessThan (lib.remove ".host-key.img" (map (v: v.image) config.microvm.volumes));
+  images = lib.sort lib.lessThan (lib.subtractLists [ ".agent.img" ".host-key.img" ] (map (v: v.image) config.microvm.volumes));
   mounts = map (v: v.mountPoint) (lib.filter (v: v.mountPoint != null) volumes) ++ map (s: s.mountPoint) cfg.shares;
 in
 {

@@ -2536,7 +2536,7 @@ func (*ProcessProbe) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
-// AgentProbe succeeds when the agent in the guest answers. Only with image or boot, and QEMU.
+// AgentProbe succeeds when the agent in the guest answers. Not with process.
 type AgentProbe struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields

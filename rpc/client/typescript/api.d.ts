@@ -1091,7 +1091,7 @@ export interface Health {
 export interface ProcessProbe {
 }
 
-/** AgentProbe succeeds when the agent in the guest answers. Only with image or boot, and QEMU. */
+/** AgentProbe succeeds when the agent in the guest answers. Not with process. */
 export interface AgentProbe {
 }
 

@@ -84,7 +84,7 @@ func (d *Driver) buildRunner(ctx context.Context, o nix.Order) (*logv1.Runner, e
 	if err != nil {
 		return nil, err
 	}
-	return runner, d.checkShares(runner.StorePath)
+	return runner, errors.Join(d.checkShares(runner.StorePath), nix.CheckFlushes(runner.StorePath))
 }
 
 // checkShares checks the shares of the built runner against AllowPaths, because a module or flake

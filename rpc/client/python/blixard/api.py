@@ -1126,7 +1126,7 @@ class ProcessProbe(TypedDict, total=False):
 
 
 class AgentProbe(TypedDict, total=False):
-    """AgentProbe succeeds when the agent in the guest answers. Only with image or boot, and QEMU."""
+    """AgentProbe succeeds when the agent in the guest answers. Not with process."""
 
 
 class TCPProbe(TypedDict, total=False):

@@ -1,0 +1,37 @@
+package nix
+
+import (
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"regexp"
+
+	"golang.org/x/sys/unix"
+)
+
+// firecrackerConfig matches the configuration file in the script of a Firecracker runner.
+var firecrackerConfig = regexp.MustCompile(`--config-file'? '?(/[^ ']+)`)
+
+// CheckFlushes returns an error if the hypervisor of a runner would drop the flushes of its guest.
+// Firecracker does that by default, and microvm.nix keeps the default.
+func CheckFlushes(runner string) error {
+	m := firecrackerConfig.FindSubmatch(readScript(runner))
+	if m == nil || filepath.Dir(string(m[1])) != filepath.Dir(runner) {
+		return nil
+	}
+	var config struct {
+		Drives []struct {
+			Path     string `json:"path_on_host"`
+			ReadOnly bool   `json:"is_read_only"`
+			Cache    string `json:"cache_type"`
+		} `json:"drives"`
+	}
+	_ = json.Unmarshal(readSmallFile(string(m[1]), unix.O_NOFOLLOW), &config) // Firecracker reports an invalid file
+	for _, d := range config.Drives {
+		if !d.ReadOnly && d.Cache != "Writeback" {
+			return fmt.Errorf("a power cut would lose synced data of the volume %.200q, because Firecracker's cache_type is not Writeback: "+
+				"use the VM's NixOS configuration instead of its runner, or set that in microvm.firecracker.extraConfig.drives", d.Path)
+		}
+	}
+	return nil
+}

@@ -30,9 +30,9 @@ func testPowerCut(t *testing.T, r rig) {
 	case testKVM() == kvm.No && os.Getenv("BLIXARD_SLOW") == "":
 		t.Skip("two emulated boots: set BLIXARD_SLOW=1")
 	}
-	fs := newLoopFS(t)
+	fs := newLoopFS(t, filepath.Join(r.cfg.StateDir, "host")) // next to the artifacts, as in a daemon
 	r.h.Close()
-	r.cfg.StateDir = filepath.Join(fs.dir, "host")
+	r.cfg.StateDir = fs.dir
 	r.openHost()
 	t.Cleanup(func() { r.h.Close() })
 
@@ -76,9 +76,9 @@ type loopFS struct {
 	image, dir string
 }
 
-func newLoopFS(t *testing.T) loopFS {
-	fs := loopFS{t, filepath.Join(t.TempDir(), "image"), t.TempDir()}
-	const script = `PATH=$PATH:/usr/sbin:/sbin; mkfs.ext4 -q "$1" 2G && mount -o loop "$1" "$2"`
+func newLoopFS(t *testing.T, dir string) loopFS {
+	fs := loopFS{t, filepath.Join(t.TempDir(), "image"), dir}
+	const script = `PATH=$PATH:/usr/sbin:/sbin; mkfs.ext4 -q "$1" 2G && mkdir "$2" && mount -o loop "$1" "$2"`
 	if out, err := exec.Command("sh", "-c", script, "sh", fs.image, fs.dir).CombinedOutput(); err != nil {
 		t.Skipf("no ext4 on a loop device: %v: %s", err, out)
 	}

@@ -170,7 +170,7 @@ func (h *Host) describeTools(t *tools, f *logv1.HostFacts) {
 // hasKVM reports whether VMs that start now use KVM.
 func (h *Host) hasKVM() bool { return h.tools.Load().kvm.Usable }
 
-// installed returns what the host knows about a hypervisor, without testing it.
+// installed returns the result of the last test of a hypervisor.
 func (h *Host) installed(k logv1.Hypervisor) installedHypervisor {
 	return h.tools.Load().hypervisors[k]
 }

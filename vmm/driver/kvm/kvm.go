@@ -141,5 +141,6 @@ func runProbe() Result {
 }
 
 func emulatedResult(how string) Result {
-	return Result{Why: fmt.Sprintf("%s exists, but seems to be emulated, because a loop of 100,000 iterations %s ('serve --kvm yes' uses it anyway)", device, how)}
+	why := device + " exists, but seems to be emulated, because a loop of 100,000 iterations " + how
+	return Result{Why: why + " ('serve --kvm yes' uses it anyway)"}
 }

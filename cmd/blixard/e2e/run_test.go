@@ -181,13 +181,13 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 	t.Parallel()
 	l := newLocal(t)
 	for args, want := range map[string]string{
-		"--privileged x":             "unknown flag --privileged",
-		"-it x":                      "not a terminal",
-		"-m lots x":                  "not a size",
-		"-v ./site:/site x":          "blixard cp",
-		"-v data x":                  "NAME:/PATH",
-		"--rm --restart always x":    "--rm can't be combined",
-		"--hypervisor firecracker x": "agent",
+		"--privileged x":                      "unknown flag --privileged",
+		"-it x":                               "not a terminal",
+		"-m lots x":                           "not a size",
+		"-v ./site:/site x":                   "blixard cp",
+		"-v data x":                           "NAME:/PATH",
+		"--rm --restart always x":             "--rm can't be combined",
+		"--hypervisor firecracker -p 80:80 x": "user network",
 	} {
 		l.Fails(failure.ExitNotRun, []string{want}, strings.Fields("run "+args)...)
 	}

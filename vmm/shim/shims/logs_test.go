@@ -1,6 +1,9 @@
 package shims
 
 import (
+	"encoding/binary"
+	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -35,5 +38,51 @@ func TestHypervisorLogIsBounded(t *testing.T) {
 	})
 	if err := Sweep(s.Dir()); err != nil {
 		t.Error(err)
+	}
+}
+
+// A guest that has lost its connection, as after a snapshot, continues its log on another one.
+func TestLogSocketConfirmsStoredData(t *testing.T) {
+	h := newHost(t)
+	log := shim.Log{File: filepath.Join(h.run, "log"), Socket: filepath.Join(h.run, "log.sock"), Keep: 64 << 10}
+	start := h.program("sleep", "1000")
+	start.Logs = []shim.Log{log}
+	h.spawn(start)
+	want := ""
+	for _, text := range []string{"a", "b"} {
+		c, err := net.Dial("unix", log.Socket)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		var confirmed uint32
+		if _, err := io.WriteString(c, text); err != nil || binary.Read(c, binary.BigEndian, &confirmed) != nil || confirmed != 1 {
+			t.Fatalf("%d bytes are confirmed (%v)", confirmed, err)
+		}
+		want += text
+		if got, err := os.ReadFile(log.File); string(got) != want {
+			t.Errorf("the log has %q (%v), want %q", got, err, want)
+		}
+	}
+}
+
+func TestStdinPassesAllBytes(t *testing.T) {
+	const input = "a\x03\r\x04\n\x7f"
+	for terminal, check := range map[bool]string{false: "test -p /dev/stdin", true: "test -t 0"} {
+		h := newHost(t)
+		out := filepath.Join(h.run, "out")
+		start := h.program("sh", "-c", check+" && head -c 6 >"+out)
+		start.Stdin = shim.Stdin{Pipe: filepath.Join(h.run, "input"), Terminal: terminal}
+		if err := unix.Mkfifo(start.Stdin.Pipe, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		s := h.spawn(start)
+		if err := os.WriteFile(start.Stdin.Pipe, []byte(input), 0); err != nil {
+			t.Fatal(err)
+		}
+		h.wait(s)
+		if got, err := os.ReadFile(out); string(got) != input {
+			t.Errorf("terminal %t: the program has read %q (%v)", terminal, got, err)
+		}
 	}
 }

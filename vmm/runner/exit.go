@@ -20,6 +20,11 @@ func translateExit(e shim.Exit, s driver.Session, ready bool) *vmm.Exit {
 			return s.ClassifyExit(e, ready)
 		}
 		return &vmm.Exit{Code: 128 + int32(syscall.SIGKILL), Reason: driver.Killed, Message: "the VM was killed"}
+	case shim.ReasonTerminated:
+		return &vmm.Exit{
+			Code: 128 + int32(syscall.SIGTERM), Reason: vmm.HostShutdown,
+			Message: "another program sent SIGTERM to the VM's shim, as at a shutdown without 'blixard shutdown'; the guest may have lost data",
+		}
 	case shim.ReasonSignaled:
 		sig := syscall.Signal(e.Signal)
 		return &vmm.Exit{

@@ -5,10 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/blixard/blixard/vmm/durable"
-	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -58,17 +56,4 @@ func (l layout) createDirs(boot string) error {
 		}
 	}
 	return nil
-}
-
-// HasLiveVMs reports whether a VM of any host below runRoot has a process.
-func HasLiveVMs(runRoot string) bool {
-	hosts, _ := os.ReadDir(runRoot) // without the directory, nothing runs
-	for _, h := range hosts {
-		dir := layout{run: filepath.Join(runRoot, h.Name())}.runsDir()
-		vms, _ := os.ReadDir(dir)
-		if slices.ContainsFunc(vms, func(e os.DirEntry) bool { return !shims.Dead(filepath.Join(dir, e.Name())) }) {
-			return true
-		}
-	}
-	return false
 }

@@ -24,14 +24,15 @@ const ExitVersion = 1
 type Reason string
 
 const (
-	ReasonExited   Reason = "exited"    // by itself, with a code
-	ReasonSignaled Reason = "signaled"  // by a signal we did not ask for
-	ReasonKilled   Reason = "killed"    // ended after the daemon asked for a signal
-	ReasonStart    Reason = "bad-start" // never ran: start.json
-	ReasonPage     Reason = "bad-page"  // never ran: page missing, corrupt, or another host's
-	ReasonLapsed   Reason = "lapsed"    // never ran: the deadline had passed
-	ReasonExec     Reason = "exec"      // never ran: fork or exec failed
-	ReasonTimer    Reason = "timer"     // never ran: the kernel gave no timer
+	ReasonExited     Reason = "exited"     // by itself, with a code
+	ReasonSignaled   Reason = "signaled"   // by a signal we did not ask for
+	ReasonKilled     Reason = "killed"     // ended after the daemon asked for a signal
+	ReasonTerminated Reason = "terminated" // ended after another process sent SIGTERM to the shim
+	ReasonStart      Reason = "bad-start"  // never ran: start.json
+	ReasonPage       Reason = "bad-page"   // never ran: page missing, corrupt, or another host's
+	ReasonLapsed     Reason = "lapsed"     // never ran: the deadline had passed
+	ReasonExec       Reason = "exec"       // never ran: fork or exec failed
+	ReasonTimer      Reason = "timer"      // never ran: the kernel gave no timer
 )
 
 // Exit codes of the shim itself.

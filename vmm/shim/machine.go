@@ -92,12 +92,13 @@ type Machine struct {
 	Host     Host     `json:"host"` // of the page in effect, or of the order to start
 	Path     string   `json:"path,omitempty"`
 	// Deadline is the time of the kernel's timer; 0: off. During a change, it is the old time.
-	Deadline uint64  `json:"deadlineNs,omitempty"`
-	Change   *Change `json:"change,omitempty"`
-	PID      int     `json:"pid,omitempty"`
-	Started  uint64  `json:"startedNs,omitempty"`
-	Asked    int     `json:"asked,omitempty"`
-	Status   Status  `json:"status,omitzero"`
+	Deadline   uint64  `json:"deadlineNs,omitempty"`
+	Change     *Change `json:"change,omitempty"`
+	PID        int     `json:"pid,omitempty"`
+	Started    uint64  `json:"startedNs,omitempty"`
+	Asked      int     `json:"asked,omitempty"`
+	Terminated bool    // the shim itself has received a signal
+	Status     Status  `json:"status,omitzero"`
 }
 
 // Change is a pending change of the timer, after an extension of the page or a rebind request.

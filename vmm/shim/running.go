@@ -32,7 +32,7 @@ func (m *Machine) stepRunning(now uint64, in Input) []Output {
 		m.Phase, m.Change = Sweeping, nil
 		return []Output{{Kind: Sweep}}
 	case Stopped:
-		m.Asked = in.Signal
+		m.Asked, m.Terminated = in.Signal, true
 		return []Output{{Kind: Signal, Signal: in.Signal}}
 	case Asked:
 		return m.handleRequest(now, in)
@@ -125,6 +125,8 @@ func (m *Machine) handleSwept(now uint64, in Input) []Output {
 	m.Status = in.Status
 	why := ReasonExited
 	switch {
+	case m.Terminated:
+		why = ReasonTerminated
 	case m.Asked != 0:
 		why = ReasonKilled
 	case m.Status.Signal != 0:

@@ -124,7 +124,7 @@ func TestExitIsRecordedAfterSweep(t *testing.T) {
 		{exit: Exit{Reason: ReasonSignaled, Signal: 11}},
 		{requestInput(MsgKill, 1, ""), []Output{{Kind: Signal, Signal: 1}, replyOutput("")}, Exit{Reason: ReasonKilled, Asked: 1, Code: 2}},
 		{requestInput(MsgKill, 31, ""), []Output{{Kind: Signal, Signal: 31}, replyOutput("")}, Exit{Reason: ReasonKilled, Asked: 31}},
-		{Input{Kind: Stopped, Signal: 15}, []Output{{Kind: Signal, Signal: 15}}, Exit{Reason: ReasonKilled, Asked: 15, Signal: 9}},
+		{Input{Kind: Stopped, Signal: 15}, []Output{{Kind: Signal, Signal: 15}}, Exit{Reason: ReasonTerminated, Asked: 15, Signal: 9}},
 	} {
 		r := rigIn(t, Running)
 		r.wantOutputs(c.in, c.out...)

@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -18,8 +19,8 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/rpc/socket"
-	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/shim/lease"
+	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -95,7 +96,7 @@ func (d *daemon) reportShutdown(c net.Conn) {
 	for sent := (*core.Status)(nil); ; time.Sleep(shutdownPoll) {
 		w := d.world.Load()
 		if w == nil { // the node is starting, or in no cluster
-			if out.Encode(core.ShutdownStatus{Done: !runner.HasLiveVMs(d.cfg.RunDir)}) != nil {
+			if out.Encode(core.ShutdownStatus{Done: !hasLiveVMs(d.cfg.RunDir)}) != nil {
 				return
 			}
 			continue
@@ -171,6 +172,9 @@ func (s *shutdown) run(ctx context.Context) error {
 	if done || err != nil {
 		return err
 	}
+	if _, err := os.Stat(filepath.Join(s.cfg.DataDir, DatabaseFile)); err != nil {
+		return fmt.Errorf("the VMs in %s belong to another node: %w", s.cfg.RunDir, err)
+	}
 	if s.cfg.Incomplete {
 		return errors.New("the daemon is not running, and can't be replaced without its configuration")
 	}
@@ -196,7 +200,7 @@ func (s *shutdown) run(ctx context.Context) error {
 func (s *shutdown) awaitDaemon(ctx context.Context) (done bool, err error) {
 	for seen := time.Now(); time.Since(seen) < restartDelay; {
 		c, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: s.files.socket, Net: "unix"})
-		if err != nil && !runner.HasLiveVMs(s.cfg.RunDir) {
+		if err != nil && !hasLiveVMs(s.cfg.RunDir) {
 			return true, nil
 		}
 		if err == nil {
@@ -259,6 +263,10 @@ func (s *shutdown) printRunning(names []string) {
 		fmt.Fprintf(s.stderr, "Waiting for VMs to stop: %s\n", line)
 	}
 	s.printed = line
+}
+
+func hasLiveVMs(runDir string) bool {
+	return slices.ContainsFunc(VMDirs(runDir), func(dir string) bool { return !shims.Dead(dir) })
 }
 
 // sleep waits for d, and reports whether ctx is still active.

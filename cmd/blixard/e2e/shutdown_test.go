@@ -93,3 +93,15 @@ func TestShutdownMovesVMWithoutData(t *testing.T) {
 		return vm.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING && node != n.Name
 	})
 }
+
+// An init system that ends all processes must not end the run of a VM.
+func TestVMRestartsAfterSIGTERMToItsShim(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	awaitAttempt := createSaver(c, "db", os.DevNull)
+	for _, state := range c.Node(1).RunningVMs() {
+		c.Node(1).must(syscall.Kill(state.Shim.PID, syscall.SIGTERM))
+	}
+	awaitAttempt(2)
+}

@@ -68,8 +68,8 @@ func (p *process) pollTimeout() int {
 	return int(time.Duration(p.pendingRead.At-now)/time.Millisecond) + 1
 }
 
-// forwardSignals forwards SIGTERM and SIGINT to the VM as SIGTERM, so that a shutdown of the host
-// stops it cleanly. SIGHUP is dropped. signal.Ignore is not used, because the program would inherit
+// forwardSignals forwards SIGTERM and SIGINT to the VM as SIGTERM, so that an init system need
+// not wait for it. SIGHUP is dropped. signal.Ignore is not used, because the program would inherit
 // it.
 func (p *process) forwardSignals() error {
 	if err := unix.Pipe2(p.wake[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {

@@ -330,7 +330,7 @@ func TestSIGTERMToTheShimIsTheVMs(t *testing.T) {
 	s := h.spawn(h.program("sleep", "300"))
 	unix.Kill(h.status(s).Shim.PID, unix.SIGHUP)
 	unix.Kill(h.status(s).Shim.PID, unix.SIGTERM)
-	if e := h.wait(s); e.Reason != shim.ReasonKilled || e.Signal != 15 {
+	if e := h.wait(s); e.Reason != shim.ReasonTerminated || e.Signal != 15 {
 		t.Errorf("%+v", e)
 	}
 }

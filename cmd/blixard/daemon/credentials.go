@@ -31,12 +31,12 @@ func (d *daemon) openCredentials(id core.Identity, member bool) (err error) {
 	if err != nil {
 		return err
 	}
+	const advice = "restore the directory, or delete it and blixard.db next to it, and join as a new node"
 	if d.tls, err = mtls.Open(dir); err != nil {
-		return err
+		return &failure.Failure{Code: failure.ExitError, What: "cannot open the credentials in " + dir, Why: err.Error(), Next: advice}
 	}
 	if d.self.Key = d.tls.Key(); member && id.Key != d.self.Key {
-		return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("%s does not have the key of the node %s", dir, id.Name),
-			Next: "restore the directory, or delete blixard.db next to it and join as a new node"}
+		return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("%s does not have the key of the node %s", dir, id.Name), Next: advice}
 	}
 	return nil
 }

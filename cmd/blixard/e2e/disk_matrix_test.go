@@ -126,6 +126,7 @@ var harmless = map[string]string{
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
 	"disk list": "reads", "image push": "adds an artifact", "image list": "reads",
 	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
+	"doctor": "reads", "node restart": "restarts the daemon: see daemons killed", "shutdown": "stops VMs: see vm stop",
 	"kernel list": "reads", "kernel set": "is for new VMs", "down": "stops VMs and their daemon: see vm stop and daemons killed",
 	"network create": "has no disks", "network get": "reads", "network list": "reads", "network delete": "has no disks",
 	"node confirm-off": "ends the wait for a lost host: see host lost and back", "cluster confirm-off": "ends the wait after a restore", "node list": "reads", "node get": "reads", "node top": "reads", "node label": "is for placement", "snapshot get": "reads", "snapshot list": "reads", "volume get": "reads", "volume list": "reads",

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
@@ -507,6 +509,7 @@ func testOwnDisks(t *testing.T, r rig) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	lockAsReader(t, path("ro"))
 	i.Attempt = 2
 	a.Spec.GetImage().Disks[1].SizeMib = 2 << 10 // a disk grows, and keeps its data
 	a.Spec.GetImage().Disks[0].SizeMib = 0       // a disk never shrinks
@@ -531,6 +534,18 @@ func testOwnDisks(t *testing.T, r rig) {
 	r.must(vmm.Remove, i, nil)
 	if _, err := os.Stat(path("blank")); err == nil {
 		t.Error("its disk is left")
+	}
+}
+
+// lockAsReader takes the lock that cloud-hypervisor has on a disk that it shares with other VMs.
+func lockAsReader(t *testing.T, path string) {
+	f, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.Close() })
+	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK}); err != nil {
+		t.Fatal(err)
 	}
 }
 

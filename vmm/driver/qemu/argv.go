@@ -95,7 +95,8 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 	for i, d := range b.Disks {
 		access := ""
 		if d.ReadOnly {
-			access = ",read-only=on"
+			// VMs share read-only disks, and QEMU would mistake the read lock of cloud-hypervisor for a writer.
+			access = ",read-only=on,file.locking=off"
 		}
 		if d.BytesPerSecond > 0 {
 			access += fmt.Sprintf(",throttling.bps-total=%d", d.BytesPerSecond)

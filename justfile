@@ -16,6 +16,10 @@ test *flags:
 test-slow *args:
     scripts/test-slow {{args}}
 
+# Test the package on whole Debian machines, with reboots, power cuts and KVM
+test-machines *args:
+    scripts/test-machines {{args}}
+
 # Check format, vet, linter and generated code
 lint:
     scripts/lint

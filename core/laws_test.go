@@ -17,7 +17,7 @@ const module = "github.com/blixard/blixard/"
 // layers orders the packages of this module, highest first. A package may import only those of later
 // lines. "dir/*" stands for the packages below dir that are not listed, which may import each other.
 var layers = []string{
-	"docs fuzz cmd/blixard/packaging/generate cmd/blixard/e2e",
+	"docs fuzz cmd/blixard/packaging/generate cmd/blixard/e2e cmd/blixard/labtest",
 
 	"cmd/blixard cmd/blixard-guest cmd/blixard-shim cmd/blixard-sim cmd/blixard-testguest cmd/blixard-testguest/pack",
 	"cmd/blixard/cli cmd/blixard/cli/clitest",

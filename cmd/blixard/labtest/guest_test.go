@@ -1,0 +1,122 @@
+package labtest
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+)
+
+// A container image runs under KVM with the machine's own kernel, as a user of its own.
+func testRun(m machine) {
+	m.ensurePackage()
+	m.run("! command -v xz") // Blixard must unpack the .ko.xz modules of Debian 13 itself
+	m.ensureImage()
+	others := m.run(listGuests)
+	m.run("blixard run -d --name web -m 256m --stop-grace 1s -p 8080:80 busybox:1 sh -c 'echo hello >/index.html; exec httpd -f'")
+	defer m.run("blixard rm -f web")
+	m.await("^hello$", `exec 3<>/dev/tcp/127.0.0.1/8080; printf 'GET / HTTP/1.0\r\n\r\n' >&3; timeout 20 cat <&3`)
+	m.expect("^19000[0-9]{5}$", "ps -o uid= -p "+m.newGuest(others))
+
+	// Without a clock chip, Linux waits for seconds, and then reports "broken or not accessible".
+	m.expect("registered as rtc0", "blixard exec web dmesg | grep rtc_cmos")
+}
+
+// newGuest returns the only process that listGuests prints now, and did not print earlier.
+func (m machine) newGuest(earlier string) string {
+	m.t.Helper()
+	pids := strings.Fields(m.run(fmt.Sprintf("%s | grep -vxF -e '%s'", listGuests, earlier)))
+	if len(pids) != 1 {
+		m.t.Fatalf("%d new guests use KVM, want 1", len(pids))
+	}
+	return pids[0]
+}
+
+// The kernel limits a VM to its memory plus 256 MiB. A process in the hypervisor's cgroup plays a
+// hypervisor that uses too much.
+func testMemoryLimit(m machine) {
+	m.ensureImage()
+	others := m.run(listGuests)
+	m.run("blixard run -d --name greedy -m 256m --stop-grace 1s busybox:1 sleep 1000000")
+	defer m.run("blixard rm -f greedy")
+	m.await("", "blixard exec greedy true")
+	cgroup := m.run("sed -n 's|^0::|/sys/fs/cgroup|p' /proc/" + m.newGuest(others) + "/cgroup")
+	allocate := func(mib int) string {
+		return fmt.Sprintf("(echo $BASHPID >%s/cgroup.procs; exec dd if=/dev/zero of=/dev/null bs=%dM count=1) || echo exit $?", cgroup, mib)
+	}
+	m.expect("records out", allocate(100))
+	m.expect("^exit 137$", allocate(600))
+	m.await("Starved", "blixard vm get greedy")
+}
+
+func testAgent(m machine) {
+	m.forEachHypervisor(func(m machine, vm string) {
+		m.ensureVM(vm)
+		m.expect("^"+regexp.QuoteMeta(m.run("uname -r"))+"$", "blixard exec "+vm+" uname -r")
+		m.run(fmt.Sprintf("blixard cp /bin/bash %[1]s:/data/; blixard cp %[1]s:/data/bash /tmp/%[1]s; cmp /bin/bash /tmp/%[1]s", vm))
+	})
+}
+
+// A write that a guest has synced survives a power cut of its host, in the writable layer and in a volume.
+func testPowerCut(m machine) {
+	vms, text := m.ensureVMs(), time.Now().Format(time.RFC3339)
+	m.cutPowerAfter(func() {
+		for _, vm := range vms {
+			m.run(fmt.Sprintf("blixard exec %s sh -c 'for f in /synced /data/synced; do echo %s | dd of=$f conv=fsync; done'", vm, text))
+		}
+	})
+	m.forEachHypervisor(func(m machine, vm string) {
+		m.await("", "blixard exec "+vm+" true")
+		m.expect(regexp.QuoteMeta(text+"\n"+text), "blixard exec "+vm+" cat /synced /data/synced")
+	})
+}
+
+// A reboot stops the guests cleanly. They run again without a command or a login, also those of a user.
+func testReboot(m machine) {
+	const mark, history = " sh -c 'echo reboot >>/history'", `^reboot\nstopped\nstarted\z`
+	vms, user := m.ensureVMs(), m.asUser()
+	user.ensureVM("qemu")
+	user.run("blixard exec qemu" + mark)
+	for _, vm := range vms {
+		m.run("blixard exec " + vm + mark)
+	}
+	m.reboot()
+	m.await(fmt.Sprintf("^%d$", len(vms)+1), listGuests+" | wc -l")
+
+	check := func(m machine, vm string) {
+		m.await("^started$", "blixard exec "+vm+" tail -n 1 /history")
+		m.expect(history, "blixard exec "+vm+" cat /history")
+	}
+	m.forEachHypervisor(check)
+	m.t.Run("user", func(t *testing.T) { check(user.within(t), "qemu") })
+}
+
+// The conformance suite of vmm/runner passes with real guests under KVM.
+func testConformance(m machine) {
+	m.ensurePackage()
+	m.run(apt + "install e2fsprogs >/tmp/apt.log; cp -u /lab/runner.test /lab/cache/* /var/tmp/")
+	m.timeout = time.Hour
+	m.forEachHypervisor(func(m machine, name string) {
+		// The suite prefers vmlinux, which takes seconds to hash in each scenario. Only Firecracker gains from it.
+		if name == "firecracker" {
+			m.run("cp /lab/cache/vmlinux /var/tmp/")
+		} else {
+			m.run("rm -f /var/tmp/vmlinux")
+		}
+		// With one core, the suite would take a parallelism of 1 for the default, and raise it.
+		out := m.run("cd /var/tmp; GOMAXPROCS=2 BLIXARD_KVM=yes BLIXARD_VMMS=/usr/local/bin BLIXARD_CACHE=/var/tmp " +
+			"./runner.test -test.v -test.parallel 1 -test.run '^TestConformance$/^" + name + "$'")
+		for _, skipped := range regexp.MustCompile(`--- SKIP: TestConformance/(\S+)`).FindAllStringSubmatch(out, -1) {
+			if name == "qemu" || skipped[1] != name+"/user_network" { // only QEMU has a user network
+				m.t.Errorf("%s was skipped", skipped[1])
+			}
+		}
+		passed := strings.Count(out, "--- PASS: TestConformance/"+name+"/")
+		if passed == 0 {
+			m.t.Error("no scenario has run")
+		}
+		m.record("scenarios passed under "+name, strconv.Itoa(passed))
+	})
+}

@@ -1,0 +1,35 @@
+package labtest
+
+import (
+	"os"
+	"testing"
+)
+
+// TestMachines runs the stories in the order that needs the fewest boots.
+func TestMachines(t *testing.T) {
+	if os.Getenv("BLIXARD_MACHINES") == "" {
+		t.Skip("these tests run in scripts/test-machines")
+	}
+	for _, story := range []struct {
+		name string
+		run  func(machine)
+	}{
+		{"install", testInstall},
+		{"settings", testSettings},
+		{"first-start", testPowerCutAfterFirstStart},
+		{"run", testRun},
+		{"doctor", testDoctor},
+		{"memory-limit", testMemoryLimit},
+		{"slow-qemu", testSlowQEMU},
+		{"agent", testAgent},
+		{"restart", testDaemonRestart},
+		{"upgrade", testUpgrade},
+		{"power-cut", testPowerCut},
+		{"reboot", testReboot},
+		{"user-down", testDownWithoutSession},
+		{"remove", testRemoveAndPurge},
+		{"conformance", testConformance},
+	} {
+		t.Run(story.name, func(t *testing.T) { story.run(bootMachine(t, 1)) })
+	}
+}

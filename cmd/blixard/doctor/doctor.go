@@ -35,6 +35,7 @@ func Examine(ctx context.Context, m *local.Machine) *blixardv1.MachineReport {
 	add("qemu", checkQEMU(ctx))
 	add("agent", checkAgent())
 	add("kernel", d.checkKernel())
+	add("nix", d.checkNix())
 	add("cgroups", d.checkCgroups())
 	add("service", d.checkService(ctx))
 	if d.ofRoot {

@@ -1,11 +1,13 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -94,6 +96,18 @@ func (d doctor) checkKernel() *check {
 		return warning("only root can read the kernels", "run 'sudo blixard doctor' to check them")
 	}
 	return failed(err.Error(), "run 'sudo chmod a+r /boot/vmlinuz-*', or use Blixard with sudo")
+}
+
+func (d doctor) checkNix() *check {
+	path, err := exec.LookPath(cmp.Or(d.Setting("BLIXARD_NIX", d.Config.Nix.Path), "nix"))
+	if err != nil {
+		return ok("not installed; only NixOS VMs need it")
+	}
+	if _, err := user.Lookup("microvm"); err != nil && (os.Geteuid() == 0 || d.ofRoot) {
+		return warning("the user microvm is missing, so hypervisors of NixOS VMs run as root",
+			"run 'sudo useradd --system --gid kvm microvm', and 'sudo blixard node restart'")
+	}
+	return ok("%s", path)
 }
 
 func (d doctor) checkCgroups() *check {

@@ -178,4 +178,15 @@ func TestLocalClusterSurvivesDamagedStateAndCron(t *testing.T) {
 	}
 	putFile(t, filepath.Join(l.node.DataDir, "local.json"), "")
 	l.Must("vm", "start", "web")
+
+	// A command was interrupted before it had started the VMs of 'down' again.
+	l.Must("vm", "stop", "web")
+	putFile(t, filepath.Join(l.node.DataDir, "local.json"), `{"starting": true, "vms": {"web": ""}}`)
+	l.Must("vm", "list")
+	l.Eventually(30*time.Second, "web runs", func() error {
+		if len(l.node.RunningVMs()) == 0 {
+			return errors.New("no VM runs")
+		}
+		return nil
+	})
 }

@@ -26,6 +26,7 @@ func (m *Machine) Down(ctx context.Context) error {
 		}
 	}
 	state := m.readState()
+	state.Starting = false
 	if m.IsRunning() {
 		err = m.stop(ctx, &state)
 	} else {

@@ -52,6 +52,8 @@ type machineState struct {
 	// Down is true after 'blixard down'. Otherwise, the next command starts a node that does not
 	// run, as after a reboot.
 	Down bool `json:"down"`
+	// Starting is true while a command starts VMs again. After an interruption, the next command continues.
+	Starting bool `json:"starting,omitempty"`
 	// VMs are the uids of the VMs that 'blixard down' has stopped, by name.
 	VMs map[string]string `json:"vms,omitempty"`
 }
@@ -139,6 +141,9 @@ func (m *Machine) configure() {
 	stored, _ := readSettings(m.SettingsFile) // start reports the error
 	m.ConfigFile = cmp.Or(os.Getenv(configVariable), stored[configVariable], daemon.DefaultConfigFile())
 	m.ConfigError = daemon.ReadConfig(m.ConfigFile, &m.Config)
+	if home := stored[dataHomeVariable]; m.Config.DataDir == "" && filepath.IsAbs(home) && os.Geteuid() != 0 {
+		m.Config.DataDir = filepath.Join(home, "blixard")
+	}
 	m.ConfigError = cmp.Or(m.ConfigError, m.Config.Defaults())
 	if cmp.Or(m.dataDir, m.Config.DataDir) != m.Config.DataDir || cmp.Or(m.runDir, m.Config.RunDir) != m.Config.RunDir {
 		m.Service, m.ConfigFile = nil, os.Getenv(configVariable)
@@ -180,23 +185,24 @@ func (m *Machine) find() string {
 
 // FindOrStart returns the address of a node on this machine, and starts one if the demand allows that.
 func (m *Machine) FindOrStart(ctx context.Context, demand Demand) (string, error) {
-	if address := m.find(); address != "" {
+	var state machineState
+	stateErr := readJSON(m.stateFile(), &state) // start reports a damaged file
+	if address := m.find(); address != "" && !state.Starting {
 		stored, _ := readSettings(m.SettingsFile)
 		for name, value := range demand.settings() {
-			if demand.HasFlags() && (stored[name] != value || m.readState().Down) {
+			if demand.HasFlags() && (stored[name] != value || state.Down) {
 				return "", demand.AlreadyRunningError()
 			}
 		}
 		return address, nil
 	}
-	var state machineState
-	switch err := readJSON(m.stateFile(), &state); { // start reports a damaged file
+	switch {
 	case m.ConfigError != nil:
 		return "", m.ConfigError
 	case state.Down && demand.Policy < StartIfExists:
 		return "", &failure.Failure{Code: failure.ExitError, What: "the node of this machine is stopped",
 			Next: "'blixard start VM' or 'blixard run IMAGE' starts it again; 'blixard serve' runs it in the foreground"}
-	case errors.Is(err, os.ErrNotExist) && demand.Policy < StartAlways:
+	case errors.Is(stateErr, os.ErrNotExist) && demand.Policy < StartAlways:
 		if errors.Is(unix.Access(SystemSocket, unix.W_OK), unix.EACCES) {
 			return "", &failure.Failure{Code: failure.ExitError, What: "you may not use the cluster of this machine",
 				Next: "use sudo, or ask root to add you to the group " + socket.Group}
@@ -258,7 +264,9 @@ func (m *Machine) lock(ctx context.Context) (*os.File, error) {
 
 // lockExisting locks a node that a command or systemd has started. verb is what the caller does with the node.
 func (m *Machine) lockExisting(ctx context.Context, verb string) (*os.File, error) {
-	if m.Exists() || m.Service.IsEnabled(ctx) || m.Service.IsActive(ctx) {
+	isService := m.Service.IsEnabled(ctx) || m.Service.IsActive(ctx)
+	usesRoots := os.Geteuid() != 0 && m.find() == client.UnixScheme+SystemSocket // as this user's other commands do
+	if isService || m.Exists() && (!usesRoots || len(m.Node.RunningVMs()) > 0) {
 		return m.lock(ctx)
 	}
 	f := &failure.Failure{Code: failure.ExitConflict, What: "there is no local cluster to " + verb, Why: "'blixard run' has not started one on this machine",
@@ -280,7 +288,7 @@ func (m *Machine) start(ctx context.Context, demand Demand) error {
 			return err
 		}
 	}
-	if err := writeJSON(m.stateFile(), machineState{}); err != nil {
+	if err := writeJSON(m.stateFile(), machineState{Starting: len(state.VMs) > 0, VMs: state.VMs}); err != nil {
 		return err
 	}
 	if first && demand.NoInit {
@@ -291,7 +299,13 @@ func (m *Machine) start(ctx context.Context, demand Demand) error {
 	if what, next := m.BootProblem(); what != "" && hasSystemd() {
 		fmt.Fprintf(m.out.Messages, "Warning: %s: %s.\n", what, next)
 	}
-	return m.restartVMs(ctx, state.VMs)
+	if program, _ := os.Executable(); m.Service.isUsable() && !isTrusted(program) && m.Service.isGenerated() {
+		fmt.Fprintf(m.out.Messages, "Warning: root's service runs %s, which other users can replace: install the package instead.\n", program)
+	}
+	if err := m.restartVMs(ctx, state.VMs); err != nil || len(state.VMs) == 0 {
+		return err
+	}
+	return writeJSON(m.stateFile(), machineState{})
 }
 
 // BootProblem returns why the node can't start with the machine, and the remedy. Both are empty if it can.
@@ -325,7 +339,7 @@ func (m *Machine) startWithSettings(ctx context.Context, demand Demand) error {
 	switch isNew := !exists(m.databaseFile()); {
 	case demand.HasFlags() || isNew && demand.NoInit:
 		maps.Copy(stored, demand.settings())
-	case isNew:
+	case isNew && m.Config.Allow == nil && m.Config.Nix.AllowInputs == nil: // the configuration has precedence
 		maps.Copy(stored, Demand{Allow: []string{"nix", "process"}, AllowInputs: []string{"any"}}.settings())
 	}
 	delete(stored, initVariable)

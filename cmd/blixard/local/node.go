@@ -38,7 +38,8 @@ type Node struct {
 	Flags   []string `json:"-"` // more flags of serve
 	Env     []string `json:"-"` // more environment variables
 	Wrapper []string `json:"-"` // a command that execs the daemon, such as nsenter
-	// Detached lets the daemon outlive this process. Otherwise it gets SIGTERM when this process ends.
+	// Detached lets the daemon outlive this process, with Env as its whole environment.
+	// Otherwise the daemon gets SIGTERM when this process ends.
 	Detached bool `json:"-"`
 
 	process *process
@@ -91,6 +92,7 @@ func (n *Node) Command(flags ...string) *exec.Cmd {
 	cmd.Env = append(daemonEnvironment(os.Environ()), n.Env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM} // Ctrl-C must reach only this process
 	if n.Detached {
+		cmd.Env = append([]string{}, n.Env...)
 		cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Setsid: true}
 	}
 	return cmd

@@ -130,6 +130,12 @@ func (s *Service) isUsable() bool {
 // unitHeader marks the units that installUnits may replace.
 const unitHeader = "# Written by Blixard. Change this unit with 'systemctl edit'.\n"
 
+// isGenerated reports whether installUnits has written the daemon's unit.
+func (s *Service) isGenerated() bool {
+	text, _ := os.ReadFile(filepath.Join(s.unitDir(), packaging.DaemonUnit))
+	return strings.HasPrefix(string(text), unitHeader)
+}
+
 // installUnits writes the units for this program, unless a package or an administrator has installed them.
 func (s *Service) installUnits(ctx context.Context) error {
 	program, err := os.Executable()

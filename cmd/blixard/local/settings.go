@@ -13,6 +13,8 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/vmm/durable"
+
+	"golang.org/x/sys/unix"
 )
 
 // settings are the environment variables of a Machine's daemon. Their file is the EnvironmentFile of the systemd
@@ -23,6 +25,7 @@ const (
 	allowVariable       = "BLIXARD_ALLOW"
 	allowInputsVariable = "BLIXARD_ALLOW_INPUTS"
 	configVariable      = "BLIXARD_CONFIG"
+	dataHomeVariable    = "XDG_DATA_HOME"
 	initVariable        = "BLIXARD_INIT"
 )
 
@@ -33,7 +36,7 @@ var InheritedVariables = []string{
 	"BLIXARD_CONFIG", "BLIXARD_DEVICES", "BLIXARD_DISK", "BLIXARD_JAILER", "BLIXARD_KVM", "BLIXARD_LABELS",
 	"BLIXARD_LISTEN", "BLIXARD_LOG_FORMAT", "BLIXARD_LOG_LEVEL", "BLIXARD_MEMORY", "BLIXARD_NAME",
 	"BLIXARD_NIX", "BLIXARD_REGISTRIES", "BLIXARD_ROLES", "BLIXARD_VCPUS", "BLIXARD_VM_USERS",
-	"HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy", "SSL_CERT_DIR", "SSL_CERT_FILE", "XDG_DATA_HOME",
+	"HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy", "SSL_CERT_DIR", "SSL_CERT_FILE",
 }
 
 const settingsHeader = `# The environment of this machine's Blixard node, which overrides blixard.toml.
@@ -103,12 +106,15 @@ func (s settings) withCallers() settings {
 	if s[configVariable] != "" {
 		s[configVariable], _ = filepath.Abs(s[configVariable])
 	}
-	if cache := daemon.SetupCache(); exists(filepath.Join(cache, "kernel-version")) {
+	if cache := daemon.SetupCache(); exists(filepath.Join(cache, "kernel-version")) && isTrusted(cache) {
 		s["BLIXARD_CACHE"] = cache
+	}
+	if s[dataHomeVariable] == "" && os.Geteuid() != 0 { // cron and systemd must find the same data as this command
+		s[dataHomeVariable] = filepath.Dir(daemon.DefaultDataDir())
 	}
 	var path []string // grows only, so that cron's short PATH hides no hypervisor
 	for _, dir := range slices.Concat(filepath.SplitList(os.Getenv("PATH")), filepath.SplitList(s["PATH"]), systemPath) {
-		if filepath.IsAbs(dir) && !slices.Contains(path, dir) {
+		if filepath.IsAbs(dir) && !slices.Contains(path, dir) && (isTrusted(dir) || slices.Contains(systemPath, dir)) {
 			path = append(path, dir)
 		}
 	}
@@ -118,7 +124,31 @@ func (s settings) withCallers() settings {
 
 var systemPath = []string{"/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"}
 
+// isTrusted reports whether this user's daemon may run programs from a path. Root's may only if no other user can replace them.
+func isTrusted(path string) bool {
+	if os.Geteuid() != 0 {
+		return true
+	}
+	resolved, err := filepath.EvalSymlinks(path)
+	return err == nil && isOnlyRoots(path, false) && isOnlyRoots(resolved, false)
+}
+
+// isOnlyRoots reports whether only root can change a path and its parents. Others can't replace root's files in a sticky parent.
+func isOnlyRoots(path string, isParent bool) bool {
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil || st.Uid != 0 || st.Mode&0o022 != 0 && (!isParent || st.Mode&unix.S_ISVTX == 0) {
+		return false
+	}
+	return path == filepath.Dir(path) || isOnlyRoots(filepath.Dir(path), true)
+}
+
+// environ returns the environment of a daemon that is not a service. Like the service, that daemon gets no secrets of the caller.
 func (s settings) environ() (env []string) {
+	for _, name := range []string{"HOME", "USER", "LOGNAME", "LANG", "TZ", "TMPDIR", "BLIXARD_SHIM", "GORACE"} {
+		if value, ok := os.LookupEnv(name); ok {
+			env = append(env, name+"="+value)
+		}
+	}
 	for name, value := range s {
 		if value != "" {
 			env = append(env, name+"="+value)

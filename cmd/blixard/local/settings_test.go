@@ -1,33 +1,42 @@
 package local
 
 import (
+	"errors"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
 func TestSettingsPassOnNoSecretOfTheCommand(t *testing.T) {
 	const proxy = "http://u:a\"b\\c$d`e '@proxy:3128"
+	t.Setenv("GITHUB_TOKEN", "secret")
+	newDir, oldDir := t.TempDir(), t.TempDir()
 	for name, value := range map[string]string{
-		"HTTPS_PROXY": proxy, "BLIXARD_KVM": "no", "BLIXARD_LABELS": "", "PATH": "/new:.",
+		"HTTPS_PROXY": proxy, "BLIXARD_KVM": "no", "BLIXARD_LABELS": "", "PATH": newDir + ":.",
 		"BLIXARD_TOKEN": "secret", "BLIXARD_MOVED": "true", "BLIXARD_MOVED_SERVERS": "a:1", "BLIXARD_SERVER": "a:1", "BLIXARD_TLS_KEY": "key",
 	} {
 		t.Setenv(name, value)
 	}
 	path := filepath.Join(t.TempDir(), "environment")
-	if err := (settings{"BLIXARD_LABELS": "zone=a", "BLIXARD_VCPUS": "3", "PATH": "/old"}).withCallers().write(path); err != nil {
+	if err := (settings{"BLIXARD_LABELS": "zone=a", "BLIXARD_VCPUS": "3", "PATH": oldDir}).withCallers().write(path); err != nil {
 		t.Fatal(err)
 	}
 	got, _ := readSettings(path)
 	for name, want := range map[string]string{
 		"HTTPS_PROXY": proxy, "BLIXARD_KVM": "no", "BLIXARD_VCPUS": "3", "BLIXARD_LABELS": "",
-		"PATH":          "/new:/old:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+		"PATH":          newDir + ":" + oldDir + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
 		"BLIXARD_TOKEN": "", "BLIXARD_MOVED": "", "BLIXARD_MOVED_SERVERS": "", "BLIXARD_SERVER": "", "BLIXARD_TLS_KEY": "",
 	} {
 		if got[name] != want {
 			t.Errorf("%s = %q, want %q", name, got[name], want)
 		}
+	}
+	node := Node{Detached: true, Env: got.environ()}
+	if env := strings.Join(node.Command().Env, " "); strings.Contains(env, "secret") || !strings.Contains(env, proxy) {
+		t.Errorf("a daemon without systemd gets %s", env)
 	}
 	if st, err := os.Stat(path); err != nil || st.Mode() != 0o600 {
 		t.Errorf("others can read the file: %v, %v", st, err)
@@ -41,5 +50,36 @@ func TestReadSettingsOfEditedFile(t *testing.T) {
 	}
 	if got, err := readSettings(path); err != nil || !maps.Equal(got, settings{"B": "plain text", "C": `a\"b`, "D": "$x"}) {
 		t.Error(got, err)
+	}
+}
+
+func TestRootTrustsNoPathOfOtherUsers(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("the test needs root")
+	}
+	own, open, foreign := t.TempDir(), t.TempDir(), t.TempDir()
+	if err := errors.Join(os.Chmod(open, 0o777|os.ModeSticky), os.Chown(foreign, 1000, 1000), os.Mkdir(foreign+"/bin", 0o755),
+		os.Symlink(foreign+"/bin", own+"/link"), os.Symlink(own, foreign+"/link")); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", strings.Join([]string{open, foreign + "/bin", own + "/link", foreign + "/link", open + "/missing", own}, ":"))
+	if got, want := (settings{}).withCallers()["PATH"], own+":"+strings.Join(systemPath, ":"); got != want {
+		t.Errorf("PATH = %s, want %s", got, want)
+	}
+}
+
+func TestFirstStartKeepsConfiguredAllow(t *testing.T) {
+	for config, want := range map[string]string{"": "nix,process", "allow = []": ""} {
+		file := filepath.Join(t.TempDir(), "blixard.toml")
+		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		t.Setenv(configVariable, file)
+		m := NewMachine(t.TempDir(), "/nonexistent", Output{Messages: io.Discard, Progress: func(string) {}})
+		m.Node.Program = "false"
+		_ = m.start(t.Context(), Demand{}) // fails after it has stored the settings
+		if got := m.Setting(allowVariable, ""); got != want {
+			t.Errorf("with %q, the node allows %q", config, got)
+		}
 	}
 }

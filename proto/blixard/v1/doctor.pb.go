@@ -123,7 +123,7 @@ func (x *MachineReport) GetChecks() []*MachineCheck {
 // One thing that VMs need from a machine.
 type MachineCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// config, kvm, qemu, agent, kernel, cgroups, service, access, port, clock or disk.
+	// config, kvm, qemu, agent, kernel, nix, cgroups, service, access, port, clock or disk.
 	Name   string      `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Result CheckResult `protobuf:"varint,2,opt,name=result,proto3,enum=blixard.v1.CheckResult" json:"result,omitempty"`
 	// What the check has found.

@@ -39,7 +39,7 @@ func startScript(t *testing.T, script string) *Node {
 func TestNodeStopsAndStartsAgain(t *testing.T) {
 	t.Parallel()
 	n := startScript(t, `echo "$@"; exec sleep 100`)
-	want := "blixard serve --listen " + n.Address + " --data-dir " + n.DataDir + " --run-dir " + n.RunDir + " --name n1 --role host"
+	want := "blixard serve --data-dir " + n.DataDir + " --run-dir " + n.RunDir + " --listen " + n.Address + " --name n1 --role host"
 	if got := n.LogTail(1000); got != want || n.LogTail(5) != "host" {
 		t.Errorf("the command is %q, want %q", got, want)
 	}

@@ -83,11 +83,11 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 	if err := vmspec.ValidateVM("a", agent); err != nil {
 		t.Errorf("agent: %v", err)
 	}
-	if able := hypervisor.Names(vmspec.Kinds(agent, vmspec.Wanted(agent))); able != "QEMU" {
+	if able := hypervisor.Names(vmspec.Kinds(agent, vmspec.Wanted(agent))); able != "QEMU, cloud-hypervisor or Firecracker" {
 		t.Errorf("agent: it may be run by %s", able)
 	}
 	agent.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	if err := vmspec.ValidateVM("a", agent); err.GetField() != "spec.health.agent" {
+	if err := vmspec.ValidateVM("a", agent); err != nil {
 		t.Errorf("agent under Firecracker: %v", err)
 	}
 	image := &logv1.VMSpec{Networks: []*logv1.Interface{{Ports: []*logv1.PortForward{{HostPort: 8080, GuestPort: 80}, {HostPort: 53, GuestPort: 53, Protocol: logv1.Protocol_PROTOCOL_UDP}}}}}

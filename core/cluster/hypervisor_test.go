@@ -29,7 +29,6 @@ func TestUnsupportedFeatureIsRefused(t *testing.T) {
 		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{"networks":[{"user":{}}],` + share + `}}`: {"no support for shares in Firecracker", "use QEMU, or remove this from the spec"},
 		`{"hypervisor":"HYPERVISOR_QEMU","process":{"argv":["/bin/true"]}}`:                        {"QEMU can't run this kind of VM", "use process"},
 		`{"health":{"agent":{}},"process":{"argv":["/bin/true"]}}`:                                 {"no support for agent in process", "no hypervisor supports all parts of this spec: remove some"},
-		`{"hypervisor":"HYPERVISOR_FIRECRACKER","nixos":{},"health":{"agent":{}}}`:                 {"no support for agent in Firecracker", "use QEMU, or remove this from the spec"},
 		`{"hypervisor":"HYPERVISOR_PROCESS","flake":{"ref":"github:a/b"}}`:                         {"process can't run this kind of VM", "use QEMU, cloud-hypervisor or Firecracker"},
 	} {
 		err := vmspec.ValidateVM("web", specOf(t, spec))

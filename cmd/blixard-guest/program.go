@@ -38,10 +38,10 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 		}
 	}()
 	var log io.Writer = out.File
-	if port, err := pid1.OpenOutput(p, container.LogPort); err == nil {
+	if port, err := pid1.OpenOutput(p, container.LogPort, c.Token); err == nil {
 		log = port
 	}
-	exitPort, portErr := pid1.OpenOutput(p, container.ExitPort)
+	exitPort, portErr := pid1.OpenOutput(p, container.ExitPort, c.Token)
 	printk, _ := os.OpenFile("/proc/sys/kernel/printk", os.O_WRONLY, 0) // while /proc is certain to exist
 	_, _ = printk.WriteAt([]byte("4"), 0)                               // the log shows errors from now on, such as a lack of memory
 	nameservers, netErr := configureNetwork(p.Nets.List())

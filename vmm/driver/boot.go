@@ -22,9 +22,10 @@ type Boot struct {
 	Devices    []string // PCI addresses of the host
 	Shares     []Share
 	Dir        Dir
-	Q35        bool // QEMU: a PC with PCI
-	Program    bool // the guest runs the program of a container image
-	KeepClock  bool // a restore must not advance the guest's clock: see ErrNoClock
+	Q35        bool   // QEMU: a PC with PCI
+	Program    bool   // the guest runs the program of a container image
+	Token      string // of container.Config
+	KeepClock  bool   // a restore must not advance the guest's clock: see ErrNoClock
 }
 
 // Share is one shared directory of a boot.

@@ -44,7 +44,7 @@ func (b Boot) VsockLogs() []shim.Log {
 		return nil
 	}
 	from := func(c agent.Channel, l shim.Log) shim.Log {
-		l.Socket = fmt.Sprintf("%s_%d", b.Dir.SocketPath(VsockSocket), c.Vsock)
+		l.Socket, l.Token = fmt.Sprintf("%s_%d", b.Dir.SocketPath(VsockSocket), c.Vsock), b.Token
 		return l
 	}
 	return []shim.Log{from(container.LogPort, b.Dir.ConsoleLog()), from(container.ExitPort, b.Dir.HypervisorLog(ExitLog))}

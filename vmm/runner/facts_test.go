@@ -91,6 +91,25 @@ func TestTimeOutIsNotALastingFact(t *testing.T) {
 	}
 }
 
+func TestUpgradeOfHypervisorChangesItsCapabilities(t *testing.T) {
+	t.Parallel()
+	program := writeScript(t, "echo Firecracker v1.12.1")
+	b := newBench(t, func(c *Config) {
+		c.Programs, c.Hypervisors = map[logv1.Hypervisor]string{firecrackerKind: program}, []logv1.Hypervisor{firecrackerKind}
+	})
+	awaitSnapshots := func(want bool) {
+		b.awaitObserved("Firecracker", func(o vmm.Observed) bool {
+			all := o.Facts.GetHypervisors()
+			return len(all) == 1 && slices.Contains(all[0].Capabilities, logv1.Capability_CAPABILITY_SNAPSHOT) == want
+		})
+	}
+	awaitSnapshots(false)
+	if err := os.Rename(writeScript(t, "echo Firecracker v1.16.1"), program); err != nil {
+		t.Fatal(err)
+	}
+	awaitSnapshots(true)
+}
+
 // A guest keeps its power button while its hypervisor's program is missing. The next start finds the program.
 func TestGuestSurvivesFailedTestOfItsHypervisor(t *testing.T) {
 	t.Parallel()

@@ -39,7 +39,9 @@ func withProgram(a *logv1.Assignment, b *driver.Boot) error {
 	if _, err := to.Write(make([]byte, -n&3)); err != nil { // archives begin at a multiple of 4 bytes
 		return err
 	}
-	if err := guest.Write(to, []guest.File{{Path: container.ConfigFile, Data: programOf(a).Encode()}}); err != nil {
+	config := programOf(a)
+	config.Token = b.Token
+	if err := guest.Write(to, []guest.File{{Path: container.ConfigFile, Data: config.Encode()}}); err != nil {
 		return err
 	}
 	b.Initrd, b.Program = path, true

@@ -65,6 +65,10 @@ type record struct {
 	SourceNode uint64 `json:"from,omitempty"`
 	// Machine is the driver's MachineName, if the driver supports snapshots.
 	Machine string `json:"machine,omitempty"`
+	// HypervisorVersion is that of the hypervisor when it was started.
+	HypervisorVersion string `json:"hypervisor_version,omitempty"`
+	// Token is that of the guest's container.Config, which a restored guest keeps.
+	Token string `json:"token,omitempty"`
 	// BootMiB is the boot memory of a guest with a balloon. MemoryMiB is the guest's size at the last
 	// query, or 0 if unknown.
 	BootMiB   uint64 `json:"bootMiB,omitempty"`

@@ -75,7 +75,7 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, name string, fro
 	// From here until commitRestore, resolveRestore rolls the disks back, even after a crash.
 	r.Restoring = from.Index
 	if from.Memory {
-		r.ResyncName = name
+		r.ResyncName, r.Token = name, m.Token
 	}
 	if err := r.writeFile(v.paths.State); err != nil {
 		return err

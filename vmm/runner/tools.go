@@ -3,6 +3,7 @@ package runner
 import (
 	"context"
 	"errors"
+	"os"
 	"slices"
 	"time"
 
@@ -31,11 +32,28 @@ type tools struct {
 // installedHypervisor is the result of looking for a hypervisor.
 type installedHypervisor struct {
 	program, version string
+	file             os.FileInfo   // of the program when it was tested
 	driver           driver.Driver // nil if err is set
 	err              error
 	// Firecracker has its jailer, or the reason why it runs without.
 	jailer    *firecracker.Jailer
 	jailerWhy string
+}
+
+// isReplaced reports whether the program has changed since its test, as after an upgrade.
+func (i installedHypervisor) isReplaced() bool {
+	if i.file == nil {
+		return false
+	}
+	now, err := os.Stat(i.program)
+	return err != nil || !os.SameFile(now, i.file) || !now.ModTime().Equal(i.file.ModTime())
+}
+
+// areDoubtfulFor reports whether another test could change how a VM starts.
+func (t *tools) areDoubtfulFor(a *logv1.Assignment, use kvm.Use) bool {
+	found := t.hypervisors[a.GetHypervisor()]
+	return found.err != nil || found.isReplaced() || len(a.GetSpec().GetShares()) > 0 && t.sharesErr != nil ||
+		use != kvm.No && !t.kvm.Usable && time.Now().After(t.kvmRetry)
 }
 
 // The limits of one test of a program. The first is short, because the daemon's start waits for it.
@@ -95,7 +113,7 @@ func (h *Host) findTools(timeout time.Duration) *tools {
 	t.hypervisors = map[logv1.Hypervisor]installedHypervisor{}
 	for _, k := range hypervisor.Table {
 		found := old.hypervisors[k.Hypervisor]
-		if h.cfg.allowsHypervisor(k.Hypervisor) && (found.driver == nil || found.jailerWhy != "" || t.kvm != old.kvm) {
+		if h.cfg.allowsHypervisor(k.Hypervisor) && (found.driver == nil || found.isReplaced() || found.jailerWhy != "" || t.kvm != old.kvm) {
 			found = h.retestHypervisor(k, found, t.kvm.Usable, timeout)
 		}
 		t.hypervisors[k.Hypervisor] = found
@@ -117,7 +135,7 @@ func (h *Host) retestHypervisor(k hypervisor.Kind, old installedHypervisor, kvm 
 	switch {
 	case old.driver != nil && errors.Is(found.err, driver.ErrNoAnswer):
 		return old
-	case old.driver == nil && found.driver != nil:
+	case found.driver != nil && (old.driver == nil || old.version != found.version):
 		h.cfg.Log.Info("found a hypervisor", "hypervisor", k.Name, "program", found.program, "version", found.version, "kvm", kvm)
 	}
 	if found.jailerWhy != "" && found.jailerWhy != old.jailerWhy {

@@ -59,6 +59,8 @@ type Log struct {
 	// Socket replaces Pipe: the shim listens there, for the owner of the directory. The shim confirms
 	// the data that it has stored with their length, in 4 bytes, big-endian. A connection replaces the previous one.
 	Socket string `json:"socket,omitempty"`
+	// Token must begin each connection to Socket, because any user of a guest can open one.
+	Token string `json:"token,omitempty"`
 	// Keep is how many bytes are kept; the file uses up to a quarter more.
 	Keep int64 `json:"keep"`
 }

@@ -38,7 +38,9 @@ type Manifest struct {
 	Hypervisor logv1.Hypervisor `json:"hypervisor"`
 	Version    string           `json:"version"`
 	Machine    string           `json:"machine"`
-	PausedMs   uint32           `json:"pausedMs"`
+	// Token is that of the guest's container.Config, which a restored guest keeps.
+	Token    string `json:"token,omitempty"`
+	PausedMs uint32 `json:"pausedMs"`
 	// TSC is the TSC frequency that the guest depends on, as a shape entry. The field is empty under
 	// KVM.
 	TSC   string      `json:"tsc,omitempty"`

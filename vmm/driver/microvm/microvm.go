@@ -89,7 +89,7 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 			"the host starts the VM as soon as the cluster has recorded this")
 	}
 	dir, runner := p.WorkDir(), a.Runner.StorePath
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := errors.Join(nix.CheckFlushes(runner), os.MkdirAll(dir, 0o700)); err != nil { // a recorded runner is not built again
 		return driver.Command{}, err
 	}
 	if d.User != nil {

@@ -48,6 +48,8 @@ type Config struct {
 	// AwaitClient delays the first start of the program until a client attaches, at most a minute.
 	AwaitClient bool    `json:"await_client,omitempty"`
 	Mounts      []Mount `json:"mounts,omitempty"`
+	// Token begins each vsock connection of LogPort and ExitPort. The program can't read this file.
+	Token string `json:"token,omitempty"`
 }
 
 // Mount is a volume or a directory of the host. One of Disk and Share is set.

@@ -51,9 +51,9 @@ func ServeAgent(out *Console, p boot.Params, server *agent.Server) {
 }
 
 // OpenOutput opens a channel that the VM's shim stores. A write returns when the host has the data.
-func OpenOutput(p boot.Params, c agent.Channel) (io.Writer, error) {
+func OpenOutput(p boot.Params, c agent.Channel, token string) (io.Writer, error) {
 	if p.Vsock {
-		w := &confirmedWriter{dial: func() (io.ReadWriteCloser, error) { return dialHost(c.Vsock) }}
+		w := &confirmedWriter{dial: func() (io.ReadWriteCloser, error) { return dialHost(c.Vsock, token) }}
 		return w, w.connect()
 	}
 	return openPort(c.Name)

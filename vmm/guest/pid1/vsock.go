@@ -45,8 +45,8 @@ func serveVsock(server *agent.Server) error {
 
 const vsockRetry = 100 * time.Millisecond
 
-// dialHost connects to a vsock port of the host.
-func dialHost(port uint32) (io.ReadWriteCloser, error) {
+// dialHost connects to a vsock port of the host, and sends a token.
+func dialHost(port uint32, token string) (io.ReadWriteCloser, error) {
 	fd, err := unix.Socket(unix.AF_VSOCK, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
@@ -55,7 +55,12 @@ func dialHost(port uint32) (io.ReadWriteCloser, error) {
 		unix.Close(fd)
 		return nil, err
 	}
-	return os.NewFile(uintptr(fd), "vsock"), nil
+	conn := os.NewFile(uintptr(fd), "vsock")
+	if _, err := conn.WriteString(token); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return conn, nil
 }
 
 // confirmedWriter writes to the socket of a shim.Log. Each write waits for the shim's confirmation,

@@ -1,12 +1,14 @@
 package shimproc
 
 import (
+	"crypto/subtle"
 	"encoding/binary"
 	"errors"
 	"io"
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,25 +37,42 @@ func listenForLog(l shim.Log) error {
 	if err != nil {
 		return err
 	}
-	go serveLog(listener, log)
+	go serveLog(listener, l.Token, log)
 	return nil
 }
 
-// serveLog stores the data of the newest connection. After a snapshot, a hypervisor may keep a
-// connection open that the guest has lost.
-func serveLog(listener *os.File, log io.Writer) {
-	var current *os.File
-	var copying sync.WaitGroup
+// serveLog stores the data of the newest connection with the token. After a snapshot, a hypervisor may
+// keep a connection open that the guest has lost.
+func serveLog(listener *os.File, token string, log io.Writer) {
+	var current atomic.Pointer[os.File]
+	var storing sync.Mutex
 	for ; ; time.Sleep(copyPause) {
-		next, err := acceptConn(listener)
+		conn, err := acceptConn(listener)
 		if err != nil {
 			continue
 		}
-		current.Close()
-		copying.Wait()
-		current = next
-		copying.Go(func() { storeAndConfirm(next, log) })
+		go func() {
+			defer conn.Close()
+			if !beginsWith(conn, token) {
+				return
+			}
+			current.Swap(conn).Close()
+			storing.Lock()
+			defer storing.Unlock()
+			storeAndConfirm(conn, log)
+		}()
 	}
+}
+
+// tokenTimeout is how long a connection may exist without its token.
+const tokenTimeout = 10 * time.Second
+
+func beginsWith(conn *os.File, token string) bool {
+	got := make([]byte, len(token))
+	_ = conn.SetReadDeadline(time.Now().Add(tokenTimeout)) // a socket supports deadlines
+	_, err := io.ReadFull(conn, got)
+	_ = conn.SetReadDeadline(time.Time{})
+	return err == nil && subtle.ConstantTimeCompare(got, []byte(token)) == 1
 }
 
 func acceptConn(listener *os.File) (*os.File, error) {
@@ -73,7 +92,6 @@ func acceptConn(listener *os.File) (*os.File, error) {
 }
 
 func storeAndConfirm(conn *os.File, log io.Writer) {
-	defer conn.Close()
 	buf := make([]byte, copySize)
 	for {
 		n, err := conn.Read(buf)

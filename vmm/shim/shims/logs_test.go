@@ -41,10 +41,11 @@ func TestHypervisorLogIsBounded(t *testing.T) {
 	}
 }
 
-// A guest that has lost its connection, as after a snapshot, continues its log on another one.
+// A guest that has lost its connection, as after a snapshot, continues its log on another one. Other users
+// of the guest don't have the token, and can't write to the log.
 func TestLogSocketConfirmsStoredData(t *testing.T) {
 	h := newHost(t)
-	log := shim.Log{File: filepath.Join(h.run, "log"), Socket: filepath.Join(h.run, "log.sock"), Keep: 64 << 10}
+	log := shim.Log{File: filepath.Join(h.run, "log"), Socket: filepath.Join(h.run, "log.sock"), Token: "secret", Keep: 64 << 10}
 	start := h.program("sleep", "1000")
 	start.Logs = []shim.Log{log}
 	h.spawn(start)
@@ -56,8 +57,17 @@ func TestLogSocketConfirmsStoredData(t *testing.T) {
 		}
 		defer c.Close()
 		var confirmed uint32
-		if _, err := io.WriteString(c, text); err != nil || binary.Read(c, binary.BigEndian, &confirmed) != nil || confirmed != 1 {
+		if _, err := io.WriteString(c, log.Token+text); err != nil || binary.Read(c, binary.BigEndian, &confirmed) != nil || confirmed != 1 {
 			t.Fatalf("%d bytes are confirmed (%v)", confirmed, err)
+		}
+		stranger, err := net.Dial("unix", log.Socket)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer stranger.Close()
+		_, _ = io.WriteString(stranger, "guess? forged")
+		if answer, _ := io.ReadAll(stranger); len(answer) > 0 {
+			t.Errorf("a connection without the token gets %q", answer)
 		}
 		want += text
 		if got, err := os.ReadFile(log.File); string(got) != want {

@@ -17,44 +17,44 @@ var errNoCluster = &apierr.Refusal{Detail: &logv1.Error{
 	Advice:  "run 'blixard cluster init' to create a cluster, or 'blixard cluster join TOKEN' to join one"}}
 
 func (d *daemon) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error) {
-	w := d.world.Load()
-	if w == nil {
+	live := d.live.Load()
+	if live == nil {
 		return nil, errNoCluster
 	}
-	r, err := w.callNode(ctx, w.loop, core.Request{Command: cmd})
+	r, err := live.callNode(ctx, live.loop, core.Request{Command: cmd})
 	return r.Response, err
 }
 
 func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
-	w := d.world.Load()
-	if w == nil {
+	live := d.live.Load()
+	if live == nil {
 		return nil, errNoCluster
 	}
-	r, err := w.callNode(ctx, w.loop, core.Request{Stale: stale})
+	r, err := live.callNode(ctx, live.loop, core.Request{Stale: stale})
 	return r.View, err
 }
 
 func (d *daemon) One(ctx context.Context, name string, stale bool) (*cluster.One, error) {
-	w := d.world.Load()
-	if w == nil {
+	live := d.live.Load()
+	if live == nil {
 		return nil, errNoCluster
 	}
-	r, err := w.callNode(ctx, w.loop, core.Request{Stale: stale, VM: name})
+	r, err := live.callNode(ctx, live.loop, core.Request{Stale: stale, VM: name})
 	return r.One, err
 }
 
 func (d *daemon) Await(ctx context.Context, after uint64) (*cluster.State, error) {
-	w := d.world.Load()
-	if w == nil {
+	live := d.live.Load()
+	if live == nil {
 		return nil, errNoCluster
 	}
-	r, err := w.callNode(ctx, w.loop, core.Request{After: after})
+	r, err := live.callNode(ctx, live.loop, core.Request{After: after})
 	return r.View, err
 }
 
 func (d *daemon) Status() core.Status {
-	if w := d.world.Load(); w != nil {
-		return *w.loop.status.Load()
+	if live := d.live.Load(); live != nil {
+		return *live.loop.status.Load()
 	}
 	return core.Status{Identity: d.self}
 }

@@ -47,9 +47,9 @@ type daemon struct {
 	self    core.Identity // from the configuration, without ids
 
 	lifecycleMu sync.Mutex // serializes starting and stopping the node
-	disk        *bolt.Disk // only the world writes to it while the node runs
+	disk        *bolt.Disk // only the live node writes to it while there is one
 	ended       bool
-	world       atomic.Pointer[world] // nil: in no cluster
+	live        atomic.Pointer[liveNode] // nil: in no cluster
 
 	renewing            sync.Mutex
 	askedForCertificate time.Time
@@ -89,11 +89,11 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 		go func() { served <- d.server.Serve(l) }()
 	}
 	log.Info("ready", "name", cfg.Name, "address", d.self.Address, "roles", cfg.Roles, "version", cfg.Version)
-	if d.world.Load() == nil {
+	if d.live.Load() == nil {
 		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join TOKEN' to join one")
 	}
 	systemd.sendState("READY=1")
-	if d.self.Server && d.world.Load() != nil {
+	if d.self.Server && d.live.Load() != nil {
 		go d.server.Images.RefreshKernel(ctx)
 	}
 
@@ -240,13 +240,13 @@ func (d *daemon) checkIdentity(id core.Identity) error {
 		Next: "correct --name or --role, or use another --data-dir"}
 }
 
-// startNode starts the node. From then on, only its world writes to the disk.
+// startNode starts the node. From then on, only that node writes to the disk.
 func (d *daemon) startNode(id core.Identity, image core.Image, in *inbox) error {
-	w, err := newWorld(d, id, image, in)
+	live, err := newLiveNode(d, id, image, in)
 	if err != nil {
 		return err
 	}
-	d.world.Store(w)
+	d.live.Store(live)
 	if id.Server {
 		if err := d.renewCertificate(context.Background()); err != nil {
 			d.log.Warn("failed to renew this node's certificate", "error", err)
@@ -264,8 +264,8 @@ func (d *daemon) reportFatal(err error) {
 }
 
 func (d *daemon) deliverInput(in core.Input) {
-	if w := d.world.Load(); w != nil {
-		w.inbox.put(in)
+	if live := d.live.Load(); live != nil {
+		live.inbox.put(in)
 	}
 }
 
@@ -282,15 +282,15 @@ func (d *daemon) close(timeout time.Duration) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
 	d.ended = true
-	w := d.world.Load()
-	if w != nil {
-		w.stopNode()
+	live := d.live.Load()
+	if live != nil {
+		live.stopNode()
 	}
 	if d.peers != nil {
 		d.peers.Close()
 	}
-	if w != nil {
-		w.close()
+	if live != nil {
+		live.close()
 	}
 	if d.shutdownListener != nil {
 		d.shutdownListener.Close()

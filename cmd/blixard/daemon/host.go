@@ -25,8 +25,8 @@ type localHost struct{ daemon *daemon }
 var errNoHost = errors.New("this node does not run VMs (started with --role server)")
 
 func (l localHost) runner() (*runner.Host, error) {
-	if w := l.daemon.world.Load(); w != nil && w.host != nil {
-		return w.host, nil
+	if live := l.daemon.live.Load(); live != nil && live.host != nil {
+		return live.host, nil
 	}
 	return nil, errNoHost
 }

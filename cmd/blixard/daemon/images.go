@@ -81,8 +81,8 @@ func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent stri
 		return nil, err
 	}
 	var host *runner.Host
-	if w := d.world.Load(); w != nil {
-		host = w.host
+	if live := d.live.Load(); live != nil {
+		host = live.host
 	}
 	var tested *hostkernel.Packed
 	var bootErr error

@@ -101,11 +101,11 @@ func notAdmitted(server string, err error) error {
 }
 
 func (d *daemon) checkNotMember() error {
-	switch w := d.world.Load(); {
+	switch live := d.live.Load(); {
 	case d.ended:
 		return context.Canceled
-	case w != nil:
-		return failedPrecondition("this node is already in the cluster "+w.loop.status.Load().Identity.ClusterID,
+	case live != nil:
+		return failedPrecondition("this node is already in the cluster "+live.loop.status.Load().Identity.ClusterID,
 			"'blixard cluster status' shows the cluster; to join another one, start the node with an empty data directory")
 	}
 	return nil

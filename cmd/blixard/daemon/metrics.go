@@ -211,18 +211,18 @@ func hostState(n *logv1.Node) string {
 // collectHost reports the resource usage of the VMs on this host. Their names are empty if view is
 // nil.
 func (m *metrics) collectHost(view *cluster.State, out chan<- prometheus.Metric) {
-	w := m.d.world.Load()
-	if w == nil || w.host == nil {
+	live := m.d.live.Load()
+	if live == nil || live.host == nil {
 		return
 	}
-	if left, err := w.host.ListLeftovers(); err == nil {
+	if left, err := live.host.ListLeftovers(); err == nil {
 		bytes := uint64(0)
 		for _, d := range left {
 			bytes += d.SizeBytes
 		}
 		out <- prometheus.MustNewConstMetric(descLeft, prometheus.GaugeValue, float64(bytes))
 	}
-	for _, u := range w.host.Usage() {
+	for _, u := range live.host.Usage() {
 		name := ""
 		if view != nil {
 			if vm := view.VMByUID(u.UID); vm != nil {

@@ -22,11 +22,11 @@ var errNoNix = errors.New("this node is not a host with Nix")
 
 // ExportClosure implements hostapi.Nix.
 func (l localHost) ExportClosure(ctx context.Context, storePath string, to io.Writer) error {
-	w := l.daemon.world.Load()
-	if w == nil || w.builder == nil {
+	live := l.daemon.live.Load()
+	if live == nil || live.builder == nil {
 		return fs.ErrNotExist
 	}
-	err := w.builder.Export(ctx, storePath, to)
+	err := live.builder.Export(ctx, storePath, to)
 	if errors.Is(err, nix.ErrNotHeld) {
 		return fs.ErrNotExist
 	}
@@ -36,11 +36,11 @@ func (l localHost) ExportClosure(ctx context.Context, storePath string, to io.Wr
 // EvaluateFlake implements hostapi.Nix.
 func (l localHost) EvaluateFlake(ctx context.Context, flake *logv1.Flake, addresses []string) ([]*blixardv1.EvaluateFlakeResponse, error) {
 	d := l.daemon
-	w := d.world.Load()
-	if w == nil || w.builder == nil {
+	live := d.live.Load()
+	if live == nil || live.builder == nil {
 		return nil, errNoNix
 	}
-	fleet, err := w.builder.Evaluate(ctx, flake, func(digest string) (io.ReadCloser, error) {
+	fleet, err := live.builder.Evaluate(ctx, flake, func(digest string) (io.ReadCloser, error) {
 		if err := d.store.Ensure(ctx, d.server.Hosts, &logv1.ArtifactSource{Artifact: flake.GetPacked(), Addresses: addresses}); err != nil {
 			return nil, err
 		}

@@ -56,7 +56,7 @@ func (d *daemon) addressFile() string { return filepath.Join(d.cfg.DataDir, addr
 func (d *daemon) OpenPort(ctx context.Context, advertise string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	if err := d.openPort(advertise, ""); err != nil || d.world.Load() == nil {
+	if err := d.openPort(advertise, ""); err != nil || d.live.Load() == nil {
 		return err
 	}
 	return d.publishAddress(ctx)

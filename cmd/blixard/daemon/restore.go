@@ -53,9 +53,9 @@ func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bo
 }
 
 // checkRestore checks that this node can restore a backup. checkRestore returns the node's identity,
-// and its running world or nil.
-func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *world, error) {
-	id, was := d.self, d.world.Load()
+// and its live node or nil.
+func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, error) {
+	id, was := d.self, d.live.Load()
 	if d.ended {
 		return id, nil, context.Canceled
 	}
@@ -132,7 +132,7 @@ func (d *daemon) probeNodes(ctx context.Context, nodes []*logv1.Node, self uint6
 func (d *daemon) Rejoin(ctx context.Context, server string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	was := d.world.Load()
+	was := d.live.Load()
 	if was == nil || d.ended {
 		return failedPrecondition("this node is not in a cluster", "blixard cluster join TOKEN")
 	}
@@ -157,11 +157,11 @@ func (d *daemon) Rejoin(ctx context.Context, server string) error {
 	return d.reenterCluster(was, batch)
 }
 
-// reenterCluster shuts down the old world, if any, and starts the node with a new first batch. VMs
+// reenterCluster shuts down the old node, if any, and starts the node with a new first batch. VMs
 // keep running.
-func (d *daemon) reenterCluster(was *world, first core.Batch) error {
+func (d *daemon) reenterCluster(was *liveNode, first core.Batch) error {
 	if was != nil {
-		d.world.Store(nil)
+		d.live.Store(nil)
 		was.stopNode()
 		was.close()
 		err := d.disk.Close()

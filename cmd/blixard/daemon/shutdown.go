@@ -94,19 +94,19 @@ func (d *daemon) reportShutdown(c net.Conn) {
 	defer c.Close()
 	out := json.NewEncoder(c)
 	for sent := (*core.Status)(nil); ; time.Sleep(shutdownPoll) {
-		w := d.world.Load()
-		if w == nil { // the node is starting, or in no cluster
+		live := d.live.Load()
+		if live == nil { // the node is starting, or in no cluster
 			if out.Encode(core.ShutdownStatus{Done: !hasLiveVMs(d.cfg.RunDir)}) != nil {
 				return
 			}
 			continue
 		}
 		select {
-		case <-w.loop.done:
+		case <-live.loop.done:
 			return
 		default:
 		}
-		if st := w.loop.status.Load(); st != sent {
+		if st := live.loop.status.Load(); st != sent {
 			if sent = st; out.Encode(st.Shutdown) != nil {
 				return
 			}

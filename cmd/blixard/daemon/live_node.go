@@ -22,14 +22,14 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 )
 
-// world is the production world around one node:
+// liveNode is a running core.Node with its goroutines and I/O:
 //
 //	  peer.Peers ──Receive──┐              ┌──► bolt.Disk      Write
 //	    clients ──Request──┤   ┌──────┐   ├──► peer.Peers      Send
 //	  bolt.Disk ───Wrote───┼──►│ loop │───┼──► runner.Host    Do
 //	runner.Host ──Observed─┤   └──────┘   └──► clients        Reply
 //	      clock ───Tick────┘
-type world struct {
+type liveNode struct {
 	clients
 	loop  *loop
 	inbox *inbox
@@ -44,8 +44,8 @@ type world struct {
 	working   sync.WaitGroup
 }
 
-// newWorld opens the node, and starts its loop, ticks and replicator.
-func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world, error) {
+// newLiveNode opens the node, and starts its loop, ticks and replicator.
+func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liveNode, error) {
 	boot, err := lease.BootID()
 	if err != nil {
 		return nil, err
@@ -62,50 +62,50 @@ func newWorld(d *daemon, id core.Identity, image core.Image, in *inbox) (*world,
 	if d.cfg.Moved && !waits {
 		d.log.Warn("--moved is not needed: remove it, or a copy of this machine would confirm itself")
 	}
-	w := &world{inbox: in, log: d.log, stopTicks: make(chan struct{})}
-	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &w.clients, Hypervisor: noHost{}}
+	live := &liveNode{inbox: in, log: d.log, stopTicks: make(chan struct{})}
+	env := core.Env{Clock: bootClock{}, Disk: d.disk, Network: d.peers, Clients: &live.clients, Hypervisor: noHost{}}
 	shuttingDown := d.shutdown.isRequested()
 	if shuttingDown { // before the runner's inventory
 		d.log.Warn("this machine is shutting down: no VM starts until the next boot, or 'blixard shutdown --cancel'")
 		in.put(core.Shutdown{})
 	}
 	if id.Host {
-		if w.builder, err = d.openBuilder(); err != nil {
+		if live.builder, err = d.openBuilder(); err != nil {
 			return nil, err
 		}
-		if w.host, err = d.openHost(id, in, w.builder); err != nil {
-			return nil, errors.Join(err, w.closeBuilder())
+		if live.host, err = d.openHost(id, in, live.builder); err != nil {
+			return nil, errors.Join(err, live.closeBuilder())
 		}
-		env.Hypervisor = w.host
+		env.Hypervisor = live.host
 	}
-	w.loop = newLoop(node, env, in)
-	w.loop.onStep = d.metrics.observeStep
-	w.loop.onRemoved = func() {
+	live.loop = newLoop(node, env, in)
+	live.loop.onStep = d.metrics.observeStep
+	live.loop.onRemoved = func() {
 		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; "+backend.RemovedAdvice,
 			"node", id.ID, "data", d.cfg.DataDir)
 	}
 	d.peers.Identify(id)
-	go w.loop.run()
-	go sendTicks(in, w.stopTicks)
+	go live.loop.run()
+	go sendTicks(in, live.stopTicks)
 	go func() {
-		<-w.loop.done
-		if w.loop.err != nil {
-			d.reportFatal(d.explainOutdated(w.loop.err))
+		<-live.loop.done
+		if live.loop.err != nil {
+			d.reportFatal(d.explainOutdated(live.loop.err))
 		}
 	}()
 	ctx, cancel := context.WithCancel(context.Background())
-	w.cancel = cancel
+	live.cancel = cancel
 	r := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}
-	w.working.Go(func() { r.Run(ctx) })
-	w.working.Go(func() { d.shutdown.followShutdown(ctx, in, shuttingDown) })
+	live.working.Go(func() { r.Run(ctx) })
+	live.working.Go(func() { d.shutdown.followShutdown(ctx, in, shuttingDown) })
 	if id.Server {
-		w.working.Go(func() { d.server.Keys.Sync(ctx) })
+		live.working.Go(func() { d.server.Keys.Sync(ctx) })
 	}
-	w.working.Go(func() { d.keepCertificate(ctx) })
+	live.working.Go(func() { d.keepCertificate(ctx) })
 	if waits {
-		w.working.Go(func() { d.logWait(ctx, w.loop) })
+		live.working.Go(func() { d.logWait(ctx, live.loop) })
 	}
-	return w, nil
+	return live, nil
 }
 
 // openBuilder returns the Nix builder, or nil if Nix is neither configured nor in PATH.
@@ -139,11 +139,11 @@ func (d *daemon) openBuilder() (*nix.Builder, error) {
 	return b, nil
 }
 
-func (w *world) closeBuilder() error {
-	if w.builder == nil {
+func (live *liveNode) closeBuilder() error {
+	if live.builder == nil {
 		return nil
 	}
-	return w.builder.Close()
+	return live.builder.Close()
 }
 
 func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.Host, error) {
@@ -197,23 +197,23 @@ func (d *daemon) listArtifacts() ([]string, error) {
 }
 
 // stopNode stops the loop and the replicator, and waits for them.
-func (w *world) stopNode() {
-	w.stopOnce.Do(func() {
-		w.cancel()
-		close(w.stopTicks)
-		w.inbox.close()
+func (live *liveNode) stopNode() {
+	live.stopOnce.Do(func() {
+		live.cancel()
+		close(live.stopTicks)
+		live.inbox.close()
 	})
-	<-w.loop.done
-	w.working.Wait()
+	<-live.loop.done
+	live.working.Wait()
 }
 
 // close releases the host and the builder, after stopNode. VMs keep running.
-func (w *world) close() {
-	if w.host != nil {
-		w.host.Close()
+func (live *liveNode) close() {
+	if live.host != nil {
+		live.host.Close()
 	}
-	if err := w.closeBuilder(); err != nil {
-		w.log.Warn("failed to close the Nix builder", "err", err)
+	if err := live.closeBuilder(); err != nil {
+		live.log.Warn("failed to close the Nix builder", "err", err)
 	}
 }
 

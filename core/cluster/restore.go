@@ -46,12 +46,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	tx.meta.RemovedFloor, tx.meta.EventFloor = tx.index, tx.index
 	// An invitation may have been spent since the backup.
 	tx.deleteTokens(func(t *logv1.Token) bool { return t.Kind != logv1.TokenKind_TOKEN_KIND_API })
-	var nodes []*logv1.Node
-	tx.Nodes(func(n *logv1.Node) bool {
-		nodes = append(nodes, n)
-		return true
-	})
-	for _, n := range nodes {
+	for _, n := range slices.Collect(tx.Nodes) {
 		if n.Host == nil && n.Id != op.NodeId {
 			tx.deleteNodeRecord(n.Id)
 			continue

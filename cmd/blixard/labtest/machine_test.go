@@ -81,7 +81,9 @@ func (m machine) reboot() {
 // writes of the step that were synced.
 func (m machine) cutPowerAfter(step func()) {
 	m.t.Helper()
-	m.run("sync; sysctl -q vm.dirty_writeback_centisecs=0; echo lost >/var/tmp/unsynced")
+	// This delays the kernel's writeback by an hour, once its timers of 5 s have expired. With 0, a
+	// write can start the writeback of its cgroup at once.
+	m.run("sysctl -q vm.dirty_writeback_centisecs=360000; sleep 6; sync; echo lost >/var/tmp/unsynced")
 	step()
 	m.t.Log("power cut")
 	m.control("cut")

@@ -30,7 +30,7 @@ const (
 var Table = withCapabilitySets([]Kind{
 	{
 		Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Name: "QEMU", Program: "qemu-system-x86_64", MaxVCPUs: 256,
-		Met: "7.2 without KVM, and 10.0 with nested KVM",
+		Met: "7.2 without KVM, and 7.2 and 10.0 with nested KVM",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, emulation: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
 			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, userNetwork: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, machines: Yes, warm: Yes,

@@ -242,11 +242,11 @@ func (s *shutdown) readProgress(ctx context.Context, c *net.UnixConn) (done bool
 // killDaemon kills the process at the other end of c, unless that is this process.
 func (s *shutdown) killDaemon(c *net.UnixConn) error {
 	peer, err := socket.PeerOf(c)
-	if err != nil || peer.PID <= 0 || int(peer.PID) == os.Getpid() {
+	if err != nil || peer.PID <= 0 || peer.PID == os.Getpid() {
 		return err
 	}
 	fmt.Fprintf(s.stderr, "The daemon (process %d) has not responded for %v, and is killed.\n", peer.PID, hungAfter)
-	if err := syscall.Kill(int(peer.PID), syscall.SIGKILL); !errors.Is(err, syscall.ESRCH) {
+	if err := syscall.Kill(peer.PID, syscall.SIGKILL); !errors.Is(err, syscall.ESRCH) {
 		return err
 	}
 	return nil

@@ -105,7 +105,7 @@ func (d doctor) checkNix() *check {
 	}
 	if _, err := user.Lookup("microvm"); err != nil && (os.Geteuid() == 0 || d.ofRoot) {
 		return warning("the user microvm is missing, so hypervisors of NixOS VMs run as root",
-			"run 'sudo useradd --system --gid kvm microvm', and 'sudo blixard node restart'")
+			"run 'sudo useradd -r -g kvm microvm', and 'sudo blixard node restart'")
 	}
 	return ok("%s", path)
 }

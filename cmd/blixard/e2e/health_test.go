@@ -64,12 +64,12 @@ health:
 		t.Errorf("vm explain:\n%s", out)
 	}
 	if out := c.Must("events", "--vm", "web"); !strings.Contains(out, "VMUnhealthy") || !strings.Contains(out, "connection refused") ||
-		!strings.Contains(out, "VMFailed") || !strings.Contains(out, "attempt 1: Unhealthy: its health check failed 2 times in a row") || strings.Count(out, "VMCrashLoop") != 1 {
+		!strings.Contains(out, "VMFailed") || !strings.Contains(out, "attempt 1: Unhealthy: the health check failed 2 times in a row") || strings.Count(out, "VMCrashLoop") != 1 {
 		t.Errorf("events:\n%s", out)
 	}
 	// The reason for the restart stays visible while the VM runs again.
 	c.Await("web", 60*time.Second, "runs again", phaseIs(logv1.Phase_PHASE_RUNNING))
-	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Restarted ") || !strings.Contains(out, "Unhealthy: its health check failed") {
+	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Restarted ") || !strings.Contains(out, "Unhealthy: the health check failed") {
 		t.Errorf("vm get:\n%s", out)
 	}
 

@@ -34,6 +34,7 @@ func TestUserGetsOnlyItsPathsAndDevices(t *testing.T) {
 		t.Skip(out, err)
 	}
 	h := &Host{cfg: Config{StateDir: dir + "/home/data/host", RunRoot: dir + "/home/run"}}
+	h.tools.Store(&tools{})
 	u := h.withAccess(shim.User{UID: 262144, GID: 262144}, "/bin/sh", false)
 	u.Devices = []string{dir + "/home/data/zero"}
 	if out, err := shell(u, "id -u; cat home/data/a home/run/b; head -c 1 home/data/zero; ls home"); err != nil || out != "262144\na\nb\n\x00data\nrun\n" {

@@ -327,22 +327,25 @@ func (r rig) clockAfterPause(t *testing.T, i shim.Instance, a *logv1.Assignment)
 	r.must(vmm.Pause, i, a)
 	time.Sleep(paused)
 	r.must(vmm.Resume, i, a)
-	var late time.Duration
+	var problem string
 	for end := time.Now().Add(waitTimeout); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		before := time.Now()
 		answer, err := runInGuest(t.Context(), r.h, i.UID, "date")
 		if err != nil {
-			continue // the guest is busy
+			problem = "the agent does not answer: " + err.Error()
+			continue
 		}
 		now, err := time.Parse(time.RFC3339Nano, strings.TrimSpace(answer))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if late = before.Sub(now); late < paused/2 {
+		late := before.Sub(now)
+		if late < paused/2 {
 			return
 		}
+		problem = fmt.Sprintf("the guest's clock is late by %v", late)
 	}
-	t.Errorf("after a pause of %v, the guest's clock is late by %v", paused, late)
+	t.Errorf("after a pause of %v, %s", paused, problem)
 }
 
 // The balloon sets the guest's memory to the spec's size, up to the boot size. A restarted daemon

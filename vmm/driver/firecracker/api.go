@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -24,10 +25,14 @@ func NewControl(socket string) driver.Control { return control{httpvm.Client{Soc
 // control speaks Firecracker's API.
 type control struct{ httpvm.Client }
 
+// instanceInfo is the answer to GET /.
+type instanceInfo struct {
+	State   string `json:"state"`
+	Version string `json:"vmm_version"`
+}
+
 func (c control) QueryState(ctx context.Context) (driver.State, error) {
-	var info struct {
-		State string `json:"state"`
-	}
+	var info instanceInfo
 	err := c.Call(ctx, http.MethodGet, "/", nil, &info)
 	return map[string]driver.State{"Running": driver.Running, "Paused": driver.Paused}[info.State], err
 }
@@ -36,9 +41,36 @@ func (c control) setState(ctx context.Context, state string) error {
 	return c.Call(ctx, http.MethodPatch, "/vm", map[string]string{"state": state}, nil)
 }
 
-func (c control) Pause(ctx context.Context) error  { return c.setState(ctx, "Paused") }
-func (c control) Resume(ctx context.Context) error { return c.setState(ctx, "Resumed") }
-func (control) Close()                             {}
+func (c control) Pause(ctx context.Context) error { return c.setState(ctx, "Paused") }
+func (control) Close()                            {}
+
+func (c control) Resume(ctx context.Context) error {
+	if err := c.resetVsock(ctx); err != nil {
+		return err
+	}
+	return c.setState(ctx, "Resumed")
+}
+
+// resetVsock works around a bug of Firecracker 1.16.0 and 1.16.1 (fixed by its pull request 6100). After
+// each resume, they deliver nothing by vsock until the guest has acknowledged a reset. Only a snapshot
+// sends that reset, and it does so before it opens a file. So a snapshot to an impossible path is enough.
+func (c control) resetVsock(ctx context.Context) error {
+	var info instanceInfo
+	if err := c.Call(ctx, http.MethodGet, "/", nil, &info); err != nil || info.Version != "1.16.0" && info.Version != "1.16.1" {
+		return err
+	}
+	if err := c.SaveSnapshot(ctx, os.DevNull); !errors.As(err, new(*httpvm.Error)) {
+		return err
+	}
+	return nil
+}
+
+func (c control) SaveSnapshot(ctx context.Context, dir string) error {
+	return c.Call(ctx, http.MethodPut, "/snapshot/create", map[string]string{
+		"snapshot_type": "Full",
+		"snapshot_path": filepath.Join(dir, stateFile), "mem_file_path": filepath.Join(dir, memoryFile),
+	}, nil)
+}
 
 // api is the control of an instance that this driver has started.
 type api struct {
@@ -60,13 +92,6 @@ func (a api) BalloonSize(ctx context.Context, _ uint64) (uint64, error) {
 	}
 	err := a.Call(ctx, http.MethodGet, "/balloon/statistics", nil, &s)
 	return s.Actual, err
-}
-
-func (a api) SaveSnapshot(ctx context.Context, dir string) error {
-	return a.Call(ctx, http.MethodPut, "/snapshot/create", map[string]string{
-		"snapshot_type": "Full",
-		"snapshot_path": filepath.Join(dir, stateFile), "mem_file_path": filepath.Join(dir, memoryFile),
-	}, nil)
 }
 
 // LoadSnapshot sends the request that PrepareRestore has stored.

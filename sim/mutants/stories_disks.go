@@ -84,6 +84,9 @@ func stoppedVMOfFencedHost(s *sim.Story) {
 	s.Wait(90 * time.Second)
 }
 
+// beyondRestoreWait outlasts the two minutes that a restored cluster waits for leases of 30 s.
+const beyondRestoreWait = 4 * time.Minute
+
 // A VM moves with its disk after the backup from which the cluster is restored. The target
 // reports only after the cluster has settled, because an earlier report needs no search.
 func migrateAfterBackup(s *sim.Story) {
@@ -99,8 +102,8 @@ func migrateAfterBackup(s *sim.Story) {
 		s.Wait(time.Minute)
 		_, target = s.AwaitRunning("a")
 	})
-	s.Inject(fault.Isolate{Node: target.Number(), For: 2 * time.Minute})
-	s.Wait(5 * time.Minute)
+	s.Inject(fault.Isolate{Node: target.Number(), For: beyondRestoreWait})
+	s.Wait(beyondRestoreWait + 3*time.Minute)
 	if uid, _ := s.Running("a"); uid == "" {
 		s.Fail(atRest, "the VM does not run, although a member has its newest disk: %v", s.View().VM("a").GetStatus())
 	}
@@ -126,8 +129,8 @@ func targetReportsLate(s *sim.Story) {
 	s.AwaitRunning("a")
 	var target *world.Machine
 	s.RestoreAfter(func() { target = migrateWithoutCleanup(s) })
-	s.Inject(fault.Isolate{Node: target.Number(), For: 2 * time.Minute})
-	s.Wait(2 * time.Minute)
+	s.Inject(fault.Isolate{Node: target.Number(), For: beyondRestoreWait})
+	s.Wait(beyondRestoreWait)
 	s.CheckEnd()
 }
 

@@ -26,6 +26,7 @@ func (m *Machine) removeFeature(f *logv1.HostFacts) *logv1.HostFacts {
 		f.Kvm.Usable, f.Hypervisors[0].Kvm = false, false
 	case "QEMU":
 		f.Hypervisors = f.Hypervisors[1:]
+		f.UnusableHypervisors = []*logv1.UnusableHypervisor{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, Why: "sim"}}
 	}
 	return f
 }

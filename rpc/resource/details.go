@@ -59,7 +59,7 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 	if f.GetNix() {
 		notes = append(notes, "Nix can build NixOS VMs and flakes")
 	} else {
-		notes = append(notes, "Nix is missing or not allowed (serve --allow nix): NixOS VMs and flakes can't be built")
+		notes = append(notes, "NixOS VMs and flakes can't be built: they need Nix, and serve --allow nix (see blixard doctor)")
 	}
 	return notes
 }

@@ -114,13 +114,22 @@ func (d *daemon) reportShutdown(c net.Conn) {
 	}
 }
 
+// IsShutDown reports whether Shutdown keeps the node's VMs from starting.
+func IsShutDown(cfg *Config) bool {
+	files, err := newShutdownFiles(cfg)
+	return err == nil && files.isRequested()
+}
+
 // CancelShutdown lets the node start its VMs again after Shutdown. The daemon need not be running.
-func CancelShutdown(cfg *Config) error {
+func CancelShutdown(cfg *Config, stderr io.Writer) error {
 	files, err := newShutdownFiles(cfg)
 	if err != nil {
 		return err
 	}
-	if err := os.Remove(files.marker); !errors.Is(err, fs.ErrNotExist) {
+	switch err := os.Remove(files.marker); {
+	case err == nil:
+		fmt.Fprintln(stderr, "The shutdown is cancelled, and the VMs of this machine start again.")
+	case !errors.Is(err, fs.ErrNotExist):
 		return err
 	}
 	return nil

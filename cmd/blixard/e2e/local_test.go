@@ -190,3 +190,18 @@ func TestLocalClusterSurvivesDamagedStateAndCron(t *testing.T) {
 		return nil
 	})
 }
+
+func TestDoctorNamesShutdown(t *testing.T) {
+	t.Parallel()
+	l := newLocal(t)
+	l.Must("vm", "create", "web", "--process", "--", "/bin/sleep", "1000")
+	shutdown := []string{"shutdown", "--data-dir", l.node.DataDir, "--run-dir", l.node.RunDir}
+	l.Must(shutdown...)
+	if r := l.Run("doctor"); !strings.Contains(r.out, "shutdown --cancel") {
+		t.Errorf("doctor does not name the shutdown: %v", r)
+	}
+	l.Must(append(shutdown, "--cancel")...)
+	if r := l.Run("doctor"); strings.Contains(r.out, "shutdown --cancel") {
+		t.Errorf("doctor names a cancelled shutdown: %v", r)
+	}
+}

@@ -32,7 +32,7 @@ func (c *ShutdownCmd) Run(ctx context.Context, g *session.Flags, t *output.Termi
 	case err != nil:
 		return err
 	case c.Cancel:
-		return daemon.CancelShutdown(cfg)
+		return daemon.CancelShutdown(cfg, t.Err)
 	}
 	return daemon.Shutdown(ctx, cfg, t.Err)
 }

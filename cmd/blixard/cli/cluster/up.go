@@ -91,7 +91,11 @@ type DownCmd struct{}
 func (c *DownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
-	return session.LocalMachine(t).Down(limited)
+	if err := session.LocalMachine(t).Down(limited); err != nil {
+		return err
+	}
+	fmt.Fprintln(t.Err, "The node of this machine is stopped, and does not start at boot. 'blixard run' or 'blixard start' starts it again.")
+	return nil
 }
 
 type nodeRestartCmd struct{}
@@ -102,5 +106,9 @@ func (c *nodeRestartCmd) Run(ctx context.Context, g *session.Flags, t *output.Te
 	}
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
-	return session.LocalMachine(t).Restart(limited)
+	if err := session.LocalMachine(t).Restart(limited); err != nil {
+		return err
+	}
+	fmt.Fprintln(t.Err, "The daemon of this machine has restarted.")
+	return nil
 }

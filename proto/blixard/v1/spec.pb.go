@@ -393,7 +393,7 @@ type VMSpec struct {
 	// How long the VM runs on a host that has lost its servers, 1 s to 1 h (default: the
 	// cluster's).
 	Lease *durationpb.Duration `protobuf:"bytes,20,opt,name=lease,proto3" json:"lease,omitempty"`
-	// How long the guest may take to shut down, at most 10 min (default 20 s).
+	// How long the guest may take to shut down, at most 10 min (default 20 s, and 150 s for NixOS).
 	StopGrace *durationpb.Duration `protobuf:"bytes,21,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
 	// The number of other hosts that also keep the built system, at most 16. Only with NixOS
 	// or a flake.
@@ -1656,17 +1656,19 @@ type MicrovmConfig struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Hypervisor Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	Vcpus      uint32                 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
-	// With microvm.hotplugMem.
+	// The most that the guest can have, with microvm.hotplugMem.
 	MemoryBytes uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The size of the volumes that are created in the VM's directory.
 	DiskBytes uint64 `protobuf:"varint,4,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
-	// Shares and volumes with an absolute path outside of the Nix store. The host must allow them.
+	// Shares, volumes and credentials with an absolute path outside of the Nix store. The host must allow them.
 	HostPaths []string `protobuf:"bytes,5,rep,name=host_paths,json=hostPaths,proto3" json:"host_paths,omitempty"`
 	// Names of tap and macvtap interfaces. One VM of a host has a name.
 	HostInterfaces []string `protobuf:"bytes,6,rep,name=host_interfaces,json=hostInterfaces,proto3" json:"host_interfaces,omitempty"`
 	// Addresses of PCI devices. The host must offer them (serve --device).
-	PciDevices    []string       `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
-	Ports         []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
+	PciDevices []string       `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
+	Ports      []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
+	// The writable volumes with an absolute path. The VM does not start if one has disappeared.
+	HostVolumes   []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1753,6 +1755,13 @@ func (x *MicrovmConfig) GetPciDevices() []string {
 func (x *MicrovmConfig) GetPorts() []*PortForward {
 	if x != nil {
 		return x.Ports
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetHostVolumes() []string {
+	if x != nil {
+		return x.HostVolumes
 	}
 	return nil
 }
@@ -2828,7 +2837,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x121\n" +
 	"\x06config\x18\x06 \x01(\v2\x19.blixard.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xb7\x02\n" +
+	"\x04from\"\xda\x02\n" +
 	"\rMicrovmConfig\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -2842,7 +2851,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x0fhost_interfaces\x18\x06 \x03(\tR\x0ehostInterfaces\x12\x1f\n" +
 	"\vpci_devices\x18\a \x03(\tR\n" +
 	"pciDevices\x12-\n" +
-	"\x05ports\x18\b \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\"\xc5\x02\n" +
+	"\x05ports\x18\b \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\x12!\n" +
+	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\"\xc5\x02\n" +
 	"\tInterface\x12/\n" +
 	"\x04user\x18\x01 \x01(\v2\x19.blixard.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
 	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12,\n" +

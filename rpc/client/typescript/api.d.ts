@@ -773,17 +773,19 @@ export interface Flake {
 export interface MicrovmConfig {
   hypervisor?: Hypervisor;
   vcpus?: number;
-  /** With microvm.hotplugMem. */
+  /** The most that the guest can have, with microvm.hotplugMem. */
   memoryBytes?: Int64;
   /** The size of the volumes that are created in the VM's directory. */
   diskBytes?: Int64;
-  /** Shares and volumes with an absolute path outside of the Nix store. The host must allow them. */
+  /** Shares, volumes and credentials with an absolute path outside of the Nix store. The host must allow them. */
   hostPaths?: string[];
   /** Names of tap and macvtap interfaces. One VM of a host has a name. */
   hostInterfaces?: string[];
   /** Addresses of PCI devices. The host must offer them (serve --device). */
   pciDevices?: string[];
   ports?: PortForward[];
+  /** The writable volumes with an absolute path. The VM does not start if one has disappeared. */
+  hostVolumes?: string[];
 }
 
 /** PortForward forwards a port of the host to a port of the guest. */
@@ -857,7 +859,7 @@ export interface VMSpec {
   /** How long the VM runs on a host that has lost its servers, 1 s to 1 h (default: the
    * cluster's). */
   lease?: string;
-  /** How long the guest may take to shut down, at most 10 min (default 20 s). */
+  /** How long the guest may take to shut down, at most 10 min (default 20 s, and 150 s for NixOS). */
   stopGrace?: string;
   /** The number of other hosts that also keep the built system, at most 16. Only with NixOS
    * or a flake. */

@@ -2107,17 +2107,19 @@ type MicrovmConfig struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Hypervisor Hypervisor             `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
 	Vcpus      uint32                 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
-	// With microvm.hotplugMem.
+	// The most that the guest can have, with microvm.hotplugMem.
 	MemoryMib uint64 `protobuf:"varint,3,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
 	// The size of the volumes that are created in the VM's directory.
 	DiskMib uint64 `protobuf:"varint,4,opt,name=disk_mib,json=diskMib,proto3" json:"disk_mib,omitempty"`
-	// Shares and volumes with an absolute path outside of the Nix store. The host must allow them.
+	// Shares, volumes and credentials with an absolute path outside of the Nix store. The host must allow them.
 	HostPaths []string `protobuf:"bytes,5,rep,name=host_paths,json=hostPaths,proto3" json:"host_paths,omitempty"`
 	// Names of tap and macvtap interfaces. One VM of a host has a name.
 	HostInterfaces []string `protobuf:"bytes,6,rep,name=host_interfaces,json=hostInterfaces,proto3" json:"host_interfaces,omitempty"`
 	// Addresses of PCI devices. The host must offer them (serve --device).
-	PciDevices    []string       `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
-	Ports         []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
+	PciDevices []string       `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
+	Ports      []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
+	// The writable volumes with an absolute path. The VM does not start if one has disappeared.
+	HostVolumes   []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2208,6 +2210,13 @@ func (x *MicrovmConfig) GetPorts() []*PortForward {
 	return nil
 }
 
+func (x *MicrovmConfig) GetHostVolumes() []string {
+	if x != nil {
+		return x.HostVolumes
+	}
+	return nil
+}
+
 // VMSpec is the desired configuration of a VM.
 type VMSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2233,7 +2242,7 @@ type VMSpec struct {
 	Require map[string]string `protobuf:"bytes,9,rep,name=require,proto3" json:"require,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Short lease of this VM in milliseconds, 1000 to 3600000; 0 means the cluster's.
 	LeaseMs uint32 `protobuf:"varint,10,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// Grace between the power button and the kill in milliseconds, at most 600000; 0 means 20000.
+	// Grace between the power button and the kill in milliseconds, at most 600000; 0 means 20000, or 150000 for NixOS.
 	StopGraceMs uint32 `protobuf:"varint,11,opt,name=stop_grace_ms,json=stopGraceMs,proto3" json:"stop_grace_ms,omitempty"`
 	// -1000 to 1000; higher is placed first after a loss.
 	Priority int32    `protobuf:"varint,12,opt,name=priority,proto3" json:"priority,omitempty"`
@@ -3735,7 +3744,9 @@ type Runner struct {
 	// The packages in its closure, as sorted lines "NAME VERSION".
 	Packages string `protobuf:"bytes,8,opt,name=packages,proto3" json:"packages,omitempty"`
 	// The VM shares a host directory outside its own, other than the Nix store.
-	SharesHost    bool `protobuf:"varint,9,opt,name=shares_host,json=sharesHost,proto3" json:"shares_host,omitempty"`
+	SharesHost bool `protobuf:"varint,9,opt,name=shares_host,json=sharesHost,proto3" json:"shares_host,omitempty"`
+	// The runner starts QEMU with KVM, and accepts no arguments that would make it emulate.
+	NeedsKvm      bool `protobuf:"varint,10,opt,name=needs_kvm,json=needsKvm,proto3" json:"needs_kvm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3822,6 +3833,13 @@ func (x *Runner) GetPackages() string {
 func (x *Runner) GetSharesHost() bool {
 	if x != nil {
 		return x.SharesHost
+	}
+	return false
+}
+
+func (x *Runner) GetNeedsKvm() bool {
+	if x != nil {
+		return x.NeedsKvm
 	}
 	return false
 }
@@ -5865,7 +5883,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x125\n" +
 	"\x06config\x18\x06 \x01(\v2\x1d.blixard.log.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xb7\x02\n" +
+	"\x04from\"\xda\x02\n" +
 	"\rMicrovmConfig\x12:\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
@@ -5879,7 +5897,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x0fhost_interfaces\x18\x06 \x03(\tR\x0ehostInterfaces\x12\x1f\n" +
 	"\vpci_devices\x18\a \x03(\tR\n" +
 	"pciDevices\x121\n" +
-	"\x05ports\x18\b \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\"\x98\n" +
+	"\x05ports\x18\b \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x12!\n" +
+	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\"\x98\n" +
 	"\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
@@ -6003,7 +6022,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
 	"\amodules\x18\x04 \x01(\tR\amodules\x12,\n" +
-	"\x04lock\x18\x05 \x01(\v2\x18.blixard.log.v1.ArtifactR\x04lock\"\x89\x02\n" +
+	"\x04lock\x18\x05 \x01(\v2\x18.blixard.log.v1.ArtifactR\x04lock\"\xa6\x02\n" +
 	"\x06Runner\x12\x1d\n" +
 	"\n" +
 	"store_path\x18\x01 \x01(\tR\tstorePath\x12#\n" +
@@ -6016,7 +6035,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05stays\x18\a \x01(\tR\x05stays\x12\x1a\n" +
 	"\bpackages\x18\b \x01(\tR\bpackages\x12\x1f\n" +
 	"\vshares_host\x18\t \x01(\bR\n" +
-	"sharesHost\"\xb4\x02\n" +
+	"sharesHost\x12\x1b\n" +
+	"\tneeds_kvm\x18\n" +
+	" \x01(\bR\bneedsKvm\"\xb4\x02\n" +
 	"\n" +
 	"Generation\x12'\n" +
 	"\x0fspec_generation\x18\x01 \x01(\rR\x0especGeneration\x12*\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14600) + uint(14600-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14664) + uint(14664-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -870,6 +870,9 @@ func (x *MicrovmConfig) sizeWire() (n int) {
 	for _, v := range x.Ports {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
+	for _, v := range x.HostVolumes {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -879,6 +882,10 @@ func (x *MicrovmConfig) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.HostVolumes) - 1; k >= 0; k-- {
+		i = putString(b, i, x.HostVolumes[k])
+		i = putVarint(b, i, 74)
+	}
 	for k := len(x.Ports) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -1893,6 +1900,9 @@ func (x *Runner) sizeWire() (n int) {
 	if x.SharesHost {
 		n += 1 + 1
 	}
+	if x.NeedsKvm {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1902,6 +1912,10 @@ func (x *Runner) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.NeedsKvm {
+		i = putBool(b, i, x.NeedsKvm)
+		i = putVarint(b, i, 80)
+	}
 	if x.SharesHost {
 		i = putBool(b, i, x.SharesHost)
 		i = putVarint(b, i, 72)

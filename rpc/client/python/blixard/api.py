@@ -807,17 +807,19 @@ class MicrovmConfig(TypedDict, total=False):
     """MicrovmConfig is the part of config.microvm that the cluster counts, places and limits a VM by."""
     hypervisor: Hypervisor
     vcpus: int
-    # With microvm.hotplugMem.
+    # The most that the guest can have, with microvm.hotplugMem.
     memoryBytes: Int64
     # The size of the volumes that are created in the VM's directory.
     diskBytes: Int64
-    # Shares and volumes with an absolute path outside of the Nix store. The host must allow them.
+    # Shares, volumes and credentials with an absolute path outside of the Nix store. The host must allow them.
     hostPaths: list[str]
     # Names of tap and macvtap interfaces. One VM of a host has a name.
     hostInterfaces: list[str]
     # Addresses of PCI devices. The host must offer them (serve --device).
     pciDevices: list[str]
     ports: list[PortForward]
+    # The writable volumes with an absolute path. The VM does not start if one has disappeared.
+    hostVolumes: list[str]
 
 
 class PortForward(TypedDict, total=False):
@@ -891,7 +893,7 @@ class VMSpec(TypedDict, total=False):
     # How long the VM runs on a host that has lost its servers, 1 s to 1 h (default: the
     # cluster's).
     lease: str
-    # How long the guest may take to shut down, at most 10 min (default 20 s).
+    # How long the guest may take to shut down, at most 10 min (default 20 s, and 150 s for NixOS).
     stopGrace: str
     # The number of other hosts that also keep the built system, at most 16. Only with NixOS
     # or a flake.

@@ -16,6 +16,9 @@ type Output struct {
 	Messages []Message
 	// Actions are carried out at least once, in order for each VM.
 	Actions []vmm.Action
+	// Network, when not nil, changes the host's table. The first one of a process is full, and each
+	// later one continues its predecessor, so none may be skipped.
+	Network *logv1.NetworkTable
 	// Replies answer clients.
 	Replies []Reply
 	// Applied lists the changes of the entries applied in this step, oldest first. Every entry changes

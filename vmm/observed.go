@@ -16,6 +16,8 @@ type Observed struct {
 	Done      []Done
 	// Facts, when set, replaces the facts of this host.
 	Facts *logv1.HostFacts
+	// Network, when set, replaces the host's report about its networking.
+	Network *logv1.HostNetwork
 	// Lapsed, when not 0, is an epoch with a lease page that expired before it could be extended.
 	Lapsed uint64
 	// Prepared, when not nil, lists all Nix runners requested by Prepare that are ready.

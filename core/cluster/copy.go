@@ -30,6 +30,7 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 		Tags: vm.Tags, ChangeRevision: vm.ChangeRevision, WrittenSpec: vm.WrittenSpec, RestartMark: vm.RestartMark, SpecRevision: vm.SpecRevision,
 		HostLoss: vm.HostLoss, StartFailures: slices.Clone(vm.StartFailures), Found: vm.Found, SearchIncomplete: vm.SearchIncomplete,
 		FoundHandedOver: vm.FoundHandedOver, FailedMigration: vm.FailedMigration,
+		EndpointRevision: vm.EndpointRevision, PortConflicts: slices.Clone(vm.PortConflicts),
 	}
 	if vm.Runner != nil {
 		c.Runner = clone(vm.Runner)
@@ -51,6 +52,7 @@ func copyNode(n *logv1.Node) *logv1.Node {
 		Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server, Cordoned: n.Cordoned,
 		CreateTime: n.CreateTime, Revision: n.Revision, Level: n.Level, Drain: n.Drain, Lost: n.Lost,
 		Tags: n.Tags, ChangeRevision: n.ChangeRevision, Key: n.Key, ServerSince: n.ServerSince, Standby: n.Standby, Start: n.Start,
+		PeerRevision: n.PeerRevision,
 	}
 	if h := n.Host; h != nil {
 		c.Host = &logv1.HostState{
@@ -60,6 +62,7 @@ func copyNode(n *logv1.Node) *logv1.Node {
 			PrepareRevision: h.PrepareRevision, RefusedBoots: slices.Clone(h.RefusedBoots), SilentSince: h.SilentSince,
 			HeardRevision: h.HeardRevision, SnapshotRevision: h.SnapshotRevision, VolumeSequence: h.VolumeSequence,
 			OrphanVolumes: slices.Clone(h.OrphanVolumes), Unsearched: h.Unsearched, WithdrawnRevision: h.WithdrawnRevision, Shutdown: h.Shutdown,
+			Network: h.Network, TunnelAddress: h.TunnelAddress,
 		}
 		if a := h.Allocated; a != nil {
 			c.Host.Allocated = &logv1.Resources{Vcpus: a.Vcpus, MemoryMib: a.MemoryMib, DiskMib: a.DiskMib}
@@ -75,7 +78,7 @@ func copyMeta(m *logv1.Meta) *logv1.Meta {
 		PlaceAgain: m.PlaceAgain, Voters: m.Voters, Learners: m.Learners, Pins: m.Pins,
 		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore,
 		Restored: m.Restored, Unsettled: m.Unsettled, OldOff: m.OldOff, SettlesAbout: m.SettlesAbout,
-		OldLeaseMs: m.OldLeaseMs, Known: m.Known,
+		OldLeaseMs: m.OldLeaseMs, Known: m.Known, NetworkRevision: m.NetworkRevision,
 	}
 }
 

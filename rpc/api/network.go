@@ -23,8 +23,7 @@ func NewNetworkService(store backend.Store, changes *gate.Submitter) blixardv1co
 }
 
 func (s networkService) CreateNetwork(ctx context.Context, req *blixardv1.CreateNetworkRequest) (*blixardv1.Network, error) {
-	spec := &logv1.NetworkSpec{Cidr: req.GetSpec().GetCidr(), Gateway: req.GetSpec().GetGateway(), Bridge: req.GetSpec().GetBridge(),
-		Dns: req.GetSpec().GetDns()}
+	spec := resource.NetworkSpecRecord(req.Spec)
 	if err := apierr.From(vmspec.ValidateNetwork(req.Name, spec)); err != nil {
 		return nil, err
 	}
@@ -78,6 +77,14 @@ func (s networkService) UpdateNetwork(ctx context.Context, req *blixardv1.Update
 		return nil, err
 	}
 	return submitChange(ctx, s.changes, req, cmd, s.networkOf(ctx))
+}
+
+func (s networkService) AllowHostPorts(ctx context.Context, req *blixardv1.AllowHostPortsRequest) (*blixardv1.Network, error) {
+	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+		return nil, err
+	}
+	op := &logv1.AllowHostPortsOp{Name: req.Name, Ports: resource.Each(req.Ports, resource.PortRangeRecord), Remove: req.Remove}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_AllowHostPorts{AllowHostPorts: op}}, s.networkOf(ctx))
 }
 
 func (s networkService) DeleteNetwork(ctx context.Context, req *blixardv1.DeleteNetworkRequest) (*blixardv1.Network, error) {

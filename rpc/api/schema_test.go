@@ -21,7 +21,7 @@ func TestResourcesHaveOneShape(t *testing.T) {
 	unnamed := map[string]bool{"ClusterService": true, "DiskService": true, "SessionService": true} // what they manage has no name
 	protoregistry.GlobalFiles.RangeFilesByPackage("blixard.v1", func(f protoreflect.FileDescriptor) bool {
 		for i := range f.Services().Len() {
-			if f.Services().Get(i).Name() == "AccessService" { // users and tokens have no uid, revision or spec
+			if s := f.Services().Get(i).Name(); s == "AccessService" || s == "AddressService" { // users, tokens and addresses have no spec
 				continue
 			}
 			methods := f.Services().Get(i).Methods()

@@ -31,7 +31,7 @@ var methodRights = invertRights(map[cluster.Right][]string{
 		"GetVM", "ListVMs", "WaitVM", "ListVMGenerations", "ExplainVM", "StreamVMLogs", "ListVMStats",
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain",
-		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListLeftDisks",
+		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListLeftDisks", "GetAddress", "ListAddresses",
 		"EnsureHostKey", // a new key requires more
 	},
 	cluster.Operate: {
@@ -50,7 +50,7 @@ var methodRights = invertRights(map[cluster.Right][]string{
 	cluster.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster", "RestoreCluster", "ConfirmClusterOff",
 		"RemoveNode", "UpdateNode", "ConfirmNodeOff", "UpdateSettings", "SetPins", "SetKernel",
-		"CreateNetwork", "UpdateNetwork", "DeleteNetwork",
+		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
 		"CreateToken", "ListTokens", "DeleteToken", "ListUsers", "SetUserRole", "DeleteUser", "ReplaceAuthority",
 	},
 })

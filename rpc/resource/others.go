@@ -106,17 +106,6 @@ func Volume(v *logv1.ClusterVolume, users func(uid string, f func(vm *logv1.VM, 
 	return out
 }
 
-// Network converts a network. size and used are numbers of addresses.
-func Network(n *logv1.ClusterNetwork, size, used uint32) *blixardv1.Network {
-	return &blixardv1.Network{
-		Name: n.Name, Uid: n.Uid, Labels: n.GetTags().GetLabels(), Annotations: n.GetTags().GetAnnotations(),
-		Revision: n.Revision, CreateTime: n.CreateTime,
-		Spec: &blixardv1.NetworkSpec{Cidr: n.GetSpec().GetCidr(), Gateway: n.GetSpec().GetGateway(), Bridge: n.GetSpec().GetBridge(),
-			Dns: n.GetSpec().GetDns()},
-		Status: &blixardv1.NetworkStatus{AddressCount: size, UsedAddresses: used},
-	}
-}
-
 // Snapshot converts a snapshot.
 func Snapshot(p *logv1.VMSnapshot) *blixardv1.Snapshot {
 	out := &blixardv1.Snapshot{

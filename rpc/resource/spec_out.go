@@ -132,7 +132,7 @@ func convertShare(s *logv1.Share) *blixardv1.Share {
 func networkInterface(n *logv1.Interface) *blixardv1.Interface {
 	out := &blixardv1.Interface{
 		Address: n.Address, Mac: n.Mac, Receive: convertBandwidth(n.Receive), Send: convertBandwidth(n.Send),
-		Ports: Each(n.Ports, portForward),
+		Ports: Each(n.Ports, portForward), Aliases: n.Aliases,
 	}
 	switch k := n.Kind.(type) {
 	case *logv1.Interface_User:
@@ -144,7 +144,7 @@ func networkInterface(n *logv1.Interface) *blixardv1.Interface {
 }
 
 func portForward(p *logv1.PortForward) *blixardv1.PortForward {
-	return &blixardv1.PortForward{Address: p.Address, HostPort: p.HostPort, GuestPort: p.GuestPort, Protocol: blixardv1.Protocol(p.Protocol)}
+	return &blixardv1.PortForward{Address: p.Address, HostPort: p.HostPort, GuestPort: p.GuestPort, Count: p.Count, Protocol: blixardv1.Protocol(p.Protocol)}
 }
 
 func microvmConfig(c *logv1.MicrovmConfig) *blixardv1.MicrovmConfig {

@@ -250,9 +250,13 @@ type Settings struct {
 	// (default 10).
 	LayerOvercommit float64 `protobuf:"fixed64,11,opt,name=layer_overcommit,json=layerOvercommit,proto3" json:"layer_overcommit,omitempty"`
 	// The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
-	MaxVmLease    *durationpb.Duration `protobuf:"bytes,12,opt,name=max_vm_lease,json=maxVmLease,proto3" json:"max_vm_lease,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MaxVmLease *durationpb.Duration `protobuf:"bytes,12,opt,name=max_vm_lease,json=maxVmLease,proto3" json:"max_vm_lease,omitempty"`
+	// Guests reach no private address outside their network, and no subnet of a host (default false).
+	BlockLan *bool `protobuf:"varint,13,opt,name=block_lan,json=blockLan,proto3,oneof" json:"block_lan,omitempty"`
+	// The lowest port that users other than admins may publish, 1 to 65535 (default 1024).
+	UnprivilegedPortStart uint32 `protobuf:"varint,14,opt,name=unprivileged_port_start,json=unprivilegedPortStart,proto3" json:"unprivileged_port_start,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -367,6 +371,20 @@ func (x *Settings) GetMaxVmLease() *durationpb.Duration {
 		return x.MaxVmLease
 	}
 	return nil
+}
+
+func (x *Settings) GetBlockLan() bool {
+	if x != nil && x.BlockLan != nil {
+		return *x.BlockLan
+	}
+	return false
+}
+
+func (x *Settings) GetUnprivilegedPortStart() uint32 {
+	if x != nil {
+		return x.UnprivilegedPortStart
+	}
+	return 0
 }
 
 // Pins are the flake references from which NixOS VMs get their inputs.
@@ -572,7 +590,10 @@ type CreateClusterRequest struct {
 	// The certificate and the private key of a CA; PEM. Empty: the node creates a CA.
 	Ca string `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
 	// HOST:PORT at which a node without a port opens one. HOST may be a DNS name.
-	Advertise     string `protobuf:"bytes,3,opt,name=advertise,proto3" json:"advertise,omitempty"`
+	Advertise string `protobuf:"bytes,3,opt,name=advertise,proto3" json:"advertise,omitempty"`
+	// The IPv4 range of the default network, /8 to /28 (default: a /16 that overlaps no route of
+	// the node's machine).
+	NetworkCidr   string `protobuf:"bytes,4,opt,name=network_cidr,json=networkCidr,proto3" json:"network_cidr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -624,6 +645,13 @@ func (x *CreateClusterRequest) GetCa() string {
 func (x *CreateClusterRequest) GetAdvertise() string {
 	if x != nil {
 		return x.Advertise
+	}
+	return ""
+}
+
+func (x *CreateClusterRequest) GetNetworkCidr() string {
+	if x != nil {
+		return x.NetworkCidr
 	}
 	return ""
 }
@@ -1450,7 +1478,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"state_hash\x18\a \x01(\tR\tstateHash\x12&\n" +
 	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\x12R\n" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
-	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xeb\x04\n" +
+	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xd3\x05\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -1466,7 +1494,11 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	" \x01(\v2\x19.google.protobuf.DurationR\aendTime\x12)\n" +
 	"\x10layer_overcommit\x18\v \x01(\x01R\x0flayerOvercommit\x12;\n" +
 	"\fmax_vm_lease\x18\f \x01(\v2\x19.google.protobuf.DurationR\n" +
-	"maxVmLease\"\x9f\x01\n" +
+	"maxVmLease\x12 \n" +
+	"\tblock_lan\x18\r \x01(\bH\x00R\bblockLan\x88\x01\x01\x126\n" +
+	"\x17unprivileged_port_start\x18\x0e \x01(\rR\x15unprivilegedPortStartB\f\n" +
+	"\n" +
+	"_block_lan\"\x9f\x01\n" +
 	"\x04Pins\x12\x18\n" +
 	"\anixpkgs\x18\x01 \x01(\tR\anixpkgs\x12\x1f\n" +
 	"\vflake_parts\x18\x02 \x01(\tR\n" +
@@ -1477,11 +1509,12 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x11GetClusterRequest\"\x14\n" +
 	"\x12GetRevisionRequest\"1\n" +
 	"\x13GetRevisionResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision\"v\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\"\x99\x01\n" +
 	"\x14CreateClusterRequest\x120\n" +
 	"\bsettings\x18\x01 \x01(\v2\x14.blixard.v1.SettingsR\bsettings\x12\x0e\n" +
 	"\x02ca\x18\x02 \x01(\tR\x02ca\x12\x1c\n" +
-	"\tadvertise\x18\x03 \x01(\tR\tadvertise\"H\n" +
+	"\tadvertise\x18\x03 \x01(\tR\tadvertise\x12!\n" +
+	"\fnetwork_cidr\x18\x04 \x01(\tR\vnetworkCidr\"H\n" +
 	"\x12JoinClusterRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1c\n" +
 	"\tadvertise\x18\x02 \x01(\tR\tadvertise\"\xb0\x01\n" +
@@ -1660,6 +1693,7 @@ func file_blixard_v1_cluster_proto_init() {
 	}
 	file_blixard_v1_node_proto_init()
 	file_blixard_v1_spec_proto_init()
+	file_blixard_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -22,7 +22,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Network is a bridge on each host, and a range of addresses for VMs.
+// Network is a range of addresses for VMs that reach each other. Each cluster has a network named
+// default.
 type Network struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -125,18 +126,23 @@ func (x *Network) GetStatus() *NetworkStatus {
 	return nil
 }
 
-// NetworkSpec describes a network. It never changes.
+// NetworkSpec describes a network. Only host_ports can change.
 type NetworkSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// IPv4, /8 to /30, such as 10.1.0.0/24.
+	// IPv4, /8 to /30, such as 10.1.0.0/24. Required with bridge (default: a /22 that overlaps no
+	// network, and no route of a host).
 	Cidr string `protobuf:"bytes,1,opt,name=cidr,proto3" json:"cidr,omitempty"`
-	// The address of the hosts' bridges (default: the first address).
+	// The address of the guests' router (default: the first address).
 	Gateway string `protobuf:"bytes,2,opt,name=gateway,proto3" json:"gateway,omitempty"`
-	// The name of the bridge on each host, at most 15 characters. Blixard creates a bridge
-	// that does not exist (default: a name that is derived from the network's).
+	// The name of a bridge on each host that VMs are attached to, at most 15 characters. Empty: the
+	// network is routed, and spans the cluster.
 	Bridge string `protobuf:"bytes,3,opt,name=bridge,proto3" json:"bridge,omitempty"`
-	// Addresses of name servers, at most 3.
-	Dns           []string `protobuf:"bytes,4,rep,name=dns,proto3" json:"dns,omitempty"`
+	// Addresses of name servers, at most 3. Only with bridge.
+	Dns []string `protobuf:"bytes,4,rep,name=dns,proto3" json:"dns,omitempty"`
+	// The VMs reach only each other, and resolve no outside names. Not with bridge.
+	Internal bool `protobuf:"varint,5,opt,name=internal,proto3" json:"internal,omitempty"`
+	// The ports of the hosts that the VMs may connect to, at most 64 ranges. Not with bridge.
+	HostPorts     []*PortRange `protobuf:"bytes,6,rep,name=host_ports,json=hostPorts,proto3" json:"host_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,20 +205,99 @@ func (x *NetworkSpec) GetDns() []string {
 	return nil
 }
 
+func (x *NetworkSpec) GetInternal() bool {
+	if x != nil {
+		return x.Internal
+	}
+	return false
+}
+
+func (x *NetworkSpec) GetHostPorts() []*PortRange {
+	if x != nil {
+		return x.HostPorts
+	}
+	return nil
+}
+
+// PortRange is one port, or several consecutive ones.
+type PortRange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 65535.
+	Port uint32 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	// The number of ports (default 1).
+	Count         uint32   `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Protocol      Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortRange) Reset() {
+	*x = PortRange{}
+	mi := &file_blixard_v1_network_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortRange) ProtoMessage() {}
+
+func (x *PortRange) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_network_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortRange.ProtoReflect.Descriptor instead.
+func (*PortRange) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *PortRange) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *PortRange) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *PortRange) GetProtocol() Protocol {
+	if x != nil {
+		return x.Protocol
+	}
+	return Protocol_PROTOCOL_UNSPECIFIED
+}
+
 // NetworkStatus shows how many addresses are in use.
 type NetworkStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	AddressCount  uint32                 `protobuf:"varint,1,opt,name=address_count,json=addressCount,proto3" json:"address_count,omitempty"`
 	UsedAddresses uint32                 `protobuf:"varint,2,opt,name=used_addresses,json=usedAddresses,proto3" json:"used_addresses,omitempty"`
 	// The addresses in use, at most 1000. Only GetNetwork returns them.
-	Addresses     []*NetworkAddress `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Addresses []*NetworkAddress `protobuf:"bytes,3,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// The IPv6 range, a /64. Empty for a bridge.
+	Cidr6         string `protobuf:"bytes,4,opt,name=cidr6,proto3" json:"cidr6,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NetworkStatus) Reset() {
 	*x = NetworkStatus{}
-	mi := &file_blixard_v1_network_proto_msgTypes[2]
+	mi := &file_blixard_v1_network_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -224,7 +309,7 @@ func (x *NetworkStatus) String() string {
 func (*NetworkStatus) ProtoMessage() {}
 
 func (x *NetworkStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_network_proto_msgTypes[2]
+	mi := &file_blixard_v1_network_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -237,7 +322,7 @@ func (x *NetworkStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkStatus.ProtoReflect.Descriptor instead.
 func (*NetworkStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_network_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *NetworkStatus) GetAddressCount() uint32 {
@@ -261,18 +346,27 @@ func (x *NetworkStatus) GetAddresses() []*NetworkAddress {
 	return nil
 }
 
-// NetworkAddress is an address of a VM.
+func (x *NetworkStatus) GetCidr6() string {
+	if x != nil {
+		return x.Cidr6
+	}
+	return ""
+}
+
+// NetworkAddress is an address of a VM, or of a host in the default network.
 type NetworkAddress struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Vm            string                 `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Vm      string                 `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	// The name of the host, if vm is empty.
+	Node          string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NetworkAddress) Reset() {
 	*x = NetworkAddress{}
-	mi := &file_blixard_v1_network_proto_msgTypes[3]
+	mi := &file_blixard_v1_network_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -284,7 +378,7 @@ func (x *NetworkAddress) String() string {
 func (*NetworkAddress) ProtoMessage() {}
 
 func (x *NetworkAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_network_proto_msgTypes[3]
+	mi := &file_blixard_v1_network_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -297,7 +391,7 @@ func (x *NetworkAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkAddress.ProtoReflect.Descriptor instead.
 func (*NetworkAddress) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_network_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *NetworkAddress) GetAddress() string {
@@ -310,6 +404,13 @@ func (x *NetworkAddress) GetAddress() string {
 func (x *NetworkAddress) GetVm() string {
 	if x != nil {
 		return x.Vm
+	}
+	return ""
+}
+
+func (x *NetworkAddress) GetNode() string {
+	if x != nil {
+		return x.Node
 	}
 	return ""
 }
@@ -327,7 +428,7 @@ type CreateNetworkRequest struct {
 
 func (x *CreateNetworkRequest) Reset() {
 	*x = CreateNetworkRequest{}
-	mi := &file_blixard_v1_network_proto_msgTypes[4]
+	mi := &file_blixard_v1_network_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -339,7 +440,7 @@ func (x *CreateNetworkRequest) String() string {
 func (*CreateNetworkRequest) ProtoMessage() {}
 
 func (x *CreateNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_network_proto_msgTypes[4]
+	mi := &file_blixard_v1_network_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -352,7 +453,7 @@ func (x *CreateNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNetworkRequest.ProtoReflect.Descriptor instead.
 func (*CreateNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_network_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CreateNetworkRequest) GetRequestId() string {
@@ -401,7 +502,7 @@ type GetNetworkRequest struct {
 
 func (x *GetNetworkRequest) Reset() {
 	*x = GetNetworkRequest{}
-	mi := &file_blixard_v1_network_proto_msgTypes[5]
+	mi := &file_blixard_v1_network_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -413,7 +514,7 @@ func (x *GetNetworkRequest) String() string {
 func (*GetNetworkRequest) ProtoMessage() {}
 
 func (x *GetNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_network_proto_msgTypes[5]
+	mi := &file_blixard_v1_network_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -426,7 +527,7 @@ func (x *GetNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNetworkRequest.ProtoReflect.Descriptor instead.
 func (*GetNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_network_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetNetworkRequest) GetName() string {
@@ -458,7 +559,7 @@ type ListNetworksRequest struct {
 
 func (x *ListNetworksRequest) Reset() {
 	*x = ListNetworksRequest{}
-	mi := &file_blixard_v1_network_proto_msgTypes[6]
+	mi := &file_blixard_v1_network_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -470,7 +571,7 @@ func (x *ListNetworksRequest) String() string {
 func (*ListNetworksRequest) ProtoMessage() {}
 
 func (x *ListNetworksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_network_proto_msgTypes[6]
+	mi := &file_blixard_v1_network_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -483,7 +584,7 @@ func (x *ListNetworksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNetworksRequest.ProtoReflect.Descriptor instead.
 func (*ListNetworksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_network_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListNetworksRequest) GetPageSize() uint32 {
@@ -527,7 +628,7 @@ type ListNetworksResponse struct {
 
 func (x *ListNetworksResponse) Reset() {
 	*x = ListNetworksResponse{}
-	mi := &file_blixard_v1_network_proto_msgTypes[7]
+	mi := &file_blixard_v1_network_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +640,7 @@ func (x *ListNetworksResponse) String() string {
 func (*ListNetworksResponse) ProtoMessage() {}
 
 func (x *ListNetworksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_network_proto_msgTypes[7]
+	mi := &file_blixard_v1_network_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +653,7 @@ func (x *ListNetworksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNetworksResponse.ProtoReflect.Descriptor instead.
 func (*ListNetworksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_network_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListNetworksResponse) GetNetworks() []*Network {
@@ -592,7 +693,7 @@ type UpdateNetworkRequest struct {
 
 func (x *UpdateNetworkRequest) Reset() {
 	*x = UpdateNetworkRequest{}
-	mi := &file_blixard_v1_network_proto_msgTypes[8]
+	mi := &file_blixard_v1_network_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -604,7 +705,7 @@ func (x *UpdateNetworkRequest) String() string {
 func (*UpdateNetworkRequest) ProtoMessage() {}
 
 func (x *UpdateNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_network_proto_msgTypes[8]
+	mi := &file_blixard_v1_network_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -617,7 +718,7 @@ func (x *UpdateNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNetworkRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_network_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *UpdateNetworkRequest) GetRequestId() string {
@@ -669,6 +770,92 @@ func (x *UpdateNetworkRequest) GetUpdateMask() []string {
 	return nil
 }
 
+type AllowHostPortsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// At least one.
+	Ports []*PortRange `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty"`
+	// Close the ports. Each range must be one of NetworkSpec.host_ports.
+	Remove        bool `protobuf:"varint,6,opt,name=remove,proto3" json:"remove,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AllowHostPortsRequest) Reset() {
+	*x = AllowHostPortsRequest{}
+	mi := &file_blixard_v1_network_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AllowHostPortsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AllowHostPortsRequest) ProtoMessage() {}
+
+func (x *AllowHostPortsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_network_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AllowHostPortsRequest.ProtoReflect.Descriptor instead.
+func (*AllowHostPortsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *AllowHostPortsRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *AllowHostPortsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AllowHostPortsRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *AllowHostPortsRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *AllowHostPortsRequest) GetPorts() []*PortRange {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *AllowHostPortsRequest) GetRemove() bool {
+	if x != nil {
+		return x.Remove
+	}
+	return false
+}
+
 type DeleteNetworkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -681,7 +868,7 @@ type DeleteNetworkRequest struct {
 
 func (x *DeleteNetworkRequest) Reset() {
 	*x = DeleteNetworkRequest{}
-	mi := &file_blixard_v1_network_proto_msgTypes[9]
+	mi := &file_blixard_v1_network_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -693,7 +880,7 @@ func (x *DeleteNetworkRequest) String() string {
 func (*DeleteNetworkRequest) ProtoMessage() {}
 
 func (x *DeleteNetworkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_network_proto_msgTypes[9]
+	mi := &file_blixard_v1_network_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -706,7 +893,7 @@ func (x *DeleteNetworkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNetworkRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNetworkRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_network_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_network_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DeleteNetworkRequest) GetRequestId() string {
@@ -742,7 +929,7 @@ var File_blixard_v1_network_proto protoreflect.FileDescriptor
 const file_blixard_v1_network_proto_rawDesc = "" +
 	"\n" +
 	"\x18blixard/v1/network.proto\x12\n" +
-	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe4\x03\n" +
+	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe4\x03\n" +
 	"\aNetwork\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x127\n" +
@@ -758,19 +945,28 @@ const file_blixard_v1_network_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"e\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb7\x01\n" +
 	"\vNetworkSpec\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x16\n" +
 	"\x06bridge\x18\x03 \x01(\tR\x06bridge\x12\x10\n" +
-	"\x03dns\x18\x04 \x03(\tR\x03dns\"\x95\x01\n" +
+	"\x03dns\x18\x04 \x03(\tR\x03dns\x12\x1a\n" +
+	"\binternal\x18\x05 \x01(\bR\binternal\x124\n" +
+	"\n" +
+	"host_ports\x18\x06 \x03(\v2\x15.blixard.v1.PortRangeR\thostPorts\"g\n" +
+	"\tPortRange\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\rR\x05count\x120\n" +
+	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\xab\x01\n" +
 	"\rNetworkStatus\x12#\n" +
 	"\raddress_count\x18\x01 \x01(\rR\faddressCount\x12%\n" +
 	"\x0eused_addresses\x18\x02 \x01(\rR\rusedAddresses\x128\n" +
-	"\taddresses\x18\x03 \x03(\v2\x1a.blixard.v1.NetworkAddressR\taddresses\":\n" +
+	"\taddresses\x18\x03 \x03(\v2\x1a.blixard.v1.NetworkAddressR\taddresses\x12\x14\n" +
+	"\x05cidr6\x18\x04 \x01(\tR\x05cidr6\"N\n" +
 	"\x0eNetworkAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x0e\n" +
-	"\x02vm\x18\x02 \x01(\tR\x02vm\"\x8c\x03\n" +
+	"\x02vm\x18\x02 \x01(\tR\x02vm\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\"\x8c\x03\n" +
 	"\x14CreateNetworkRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -815,19 +1011,28 @@ const file_blixard_v1_network_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"w\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbd\x01\n" +
+	"\x15AllowHostPortsRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12+\n" +
+	"\x05ports\x18\x05 \x03(\v2\x15.blixard.v1.PortRangeR\x05ports\x12\x16\n" +
+	"\x06remove\x18\x06 \x01(\bR\x06remove\"w\n" +
 	"\x14DeleteNetworkRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision2\x87\x03\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision2\xd1\x03\n" +
 	"\x0eNetworkService\x12F\n" +
 	"\rCreateNetwork\x12 .blixard.v1.CreateNetworkRequest\x1a\x13.blixard.v1.Network\x12E\n" +
 	"\n" +
 	"GetNetwork\x12\x1d.blixard.v1.GetNetworkRequest\x1a\x13.blixard.v1.Network\"\x03\x90\x02\x01\x12V\n" +
 	"\fListNetworks\x12\x1f.blixard.v1.ListNetworksRequest\x1a .blixard.v1.ListNetworksResponse\"\x03\x90\x02\x01\x12F\n" +
-	"\rUpdateNetwork\x12 .blixard.v1.UpdateNetworkRequest\x1a\x13.blixard.v1.Network\x12F\n" +
+	"\rUpdateNetwork\x12 .blixard.v1.UpdateNetworkRequest\x1a\x13.blixard.v1.Network\x12H\n" +
+	"\x0eAllowHostPorts\x12!.blixard.v1.AllowHostPortsRequest\x1a\x13.blixard.v1.Network\x12F\n" +
 	"\rDeleteNetwork\x12 .blixard.v1.DeleteNetworkRequest\x1a\x13.blixard.v1.NetworkB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -842,56 +1047,64 @@ func file_blixard_v1_network_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_network_proto_rawDescData
 }
 
-var file_blixard_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_blixard_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_blixard_v1_network_proto_goTypes = []any{
 	(*Network)(nil),               // 0: blixard.v1.Network
 	(*NetworkSpec)(nil),           // 1: blixard.v1.NetworkSpec
-	(*NetworkStatus)(nil),         // 2: blixard.v1.NetworkStatus
-	(*NetworkAddress)(nil),        // 3: blixard.v1.NetworkAddress
-	(*CreateNetworkRequest)(nil),  // 4: blixard.v1.CreateNetworkRequest
-	(*GetNetworkRequest)(nil),     // 5: blixard.v1.GetNetworkRequest
-	(*ListNetworksRequest)(nil),   // 6: blixard.v1.ListNetworksRequest
-	(*ListNetworksResponse)(nil),  // 7: blixard.v1.ListNetworksResponse
-	(*UpdateNetworkRequest)(nil),  // 8: blixard.v1.UpdateNetworkRequest
-	(*DeleteNetworkRequest)(nil),  // 9: blixard.v1.DeleteNetworkRequest
-	nil,                           // 10: blixard.v1.Network.LabelsEntry
-	nil,                           // 11: blixard.v1.Network.AnnotationsEntry
-	nil,                           // 12: blixard.v1.CreateNetworkRequest.LabelsEntry
-	nil,                           // 13: blixard.v1.CreateNetworkRequest.AnnotationsEntry
-	nil,                           // 14: blixard.v1.ListNetworksRequest.LabelsEntry
-	nil,                           // 15: blixard.v1.UpdateNetworkRequest.LabelsEntry
-	nil,                           // 16: blixard.v1.UpdateNetworkRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*PortRange)(nil),             // 2: blixard.v1.PortRange
+	(*NetworkStatus)(nil),         // 3: blixard.v1.NetworkStatus
+	(*NetworkAddress)(nil),        // 4: blixard.v1.NetworkAddress
+	(*CreateNetworkRequest)(nil),  // 5: blixard.v1.CreateNetworkRequest
+	(*GetNetworkRequest)(nil),     // 6: blixard.v1.GetNetworkRequest
+	(*ListNetworksRequest)(nil),   // 7: blixard.v1.ListNetworksRequest
+	(*ListNetworksResponse)(nil),  // 8: blixard.v1.ListNetworksResponse
+	(*UpdateNetworkRequest)(nil),  // 9: blixard.v1.UpdateNetworkRequest
+	(*AllowHostPortsRequest)(nil), // 10: blixard.v1.AllowHostPortsRequest
+	(*DeleteNetworkRequest)(nil),  // 11: blixard.v1.DeleteNetworkRequest
+	nil,                           // 12: blixard.v1.Network.LabelsEntry
+	nil,                           // 13: blixard.v1.Network.AnnotationsEntry
+	nil,                           // 14: blixard.v1.CreateNetworkRequest.LabelsEntry
+	nil,                           // 15: blixard.v1.CreateNetworkRequest.AnnotationsEntry
+	nil,                           // 16: blixard.v1.ListNetworksRequest.LabelsEntry
+	nil,                           // 17: blixard.v1.UpdateNetworkRequest.LabelsEntry
+	nil,                           // 18: blixard.v1.UpdateNetworkRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(Protocol)(0),                 // 20: blixard.v1.Protocol
 }
 var file_blixard_v1_network_proto_depIdxs = []int32{
-	10, // 0: blixard.v1.Network.labels:type_name -> blixard.v1.Network.LabelsEntry
-	11, // 1: blixard.v1.Network.annotations:type_name -> blixard.v1.Network.AnnotationsEntry
-	17, // 2: blixard.v1.Network.create_time:type_name -> google.protobuf.Timestamp
+	12, // 0: blixard.v1.Network.labels:type_name -> blixard.v1.Network.LabelsEntry
+	13, // 1: blixard.v1.Network.annotations:type_name -> blixard.v1.Network.AnnotationsEntry
+	19, // 2: blixard.v1.Network.create_time:type_name -> google.protobuf.Timestamp
 	1,  // 3: blixard.v1.Network.spec:type_name -> blixard.v1.NetworkSpec
-	2,  // 4: blixard.v1.Network.status:type_name -> blixard.v1.NetworkStatus
-	3,  // 5: blixard.v1.NetworkStatus.addresses:type_name -> blixard.v1.NetworkAddress
-	12, // 6: blixard.v1.CreateNetworkRequest.labels:type_name -> blixard.v1.CreateNetworkRequest.LabelsEntry
-	13, // 7: blixard.v1.CreateNetworkRequest.annotations:type_name -> blixard.v1.CreateNetworkRequest.AnnotationsEntry
-	1,  // 8: blixard.v1.CreateNetworkRequest.spec:type_name -> blixard.v1.NetworkSpec
-	14, // 9: blixard.v1.ListNetworksRequest.labels:type_name -> blixard.v1.ListNetworksRequest.LabelsEntry
-	0,  // 10: blixard.v1.ListNetworksResponse.networks:type_name -> blixard.v1.Network
-	15, // 11: blixard.v1.UpdateNetworkRequest.labels:type_name -> blixard.v1.UpdateNetworkRequest.LabelsEntry
-	16, // 12: blixard.v1.UpdateNetworkRequest.annotations:type_name -> blixard.v1.UpdateNetworkRequest.AnnotationsEntry
-	4,  // 13: blixard.v1.NetworkService.CreateNetwork:input_type -> blixard.v1.CreateNetworkRequest
-	5,  // 14: blixard.v1.NetworkService.GetNetwork:input_type -> blixard.v1.GetNetworkRequest
-	6,  // 15: blixard.v1.NetworkService.ListNetworks:input_type -> blixard.v1.ListNetworksRequest
-	8,  // 16: blixard.v1.NetworkService.UpdateNetwork:input_type -> blixard.v1.UpdateNetworkRequest
-	9,  // 17: blixard.v1.NetworkService.DeleteNetwork:input_type -> blixard.v1.DeleteNetworkRequest
-	0,  // 18: blixard.v1.NetworkService.CreateNetwork:output_type -> blixard.v1.Network
-	0,  // 19: blixard.v1.NetworkService.GetNetwork:output_type -> blixard.v1.Network
-	7,  // 20: blixard.v1.NetworkService.ListNetworks:output_type -> blixard.v1.ListNetworksResponse
-	0,  // 21: blixard.v1.NetworkService.UpdateNetwork:output_type -> blixard.v1.Network
-	0,  // 22: blixard.v1.NetworkService.DeleteNetwork:output_type -> blixard.v1.Network
-	18, // [18:23] is the sub-list for method output_type
-	13, // [13:18] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	3,  // 4: blixard.v1.Network.status:type_name -> blixard.v1.NetworkStatus
+	2,  // 5: blixard.v1.NetworkSpec.host_ports:type_name -> blixard.v1.PortRange
+	20, // 6: blixard.v1.PortRange.protocol:type_name -> blixard.v1.Protocol
+	4,  // 7: blixard.v1.NetworkStatus.addresses:type_name -> blixard.v1.NetworkAddress
+	14, // 8: blixard.v1.CreateNetworkRequest.labels:type_name -> blixard.v1.CreateNetworkRequest.LabelsEntry
+	15, // 9: blixard.v1.CreateNetworkRequest.annotations:type_name -> blixard.v1.CreateNetworkRequest.AnnotationsEntry
+	1,  // 10: blixard.v1.CreateNetworkRequest.spec:type_name -> blixard.v1.NetworkSpec
+	16, // 11: blixard.v1.ListNetworksRequest.labels:type_name -> blixard.v1.ListNetworksRequest.LabelsEntry
+	0,  // 12: blixard.v1.ListNetworksResponse.networks:type_name -> blixard.v1.Network
+	17, // 13: blixard.v1.UpdateNetworkRequest.labels:type_name -> blixard.v1.UpdateNetworkRequest.LabelsEntry
+	18, // 14: blixard.v1.UpdateNetworkRequest.annotations:type_name -> blixard.v1.UpdateNetworkRequest.AnnotationsEntry
+	2,  // 15: blixard.v1.AllowHostPortsRequest.ports:type_name -> blixard.v1.PortRange
+	5,  // 16: blixard.v1.NetworkService.CreateNetwork:input_type -> blixard.v1.CreateNetworkRequest
+	6,  // 17: blixard.v1.NetworkService.GetNetwork:input_type -> blixard.v1.GetNetworkRequest
+	7,  // 18: blixard.v1.NetworkService.ListNetworks:input_type -> blixard.v1.ListNetworksRequest
+	9,  // 19: blixard.v1.NetworkService.UpdateNetwork:input_type -> blixard.v1.UpdateNetworkRequest
+	10, // 20: blixard.v1.NetworkService.AllowHostPorts:input_type -> blixard.v1.AllowHostPortsRequest
+	11, // 21: blixard.v1.NetworkService.DeleteNetwork:input_type -> blixard.v1.DeleteNetworkRequest
+	0,  // 22: blixard.v1.NetworkService.CreateNetwork:output_type -> blixard.v1.Network
+	0,  // 23: blixard.v1.NetworkService.GetNetwork:output_type -> blixard.v1.Network
+	8,  // 24: blixard.v1.NetworkService.ListNetworks:output_type -> blixard.v1.ListNetworksResponse
+	0,  // 25: blixard.v1.NetworkService.UpdateNetwork:output_type -> blixard.v1.Network
+	0,  // 26: blixard.v1.NetworkService.AllowHostPorts:output_type -> blixard.v1.Network
+	0,  // 27: blixard.v1.NetworkService.DeleteNetwork:output_type -> blixard.v1.Network
+	22, // [22:28] is the sub-list for method output_type
+	16, // [16:22] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_network_proto_init() }
@@ -899,13 +1112,14 @@ func file_blixard_v1_network_proto_init() {
 	if File_blixard_v1_network_proto != nil {
 		return
 	}
+	file_blixard_v1_spec_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_network_proto_rawDesc), len(file_blixard_v1_network_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -84,6 +84,63 @@ func (NodePhase) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_node_proto_rawDescGZIP(), []int{0}
 }
 
+// NetworkMode is the way in which a host connects VMs to routed networks.
+type NetworkMode int32
+
+const (
+	// The node is not a host, or has not reported yet.
+	NetworkMode_NETWORK_MODE_UNSPECIFIED NetworkMode = 0
+	// The host can't connect VMs.
+	NetworkMode_NETWORK_MODE_NONE NetworkMode = 1
+	// Without root: a switch in user space connects VMs under QEMU.
+	NetworkMode_NETWORK_MODE_ROOTLESS NetworkMode = 2
+	// With root: the kernel routes the packets of VMs.
+	NetworkMode_NETWORK_MODE_ROOT NetworkMode = 3
+)
+
+// Enum value maps for NetworkMode.
+var (
+	NetworkMode_name = map[int32]string{
+		0: "NETWORK_MODE_UNSPECIFIED",
+		1: "NETWORK_MODE_NONE",
+		2: "NETWORK_MODE_ROOTLESS",
+		3: "NETWORK_MODE_ROOT",
+	}
+	NetworkMode_value = map[string]int32{
+		"NETWORK_MODE_UNSPECIFIED": 0,
+		"NETWORK_MODE_NONE":        1,
+		"NETWORK_MODE_ROOTLESS":    2,
+		"NETWORK_MODE_ROOT":        3,
+	}
+)
+
+func (x NetworkMode) Enum() *NetworkMode {
+	p := new(NetworkMode)
+	*p = x
+	return p
+}
+
+func (x NetworkMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (NetworkMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_node_proto_enumTypes[1].Descriptor()
+}
+
+func (NetworkMode) Type() protoreflect.EnumType {
+	return &file_blixard_v1_node_proto_enumTypes[1]
+}
+
+func (x NetworkMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use NetworkMode.Descriptor instead.
+func (NetworkMode) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{1}
+}
+
 // DrainStep is what a drain does with a VM.
 type DrainStep int32
 
@@ -136,11 +193,11 @@ func (x DrainStep) String() string {
 }
 
 func (DrainStep) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_node_proto_enumTypes[1].Descriptor()
+	return file_blixard_v1_node_proto_enumTypes[2].Descriptor()
 }
 
 func (DrainStep) Type() protoreflect.EnumType {
-	return &file_blixard_v1_node_proto_enumTypes[1]
+	return &file_blixard_v1_node_proto_enumTypes[2]
 }
 
 func (x DrainStep) Number() protoreflect.EnumNumber {
@@ -149,7 +206,7 @@ func (x DrainStep) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DrainStep.Descriptor instead.
 func (DrainStep) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{2}
 }
 
 // Node is a machine of the cluster.
@@ -396,7 +453,14 @@ type NodeStatus struct {
 	// The server votes. A new server first copies the state of the cluster.
 	Voter bool `protobuf:"varint,15,opt,name=voter,proto3" json:"voter,omitempty"`
 	// Sentences for people about what the host can run. Only GetNode returns them.
-	Details       []string `protobuf:"bytes,16,rep,name=details,proto3" json:"details,omitempty"`
+	Details []string `protobuf:"bytes,16,rep,name=details,proto3" json:"details,omitempty"`
+	// How the host connects VMs to networks.
+	NetworkMode NetworkMode `protobuf:"varint,17,opt,name=network_mode,json=networkMode,proto3,enum=blixard.v1.NetworkMode" json:"network_mode,omitempty"`
+	// The names of the hosts that respond to the cluster, but that this host can't reach through
+	// WireGuard.
+	UnreachablePeers []string `protobuf:"bytes,18,rep,name=unreachable_peers,json=unreachablePeers,proto3" json:"unreachable_peers,omitempty"`
+	// WireGuard's UDP port; 0: none.
+	TunnelPort    uint32 `protobuf:"varint,19,opt,name=tunnel_port,json=tunnelPort,proto3" json:"tunnel_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -541,6 +605,27 @@ func (x *NodeStatus) GetDetails() []string {
 		return x.Details
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetNetworkMode() NetworkMode {
+	if x != nil {
+		return x.NetworkMode
+	}
+	return NetworkMode_NETWORK_MODE_UNSPECIFIED
+}
+
+func (x *NodeStatus) GetUnreachablePeers() []string {
+	if x != nil {
+		return x.UnreachablePeers
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetTunnelPort() uint32 {
+	if x != nil {
+		return x.TunnelPort
+	}
+	return 0
 }
 
 // NodeDrainStatus is the progress of a drain.
@@ -1590,7 +1675,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\tNodeDrain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xf0\x04\n" +
+	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xfa\x05\n" +
 	"\n" +
 	"NodeStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.v1.NodePhaseR\x05phase\x12\x18\n" +
@@ -1609,7 +1694,11 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\amessage\x18\r \x01(\tR\amessage\x12\x16\n" +
 	"\x06reason\x18\x0e \x01(\tR\x06reason\x12\x14\n" +
 	"\x05voter\x18\x0f \x01(\bR\x05voter\x12\x18\n" +
-	"\adetails\x18\x10 \x03(\tR\adetails\"\xaa\x01\n" +
+	"\adetails\x18\x10 \x03(\tR\adetails\x12:\n" +
+	"\fnetwork_mode\x18\x11 \x01(\x0e2\x17.blixard.v1.NetworkModeR\vnetworkMode\x12+\n" +
+	"\x11unreachable_peers\x18\x12 \x03(\tR\x10unreachablePeers\x12\x1f\n" +
+	"\vtunnel_port\x18\x13 \x01(\rR\n" +
+	"tunnelPort\"\xaa\x01\n" +
 	"\x0fNodeDrainStatus\x129\n" +
 	"\n" +
 	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1b\n" +
@@ -1711,7 +1800,12 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x10NODE_PHASE_READY\x10\x02\x12\x1a\n" +
 	"\x16NODE_PHASE_UNREACHABLE\x10\x03\x12\x13\n" +
 	"\x0fNODE_PHASE_LOST\x10\x04\x12\x16\n" +
-	"\x12NODE_PHASE_LEAVING\x10\x05*\xb0\x01\n" +
+	"\x12NODE_PHASE_LEAVING\x10\x05*t\n" +
+	"\vNetworkMode\x12\x1c\n" +
+	"\x18NETWORK_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11NETWORK_MODE_NONE\x10\x01\x12\x19\n" +
+	"\x15NETWORK_MODE_ROOTLESS\x10\x02\x12\x15\n" +
+	"\x11NETWORK_MODE_ROOT\x10\x03*\xb0\x01\n" +
 	"\tDrainStep\x12\x1a\n" +
 	"\x16DRAIN_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11DRAIN_STEP_MOVING\x10\x01\x12\x13\n" +
@@ -1745,86 +1839,88 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_node_proto_rawDescData
 }
 
-var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_blixard_v1_node_proto_goTypes = []any{
 	(NodePhase)(0),                // 0: blixard.v1.NodePhase
-	(DrainStep)(0),                // 1: blixard.v1.DrainStep
-	(*Node)(nil),                  // 2: blixard.v1.Node
-	(*NodeSpec)(nil),              // 3: blixard.v1.NodeSpec
-	(*NodeDrain)(nil),             // 4: blixard.v1.NodeDrain
-	(*NodeStatus)(nil),            // 5: blixard.v1.NodeStatus
-	(*NodeDrainStatus)(nil),       // 6: blixard.v1.NodeDrainStatus
-	(*DrainMove)(nil),             // 7: blixard.v1.DrainMove
-	(*NodeResources)(nil),         // 8: blixard.v1.NodeResources
-	(*NodeHypervisor)(nil),        // 9: blixard.v1.NodeHypervisor
-	(*GetNodeRequest)(nil),        // 10: blixard.v1.GetNodeRequest
-	(*ListNodesRequest)(nil),      // 11: blixard.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 12: blixard.v1.ListNodesResponse
-	(*UpdateNodeRequest)(nil),     // 13: blixard.v1.UpdateNodeRequest
-	(*CordonNodeRequest)(nil),     // 14: blixard.v1.CordonNodeRequest
-	(*UncordonNodeRequest)(nil),   // 15: blixard.v1.UncordonNodeRequest
-	(*DrainNodeRequest)(nil),      // 16: blixard.v1.DrainNodeRequest
-	(*RestoreNodeRequest)(nil),    // 17: blixard.v1.RestoreNodeRequest
-	(*PlanNodeDrainRequest)(nil),  // 18: blixard.v1.PlanNodeDrainRequest
-	(*PlanNodeDrainResponse)(nil), // 19: blixard.v1.PlanNodeDrainResponse
-	(*ConfirmNodeOffRequest)(nil), // 20: blixard.v1.ConfirmNodeOffRequest
-	nil,                           // 21: blixard.v1.Node.LabelsEntry
-	nil,                           // 22: blixard.v1.Node.AnnotationsEntry
-	nil,                           // 23: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                           // 24: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                           // 25: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
-	(*VMDevice)(nil),              // 27: blixard.v1.VMDevice
-	(Hypervisor)(0),               // 28: blixard.v1.Hypervisor
+	(NetworkMode)(0),              // 1: blixard.v1.NetworkMode
+	(DrainStep)(0),                // 2: blixard.v1.DrainStep
+	(*Node)(nil),                  // 3: blixard.v1.Node
+	(*NodeSpec)(nil),              // 4: blixard.v1.NodeSpec
+	(*NodeDrain)(nil),             // 5: blixard.v1.NodeDrain
+	(*NodeStatus)(nil),            // 6: blixard.v1.NodeStatus
+	(*NodeDrainStatus)(nil),       // 7: blixard.v1.NodeDrainStatus
+	(*DrainMove)(nil),             // 8: blixard.v1.DrainMove
+	(*NodeResources)(nil),         // 9: blixard.v1.NodeResources
+	(*NodeHypervisor)(nil),        // 10: blixard.v1.NodeHypervisor
+	(*GetNodeRequest)(nil),        // 11: blixard.v1.GetNodeRequest
+	(*ListNodesRequest)(nil),      // 12: blixard.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 13: blixard.v1.ListNodesResponse
+	(*UpdateNodeRequest)(nil),     // 14: blixard.v1.UpdateNodeRequest
+	(*CordonNodeRequest)(nil),     // 15: blixard.v1.CordonNodeRequest
+	(*UncordonNodeRequest)(nil),   // 16: blixard.v1.UncordonNodeRequest
+	(*DrainNodeRequest)(nil),      // 17: blixard.v1.DrainNodeRequest
+	(*RestoreNodeRequest)(nil),    // 18: blixard.v1.RestoreNodeRequest
+	(*PlanNodeDrainRequest)(nil),  // 19: blixard.v1.PlanNodeDrainRequest
+	(*PlanNodeDrainResponse)(nil), // 20: blixard.v1.PlanNodeDrainResponse
+	(*ConfirmNodeOffRequest)(nil), // 21: blixard.v1.ConfirmNodeOffRequest
+	nil,                           // 22: blixard.v1.Node.LabelsEntry
+	nil,                           // 23: blixard.v1.Node.AnnotationsEntry
+	nil,                           // 24: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                           // 25: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                           // 26: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
+	(*VMDevice)(nil),              // 28: blixard.v1.VMDevice
+	(Hypervisor)(0),               // 29: blixard.v1.Hypervisor
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	21, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	22, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	26, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	3,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
-	5,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
-	4,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
+	22, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	23, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	27, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	4,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
+	6,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
+	5,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
 	0,  // 6: blixard.v1.NodeStatus.phase:type_name -> blixard.v1.NodePhase
-	8,  // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
-	8,  // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
-	9,  // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	27, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	26, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
-	6,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
-	26, // 13: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
-	7,  // 14: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
-	1,  // 15: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	28, // 16: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	23, // 17: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
-	2,  // 18: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	24, // 19: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	25, // 20: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	7,  // 21: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
-	26, // 22: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	10, // 23: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	11, // 24: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	13, // 25: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	14, // 26: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	15, // 27: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	16, // 28: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	17, // 29: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
-	18, // 30: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	20, // 31: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	2,  // 32: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	12, // 33: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	2,  // 34: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	2,  // 35: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	2,  // 36: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	2,  // 37: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	2,  // 38: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
-	19, // 39: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	2,  // 40: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	32, // [32:41] is the sub-list for method output_type
-	23, // [23:32] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	9,  // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
+	9,  // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
+	10, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
+	28, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	27, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	7,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
+	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
+	27, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	8,  // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
+	2,  // 16: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
+	29, // 17: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	24, // 18: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	3,  // 19: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
+	25, // 20: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	26, // 21: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	8,  // 22: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
+	27, // 23: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	11, // 24: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	12, // 25: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	14, // 26: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	15, // 27: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	16, // 28: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	17, // 29: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	18, // 30: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
+	19, // 31: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	21, // 32: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	3,  // 33: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	13, // 34: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	3,  // 35: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	3,  // 36: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	3,  // 37: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	3,  // 38: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	3,  // 39: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
+	20, // 40: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	3,  // 41: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	33, // [33:42] is the sub-list for method output_type
+	24, // [24:33] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }
@@ -1839,7 +1935,7 @@ func file_blixard_v1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      3,
 			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -1779,11 +1779,14 @@ type Interface struct {
 	Address string `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
 	// Such as 02:00:00:00:00:01, unique in the cluster (default: derived from the uid).
 	Mac string `protobuf:"bytes,5,opt,name=mac,proto3" json:"mac,omitempty"`
-	// With user: ports of the host that are forwarded to the guest.
+	// Published ports, at most 32 ranges. With a network, each host forwards them to the guest. Not
+	// with a network that is a bridge or internal.
 	Ports []*PortForward `protobuf:"bytes,6,rep,name=ports,proto3" json:"ports,omitempty"`
 	// With a network: limits for both directions.
-	Receive       *Bandwidth `protobuf:"bytes,7,opt,name=receive,proto3" json:"receive,omitempty"`
-	Send          *Bandwidth `protobuf:"bytes,8,opt,name=send,proto3" json:"send,omitempty"`
+	Receive *Bandwidth `protobuf:"bytes,7,opt,name=receive,proto3" json:"receive,omitempty"`
+	Send    *Bandwidth `protobuf:"bytes,8,opt,name=send,proto3" json:"send,omitempty"`
+	// With a network: more names of the VM in that network, at most 16. Several VMs may share one.
+	Aliases       []string `protobuf:"bytes,9,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1887,6 +1890,13 @@ func (x *Interface) GetSend() *Bandwidth {
 	return nil
 }
 
+func (x *Interface) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
 type isInterface_Kind interface {
 	isInterface_Kind()
 }
@@ -1897,7 +1907,8 @@ type Interface_User struct {
 }
 
 type Interface_Network struct {
-	// The name of a network of the cluster. Not with NixOS.
+	// The name of a network of the cluster. A single interface with the name none stands for no
+	// interface.
 	Network string `protobuf:"bytes,2,opt,name=network,proto3,oneof"`
 }
 
@@ -2071,11 +2082,14 @@ func (x *Bandwidth) GetBurstBytes() uint64 {
 // PortForward forwards a port of the host to a port of the guest.
 type PortForward struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An address of the host (default: all).
-	Address       string   `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	HostPort      uint32   `protobuf:"varint,2,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
-	GuestPort     uint32   `protobuf:"varint,3,opt,name=guest_port,json=guestPort,proto3" json:"guest_port,omitempty"`
-	Protocol      Protocol `protobuf:"varint,4,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
+	// An IPv4 or IPv6 address of a host, or a floating address. 0.0.0.0 and :: stand for all
+	// addresses of one family (default: all).
+	Address   string   `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	HostPort  uint32   `protobuf:"varint,2,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
+	GuestPort uint32   `protobuf:"varint,3,opt,name=guest_port,json=guestPort,proto3" json:"guest_port,omitempty"`
+	Protocol  Protocol `protobuf:"varint,4,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
+	// The number of consecutive ports, from host_port and guest_port on (default 1).
+	Count         uint32 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2136,6 +2150,13 @@ func (x *PortForward) GetProtocol() Protocol {
 		return x.Protocol
 	}
 	return Protocol_PROTOCOL_UNSPECIFIED
+}
+
+func (x *PortForward) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
 }
 
 // VolumeMount is a volume as a disk of a VM.
@@ -2852,7 +2873,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\vpci_devices\x18\a \x03(\tR\n" +
 	"pciDevices\x12-\n" +
 	"\x05ports\x18\b \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\x12!\n" +
-	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\"\xc5\x02\n" +
+	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\"\xdf\x02\n" +
 	"\tInterface\x12/\n" +
 	"\x04user\x18\x01 \x01(\v2\x19.blixard.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
 	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12,\n" +
@@ -2861,7 +2882,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x03mac\x18\x05 \x01(\tR\x03mac\x12-\n" +
 	"\x05ports\x18\x06 \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\x12/\n" +
 	"\areceive\x18\a \x01(\v2\x15.blixard.v1.BandwidthR\areceive\x12)\n" +
-	"\x04send\x18\b \x01(\v2\x15.blixard.v1.BandwidthR\x04sendB\x06\n" +
+	"\x04send\x18\b \x01(\v2\x15.blixard.v1.BandwidthR\x04send\x12\x18\n" +
+	"\aaliases\x18\t \x03(\tR\aaliasesB\x06\n" +
 	"\x04kind\"+\n" +
 	"\rUserInterface\x12\x1a\n" +
 	"\brestrict\x18\x01 \x01(\bR\brestrict\":\n" +
@@ -2871,13 +2893,14 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\tBandwidth\x12(\n" +
 	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12\x1f\n" +
 	"\vburst_bytes\x18\x02 \x01(\x04R\n" +
-	"burstBytes\"\x95\x01\n" +
+	"burstBytes\"\xab\x01\n" +
 	"\vPortForward\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1b\n" +
 	"\thost_port\x18\x02 \x01(\rR\bhostPort\x12\x1d\n" +
 	"\n" +
 	"guest_port\x18\x03 \x01(\rR\tguestPort\x120\n" +
-	"\bprotocol\x18\x04 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\"\xa4\x01\n" +
+	"\bprotocol\x18\x04 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x14\n" +
+	"\x05count\x18\x05 \x01(\rR\x05count\"\xa4\x01\n" +
 	"\vVolumeMount\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x12\n" +

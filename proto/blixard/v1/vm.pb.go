@@ -556,8 +556,10 @@ type VMStatus struct {
 	Resizing bool `protobuf:"varint,26,opt,name=resizing,proto3" json:"resizing,omitempty"`
 	// The snapshot from which the VM starts next; empty: none.
 	RestoreSnapshot string `protobuf:"bytes,27,opt,name=restore_snapshot,json=restoreSnapshot,proto3" json:"restore_snapshot,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The hosts that do not offer a published port of the VM, at most 16.
+	PortConflicts []*PortConflict `protobuf:"bytes,28,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMStatus) Reset() {
@@ -779,6 +781,13 @@ func (x *VMStatus) GetRestoreSnapshot() string {
 	return ""
 }
 
+func (x *VMStatus) GetPortConflicts() []*PortConflict {
+	if x != nil {
+		return x.PortConflicts
+	}
+	return nil
+}
+
 // VMFailure is an end that the user did not ask for, or a start that failed.
 type VMFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -861,9 +870,11 @@ func (x *VMFailure) GetTime() *timestamppb.Timestamp {
 type VMInterface struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of the network; empty: the hypervisor's own NAT.
-	Network       string `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
-	Address       string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Mac           string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
+	Network string `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Mac     string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
+	// The IPv6 address; empty on a bridge.
+	Address6      string `protobuf:"bytes,4,opt,name=address6,proto3" json:"address6,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -919,6 +930,84 @@ func (x *VMInterface) GetMac() string {
 	return ""
 }
 
+func (x *VMInterface) GetAddress6() string {
+	if x != nil {
+		return x.Address6
+	}
+	return ""
+}
+
+// PortConflict is a published port that a host does not offer, because a program there uses it.
+type PortConflict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host.
+	Node     string   `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Port     uint32   `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	Protocol Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.v1.Protocol" json:"protocol,omitempty"`
+	// For people, such as "nginx (pid 812)".
+	Program       string `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortConflict) Reset() {
+	*x = PortConflict{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortConflict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortConflict) ProtoMessage() {}
+
+func (x *PortConflict) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
+func (*PortConflict) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *PortConflict) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *PortConflict) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *PortConflict) GetProtocol() Protocol {
+	if x != nil {
+		return x.Protocol
+	}
+	return Protocol_PROTOCOL_UNSPECIFIED
+}
+
+func (x *PortConflict) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
+}
+
 // VMVolume is a volume that is attached to a VM.
 type VMVolume struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -933,7 +1022,7 @@ type VMVolume struct {
 
 func (x *VMVolume) Reset() {
 	*x = VMVolume{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1034,7 @@ func (x *VMVolume) String() string {
 func (*VMVolume) ProtoMessage() {}
 
 func (x *VMVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1047,7 @@ func (x *VMVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMVolume.ProtoReflect.Descriptor instead.
 func (*VMVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VMVolume) GetVolume() string {
@@ -1009,7 +1098,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1110,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1123,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VMDisk) GetName() string {
@@ -1084,7 +1173,7 @@ type VMDevice struct {
 
 func (x *VMDevice) Reset() {
 	*x = VMDevice{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1096,7 +1185,7 @@ func (x *VMDevice) String() string {
 func (*VMDevice) ProtoMessage() {}
 
 func (x *VMDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1109,7 +1198,7 @@ func (x *VMDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDevice.ProtoReflect.Descriptor instead.
 func (*VMDevice) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VMDevice) GetKind() string {
@@ -1146,7 +1235,7 @@ type VMBuild struct {
 
 func (x *VMBuild) Reset() {
 	*x = VMBuild{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1247,7 @@ func (x *VMBuild) String() string {
 func (*VMBuild) ProtoMessage() {}
 
 func (x *VMBuild) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1260,7 @@ func (x *VMBuild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMBuild.ProtoReflect.Descriptor instead.
 func (*VMBuild) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VMBuild) GetGeneration() uint32 {
@@ -1239,7 +1328,7 @@ type VMMigration struct {
 
 func (x *VMMigration) Reset() {
 	*x = VMMigration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1251,7 +1340,7 @@ func (x *VMMigration) String() string {
 func (*VMMigration) ProtoMessage() {}
 
 func (x *VMMigration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1264,7 +1353,7 @@ func (x *VMMigration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMMigration.ProtoReflect.Descriptor instead.
 func (*VMMigration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VMMigration) GetId() uint64 {
@@ -1364,7 +1453,7 @@ type CreateVMRequest struct {
 
 func (x *CreateVMRequest) Reset() {
 	*x = CreateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1465,7 @@ func (x *CreateVMRequest) String() string {
 func (*CreateVMRequest) ProtoMessage() {}
 
 func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1478,7 @@ func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVMRequest.ProtoReflect.Descriptor instead.
 func (*CreateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CreateVMRequest) GetRequestId() string {
@@ -1462,7 +1551,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1563,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1576,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -1515,7 +1604,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1616,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1629,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -1575,7 +1664,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1676,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1689,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -1651,7 +1740,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1663,7 +1752,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1676,7 +1765,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -1723,7 +1812,7 @@ type UpdateVMRequest struct {
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1824,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1837,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -1835,7 +1924,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1936,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1949,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -1912,7 +2001,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1924,7 +2013,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1937,7 +2026,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -1987,7 +2076,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2088,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2101,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -2055,7 +2144,7 @@ type RestartVMRequest struct {
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2156,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2169,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -2125,7 +2214,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2137,7 +2226,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2150,7 +2239,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -2200,7 +2289,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2212,7 +2301,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2225,7 +2314,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -2272,7 +2361,7 @@ type RollbackVMRequest struct {
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2373,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2386,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -2360,7 +2449,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2372,7 +2461,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2385,7 +2474,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -2458,7 +2547,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2470,7 +2559,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2483,7 +2572,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -2556,7 +2645,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2657,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2670,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -2635,7 +2724,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2647,7 +2736,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2660,7 +2749,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -2709,7 +2798,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2721,7 +2810,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2734,7 +2823,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -2761,7 +2850,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2773,7 +2862,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2786,7 +2875,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -2814,7 +2903,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2826,7 +2915,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2839,7 +2928,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -2895,7 +2984,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2907,7 +2996,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2920,7 +3009,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -2948,7 +3037,7 @@ type ExplainVMResponse struct {
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2960,7 +3049,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2973,7 +3062,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -3006,7 +3095,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3018,7 +3107,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3031,7 +3120,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -3087,7 +3176,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3099,7 +3188,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3112,7 +3201,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -3163,7 +3252,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3264,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3277,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -3233,7 +3322,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf9\b\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xba\t\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3270,7 +3359,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04warm\x18\x18 \x01(\bR\x04warm\x12%\n" +
 	"\x0ememory_message\x18\x19 \x01(\tR\rmemoryMessage\x12\x1a\n" +
 	"\bresizing\x18\x1a \x01(\bR\bresizing\x12)\n" +
-	"\x10restore_snapshot\x18\x1b \x01(\tR\x0frestoreSnapshotB\f\n" +
+	"\x10restore_snapshot\x18\x1b \x01(\tR\x0frestoreSnapshot\x12?\n" +
+	"\x0eport_conflicts\x18\x1c \x03(\v2\x18.blixard.v1.PortConflictR\rportConflictsB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
 	"\r_memory_bytes\"\xb3\x01\n" +
@@ -3281,11 +3371,17 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\texit_code\x18\x04 \x01(\x05H\x00R\bexitCode\x88\x01\x01\x12.\n" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04timeB\f\n" +
 	"\n" +
-	"_exit_code\"S\n" +
+	"_exit_code\"o\n" +
 	"\vVMInterface\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
-	"\x03mac\x18\x03 \x01(\tR\x03mac\"o\n" +
+	"\x03mac\x18\x03 \x01(\tR\x03mac\x12\x1a\n" +
+	"\baddress6\x18\x04 \x01(\tR\baddress6\"\x82\x01\n" +
+	"\fPortConflict\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +
+	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x18\n" +
+	"\aprogram\x18\x04 \x01(\tR\aprogram\"o\n" +
 	"\bVMVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +
@@ -3582,7 +3678,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -3593,131 +3689,135 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*VMStatus)(nil),                  // 6: blixard.v1.VMStatus
 	(*VMFailure)(nil),                 // 7: blixard.v1.VMFailure
 	(*VMInterface)(nil),               // 8: blixard.v1.VMInterface
-	(*VMVolume)(nil),                  // 9: blixard.v1.VMVolume
-	(*VMDisk)(nil),                    // 10: blixard.v1.VMDisk
-	(*VMDevice)(nil),                  // 11: blixard.v1.VMDevice
-	(*VMBuild)(nil),                   // 12: blixard.v1.VMBuild
-	(*VMMigration)(nil),               // 13: blixard.v1.VMMigration
-	(*CreateVMRequest)(nil),           // 14: blixard.v1.CreateVMRequest
-	(*TakeOver)(nil),                  // 15: blixard.v1.TakeOver
-	(*GetVMRequest)(nil),              // 16: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 17: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 18: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 19: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 20: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 21: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 22: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 23: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 24: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 25: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 26: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 27: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 28: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 29: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 30: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 31: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 32: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 33: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 34: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 35: blixard.v1.ExplainVMResponse
-	(*PlacementVerdict)(nil),          // 36: blixard.v1.PlacementVerdict
-	(*StreamVMLogsRequest)(nil),       // 37: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 38: blixard.v1.StreamVMLogsResponse
-	nil,                               // 39: blixard.v1.VM.LabelsEntry
-	nil,                               // 40: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 41: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 42: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 43: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 44: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 45: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 46: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 47: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 48: blixard.v1.Hypervisor
-	(*durationpb.Duration)(nil),       // 49: google.protobuf.Duration
+	(*PortConflict)(nil),              // 9: blixard.v1.PortConflict
+	(*VMVolume)(nil),                  // 10: blixard.v1.VMVolume
+	(*VMDisk)(nil),                    // 11: blixard.v1.VMDisk
+	(*VMDevice)(nil),                  // 12: blixard.v1.VMDevice
+	(*VMBuild)(nil),                   // 13: blixard.v1.VMBuild
+	(*VMMigration)(nil),               // 14: blixard.v1.VMMigration
+	(*CreateVMRequest)(nil),           // 15: blixard.v1.CreateVMRequest
+	(*TakeOver)(nil),                  // 16: blixard.v1.TakeOver
+	(*GetVMRequest)(nil),              // 17: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 18: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 19: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 20: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 21: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 22: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 23: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 24: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 25: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 26: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 27: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 28: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 29: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 30: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 31: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 32: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 33: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 34: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 35: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 36: blixard.v1.ExplainVMResponse
+	(*PlacementVerdict)(nil),          // 37: blixard.v1.PlacementVerdict
+	(*StreamVMLogsRequest)(nil),       // 38: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 39: blixard.v1.StreamVMLogsResponse
+	nil,                               // 40: blixard.v1.VM.LabelsEntry
+	nil,                               // 41: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 42: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 43: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 44: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 45: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 46: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 47: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 48: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 49: blixard.v1.Hypervisor
+	(Protocol)(0),                     // 50: blixard.v1.Protocol
+	(*durationpb.Duration)(nil),       // 51: google.protobuf.Duration
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	39, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	40, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	46, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	47, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	47, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	40, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	41, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	47, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	48, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	48, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	6,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	1,  // 7: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	46, // 8: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	48, // 9: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	47, // 8: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	49, // 9: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
 	7,  // 10: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 11: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	8,  // 12: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
-	9,  // 13: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
-	11, // 14: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
-	13, // 15: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
-	12, // 16: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
-	10, // 17: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
-	46, // 18: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	3,  // 19: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	46, // 20: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	46, // 21: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	49, // 22: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	41, // 23: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	42, // 24: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	47, // 25: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	15, // 26: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
-	43, // 27: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	5,  // 28: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	47, // 29: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	44, // 30: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	45, // 31: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	49, // 32: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	4,  // 33: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	49, // 34: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	33, // 35: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	47, // 36: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	46, // 37: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	12, // 38: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	47, // 39: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	36, // 40: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	14, // 41: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	16, // 42: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	17, // 43: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	19, // 44: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	20, // 45: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	21, // 46: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	22, // 47: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	23, // 48: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	24, // 49: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	25, // 50: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	26, // 51: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	27, // 52: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	28, // 53: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	29, // 54: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	30, // 55: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	31, // 56: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	34, // 57: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	37, // 58: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	5,  // 59: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	5,  // 60: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	18, // 61: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	5,  // 62: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	5,  // 63: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	5,  // 64: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	5,  // 65: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	5,  // 66: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	5,  // 67: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	5,  // 68: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	5,  // 69: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	5,  // 70: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	5,  // 71: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	5,  // 72: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	5,  // 73: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	32, // 74: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	35, // 75: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	38, // 76: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	59, // [59:77] is the sub-list for method output_type
-	41, // [41:59] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	10, // 13: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
+	12, // 14: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
+	14, // 15: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
+	13, // 16: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
+	11, // 17: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
+	9,  // 18: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
+	47, // 19: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	50, // 20: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	3,  // 21: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
+	47, // 22: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	47, // 23: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	51, // 24: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	42, // 25: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	43, // 26: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	48, // 27: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	16, // 28: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	44, // 29: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	5,  // 30: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	48, // 31: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	45, // 32: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	46, // 33: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	51, // 34: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	4,  // 35: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	51, // 36: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	34, // 37: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	48, // 38: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	47, // 39: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	13, // 40: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	48, // 41: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	37, // 42: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	15, // 43: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	17, // 44: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	18, // 45: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	20, // 46: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	21, // 47: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	22, // 48: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	23, // 49: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	24, // 50: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	25, // 51: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	26, // 52: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	27, // 53: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	28, // 54: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	29, // 55: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	30, // 56: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	31, // 57: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	32, // 58: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	35, // 59: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	38, // 60: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	5,  // 61: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	5,  // 62: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	19, // 63: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	5,  // 64: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	5,  // 65: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	5,  // 66: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	5,  // 67: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	5,  // 68: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	5,  // 69: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	5,  // 70: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	5,  // 71: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	5,  // 72: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	5,  // 73: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	5,  // 74: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	5,  // 75: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	33, // 76: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	36, // 77: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	39, // 78: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	61, // [61:79] is the sub-list for method output_type
+	43, // [43:61] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -3728,14 +3828,14 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[1].OneofWrappers = []any{}
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[22].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

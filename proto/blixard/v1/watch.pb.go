@@ -25,14 +25,15 @@ const (
 type Kind int32
 
 const (
-	Kind_KIND_UNSPECIFIED Kind = 0
-	Kind_KIND_VM          Kind = 1
-	Kind_KIND_NODE        Kind = 2
-	Kind_KIND_VOLUME      Kind = 3
-	Kind_KIND_NETWORK     Kind = 4
-	Kind_KIND_SNAPSHOT    Kind = 5
-	Kind_KIND_IMAGE       Kind = 6
-	Kind_KIND_EVENT       Kind = 7
+	Kind_KIND_UNSPECIFIED      Kind = 0
+	Kind_KIND_VM               Kind = 1
+	Kind_KIND_NODE             Kind = 2
+	Kind_KIND_VOLUME           Kind = 3
+	Kind_KIND_NETWORK          Kind = 4
+	Kind_KIND_SNAPSHOT         Kind = 5
+	Kind_KIND_IMAGE            Kind = 6
+	Kind_KIND_EVENT            Kind = 7
+	Kind_KIND_FLOATING_ADDRESS Kind = 8
 )
 
 // Enum value maps for Kind.
@@ -46,16 +47,18 @@ var (
 		5: "KIND_SNAPSHOT",
 		6: "KIND_IMAGE",
 		7: "KIND_EVENT",
+		8: "KIND_FLOATING_ADDRESS",
 	}
 	Kind_value = map[string]int32{
-		"KIND_UNSPECIFIED": 0,
-		"KIND_VM":          1,
-		"KIND_NODE":        2,
-		"KIND_VOLUME":      3,
-		"KIND_NETWORK":     4,
-		"KIND_SNAPSHOT":    5,
-		"KIND_IMAGE":       6,
-		"KIND_EVENT":       7,
+		"KIND_UNSPECIFIED":      0,
+		"KIND_VM":               1,
+		"KIND_NODE":             2,
+		"KIND_VOLUME":           3,
+		"KIND_NETWORK":          4,
+		"KIND_SNAPSHOT":         5,
+		"KIND_IMAGE":            6,
+		"KIND_EVENT":            7,
+		"KIND_FLOATING_ADDRESS": 8,
 	}
 )
 
@@ -182,6 +185,7 @@ type WatchResponse struct {
 	Snapshots     []*Snapshot `protobuf:"bytes,7,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	Images        []*Image    `protobuf:"bytes,8,rep,name=images,proto3" json:"images,omitempty"`
 	Events        []*Event    `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
+	Addresses     []*Address  `protobuf:"bytes,10,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -279,6 +283,13 @@ func (x *WatchResponse) GetEvents() []*Event {
 	return nil
 }
 
+func (x *WatchResponse) GetAddresses() []*Address {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 // Removal is a resource that no longer exists, or no longer matches the request.
 type Removal struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -345,7 +356,7 @@ var File_blixard_v1_watch_proto protoreflect.FileDescriptor
 const file_blixard_v1_watch_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/watch.proto\x12\n" +
-	"blixard.v1\x1a\x16blixard/v1/event.proto\x1a\x16blixard/v1/image.proto\x1a\x18blixard/v1/network.proto\x1a\x15blixard/v1/node.proto\x1a\x19blixard/v1/snapshot.proto\x1a\x13blixard/v1/vm.proto\x1a\x17blixard/v1/volume.proto\"\xf3\x01\n" +
+	"blixard.v1\x1a\x18blixard/v1/address.proto\x1a\x16blixard/v1/event.proto\x1a\x16blixard/v1/image.proto\x1a\x18blixard/v1/network.proto\x1a\x15blixard/v1/node.proto\x1a\x19blixard/v1/snapshot.proto\x1a\x13blixard/v1/vm.proto\x1a\x17blixard/v1/volume.proto\"\xf3\x01\n" +
 	"\fWatchRequest\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12&\n" +
 	"\x05kinds\x18\x02 \x03(\x0e2\x10.blixard.v1.KindR\x05kinds\x12<\n" +
@@ -354,7 +365,7 @@ const file_blixard_v1_watch_proto_rawDesc = "" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8d\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc0\x03\n" +
 	"\rWatchResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12-\n" +
 	"\aremoved\x18\x02 \x03(\v2\x13.blixard.v1.RemovalR\aremoved\x12 \n" +
@@ -364,11 +375,13 @@ const file_blixard_v1_watch_proto_rawDesc = "" +
 	"\bnetworks\x18\x06 \x03(\v2\x13.blixard.v1.NetworkR\bnetworks\x122\n" +
 	"\tsnapshots\x18\a \x03(\v2\x14.blixard.v1.SnapshotR\tsnapshots\x12)\n" +
 	"\x06images\x18\b \x03(\v2\x11.blixard.v1.ImageR\x06images\x12)\n" +
-	"\x06events\x18\t \x03(\v2\x11.blixard.v1.EventR\x06events\"U\n" +
+	"\x06events\x18\t \x03(\v2\x11.blixard.v1.EventR\x06events\x121\n" +
+	"\taddresses\x18\n" +
+	" \x03(\v2\x13.blixard.v1.AddressR\taddresses\"U\n" +
 	"\aRemoval\x12$\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x10.blixard.v1.KindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid*\x8e\x01\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid*\xa9\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aKIND_VM\x10\x01\x12\r\n" +
@@ -379,7 +392,8 @@ const file_blixard_v1_watch_proto_rawDesc = "" +
 	"\n" +
 	"KIND_IMAGE\x10\x06\x12\x0e\n" +
 	"\n" +
-	"KIND_EVENT\x10\a2N\n" +
+	"KIND_EVENT\x10\a\x12\x19\n" +
+	"\x15KIND_FLOATING_ADDRESS\x10\b2N\n" +
 	"\fWatchService\x12>\n" +
 	"\x05Watch\x12\x18.blixard.v1.WatchRequest\x1a\x19.blixard.v1.WatchResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
@@ -410,6 +424,7 @@ var file_blixard_v1_watch_proto_goTypes = []any{
 	(*Snapshot)(nil),      // 9: blixard.v1.Snapshot
 	(*Image)(nil),         // 10: blixard.v1.Image
 	(*Event)(nil),         // 11: blixard.v1.Event
+	(*Address)(nil),       // 12: blixard.v1.Address
 }
 var file_blixard_v1_watch_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.WatchRequest.kinds:type_name -> blixard.v1.Kind
@@ -422,14 +437,15 @@ var file_blixard_v1_watch_proto_depIdxs = []int32{
 	9,  // 7: blixard.v1.WatchResponse.snapshots:type_name -> blixard.v1.Snapshot
 	10, // 8: blixard.v1.WatchResponse.images:type_name -> blixard.v1.Image
 	11, // 9: blixard.v1.WatchResponse.events:type_name -> blixard.v1.Event
-	0,  // 10: blixard.v1.Removal.kind:type_name -> blixard.v1.Kind
-	1,  // 11: blixard.v1.WatchService.Watch:input_type -> blixard.v1.WatchRequest
-	2,  // 12: blixard.v1.WatchService.Watch:output_type -> blixard.v1.WatchResponse
-	12, // [12:13] is the sub-list for method output_type
-	11, // [11:12] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	12, // 10: blixard.v1.WatchResponse.addresses:type_name -> blixard.v1.Address
+	0,  // 11: blixard.v1.Removal.kind:type_name -> blixard.v1.Kind
+	1,  // 12: blixard.v1.WatchService.Watch:input_type -> blixard.v1.WatchRequest
+	2,  // 13: blixard.v1.WatchService.Watch:output_type -> blixard.v1.WatchResponse
+	13, // [13:14] is the sub-list for method output_type
+	12, // [12:13] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_watch_proto_init() }
@@ -437,6 +453,7 @@ func file_blixard_v1_watch_proto_init() {
 	if File_blixard_v1_watch_proto != nil {
 		return
 	}
+	file_blixard_v1_address_proto_init()
 	file_blixard_v1_event_proto_init()
 	file_blixard_v1_image_proto_init()
 	file_blixard_v1_network_proto_init()

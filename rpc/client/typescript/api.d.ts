@@ -25,6 +25,13 @@ export type NodeRole =
   | "NODE_ROLE_SERVER"
   | "NODE_ROLE_HOST";
 
+/** AddressPhase is the phase of a floating address. */
+export type AddressPhase =
+  | "ADDRESS_PHASE_UNSPECIFIED"
+  | "ADDRESS_PHASE_PENDING"
+  | "ADDRESS_PHASE_HELD"
+  | "ADDRESS_PHASE_IN_USE";
+
 /** NodePhase is the phase of a node's life. */
 export type NodePhase =
   | "NODE_PHASE_UNSPECIFIED"
@@ -51,6 +58,13 @@ export type DrainStep =
   | "DRAIN_STEP_STAYS"
   | "DRAIN_STEP_STOPPING"
   | "DRAIN_STEP_STOPPED";
+
+/** NetworkMode is the way in which a host connects VMs to routed networks. */
+export type NetworkMode =
+  | "NETWORK_MODE_UNSPECIFIED"
+  | "NETWORK_MODE_NONE"
+  | "NETWORK_MODE_ROOTLESS"
+  | "NETWORK_MODE_ROOT";
 
 /** VolumeFormat is the format of a volume's file. */
 export type VolumeFormat =
@@ -179,7 +193,8 @@ export type Kind =
   | "KIND_NETWORK"
   | "KIND_SNAPSHOT"
   | "KIND_IMAGE"
-  | "KIND_EVENT";
+  | "KIND_EVENT"
+  | "KIND_FLOATING_ADDRESS";
 
 export interface CreateTokenRequest {
   kind?: TokenKind;
@@ -289,6 +304,58 @@ export interface ReplaceAuthorityRequest {
   ca?: string;
 }
 
+export interface AddAddressRequest {
+  requestId?: string;
+  /** IPv4 or IPv6, without a prefix length. */
+  address?: string;
+}
+
+/** Address is a floating address: one host in its subnet holds it, and offers all published ports. */
+export interface Address {
+  /** IPv4 or IPv6, such as 192.168.1.50. */
+  address?: string;
+  /** Never used twice. */
+  uid?: string;
+  /** The revision of the cluster at which the address last changed. */
+  revision?: Int64;
+  createTime?: string;
+  status?: AddressStatus;
+}
+
+/** AddressStatus is the state of a floating address. */
+export interface AddressStatus {
+  phase?: AddressPhase;
+  /** The name of the host that holds the address, or is to; empty: none. */
+  node?: string;
+  /** When the address was given to that host. */
+  moveTime?: string;
+  /** A sentence for people. */
+  message?: string;
+}
+
+export interface GetAddressRequest {
+  address?: string;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListAddressesRequest {
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListAddressesResponse {
+  addresses?: Address[];
+  /** The revision of the list. */
+  revision?: Int64;
+}
+
+export interface DeleteAddressRequest {
+  requestId?: string;
+  address?: string;
+  uid?: string;
+}
+
 export interface GetClusterRequest {
 }
 
@@ -388,6 +455,13 @@ export interface NodeStatus {
   voter?: boolean;
   /** Sentences for people about what the host can run. Only GetNode returns them. */
   details?: string[];
+  /** How the host connects VMs to networks. */
+  networkMode?: NetworkMode;
+  /** The names of the hosts that respond to the cluster, but that this host can't reach through
+   * WireGuard. */
+  unreachablePeers?: string[];
+  /** WireGuard's UDP port; 0: none. */
+  tunnelPort?: number;
 }
 
 /** NodeResources are resources of a host. */
@@ -448,6 +522,9 @@ export interface CreateClusterRequest {
   ca?: string;
   /** HOST:PORT at which a node without a port opens one. HOST may be a DNS name. */
   advertise?: string;
+  /** The IPv4 range of the default network, /8 to /28 (default: a /16 that overlaps no route of
+   * the node's machine). */
+  networkCidr?: string;
 }
 
 /** Settings are the constants that all nodes of a cluster agree on. */
@@ -478,6 +555,10 @@ export interface Settings {
   layerOvercommit?: number;
   /** The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it. */
   maxVmLease?: string;
+  /** Guests reach no private address outside their network, and no subnet of a host (default false). */
+  blockLan?: boolean;
+  /** The lowest port that users other than admins may publish, 1 to 65535 (default 1024). */
+  unprivilegedPortStart?: number;
 }
 
 export interface JoinClusterRequest {
@@ -790,11 +871,14 @@ export interface MicrovmConfig {
 
 /** PortForward forwards a port of the host to a port of the guest. */
 export interface PortForward {
-  /** An address of the host (default: all). */
+  /** An IPv4 or IPv6 address of a host, or a floating address. 0.0.0.0 and :: stand for all
+   * addresses of one family (default: all). */
   address?: string;
   hostPort?: number;
   guestPort?: number;
   protocol?: Protocol;
+  /** The number of consecutive ports, from host_port and guest_port on (default 1). */
+  count?: number;
 }
 
 /** EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat. */
@@ -1000,7 +1084,8 @@ export interface Kernel {
 export interface Interface {
   /** Connected through the hypervisor's NAT. Others reach the guest only through ports. */
   user?: UserInterface;
-  /** The name of a network of the cluster. Not with NixOS. */
+  /** The name of a network of the cluster. A single interface with the name none stands for no
+   * interface. */
   network?: string;
   /** An interface of the host. Only with NixOS. */
   tap?: TapInterface;
@@ -1008,11 +1093,14 @@ export interface Interface {
   address?: string;
   /** Such as 02:00:00:00:00:01, unique in the cluster (default: derived from the uid). */
   mac?: string;
-  /** With user: ports of the host that are forwarded to the guest. */
+  /** Published ports, at most 32 ranges. With a network, each host forwards them to the guest. Not
+   * with a network that is a bridge or internal. */
   ports?: PortForward[];
   /** With a network: limits for both directions. */
   receive?: Bandwidth;
   send?: Bandwidth;
+  /** With a network: more names of the VM in that network, at most 16. Several VMs may share one. */
+  aliases?: string[];
 }
 
 /** UserInterface reaches everything that the host reaches. */
@@ -1353,20 +1441,35 @@ export interface CreateNetworkRequest {
   spec?: NetworkSpec;
 }
 
-/** NetworkSpec describes a network. It never changes. */
+/** NetworkSpec describes a network. Only host_ports can change. */
 export interface NetworkSpec {
-  /** IPv4, /8 to /30, such as 10.1.0.0/24. */
+  /** IPv4, /8 to /30, such as 10.1.0.0/24. Required with bridge (default: a /22 that overlaps no
+   * network, and no route of a host). */
   cidr?: string;
-  /** The address of the hosts' bridges (default: the first address). */
+  /** The address of the guests' router (default: the first address). */
   gateway?: string;
-  /** The name of the bridge on each host, at most 15 characters. Blixard creates a bridge
-   * that does not exist (default: a name that is derived from the network's). */
+  /** The name of a bridge on each host that VMs are attached to, at most 15 characters. Empty: the
+   * network is routed, and spans the cluster. */
   bridge?: string;
-  /** Addresses of name servers, at most 3. */
+  /** Addresses of name servers, at most 3. Only with bridge. */
   dns?: string[];
+  /** The VMs reach only each other, and resolve no outside names. Not with bridge. */
+  internal?: boolean;
+  /** The ports of the hosts that the VMs may connect to, at most 64 ranges. Not with bridge. */
+  hostPorts?: PortRange[];
 }
 
-/** Network is a bridge on each host, and a range of addresses for VMs. */
+/** PortRange is one port, or several consecutive ones. */
+export interface PortRange {
+  /** 1 to 65535. */
+  port?: number;
+  /** The number of ports (default 1). */
+  count?: number;
+  protocol?: Protocol;
+}
+
+/** Network is a range of addresses for VMs that reach each other. Each cluster has a network named
+ * default. */
 export interface Network {
   name?: string;
   /** Never used twice. */
@@ -1386,12 +1489,16 @@ export interface NetworkStatus {
   usedAddresses?: number;
   /** The addresses in use, at most 1000. Only GetNetwork returns them. */
   addresses?: NetworkAddress[];
+  /** The IPv6 range, a /64. Empty for a bridge. */
+  cidr6?: string;
 }
 
-/** NetworkAddress is an address of a VM. */
+/** NetworkAddress is an address of a VM, or of a host in the default network. */
 export interface NetworkAddress {
   address?: string;
   vm?: string;
+  /** The name of the host, if vm is empty. */
+  node?: string;
 }
 
 export interface GetNetworkRequest {
@@ -1427,6 +1534,17 @@ export interface UpdateNetworkRequest {
   annotations?: Record<string, string>;
   /** As in UpdateVMRequest. */
   updateMask?: string[];
+}
+
+export interface AllowHostPortsRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** At least one. */
+  ports?: PortRange[];
+  /** Close the ports. Each range must be one of NetworkSpec.host_ports. */
+  remove?: boolean;
 }
 
 export interface DeleteNetworkRequest {
@@ -1714,6 +1832,8 @@ export interface VMStatus {
   resizing?: boolean;
   /** The snapshot from which the VM starts next; empty: none. */
   restoreSnapshot?: string;
+  /** The hosts that do not offer a published port of the VM, at most 16. */
+  portConflicts?: PortConflict[];
 }
 
 /** VMFailure is an end that the user did not ask for, or a start that failed. */
@@ -1732,6 +1852,8 @@ export interface VMInterface {
   network?: string;
   address?: string;
   mac?: string;
+  /** The IPv6 address; empty on a bridge. */
+  address6?: string;
 }
 
 /** VMVolume is a volume that is attached to a VM. */
@@ -1789,6 +1911,16 @@ export interface VMDisk {
   /** Why the disk cannot be used; empty: it can. The VM does not start without it: see
    * StartVMRequest.new_disks. */
   missing?: string;
+}
+
+/** PortConflict is a published port that a host does not offer, because a program there uses it. */
+export interface PortConflict {
+  /** The name of the host. */
+  node?: string;
+  port?: number;
+  protocol?: Protocol;
+  /** For people, such as "nginx (pid 812)". */
+  program?: string;
 }
 
 export interface CloneSnapshotRequest {
@@ -2154,6 +2286,7 @@ export interface WatchResponse {
   snapshots?: Snapshot[];
   images?: Image[];
   events?: Event[];
+  addresses?: Address[];
 }
 
 /** Removal is a resource that no longer exists, or no longer matches the request. */
@@ -2187,6 +2320,14 @@ export interface Methods {
   /** ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
    * certificates. Clients need the certificate of the new CA. */
   replaceAuthority(request?: ReplaceAuthorityRequest): Promise<Authority>;
+  /** AddAddress adds a floating address. A host probes it before any host takes it: see
+   * AddressStatus.phase. FAILED_PRECONDITION: no host is in its subnet, or a node has the address. */
+  addAddress(request?: AddAddressRequest): Promise<Address>;
+  getAddress(request?: GetAddressRequest): Promise<Address>;
+  /** ListAddresses returns all floating addresses. A cluster has at most 64. */
+  listAddresses(request?: ListAddressesRequest): Promise<ListAddressesResponse>;
+  /** DeleteAddress deletes a floating address. Its host releases it. */
+  deleteAddress(request?: DeleteAddressRequest): Promise<Address>;
   /** GetCluster returns the called node's view of its cluster. It needs no quorum. */
   getCluster(request?: GetClusterRequest): Promise<Cluster>;
   /** GetRevision returns the newest revision that the called server has applied. Request ids
@@ -2251,7 +2392,11 @@ export interface Methods {
   listNetworks(request?: ListNetworksRequest): Promise<ListNetworksResponse>;
   /** UpdateNetwork changes a network's labels and annotations. */
   updateNetwork(request?: UpdateNetworkRequest): Promise<Network>;
-  /** DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses. */
+  /** AllowHostPorts opens ports of the hosts to the VMs of a network, or closes them again.
+   * FAILED_PRECONDITION: the network is a bridge. */
+  allowHostPorts(request?: AllowHostPortsRequest): Promise<Network>;
+  /** DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses, or it is
+   * the network named default. */
   deleteNetwork(request?: DeleteNetworkRequest): Promise<Network>;
   getNode(request?: GetNodeRequest): Promise<Node>;
   /** ListNodes returns nodes in the order of their names. */

@@ -126,9 +126,13 @@ type Settings struct {
 	// 1000 to 100000.
 	LayerOvercommitMilli uint32 `protobuf:"varint,250,opt,name=layer_overcommit_milli,json=layerOvercommitMilli,proto3" json:"layer_overcommit_milli,omitempty"`
 	// The upper limit of VMSpec.lease_ms, in milliseconds.
-	MaxVmLeaseMs  uint32 `protobuf:"varint,9,opt,name=max_vm_lease_ms,json=maxVmLeaseMs,proto3" json:"max_vm_lease_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MaxVmLeaseMs uint32 `protobuf:"varint,9,opt,name=max_vm_lease_ms,json=maxVmLeaseMs,proto3" json:"max_vm_lease_ms,omitempty"`
+	// Guests reach no private address outside their network, and no subnet of a host. Unset: false.
+	BlockLan *bool `protobuf:"varint,80,opt,name=block_lan,json=blockLan,proto3,oneof" json:"block_lan,omitempty"`
+	// The lowest port that users other than admins may publish, 1 to 65535.
+	UnprivilegedPortStart uint32 `protobuf:"varint,81,opt,name=unprivileged_port_start,json=unprivilegedPortStart,proto3" json:"unprivileged_port_start,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -231,6 +235,20 @@ func (x *Settings) GetMaxVmLeaseMs() uint32 {
 	return 0
 }
 
+func (x *Settings) GetBlockLan() bool {
+	if x != nil && x.BlockLan != nil {
+		return *x.BlockLan
+	}
+	return false
+}
+
+func (x *Settings) GetUnprivilegedPortStart() uint32 {
+	if x != nil {
+		return x.UnprivilegedPortStart
+	}
+	return 0
+}
+
 type AddMemberRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -240,7 +258,9 @@ type AddMemberRequest struct {
 	// Highest Level that the joining binary can apply.
 	Level uint32 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`
 	// If the name is taken, admit the node as NAME-2, NAME-3 and so on.
-	AnyName       bool `protobuf:"varint,7,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
+	AnyName bool `protobuf:"varint,7,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
+	// As HostNetwork.routes.
+	Routes        []string `protobuf:"bytes,8,rep,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -315,6 +335,13 @@ func (x *AddMemberRequest) GetAnyName() bool {
 		return x.AnyName
 	}
 	return false
+}
+
+func (x *AddMemberRequest) GetRoutes() []string {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
 }
 
 type AddMemberResponse struct {
@@ -831,7 +858,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xec\x02\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xd4\x03\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -842,14 +869,19 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x10dedupe_window_ms\x18\a \x01(\rR\x0ededupeWindowMs\x12\x14\n" +
 	"\x05level\x18\b \x01(\rR\x05level\x125\n" +
 	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\x12%\n" +
-	"\x0fmax_vm_lease_ms\x18\t \x01(\rR\fmaxVmLeaseMs\"\x9d\x01\n" +
+	"\x0fmax_vm_lease_ms\x18\t \x01(\rR\fmaxVmLeaseMs\x12 \n" +
+	"\tblock_lan\x18P \x01(\bH\x00R\bblockLan\x88\x01\x01\x126\n" +
+	"\x17unprivileged_port_start\x18Q \x01(\rR\x15unprivilegedPortStartB\f\n" +
+	"\n" +
+	"_block_lan\"\xb5\x01\n" +
 	"\x10AddMemberRequest\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06server\x18\x04 \x01(\bR\x06server\x12\x12\n" +
 	"\x04host\x18\x05 \x01(\bR\x04host\x12\x14\n" +
 	"\x05level\x18\x06 \x01(\rR\x05level\x12\x19\n" +
-	"\bany_name\x18\a \x01(\bR\aanyName\"\x8f\x02\n" +
+	"\bany_name\x18\a \x01(\bR\aanyName\x12\x16\n" +
+	"\x06routes\x18\b \x03(\tR\x06routes\"\x8f\x02\n" +
 	"\x11AddMemberResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -966,6 +998,7 @@ func file_blixard_log_v1_cluster_proto_init() {
 		return
 	}
 	file_blixard_log_v1_node_proto_init()
+	file_blixard_log_v1_cluster_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

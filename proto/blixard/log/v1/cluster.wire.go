@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2337) + uint(2337-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2465) + uint(2465-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -40,6 +40,12 @@ func (x *Settings) sizeWire() (n int) {
 	if x.MaxVmLeaseMs != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.MaxVmLeaseMs))
 	}
+	if x.BlockLan != nil {
+		n += 2 + 1
+	}
+	if x.UnprivilegedPortStart != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.UnprivilegedPortStart))
+	}
 	if x.LayerOvercommitMilli != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.LayerOvercommitMilli))
 	}
@@ -55,6 +61,14 @@ func (x *Settings) writeWire(b []byte, i int) int {
 	if x.LayerOvercommitMilli != 0 {
 		i = putVarint(b, i, uint64(x.LayerOvercommitMilli))
 		i = putVarint(b, i, 2000)
+	}
+	if x.UnprivilegedPortStart != 0 {
+		i = putVarint(b, i, uint64(x.UnprivilegedPortStart))
+		i = putVarint(b, i, 648)
+	}
+	if x.BlockLan != nil {
+		i = putBool(b, i, *x.BlockLan)
+		i = putVarint(b, i, 640)
 	}
 	if x.MaxVmLeaseMs != 0 {
 		i = putVarint(b, i, uint64(x.MaxVmLeaseMs))
@@ -117,6 +131,9 @@ func (x *AddMemberRequest) sizeWire() (n int) {
 	if x.AnyName {
 		n += 1 + 1
 	}
+	for _, v := range x.Routes {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -126,6 +143,10 @@ func (x *AddMemberRequest) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Routes) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Routes[k])
+		i = putVarint(b, i, 66)
+	}
 	if x.AnyName {
 		i = putBool(b, i, x.AnyName)
 		i = putVarint(b, i, 56)

@@ -26,13 +26,14 @@ const (
 type Kind int32
 
 const (
-	Kind_KIND_UNSPECIFIED Kind = 0
-	Kind_KIND_VM          Kind = 1
-	Kind_KIND_NODE        Kind = 2
-	Kind_KIND_VOLUME      Kind = 3
-	Kind_KIND_NETWORK     Kind = 4
-	Kind_KIND_SNAPSHOT    Kind = 5
-	Kind_KIND_IMAGE       Kind = 6
+	Kind_KIND_UNSPECIFIED      Kind = 0
+	Kind_KIND_VM               Kind = 1
+	Kind_KIND_NODE             Kind = 2
+	Kind_KIND_VOLUME           Kind = 3
+	Kind_KIND_NETWORK          Kind = 4
+	Kind_KIND_SNAPSHOT         Kind = 5
+	Kind_KIND_IMAGE            Kind = 6
+	Kind_KIND_FLOATING_ADDRESS Kind = 8
 )
 
 // Enum value maps for Kind.
@@ -45,15 +46,17 @@ var (
 		4: "KIND_NETWORK",
 		5: "KIND_SNAPSHOT",
 		6: "KIND_IMAGE",
+		8: "KIND_FLOATING_ADDRESS",
 	}
 	Kind_value = map[string]int32{
-		"KIND_UNSPECIFIED": 0,
-		"KIND_VM":          1,
-		"KIND_NODE":        2,
-		"KIND_VOLUME":      3,
-		"KIND_NETWORK":     4,
-		"KIND_SNAPSHOT":    5,
-		"KIND_IMAGE":       6,
+		"KIND_UNSPECIFIED":      0,
+		"KIND_VM":               1,
+		"KIND_NODE":             2,
+		"KIND_VOLUME":           3,
+		"KIND_NETWORK":          4,
+		"KIND_SNAPSHOT":         5,
+		"KIND_IMAGE":            6,
+		"KIND_FLOATING_ADDRESS": 8,
 	}
 )
 
@@ -295,6 +298,9 @@ type Command struct {
 	//	*Command_RestoreNode
 	//	*Command_CreateNetwork
 	//	*Command_DeleteNetwork
+	//	*Command_AllowHostPorts
+	//	*Command_AddFloatingAddress
+	//	*Command_DeleteFloatingAddress
 	//	*Command_CreateSnapshot
 	//	*Command_DeleteSnapshot
 	//	*Command_RestoreSnapshot
@@ -689,6 +695,33 @@ func (x *Command) GetDeleteNetwork() *DeleteNetworkOp {
 	return nil
 }
 
+func (x *Command) GetAllowHostPorts() *AllowHostPortsOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AllowHostPorts); ok {
+			return x.AllowHostPorts
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetAddFloatingAddress() *AddFloatingAddressOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AddFloatingAddress); ok {
+			return x.AddFloatingAddress
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteFloatingAddress() *DeleteFloatingAddressOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteFloatingAddress); ok {
+			return x.DeleteFloatingAddress
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCreateSnapshot() *CreateSnapshotOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_CreateSnapshot); ok {
@@ -1075,6 +1108,18 @@ type Command_DeleteNetwork struct {
 	DeleteNetwork *DeleteNetworkOp `protobuf:"bytes,81,opt,name=delete_network,json=deleteNetwork,proto3,oneof"`
 }
 
+type Command_AllowHostPorts struct {
+	AllowHostPorts *AllowHostPortsOp `protobuf:"bytes,82,opt,name=allow_host_ports,json=allowHostPorts,proto3,oneof"`
+}
+
+type Command_AddFloatingAddress struct {
+	AddFloatingAddress *AddFloatingAddressOp `protobuf:"bytes,83,opt,name=add_floating_address,json=addFloatingAddress,proto3,oneof"`
+}
+
+type Command_DeleteFloatingAddress struct {
+	DeleteFloatingAddress *DeleteFloatingAddressOp `protobuf:"bytes,84,opt,name=delete_floating_address,json=deleteFloatingAddress,proto3,oneof"`
+}
+
 type Command_CreateSnapshot struct {
 	CreateSnapshot *CreateSnapshotOp `protobuf:"bytes,140,opt,name=create_snapshot,json=createSnapshot,proto3,oneof"`
 }
@@ -1250,6 +1295,12 @@ func (*Command_RestoreNode) isCommand_Op() {}
 func (*Command_CreateNetwork) isCommand_Op() {}
 
 func (*Command_DeleteNetwork) isCommand_Op() {}
+
+func (*Command_AllowHostPorts) isCommand_Op() {}
+
+func (*Command_AddFloatingAddress) isCommand_Op() {}
+
+func (*Command_DeleteFloatingAddress) isCommand_Op() {}
 
 func (*Command_CreateSnapshot) isCommand_Op() {}
 
@@ -1547,12 +1598,14 @@ func (x *LevelOp) GetLevel() uint32 {
 
 // InitOp is the first entry of a cluster.
 type InitOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Settings      *Settings              `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
-	Node          *AddNodeOp             `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	Authority     *Authority             `protobuf:"bytes,400,opt,name=authority,proto3" json:"authority,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Generation uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Settings   *Settings              `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	Node       *AddNodeOp             `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	Authority  *Authority             `protobuf:"bytes,400,opt,name=authority,proto3" json:"authority,omitempty"`
+	// The range of the default network. Empty: one that overlaps none of node.routes.
+	NetworkCidr   string `protobuf:"bytes,80,opt,name=network_cidr,json=networkCidr,proto3" json:"network_cidr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1620,6 +1673,13 @@ func (x *InitOp) GetAuthority() *Authority {
 		return x.Authority
 	}
 	return nil
+}
+
+func (x *InitOp) GetNetworkCidr() string {
+	if x != nil {
+		return x.NetworkCidr
+	}
+	return ""
 }
 
 type CreateVMOp struct {
@@ -2849,6 +2909,155 @@ func (x *DeleteNetworkOp) GetName() string {
 	return ""
 }
 
+// AllowHostPortsOp adds to NetworkSpec.host_ports, or removes from it.
+type AllowHostPortsOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Ports         []*PortRange           `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
+	Remove        bool                   `protobuf:"varint,3,opt,name=remove,proto3" json:"remove,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AllowHostPortsOp) Reset() {
+	*x = AllowHostPortsOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AllowHostPortsOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AllowHostPortsOp) ProtoMessage() {}
+
+func (x *AllowHostPortsOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AllowHostPortsOp.ProtoReflect.Descriptor instead.
+func (*AllowHostPortsOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *AllowHostPortsOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AllowHostPortsOp) GetPorts() []*PortRange {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *AllowHostPortsOp) GetRemove() bool {
+	if x != nil {
+		return x.Remove
+	}
+	return false
+}
+
+type AddFloatingAddressOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddFloatingAddressOp) Reset() {
+	*x = AddFloatingAddressOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddFloatingAddressOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddFloatingAddressOp) ProtoMessage() {}
+
+func (x *AddFloatingAddressOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddFloatingAddressOp.ProtoReflect.Descriptor instead.
+func (*AddFloatingAddressOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *AddFloatingAddressOp) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+type DeleteFloatingAddressOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteFloatingAddressOp) Reset() {
+	*x = DeleteFloatingAddressOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteFloatingAddressOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteFloatingAddressOp) ProtoMessage() {}
+
+func (x *DeleteFloatingAddressOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteFloatingAddressOp.ProtoReflect.Descriptor instead.
+func (*DeleteFloatingAddressOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *DeleteFloatingAddressOp) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 type CreateVolumeOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2864,7 +3073,7 @@ type CreateVolumeOp struct {
 
 func (x *CreateVolumeOp) Reset() {
 	*x = CreateVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +3085,7 @@ func (x *CreateVolumeOp) String() string {
 func (*CreateVolumeOp) ProtoMessage() {}
 
 func (x *CreateVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +3098,7 @@ func (x *CreateVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeOp.ProtoReflect.Descriptor instead.
 func (*CreateVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CreateVolumeOp) GetName() string {
@@ -2937,7 +3146,7 @@ type GrowVolumeOp struct {
 
 func (x *GrowVolumeOp) Reset() {
 	*x = GrowVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3158,7 @@ func (x *GrowVolumeOp) String() string {
 func (*GrowVolumeOp) ProtoMessage() {}
 
 func (x *GrowVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3171,7 @@ func (x *GrowVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrowVolumeOp.ProtoReflect.Descriptor instead.
 func (*GrowVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GrowVolumeOp) GetName() string {
@@ -2989,7 +3198,7 @@ type DeleteVolumeOp struct {
 
 func (x *DeleteVolumeOp) Reset() {
 	*x = DeleteVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3001,7 +3210,7 @@ func (x *DeleteVolumeOp) String() string {
 func (*DeleteVolumeOp) ProtoMessage() {}
 
 func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3014,7 +3223,7 @@ func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeOp.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeleteVolumeOp) GetName() string {
@@ -3041,7 +3250,7 @@ type CreateSnapshotOp struct {
 
 func (x *CreateSnapshotOp) Reset() {
 	*x = CreateSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3262,7 @@ func (x *CreateSnapshotOp) String() string {
 func (*CreateSnapshotOp) ProtoMessage() {}
 
 func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3275,7 @@ func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CreateSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CreateSnapshotOp) GetName() string {
@@ -3095,7 +3304,7 @@ type DeleteSnapshotOp struct {
 
 func (x *DeleteSnapshotOp) Reset() {
 	*x = DeleteSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3107,7 +3316,7 @@ func (x *DeleteSnapshotOp) String() string {
 func (*DeleteSnapshotOp) ProtoMessage() {}
 
 func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3120,7 +3329,7 @@ func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotOp.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeleteSnapshotOp) GetName() string {
@@ -3146,7 +3355,7 @@ type RestoreSnapshotOp struct {
 
 func (x *RestoreSnapshotOp) Reset() {
 	*x = RestoreSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3158,7 +3367,7 @@ func (x *RestoreSnapshotOp) String() string {
 func (*RestoreSnapshotOp) ProtoMessage() {}
 
 func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3171,7 +3380,7 @@ func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotOp.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RestoreSnapshotOp) GetName() string {
@@ -3192,7 +3401,7 @@ type CloneSnapshotOp struct {
 
 func (x *CloneSnapshotOp) Reset() {
 	*x = CloneSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3204,7 +3413,7 @@ func (x *CloneSnapshotOp) String() string {
 func (*CloneSnapshotOp) ProtoMessage() {}
 
 func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3217,7 +3426,7 @@ func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CloneSnapshotOp) GetName() string {
@@ -3259,7 +3468,7 @@ type AddSnapshotOp struct {
 
 func (x *AddSnapshotOp) Reset() {
 	*x = AddSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3271,7 +3480,7 @@ func (x *AddSnapshotOp) String() string {
 func (*AddSnapshotOp) ProtoMessage() {}
 
 func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3284,7 +3493,7 @@ func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddSnapshotOp.ProtoReflect.Descriptor instead.
 func (*AddSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AddSnapshotOp) GetName() string {
@@ -3341,7 +3550,7 @@ type SnapshotAddedOp struct {
 
 func (x *SnapshotAddedOp) Reset() {
 	*x = SnapshotAddedOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3353,7 +3562,7 @@ func (x *SnapshotAddedOp) String() string {
 func (*SnapshotAddedOp) ProtoMessage() {}
 
 func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3366,7 +3575,7 @@ func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotAddedOp.ProtoReflect.Descriptor instead.
 func (*SnapshotAddedOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SnapshotAddedOp) GetName() string {
@@ -3400,7 +3609,7 @@ type CordonOp struct {
 
 func (x *CordonOp) Reset() {
 	*x = CordonOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3621,7 @@ func (x *CordonOp) String() string {
 func (*CordonOp) ProtoMessage() {}
 
 func (x *CordonOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3634,7 @@ func (x *CordonOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonOp.ProtoReflect.Descriptor instead.
 func (*CordonOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CordonOp) GetName() string {
@@ -3453,7 +3662,7 @@ type DrainOp struct {
 
 func (x *DrainOp) Reset() {
 	*x = DrainOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3465,7 +3674,7 @@ func (x *DrainOp) String() string {
 func (*DrainOp) ProtoMessage() {}
 
 func (x *DrainOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3478,7 +3687,7 @@ func (x *DrainOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainOp.ProtoReflect.Descriptor instead.
 func (*DrainOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DrainOp) GetName() string {
@@ -3511,7 +3720,7 @@ type RestoreNodeOp struct {
 
 func (x *RestoreNodeOp) Reset() {
 	*x = RestoreNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3523,7 +3732,7 @@ func (x *RestoreNodeOp) String() string {
 func (*RestoreNodeOp) ProtoMessage() {}
 
 func (x *RestoreNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3536,7 +3745,7 @@ func (x *RestoreNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNodeOp.ProtoReflect.Descriptor instead.
 func (*RestoreNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RestoreNodeOp) GetName() string {
@@ -3556,14 +3765,16 @@ type AddNodeOp struct {
 	// See AddMemberRequest.
 	AnyName bool `protobuf:"varint,6,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
 	// As Node.key.
-	Key           string `protobuf:"bytes,400,opt,name=key,proto3" json:"key,omitempty"`
+	Key string `protobuf:"bytes,400,opt,name=key,proto3" json:"key,omitempty"`
+	// As HostNetwork.routes. A host is refused if one overlaps a routed network.
+	Routes        []string `protobuf:"bytes,80,rep,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddNodeOp) Reset() {
 	*x = AddNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3575,7 +3786,7 @@ func (x *AddNodeOp) String() string {
 func (*AddNodeOp) ProtoMessage() {}
 
 func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3588,7 +3799,7 @@ func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeOp.ProtoReflect.Descriptor instead.
 func (*AddNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AddNodeOp) GetName() string {
@@ -3640,6 +3851,13 @@ func (x *AddNodeOp) GetKey() string {
 	return ""
 }
 
+func (x *AddNodeOp) GetRoutes() []string {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
 type RemoveNodeOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3657,7 +3875,7 @@ type RemoveNodeOp struct {
 
 func (x *RemoveNodeOp) Reset() {
 	*x = RemoveNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3669,7 +3887,7 @@ func (x *RemoveNodeOp) String() string {
 func (*RemoveNodeOp) ProtoMessage() {}
 
 func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3682,7 +3900,7 @@ func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeOp.ProtoReflect.Descriptor instead.
 func (*RemoveNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RemoveNodeOp) GetName() string {
@@ -3732,7 +3950,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3744,7 +3962,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3757,7 +3975,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -3779,7 +3997,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3791,7 +4009,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3804,7 +4022,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -3835,7 +4053,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3847,7 +4065,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3860,7 +4078,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -3908,14 +4126,16 @@ type HostReportOp struct {
 	SnapshotsKept    uint64   `protobuf:"varint,140,opt,name=snapshots_kept,json=snapshotsKept,proto3" json:"snapshots_kept,omitempty"`
 	SnapshotsMissing []string `protobuf:"bytes,141,rep,name=snapshots_missing,json=snapshotsMissing,proto3" json:"snapshots_missing,omitempty"`
 	// Unset: the host does not shut down.
-	Shutdown      *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	// When set, replaces HostState.network.
+	Network       *HostNetwork `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3927,7 +4147,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3940,7 +4160,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -4013,6 +4233,13 @@ func (x *HostReportOp) GetShutdown() *Shutdown {
 	return nil
 }
 
+func (x *HostReportOp) GetNetwork() *HostNetwork {
+	if x != nil {
+		return x.Network
+	}
+	return nil
+}
+
 type Prepared struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uid           string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -4023,7 +4250,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4035,7 +4262,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4048,7 +4275,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Prepared) GetUid() string {
@@ -4124,7 +4351,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4136,7 +4363,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4149,7 +4376,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Observation) GetUid() string {
@@ -4383,7 +4610,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4395,7 +4622,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4408,7 +4635,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -4450,7 +4677,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4462,7 +4689,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4475,7 +4702,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -4512,7 +4739,7 @@ type CloneOp struct {
 
 func (x *CloneOp) Reset() {
 	*x = CloneOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4524,7 +4751,7 @@ func (x *CloneOp) String() string {
 func (*CloneOp) ProtoMessage() {}
 
 func (x *CloneOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4537,7 +4764,7 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
 func (*CloneOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CloneOp) GetNodeId() uint64 {
@@ -4580,7 +4807,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4592,7 +4819,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4605,7 +4832,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -4664,7 +4891,7 @@ type AnnounceOp struct {
 
 func (x *AnnounceOp) Reset() {
 	*x = AnnounceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4903,7 @@ func (x *AnnounceOp) String() string {
 func (*AnnounceOp) ProtoMessage() {}
 
 func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4916,7 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
 func (*AnnounceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *AnnounceOp) GetDigest() string {
@@ -4737,7 +4964,7 @@ type TagOp struct {
 
 func (x *TagOp) Reset() {
 	*x = TagOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4749,7 +4976,7 @@ func (x *TagOp) String() string {
 func (*TagOp) ProtoMessage() {}
 
 func (x *TagOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4762,7 +4989,7 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
 func (*TagOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *TagOp) GetDigest() string {
@@ -4791,7 +5018,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4803,7 +5030,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4816,7 +5043,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -4844,7 +5071,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4856,7 +5083,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4869,7 +5096,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -4890,7 +5117,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4902,7 +5129,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4915,7 +5142,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -4934,7 +5161,7 @@ type CollectOp struct {
 
 func (x *CollectOp) Reset() {
 	*x = CollectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4946,7 +5173,7 @@ func (x *CollectOp) String() string {
 func (*CollectOp) ProtoMessage() {}
 
 func (x *CollectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4959,7 +5186,7 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
 func (*CollectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -4971,7 +5198,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4983,7 +5210,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4996,7 +5223,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 // Error describes why an operation was refused, and what to do next.
@@ -5018,7 +5245,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5030,7 +5257,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5043,7 +5270,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -5099,6 +5326,7 @@ type Response struct {
 	//	*Response_Artifact
 	//	*Response_Settings
 	//	*Response_Network
+	//	*Response_FloatingAddress
 	//	*Response_Volume
 	//	*Response_Snapshot
 	//	*Response_Token
@@ -5113,7 +5341,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5125,7 +5353,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5138,7 +5366,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Response) GetError() *Error {
@@ -5195,6 +5423,15 @@ func (x *Response) GetNetwork() *ClusterNetwork {
 	if x != nil {
 		if x, ok := x.Result.(*Response_Network); ok {
 			return x.Network
+		}
+	}
+	return nil
+}
+
+func (x *Response) GetFloatingAddress() *FloatingAddress {
+	if x != nil {
+		if x, ok := x.Result.(*Response_FloatingAddress); ok {
+			return x.FloatingAddress
 		}
 	}
 	return nil
@@ -5285,6 +5522,10 @@ type Response_Network struct {
 	Network *ClusterNetwork `protobuf:"bytes,80,opt,name=network,proto3,oneof"`
 }
 
+type Response_FloatingAddress struct {
+	FloatingAddress *FloatingAddress `protobuf:"bytes,81,opt,name=floating_address,json=floatingAddress,proto3,oneof"`
+}
+
 type Response_Volume struct {
 	Volume *ClusterVolume `protobuf:"bytes,120,opt,name=volume,proto3,oneof"`
 }
@@ -5319,6 +5560,8 @@ func (*Response_Settings) isResponse_Result() {}
 
 func (*Response_Network) isResponse_Result() {}
 
+func (*Response_FloatingAddress) isResponse_Result() {}
+
 func (*Response_Volume) isResponse_Result() {}
 
 func (*Response_Snapshot) isResponse_Result() {}
@@ -5344,7 +5587,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5356,7 +5599,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5369,7 +5612,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *History) GetVm() string {
@@ -5401,7 +5644,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5413,7 +5656,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5426,7 +5669,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -5476,7 +5719,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5488,7 +5731,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5501,7 +5744,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -5538,7 +5781,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5550,7 +5793,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5563,7 +5806,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -5667,14 +5910,16 @@ type Meta struct {
 	// With unsettled: the longest lease that an earlier generation can have granted.
 	OldLeaseMs uint32 `protobuf:"varint,20,opt,name=old_lease_ms,json=oldLeaseMs,proto3" json:"old_lease_ms,omitempty"`
 	// The saved part of each earlier generation, by ascending generation.
-	Known         []*KnownHistory `protobuf:"bytes,200,rep,name=known,proto3" json:"known,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Known []*KnownHistory `protobuf:"bytes,200,rep,name=known,proto3" json:"known,omitempty"`
+	// Log index of the last change to the NetworkTable.
+	NetworkRevision uint64 `protobuf:"varint,80,opt,name=network_revision,json=networkRevision,proto3" json:"network_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5686,7 +5931,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5699,7 +5944,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -5849,6 +6094,13 @@ func (x *Meta) GetKnown() []*KnownHistory {
 	return nil
 }
 
+func (x *Meta) GetNetworkRevision() uint64 {
+	if x != nil {
+		return x.NetworkRevision
+	}
+	return 0
+}
+
 // KnownHistory is the part of an earlier generation of a cluster that a backup has saved.
 type KnownHistory struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5860,7 +6112,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5872,7 +6124,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5885,7 +6137,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -5921,7 +6173,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5933,7 +6185,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5946,7 +6198,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -6022,7 +6274,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6034,7 +6286,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6047,7 +6299,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -6067,7 +6319,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6079,7 +6331,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6092,7 +6344,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Record) GetKey() []byte {
@@ -6123,7 +6375,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6135,7 +6387,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6148,7 +6400,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -6177,7 +6429,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6189,7 +6441,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6202,7 +6454,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -6234,7 +6486,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6246,7 +6498,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6259,7 +6511,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *HostKey) GetVm() string {
@@ -6294,7 +6546,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xec\x1e\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf7 \n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -6344,6 +6596,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\frestore_node\x18= \x01(\v2\x1d.blixard.log.v1.RestoreNodeOpH\x00R\vrestoreNode\x12H\n" +
 	"\x0ecreate_network\x18P \x01(\v2\x1f.blixard.log.v1.CreateNetworkOpH\x00R\rcreateNetwork\x12H\n" +
 	"\x0edelete_network\x18Q \x01(\v2\x1f.blixard.log.v1.DeleteNetworkOpH\x00R\rdeleteNetwork\x12L\n" +
+	"\x10allow_host_ports\x18R \x01(\v2 .blixard.log.v1.AllowHostPortsOpH\x00R\x0eallowHostPorts\x12X\n" +
+	"\x14add_floating_address\x18S \x01(\v2$.blixard.log.v1.AddFloatingAddressOpH\x00R\x12addFloatingAddress\x12a\n" +
+	"\x17delete_floating_address\x18T \x01(\v2'.blixard.log.v1.DeleteFloatingAddressOpH\x00R\x15deleteFloatingAddress\x12L\n" +
 	"\x0fcreate_snapshot\x18\x8c\x01 \x01(\v2 .blixard.log.v1.CreateSnapshotOpH\x00R\x0ecreateSnapshot\x12L\n" +
 	"\x0fdelete_snapshot\x18\x8d\x01 \x01(\v2 .blixard.log.v1.DeleteSnapshotOpH\x00R\x0edeleteSnapshot\x12O\n" +
 	"\x10restore_snapshot\x18\x8e\x01 \x01(\v2!.blixard.log.v1.RestoreSnapshotOpH\x00R\x0frestoreSnapshot\x12I\n" +
@@ -6401,7 +6656,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"8\n" +
 	"\aLevelOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
-	"\x05level\x18\x02 \x01(\rR\x05level\"\xe6\x01\n" +
+	"\x05level\x18\x02 \x01(\rR\x05level\"\x89\x02\n" +
 	"\x06InitOp\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -6410,7 +6665,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"generation\x124\n" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
 	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x128\n" +
-	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\"\xcb\x01\n" +
+	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\x12!\n" +
+	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xcb\x01\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
@@ -6502,7 +6758,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1b.blixard.log.v1.NetworkSpecR\x04spec\"%\n" +
 	"\x0fDeleteNetworkOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xb2\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"o\n" +
+	"\x10AllowHostPortsOp\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
+	"\x05ports\x18\x02 \x03(\v2\x19.blixard.log.v1.PortRangeR\x05ports\x12\x16\n" +
+	"\x06remove\x18\x03 \x01(\bR\x06remove\"0\n" +
+	"\x14AddFloatingAddressOp\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\"3\n" +
+	"\x17DeleteFloatingAddressOp\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xb2\x01\n" +
 	"\x0eCreateVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeSpecR\x04spec\x12\x12\n" +
@@ -6549,7 +6813,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"stop_local\x18\x03 \x01(\bR\tstopLocal\"#\n" +
 	"\rRestoreNodeOp\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xa9\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\xc1\x01\n" +
 	"\tAddNodeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
@@ -6557,7 +6821,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04host\x18\x04 \x01(\bR\x04host\x12\x14\n" +
 	"\x05level\x18\x05 \x01(\rR\x05level\x12\x19\n" +
 	"\bany_name\x18\x06 \x01(\bR\aanyName\x12\x11\n" +
-	"\x03key\x18\x90\x03 \x01(\tR\x03key\"w\n" +
+	"\x03key\x18\x90\x03 \x01(\tR\x03key\x12\x16\n" +
+	"\x06routes\x18P \x03(\tR\x06routes\"w\n" +
 	"\fRemoveNodeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x10\n" +
@@ -6574,7 +6839,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12/\n" +
-	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xc1\x03\n" +
+	"\x05facts\x18\x04 \x01(\v2\x19.blixard.log.v1.HostFactsR\x05facts\"\xf8\x03\n" +
 	"\fHostReportOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -6585,7 +6850,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\avolumes\x18x \x01(\v2\x1a.blixard.log.v1.VolumeNewsR\avolumes\x12&\n" +
 	"\x0esnapshots_kept\x18\x8c\x01 \x01(\x04R\rsnapshotsKept\x12,\n" +
 	"\x11snapshots_missing\x18\x8d\x01 \x03(\tR\x10snapshotsMissing\x125\n" +
-	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\";\n" +
+	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
+	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\";\n" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
@@ -6670,14 +6936,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06advice\x18\x03 \x01(\tR\x06advice\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04args\x18\x06 \x03(\tR\x04args\"\xa0\x05\n" +
+	"\x04args\x18\x06 \x03(\tR\x04args\"\xee\x05\n" +
 	"\bResponse\x12+\n" +
 	"\x05error\x18\x01 \x01(\v2\x15.blixard.log.v1.ErrorR\x05error\x12$\n" +
 	"\x02vm\x18\x02 \x01(\v2\x12.blixard.log.v1.VMH\x00R\x02vm\x12*\n" +
 	"\x04node\x18\x03 \x01(\v2\x14.blixard.log.v1.NodeH\x00R\x04node\x12<\n" +
 	"\bartifact\x18\x04 \x01(\v2\x1e.blixard.log.v1.ArtifactRecordH\x00R\bartifact\x126\n" +
 	"\bsettings\x18\x06 \x01(\v2\x18.blixard.log.v1.SettingsH\x00R\bsettings\x12:\n" +
-	"\anetwork\x18P \x01(\v2\x1e.blixard.log.v1.ClusterNetworkH\x00R\anetwork\x127\n" +
+	"\anetwork\x18P \x01(\v2\x1e.blixard.log.v1.ClusterNetworkH\x00R\anetwork\x12L\n" +
+	"\x10floating_address\x18Q \x01(\v2\x1f.blixard.log.v1.FloatingAddressH\x00R\x0ffloatingAddress\x127\n" +
 	"\x06volume\x18x \x01(\v2\x1d.blixard.log.v1.ClusterVolumeH\x00R\x06volume\x129\n" +
 	"\bsnapshot\x18\x8c\x01 \x01(\v2\x1a.blixard.log.v1.VMSnapshotH\x00R\bsnapshot\x12.\n" +
 	"\x05token\x18\x90\x03 \x01(\v2\x15.blixard.log.v1.TokenH\x00R\x05token\x12+\n" +
@@ -6709,7 +6976,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tprincipal\x18\a \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06vm_uid\x18\xe6\x01 \x01(\tR\x05vmUid\x12 \n" +
 	"\vlogged_time\x18\xe7\x01 \x01(\x04R\n" +
-	"loggedTime\"\xcc\x05\n" +
+	"loggedTime\"\xf7\x05\n" +
 	"\x04Meta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -6742,7 +7009,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rsettles_about\x18\x13 \x01(\x03R\fsettlesAbout\x12 \n" +
 	"\fold_lease_ms\x18\x14 \x01(\rR\n" +
 	"oldLeaseMs\x123\n" +
-	"\x05known\x18\xc8\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\"J\n" +
+	"\x05known\x18\xc8\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x12)\n" +
+	"\x10network_revision\x18P \x01(\x04R\x0fnetworkRevision\"J\n" +
 	"\fKnownHistory\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -6778,7 +7046,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
 	"public_key\x18\x02 \x01(\tR\tpublicKey\x12#\n" +
 	"\rage_recipient\x18\x03 \x01(\tR\fageRecipient\x12\x1c\n" +
-	"\tencrypted\x18\x04 \x01(\fR\tencrypted*~\n" +
+	"\tencrypted\x18\x04 \x01(\fR\tencrypted*\x99\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aKIND_VM\x10\x01\x12\r\n" +
@@ -6787,7 +7055,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\fKIND_NETWORK\x10\x04\x12\x11\n" +
 	"\rKIND_SNAPSHOT\x10\x05\x12\x0e\n" +
 	"\n" +
-	"KIND_IMAGE\x10\x06*\xbf\x01\n" +
+	"KIND_IMAGE\x10\x06\x12\x19\n" +
+	"\x15KIND_FLOATING_ADDRESS\x10\b*\xbf\x01\n" +
 	"\rMigrationStep\x12\x1e\n" +
 	"\x1aMIGRATION_STEP_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18MIGRATION_STEP_LISTENING\x10\x01\x12\x19\n" +
@@ -6826,251 +7095,263 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_blixard_log_v1_log_proto_goTypes = []any{
-	(Kind)(0),                     // 0: blixard.log.v1.Kind
-	(MigrationStep)(0),            // 1: blixard.log.v1.MigrationStep
-	(ErrorCode)(0),                // 2: blixard.log.v1.ErrorCode
-	(*Command)(nil),               // 3: blixard.log.v1.Command
-	(*SessionOp)(nil),             // 4: blixard.log.v1.SessionOp
-	(*TagChange)(nil),             // 5: blixard.log.v1.TagChange
-	(*TagOnlyOp)(nil),             // 6: blixard.log.v1.TagOnlyOp
-	(*LevelOp)(nil),               // 7: blixard.log.v1.LevelOp
-	(*InitOp)(nil),                // 8: blixard.log.v1.InitOp
-	(*CreateVMOp)(nil),            // 9: blixard.log.v1.CreateVMOp
-	(*UpdateVMOp)(nil),            // 10: blixard.log.v1.UpdateVMOp
-	(*RollbackVMOp)(nil),          // 11: blixard.log.v1.RollbackVMOp
-	(*BuildVMOp)(nil),             // 12: blixard.log.v1.BuildVMOp
-	(*SetPinsOp)(nil),             // 13: blixard.log.v1.SetPinsOp
-	(*RestoreOp)(nil),             // 14: blixard.log.v1.RestoreOp
-	(*SettleOp)(nil),              // 15: blixard.log.v1.SettleOp
-	(*FoundOp)(nil),               // 16: blixard.log.v1.FoundOp
-	(*FoundVM)(nil),               // 17: blixard.log.v1.FoundVM
-	(*ReadmitOp)(nil),             // 18: blixard.log.v1.ReadmitOp
-	(*SetSettingsOp)(nil),         // 19: blixard.log.v1.SetSettingsOp
-	(*DeleteVMOp)(nil),            // 20: blixard.log.v1.DeleteVMOp
-	(*PowerOp)(nil),               // 21: blixard.log.v1.PowerOp
-	(*PauseOp)(nil),               // 22: blixard.log.v1.PauseOp
-	(*MigrateVMOp)(nil),           // 23: blixard.log.v1.MigrateVMOp
-	(*CancelMigrationOp)(nil),     // 24: blixard.log.v1.CancelMigrationOp
-	(*SwitchOp)(nil),              // 25: blixard.log.v1.SwitchOp
-	(*CreateNetworkOp)(nil),       // 26: blixard.log.v1.CreateNetworkOp
-	(*DeleteNetworkOp)(nil),       // 27: blixard.log.v1.DeleteNetworkOp
-	(*CreateVolumeOp)(nil),        // 28: blixard.log.v1.CreateVolumeOp
-	(*GrowVolumeOp)(nil),          // 29: blixard.log.v1.GrowVolumeOp
-	(*DeleteVolumeOp)(nil),        // 30: blixard.log.v1.DeleteVolumeOp
-	(*CreateSnapshotOp)(nil),      // 31: blixard.log.v1.CreateSnapshotOp
-	(*DeleteSnapshotOp)(nil),      // 32: blixard.log.v1.DeleteSnapshotOp
-	(*RestoreSnapshotOp)(nil),     // 33: blixard.log.v1.RestoreSnapshotOp
-	(*CloneSnapshotOp)(nil),       // 34: blixard.log.v1.CloneSnapshotOp
-	(*AddSnapshotOp)(nil),         // 35: blixard.log.v1.AddSnapshotOp
-	(*SnapshotAddedOp)(nil),       // 36: blixard.log.v1.SnapshotAddedOp
-	(*CordonOp)(nil),              // 37: blixard.log.v1.CordonOp
-	(*DrainOp)(nil),               // 38: blixard.log.v1.DrainOp
-	(*RestoreNodeOp)(nil),         // 39: blixard.log.v1.RestoreNodeOp
-	(*AddNodeOp)(nil),             // 40: blixard.log.v1.AddNodeOp
-	(*RemoveNodeOp)(nil),          // 41: blixard.log.v1.RemoveNodeOp
-	(*ConfirmOldOffOp)(nil),       // 42: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),          // 43: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),            // 44: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),          // 45: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),              // 46: blixard.log.v1.Prepared
-	(*Observation)(nil),           // 47: blixard.log.v1.Observation
-	(*MigrationReport)(nil),       // 48: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),             // 49: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),               // 50: blixard.log.v1.CloneOp
-	(*FenceOp)(nil),               // 51: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),            // 52: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                 // 53: blixard.log.v1.TagOp
-	(*AddContainerOp)(nil),        // 54: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),         // 55: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),           // 56: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),             // 57: blixard.log.v1.CollectOp
-	(*PlaceOp)(nil),               // 58: blixard.log.v1.PlaceOp
-	(*Error)(nil),                 // 59: blixard.log.v1.Error
-	(*Response)(nil),              // 60: blixard.log.v1.Response
-	(*History)(nil),               // 61: blixard.log.v1.History
-	(*DedupeRecord)(nil),          // 62: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),           // 63: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                 // 64: blixard.log.v1.Event
-	(*Meta)(nil),                  // 65: blixard.log.v1.Meta
-	(*KnownHistory)(nil),          // 66: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),          // 67: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),              // 68: blixard.log.v1.Snapshot
-	(*Record)(nil),                // 69: blixard.log.v1.Record
-	(*TakeOver)(nil),              // 70: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),          // 71: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),               // 72: blixard.log.v1.HostKey
-	nil,                           // 73: blixard.log.v1.TagChange.LabelsEntry
-	nil,                           // 74: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),            // 75: blixard.log.v1.Credential
-	(*CreateTokenOp)(nil),         // 76: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),         // 77: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),               // 78: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),             // 79: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),          // 80: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),        // 81: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),          // 82: blixard.log.v1.SetAddressOp
-	(*Settings)(nil),              // 83: blixard.log.v1.Settings
-	(*Authority)(nil),             // 84: blixard.log.v1.Authority
-	(*VMSpec)(nil),                // 85: blixard.log.v1.VMSpec
-	(*Pins)(nil),                  // 86: blixard.log.v1.Pins
-	(*Incarnation)(nil),           // 87: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),           // 88: blixard.log.v1.NetworkSpec
-	(*VolumeSpec)(nil),            // 89: blixard.log.v1.VolumeSpec
-	(Hypervisor)(0),               // 90: blixard.log.v1.Hypervisor
-	(*SnapshotImage)(nil),         // 91: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),             // 92: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),            // 93: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),              // 94: blixard.log.v1.Shutdown
-	(Phase)(0),                    // 95: blixard.log.v1.Phase
-	(LeaseClass)(0),               // 96: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                // 97: blixard.log.v1.Runner
-	(HealthState)(0),              // 98: blixard.log.v1.HealthState
-	(*SnapshotResult)(nil),        // 99: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),               // 100: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),     // 101: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),       // 102: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),           // 103: blixard.log.v1.GuestKernel
-	(*VM)(nil),                    // 104: blixard.log.v1.VM
-	(*Node)(nil),                  // 105: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),        // 106: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),        // 107: blixard.log.v1.ClusterNetwork
-	(*ClusterVolume)(nil),         // 108: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),            // 109: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                 // 110: blixard.log.v1.Token
-	(*User)(nil),                  // 111: blixard.log.v1.User
-	(*Session)(nil),               // 112: blixard.log.v1.Session
-	(*Generation)(nil),            // 113: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil), // 114: google.protobuf.Timestamp
+	(Kind)(0),                       // 0: blixard.log.v1.Kind
+	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
+	(ErrorCode)(0),                  // 2: blixard.log.v1.ErrorCode
+	(*Command)(nil),                 // 3: blixard.log.v1.Command
+	(*SessionOp)(nil),               // 4: blixard.log.v1.SessionOp
+	(*TagChange)(nil),               // 5: blixard.log.v1.TagChange
+	(*TagOnlyOp)(nil),               // 6: blixard.log.v1.TagOnlyOp
+	(*LevelOp)(nil),                 // 7: blixard.log.v1.LevelOp
+	(*InitOp)(nil),                  // 8: blixard.log.v1.InitOp
+	(*CreateVMOp)(nil),              // 9: blixard.log.v1.CreateVMOp
+	(*UpdateVMOp)(nil),              // 10: blixard.log.v1.UpdateVMOp
+	(*RollbackVMOp)(nil),            // 11: blixard.log.v1.RollbackVMOp
+	(*BuildVMOp)(nil),               // 12: blixard.log.v1.BuildVMOp
+	(*SetPinsOp)(nil),               // 13: blixard.log.v1.SetPinsOp
+	(*RestoreOp)(nil),               // 14: blixard.log.v1.RestoreOp
+	(*SettleOp)(nil),                // 15: blixard.log.v1.SettleOp
+	(*FoundOp)(nil),                 // 16: blixard.log.v1.FoundOp
+	(*FoundVM)(nil),                 // 17: blixard.log.v1.FoundVM
+	(*ReadmitOp)(nil),               // 18: blixard.log.v1.ReadmitOp
+	(*SetSettingsOp)(nil),           // 19: blixard.log.v1.SetSettingsOp
+	(*DeleteVMOp)(nil),              // 20: blixard.log.v1.DeleteVMOp
+	(*PowerOp)(nil),                 // 21: blixard.log.v1.PowerOp
+	(*PauseOp)(nil),                 // 22: blixard.log.v1.PauseOp
+	(*MigrateVMOp)(nil),             // 23: blixard.log.v1.MigrateVMOp
+	(*CancelMigrationOp)(nil),       // 24: blixard.log.v1.CancelMigrationOp
+	(*SwitchOp)(nil),                // 25: blixard.log.v1.SwitchOp
+	(*CreateNetworkOp)(nil),         // 26: blixard.log.v1.CreateNetworkOp
+	(*DeleteNetworkOp)(nil),         // 27: blixard.log.v1.DeleteNetworkOp
+	(*AllowHostPortsOp)(nil),        // 28: blixard.log.v1.AllowHostPortsOp
+	(*AddFloatingAddressOp)(nil),    // 29: blixard.log.v1.AddFloatingAddressOp
+	(*DeleteFloatingAddressOp)(nil), // 30: blixard.log.v1.DeleteFloatingAddressOp
+	(*CreateVolumeOp)(nil),          // 31: blixard.log.v1.CreateVolumeOp
+	(*GrowVolumeOp)(nil),            // 32: blixard.log.v1.GrowVolumeOp
+	(*DeleteVolumeOp)(nil),          // 33: blixard.log.v1.DeleteVolumeOp
+	(*CreateSnapshotOp)(nil),        // 34: blixard.log.v1.CreateSnapshotOp
+	(*DeleteSnapshotOp)(nil),        // 35: blixard.log.v1.DeleteSnapshotOp
+	(*RestoreSnapshotOp)(nil),       // 36: blixard.log.v1.RestoreSnapshotOp
+	(*CloneSnapshotOp)(nil),         // 37: blixard.log.v1.CloneSnapshotOp
+	(*AddSnapshotOp)(nil),           // 38: blixard.log.v1.AddSnapshotOp
+	(*SnapshotAddedOp)(nil),         // 39: blixard.log.v1.SnapshotAddedOp
+	(*CordonOp)(nil),                // 40: blixard.log.v1.CordonOp
+	(*DrainOp)(nil),                 // 41: blixard.log.v1.DrainOp
+	(*RestoreNodeOp)(nil),           // 42: blixard.log.v1.RestoreNodeOp
+	(*AddNodeOp)(nil),               // 43: blixard.log.v1.AddNodeOp
+	(*RemoveNodeOp)(nil),            // 44: blixard.log.v1.RemoveNodeOp
+	(*ConfirmOldOffOp)(nil),         // 45: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 46: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 47: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 48: blixard.log.v1.HostReportOp
+	(*Prepared)(nil),                // 49: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 50: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 51: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 52: blixard.log.v1.SuspectOp
+	(*CloneOp)(nil),                 // 53: blixard.log.v1.CloneOp
+	(*FenceOp)(nil),                 // 54: blixard.log.v1.FenceOp
+	(*AnnounceOp)(nil),              // 55: blixard.log.v1.AnnounceOp
+	(*TagOp)(nil),                   // 56: blixard.log.v1.TagOp
+	(*AddContainerOp)(nil),          // 57: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 58: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 59: blixard.log.v1.SetKernelOp
+	(*CollectOp)(nil),               // 60: blixard.log.v1.CollectOp
+	(*PlaceOp)(nil),                 // 61: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 62: blixard.log.v1.Error
+	(*Response)(nil),                // 63: blixard.log.v1.Response
+	(*History)(nil),                 // 64: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 65: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 66: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 67: blixard.log.v1.Event
+	(*Meta)(nil),                    // 68: blixard.log.v1.Meta
+	(*KnownHistory)(nil),            // 69: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 70: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 71: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 72: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 73: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 74: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 75: blixard.log.v1.HostKey
+	nil,                             // 76: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 77: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 78: blixard.log.v1.Credential
+	(*CreateTokenOp)(nil),           // 79: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 80: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 81: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 82: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 83: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 84: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 85: blixard.log.v1.SetAddressOp
+	(*Settings)(nil),                // 86: blixard.log.v1.Settings
+	(*Authority)(nil),               // 87: blixard.log.v1.Authority
+	(*VMSpec)(nil),                  // 88: blixard.log.v1.VMSpec
+	(*Pins)(nil),                    // 89: blixard.log.v1.Pins
+	(*Incarnation)(nil),             // 90: blixard.log.v1.Incarnation
+	(*NetworkSpec)(nil),             // 91: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 92: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 93: blixard.log.v1.VolumeSpec
+	(Hypervisor)(0),                 // 94: blixard.log.v1.Hypervisor
+	(*SnapshotImage)(nil),           // 95: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),               // 96: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 97: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 98: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 99: blixard.log.v1.HostNetwork
+	(Phase)(0),                      // 100: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 101: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 102: blixard.log.v1.Runner
+	(HealthState)(0),                // 103: blixard.log.v1.HealthState
+	(*SnapshotResult)(nil),          // 104: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 105: blixard.log.v1.Failure
+	(*MigrationProgress)(nil),       // 106: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 107: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 108: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 109: blixard.log.v1.VM
+	(*Node)(nil),                    // 110: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 111: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 112: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 113: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 114: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 115: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 116: blixard.log.v1.Token
+	(*User)(nil),                    // 117: blixard.log.v1.User
+	(*Session)(nil),                 // 118: blixard.log.v1.Session
+	(*Generation)(nil),              // 119: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 120: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	75,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	78,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	20,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
 	21,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
-	37,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	40,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	41,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	44,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	45,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	49,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	51,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	52,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	53,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	57,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	58,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	40,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
+	43,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	44,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	47,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	48,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	52,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	54,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	55,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	56,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	60,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	61,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	50,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	53,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
 	22,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
 	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
 	19,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
-	38,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
-	39,  // 27: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
+	41,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
+	42,  // 27: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
 	26,  // 28: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
 	27,  // 29: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
-	31,  // 30: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
-	32,  // 31: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
-	33,  // 32: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
-	34,  // 33: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
-	35,  // 34: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
-	36,  // 35: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
-	14,  // 36: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
-	15,  // 37: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
-	18,  // 38: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	43,  // 39: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	42,  // 40: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
-	23,  // 41: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
-	24,  // 42: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
-	25,  // 43: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
-	28,  // 44: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
-	29,  // 45: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	30,  // 46: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	76,  // 47: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	77,  // 48: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	78,  // 49: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	79,  // 50: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	80,  // 51: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	81,  // 52: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	82,  // 53: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	16,  // 54: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
-	71,  // 55: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	6,   // 56: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	54,  // 57: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	55,  // 58: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	56,  // 59: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	73,  // 60: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	74,  // 61: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 62: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	83,  // 63: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	40,  // 64: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	84,  // 65: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	85,  // 66: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	70,  // 67: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	85,  // 68: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	86,  // 69: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	40,  // 70: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 71: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	87,  // 72: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	40,  // 73: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	83,  // 74: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	88,  // 75: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	89,  // 76: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	85,  // 77: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	85,  // 78: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	90,  // 79: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	91,  // 80: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	92,  // 81: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	47,  // 82: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	92,  // 83: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	46,  // 84: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	93,  // 85: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	94,  // 86: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	87,  // 87: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	95,  // 88: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	96,  // 89: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	97,  // 90: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	98,  // 91: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	99,  // 92: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	100, // 93: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	48,  // 94: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 95: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	101, // 96: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	102, // 97: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	103, // 98: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 99: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	59,  // 100: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	104, // 101: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	105, // 102: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	106, // 103: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	83,  // 104: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	107, // 105: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	108, // 106: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	109, // 107: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	110, // 108: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	111, // 109: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	112, // 110: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	103, // 111: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	113, // 112: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	60,  // 113: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	83,  // 114: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	86,  // 115: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	66,  // 116: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	114, // 117: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	105, // 118: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	69,  // 119: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	72,  // 120: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	121, // [121:121] is the sub-list for method output_type
-	121, // [121:121] is the sub-list for method input_type
-	121, // [121:121] is the sub-list for extension type_name
-	121, // [121:121] is the sub-list for extension extendee
-	0,   // [0:121] is the sub-list for field type_name
+	28,  // 30: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
+	29,  // 31: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
+	30,  // 32: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
+	34,  // 33: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
+	35,  // 34: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
+	36,  // 35: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
+	37,  // 36: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
+	38,  // 37: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
+	39,  // 38: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
+	14,  // 39: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
+	15,  // 40: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
+	18,  // 41: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
+	46,  // 42: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	45,  // 43: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	23,  // 44: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
+	24,  // 45: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
+	25,  // 46: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
+	31,  // 47: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
+	32,  // 48: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
+	33,  // 49: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	79,  // 50: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	80,  // 51: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	81,  // 52: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	82,  // 53: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	83,  // 54: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	84,  // 55: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	85,  // 56: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	16,  // 57: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
+	74,  // 58: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	6,   // 59: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	57,  // 60: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	58,  // 61: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	59,  // 62: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	76,  // 63: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	77,  // 64: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 65: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	86,  // 66: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	43,  // 67: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	87,  // 68: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	88,  // 69: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	73,  // 70: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	88,  // 71: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	89,  // 72: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	43,  // 73: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 74: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
+	90,  // 75: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	43,  // 76: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	86,  // 77: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	91,  // 78: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	92,  // 79: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	93,  // 80: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	88,  // 81: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
+	88,  // 82: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
+	94,  // 83: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	95,  // 84: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	96,  // 85: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	50,  // 86: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	96,  // 87: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	49,  // 88: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	97,  // 89: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	98,  // 90: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	99,  // 91: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	90,  // 92: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	100, // 93: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	101, // 94: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	102, // 95: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	103, // 96: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	104, // 97: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	105, // 98: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	51,  // 99: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	1,   // 100: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	106, // 101: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	107, // 102: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	108, // 103: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 104: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	62,  // 105: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	109, // 106: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	110, // 107: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	111, // 108: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	86,  // 109: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	112, // 110: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	113, // 111: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	114, // 112: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	115, // 113: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	116, // 114: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	117, // 115: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	118, // 116: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	108, // 117: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	119, // 118: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	63,  // 119: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	86,  // 120: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	89,  // 121: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	69,  // 122: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	120, // 123: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	110, // 124: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	72,  // 125: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	75,  // 126: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	127, // [127:127] is the sub-list for method output_type
+	127, // [127:127] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	127, // [127:127] is the sub-list for extension extendee
+	0,   // [0:127] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -7116,6 +7397,9 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_RestoreNode)(nil),
 		(*Command_CreateNetwork)(nil),
 		(*Command_DeleteNetwork)(nil),
+		(*Command_AllowHostPorts)(nil),
+		(*Command_AddFloatingAddress)(nil),
+		(*Command_DeleteFloatingAddress)(nil),
 		(*Command_CreateSnapshot)(nil),
 		(*Command_DeleteSnapshot)(nil),
 		(*Command_RestoreSnapshot)(nil),
@@ -7148,12 +7432,13 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetKernel)(nil),
 	}
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[57].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[60].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
 		(*Response_Settings)(nil),
 		(*Response_Network)(nil),
+		(*Response_FloatingAddress)(nil),
 		(*Response_Volume)(nil),
 		(*Response_Snapshot)(nil),
 		(*Response_Token)(nil),
@@ -7167,7 +7452,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   72,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15148) + uint(15148-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15894) + uint(15894-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -100,6 +100,12 @@ func (x *Command) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.CreateNetwork.sizeWire())
 	case *Command_DeleteNetwork:
 		n += 2 + protowire.SizeBytes(o.DeleteNetwork.sizeWire())
+	case *Command_AllowHostPorts:
+		n += 2 + protowire.SizeBytes(o.AllowHostPorts.sizeWire())
+	case *Command_AddFloatingAddress:
+		n += 2 + protowire.SizeBytes(o.AddFloatingAddress.sizeWire())
+	case *Command_DeleteFloatingAddress:
+		n += 2 + protowire.SizeBytes(o.DeleteFloatingAddress.sizeWire())
 	case *Command_CreateSnapshot:
 		n += 2 + protowire.SizeBytes(o.CreateSnapshot.sizeWire())
 	case *Command_DeleteSnapshot:
@@ -367,6 +373,27 @@ func (x *Command) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 650)
+	case *Command_AllowHostPorts:
+		{
+			end := i
+			i = o.AllowHostPorts.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 658)
+	case *Command_AddFloatingAddress:
+		{
+			end := i
+			i = o.AddFloatingAddress.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 666)
+	case *Command_DeleteFloatingAddress:
+		{
+			end := i
+			i = o.DeleteFloatingAddress.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 674)
 	case *Command_CreateSnapshot:
 		{
 			end := i
@@ -798,6 +825,9 @@ func (x *InitOp) sizeWire() (n int) {
 	if x.Node != nil {
 		n += 1 + protowire.SizeBytes(x.Node.sizeWire())
 	}
+	if len(x.NetworkCidr) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.NetworkCidr))
+	}
 	if x.Authority != nil {
 		n += 2 + protowire.SizeBytes(x.Authority.sizeWire())
 	}
@@ -817,6 +847,10 @@ func (x *InitOp) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 3202)
+	}
+	if len(x.NetworkCidr) > 0 {
+		i = putString(b, i, x.NetworkCidr)
+		i = putVarint(b, i, 642)
 	}
 	if x.Node != nil {
 		{
@@ -1637,6 +1671,93 @@ func (x *DeleteNetworkOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *AllowHostPortsOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	for _, v := range x.Ports {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	if x.Remove {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AllowHostPortsOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Remove {
+		i = putBool(b, i, x.Remove)
+		i = putVarint(b, i, 24)
+	}
+	for k := len(x.Ports) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Ports[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *AddFloatingAddressOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AddFloatingAddressOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Address) > 0 {
+		i = putString(b, i, x.Address)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *DeleteFloatingAddressOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *DeleteFloatingAddressOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Address) > 0 {
+		i = putString(b, i, x.Address)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
 func (x *CreateVolumeOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -2091,6 +2212,9 @@ func (x *AddNodeOp) sizeWire() (n int) {
 	if x.AnyName {
 		n += 1 + 1
 	}
+	for _, v := range x.Routes {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if len(x.Key) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Key))
 	}
@@ -2106,6 +2230,10 @@ func (x *AddNodeOp) writeWire(b []byte, i int) int {
 	if len(x.Key) > 0 {
 		i = putString(b, i, x.Key)
 		i = putVarint(b, i, 3202)
+	}
+	for k := len(x.Routes) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Routes[k])
+		i = putVarint(b, i, 642)
 	}
 	if x.AnyName {
 		i = putBool(b, i, x.AnyName)
@@ -2316,6 +2444,9 @@ func (x *HostReportOp) sizeWire() (n int) {
 	for _, v := range x.Prepared {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.Network != nil {
+		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
+	}
 	if x.Volumes != nil {
 		n += 2 + protowire.SizeBytes(x.Volumes.sizeWire())
 	}
@@ -2360,6 +2491,14 @@ func (x *HostReportOp) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 962)
+	}
+	if x.Network != nil {
+		{
+			end := i
+			i = x.Network.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 642)
 	}
 	for k := len(x.Prepared) - 1; k >= 0; k-- {
 		{
@@ -3139,6 +3278,8 @@ func (x *Response) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(o.Settings.sizeWire())
 	case *Response_Network:
 		n += 2 + protowire.SizeBytes(o.Network.sizeWire())
+	case *Response_FloatingAddress:
+		n += 2 + protowire.SizeBytes(o.FloatingAddress.sizeWire())
 	case *Response_Volume:
 		n += 2 + protowire.SizeBytes(o.Volume.sizeWire())
 	case *Response_Snapshot:
@@ -3197,6 +3338,13 @@ func (x *Response) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 642)
+	case *Response_FloatingAddress:
+		{
+			end := i
+			i = o.FloatingAddress.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 650)
 	case *Response_Volume:
 		{
 			end := i
@@ -3526,6 +3674,9 @@ func (x *Meta) sizeWire() (n int) {
 	if x.DrainMore {
 		n += 2 + 1
 	}
+	if x.NetworkRevision != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.NetworkRevision))
+	}
 	for _, v := range x.Known {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
@@ -3545,6 +3696,10 @@ func (x *Meta) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1602)
+	}
+	if x.NetworkRevision != 0 {
+		i = putVarint(b, i, uint64(x.NetworkRevision))
+		i = putVarint(b, i, 640)
 	}
 	if x.DrainMore {
 		i = putBool(b, i, x.DrainMore)

@@ -22,20 +22,82 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// NetworkSpec defines a network, and never changes.
+// NetworkMode is the way in which a host connects VMs to routed networks.
+type NetworkMode int32
+
+const (
+	// The host has not reported yet.
+	NetworkMode_NETWORK_MODE_UNSPECIFIED NetworkMode = 0
+	// The host can't connect VMs.
+	NetworkMode_NETWORK_MODE_NONE NetworkMode = 1
+	// A switch in user space connects VMs under QEMU.
+	NetworkMode_NETWORK_MODE_ROOTLESS NetworkMode = 2
+	// The kernel routes between taps, and WireGuard connects the hosts.
+	NetworkMode_NETWORK_MODE_ROOT NetworkMode = 3
+)
+
+// Enum value maps for NetworkMode.
+var (
+	NetworkMode_name = map[int32]string{
+		0: "NETWORK_MODE_UNSPECIFIED",
+		1: "NETWORK_MODE_NONE",
+		2: "NETWORK_MODE_ROOTLESS",
+		3: "NETWORK_MODE_ROOT",
+	}
+	NetworkMode_value = map[string]int32{
+		"NETWORK_MODE_UNSPECIFIED": 0,
+		"NETWORK_MODE_NONE":        1,
+		"NETWORK_MODE_ROOTLESS":    2,
+		"NETWORK_MODE_ROOT":        3,
+	}
+)
+
+func (x NetworkMode) Enum() *NetworkMode {
+	p := new(NetworkMode)
+	*p = x
+	return p
+}
+
+func (x NetworkMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (NetworkMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_network_proto_enumTypes[0].Descriptor()
+}
+
+func (NetworkMode) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_network_proto_enumTypes[0]
+}
+
+func (x NetworkMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use NetworkMode.Descriptor instead.
+func (NetworkMode) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{0}
+}
+
+// NetworkSpec defines a network. Only host_ports can change.
 type NetworkSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// IPv4, /8 to /30, as 10.1.0.0/24.
+	// IPv4, /8 to /30, as 10.1.0.0/24. Empty in a request: the cluster chooses a free range.
 	Cidr string `protobuf:"bytes,1,opt,name=cidr,proto3" json:"cidr,omitempty"`
-	// The address that hosts take on the bridges that they create. No VM gets it. Empty: the first
-	// address.
+	// The guests' router. No VM gets this address. In a routed network, each host answers at it, also
+	// as the name server. Empty in a request: the first address.
 	Gateway string `protobuf:"bytes,2,opt,name=gateway,proto3" json:"gateway,omitempty"`
-	// The bridge that VMs attach to on every host, at most 15 characters [A-Za-z0-9_.-]. An existing
-	// bridge is used unchanged. A missing one is created, and removed when it is unused. Empty: a
-	// name derived from the network's.
+	// The bridge that VMs attach to on every host, at most 15 characters [A-Za-z0-9_.-]. Empty: the
+	// network is routed, and spans the cluster.
 	Bridge string `protobuf:"bytes,3,opt,name=bridge,proto3" json:"bridge,omitempty"`
-	// Addresses of name servers; at most 3.
-	Dns           []string `protobuf:"bytes,4,rep,name=dns,proto3" json:"dns,omitempty"`
+	// Only with bridge: addresses of name servers; at most 3.
+	Dns []string `protobuf:"bytes,4,rep,name=dns,proto3" json:"dns,omitempty"`
+	// The IPv6 range of a routed network: a /64 of NetworkConfig.cidr6. The cluster chooses it.
+	Cidr6 string `protobuf:"bytes,5,opt,name=cidr6,proto3" json:"cidr6,omitempty"`
+	// Only without bridge: guests have no way out, and resolve no outside names.
+	Internal bool `protobuf:"varint,6,opt,name=internal,proto3" json:"internal,omitempty"`
+	// Only without bridge: the ports of the hosts that guests may connect to; at most 64 ranges.
+	HostPorts     []*PortRange `protobuf:"bytes,7,rep,name=host_ports,json=hostPorts,proto3" json:"host_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -98,8 +160,92 @@ func (x *NetworkSpec) GetDns() []string {
 	return nil
 }
 
-// ClusterNetwork is a bridge on each host, with one address pool for the cluster. Blixard does not
-// connect the bridges of different hosts.
+func (x *NetworkSpec) GetCidr6() string {
+	if x != nil {
+		return x.Cidr6
+	}
+	return ""
+}
+
+func (x *NetworkSpec) GetInternal() bool {
+	if x != nil {
+		return x.Internal
+	}
+	return false
+}
+
+func (x *NetworkSpec) GetHostPorts() []*PortRange {
+	if x != nil {
+		return x.HostPorts
+	}
+	return nil
+}
+
+// PortRange is one port, or several consecutive ones.
+type PortRange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 1 to 65535.
+	Port uint32 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	// The number of ports; 0 means 1.
+	Count         uint32   `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Protocol      Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.log.v1.Protocol" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortRange) Reset() {
+	*x = PortRange{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortRange) ProtoMessage() {}
+
+func (x *PortRange) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortRange.ProtoReflect.Descriptor instead.
+func (*PortRange) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *PortRange) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *PortRange) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *PortRange) GetProtocol() Protocol {
+	if x != nil {
+		return x.Protocol
+	}
+	return Protocol_PROTOCOL_UNSPECIFIED
+}
+
+// ClusterNetwork is a network with one address pool for the cluster. The network named default
+// exists from the cluster's first entry, and can't be deleted.
 type ClusterNetwork struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Follows the rules of VM.name.
@@ -118,7 +264,7 @@ type ClusterNetwork struct {
 
 func (x *ClusterNetwork) Reset() {
 	*x = ClusterNetwork{}
-	mi := &file_blixard_log_v1_network_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -130,7 +276,7 @@ func (x *ClusterNetwork) String() string {
 func (*ClusterNetwork) ProtoMessage() {}
 
 func (x *ClusterNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_network_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_network_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -143,7 +289,7 @@ func (x *ClusterNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterNetwork.ProtoReflect.Descriptor instead.
 func (*ClusterNetwork) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{1}
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ClusterNetwork) GetName() string {
@@ -195,16 +341,929 @@ func (x *ClusterNetwork) GetUid() string {
 	return ""
 }
 
+// FloatingAddress is an address in a subnet of the hosts. One host holds it, and offers all
+// published ports at it.
+type FloatingAddress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// IPv4 or IPv6, in canonical form, without a prefix length.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// Never used twice.
+	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The host that is to hold the address; 0: no host can.
+	NodeId uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// A host has probed the address, and no machine has answered. Until then, the holder only probes.
+	Verified bool `protobuf:"varint,4,opt,name=verified,proto3" json:"verified,omitempty"`
+	// The MAC address of the machine that has answered that probe. No host takes the address.
+	UsedBy     string                 `protobuf:"bytes,5,opt,name=used_by,json=usedBy,proto3" json:"used_by,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	// When node_id last changed.
+	MoveTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=move_time,json=moveTime,proto3" json:"move_time,omitempty"`
+	// Log index of the last change.
+	Revision      uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FloatingAddress) Reset() {
+	*x = FloatingAddress{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FloatingAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FloatingAddress) ProtoMessage() {}
+
+func (x *FloatingAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FloatingAddress.ProtoReflect.Descriptor instead.
+func (*FloatingAddress) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FloatingAddress) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *FloatingAddress) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *FloatingAddress) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *FloatingAddress) GetVerified() bool {
+	if x != nil {
+		return x.Verified
+	}
+	return false
+}
+
+func (x *FloatingAddress) GetUsedBy() string {
+	if x != nil {
+		return x.UsedBy
+	}
+	return ""
+}
+
+func (x *FloatingAddress) GetCreateTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.CreateTime
+	}
+	return nil
+}
+
+func (x *FloatingAddress) GetMoveTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MoveTime
+	}
+	return nil
+}
+
+func (x *FloatingAddress) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+// HostNetwork is a host's report about its networking. Each change becomes a log entry, so lists
+// are sorted, and nothing in it counts or measures.
+type HostNetwork struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Mode  NetworkMode            `protobuf:"varint,1,opt,name=mode,proto3,enum=blixard.log.v1.NetworkMode" json:"mode,omitempty"`
+	// For people: why the mode is not ROOT, or which implementation of WireGuard is used.
+	Detail string `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	// The WireGuard public key, 32 bytes; empty: the host has no tunnel. The cluster ignores a key
+	// that another host has.
+	PublicKey []byte `protobuf:"bytes,3,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
+	// WireGuard's UDP port; 0: the node has no port yet.
+	Port uint32 `protobuf:"varint,4,opt,name=port,proto3" json:"port,omitempty"`
+	// The machine's own addresses with their prefix lengths, as 192.168.1.7/24; at most 64. Loopback,
+	// link-local, floating and Blixard's other addresses are left out.
+	Addresses []string `protobuf:"bytes,6,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// The destinations of the machine's routes, without default routes and Blixard's own; at most 256.
+	Routes []string `protobuf:"bytes,7,rep,name=routes,proto3" json:"routes,omitempty"`
+	// Ids of the peers that don't answer through WireGuard; at most 64.
+	UnreachablePeers []uint64 `protobuf:"varint,8,rep,packed,name=unreachable_peers,json=unreachablePeers,proto3" json:"unreachable_peers,omitempty"`
+	// The published ports that this host does not offer; at most 64.
+	PortConflicts []*PortConflict `protobuf:"bytes,9,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
+	// One for each floating address that the host holds or has probed.
+	Floating      []*FloatingReport `protobuf:"bytes,10,rep,name=floating,proto3" json:"floating,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostNetwork) Reset() {
+	*x = HostNetwork{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostNetwork) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostNetwork) ProtoMessage() {}
+
+func (x *HostNetwork) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostNetwork.ProtoReflect.Descriptor instead.
+func (*HostNetwork) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *HostNetwork) GetMode() NetworkMode {
+	if x != nil {
+		return x.Mode
+	}
+	return NetworkMode_NETWORK_MODE_UNSPECIFIED
+}
+
+func (x *HostNetwork) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *HostNetwork) GetPublicKey() []byte {
+	if x != nil {
+		return x.PublicKey
+	}
+	return nil
+}
+
+func (x *HostNetwork) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *HostNetwork) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *HostNetwork) GetRoutes() []string {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+func (x *HostNetwork) GetUnreachablePeers() []uint64 {
+	if x != nil {
+		return x.UnreachablePeers
+	}
+	return nil
+}
+
+func (x *HostNetwork) GetPortConflicts() []*PortConflict {
+	if x != nil {
+		return x.PortConflicts
+	}
+	return nil
+}
+
+func (x *HostNetwork) GetFloating() []*FloatingReport {
+	if x != nil {
+		return x.Floating
+	}
+	return nil
+}
+
+// FloatingReport is a host's report about a floating address.
+type FloatingReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// FloatingAddress.uid.
+	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The host answers at the address.
+	Held bool `protobuf:"varint,2,opt,name=held,proto3" json:"held,omitempty"`
+	// The MAC address of another machine that has answered the host's probe.
+	UsedBy        string `protobuf:"bytes,3,opt,name=used_by,json=usedBy,proto3" json:"used_by,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FloatingReport) Reset() {
+	*x = FloatingReport{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FloatingReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FloatingReport) ProtoMessage() {}
+
+func (x *FloatingReport) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FloatingReport.ProtoReflect.Descriptor instead.
+func (*FloatingReport) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *FloatingReport) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *FloatingReport) GetHeld() bool {
+	if x != nil {
+		return x.Held
+	}
+	return false
+}
+
+func (x *FloatingReport) GetUsedBy() string {
+	if x != nil {
+		return x.UsedBy
+	}
+	return ""
+}
+
+// NetworkTable is the part of the state from which a host derives its routes, filters and names, or
+// a change of that part. All hosts get the same rows.
+//
+// To apply it: forget all rows if full is set, delete the removed rows, and then store each row in
+// place of the one with its key. A removal may name a row that the host does not have.
+type NetworkTable struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rows replace all earlier ones.
+	Full bool `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
+	// The revision of the state that the table equals afterwards.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Always set.
+	Config *NetworkConfig `protobuf:"bytes,3,opt,name=config,proto3" json:"config,omitempty"`
+	// By name. Only name, uid and spec are set.
+	Networks []*ClusterNetwork `protobuf:"bytes,4,rep,name=networks,proto3" json:"networks,omitempty"`
+	// By node_id.
+	Peers []*Peer `protobuf:"bytes,5,rep,name=peers,proto3" json:"peers,omitempty"`
+	// By uid.
+	Endpoints []*Endpoint `protobuf:"bytes,6,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	// By address.
+	FloatingAddresses        []*FloatingAddress `protobuf:"bytes,7,rep,name=floating_addresses,json=floatingAddresses,proto3" json:"floating_addresses,omitempty"`
+	RemovedNetworks          []string           `protobuf:"bytes,8,rep,name=removed_networks,json=removedNetworks,proto3" json:"removed_networks,omitempty"`
+	RemovedPeers             []uint64           `protobuf:"varint,9,rep,packed,name=removed_peers,json=removedPeers,proto3" json:"removed_peers,omitempty"`
+	RemovedEndpoints         []string           `protobuf:"bytes,10,rep,name=removed_endpoints,json=removedEndpoints,proto3" json:"removed_endpoints,omitempty"`
+	RemovedFloatingAddresses []string           `protobuf:"bytes,11,rep,name=removed_floating_addresses,json=removedFloatingAddresses,proto3" json:"removed_floating_addresses,omitempty"`
+	unknownFields            protoimpl.UnknownFields
+	sizeCache                protoimpl.SizeCache
+}
+
+func (x *NetworkTable) Reset() {
+	*x = NetworkTable{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkTable) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkTable) ProtoMessage() {}
+
+func (x *NetworkTable) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkTable.ProtoReflect.Descriptor instead.
+func (*NetworkTable) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *NetworkTable) GetFull() bool {
+	if x != nil {
+		return x.Full
+	}
+	return false
+}
+
+func (x *NetworkTable) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *NetworkTable) GetConfig() *NetworkConfig {
+	if x != nil {
+		return x.Config
+	}
+	return nil
+}
+
+func (x *NetworkTable) GetNetworks() []*ClusterNetwork {
+	if x != nil {
+		return x.Networks
+	}
+	return nil
+}
+
+func (x *NetworkTable) GetPeers() []*Peer {
+	if x != nil {
+		return x.Peers
+	}
+	return nil
+}
+
+func (x *NetworkTable) GetEndpoints() []*Endpoint {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
+func (x *NetworkTable) GetFloatingAddresses() []*FloatingAddress {
+	if x != nil {
+		return x.FloatingAddresses
+	}
+	return nil
+}
+
+func (x *NetworkTable) GetRemovedNetworks() []string {
+	if x != nil {
+		return x.RemovedNetworks
+	}
+	return nil
+}
+
+func (x *NetworkTable) GetRemovedPeers() []uint64 {
+	if x != nil {
+		return x.RemovedPeers
+	}
+	return nil
+}
+
+func (x *NetworkTable) GetRemovedEndpoints() []string {
+	if x != nil {
+		return x.RemovedEndpoints
+	}
+	return nil
+}
+
+func (x *NetworkTable) GetRemovedFloatingAddresses() []string {
+	if x != nil {
+		return x.RemovedFloatingAddresses
+	}
+	return nil
+}
+
+// NetworkConfig holds the values of a NetworkTable that apply to the whole cluster.
+type NetworkConfig struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The range of the default network, which also contains each Peer.tunnel_address.
+	Cidr string `protobuf:"bytes,1,opt,name=cidr,proto3" json:"cidr,omitempty"`
+	// A /48 of unique local addresses, which contains the IPv6 ranges of all networks.
+	Cidr6 string `protobuf:"bytes,2,opt,name=cidr6,proto3" json:"cidr6,omitempty"`
+	// See Settings.
+	BlockLan      bool `protobuf:"varint,3,opt,name=block_lan,json=blockLan,proto3" json:"block_lan,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkConfig) Reset() {
+	*x = NetworkConfig{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkConfig) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkConfig) ProtoMessage() {}
+
+func (x *NetworkConfig) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkConfig.ProtoReflect.Descriptor instead.
+func (*NetworkConfig) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *NetworkConfig) GetCidr() string {
+	if x != nil {
+		return x.Cidr
+	}
+	return ""
+}
+
+func (x *NetworkConfig) GetCidr6() string {
+	if x != nil {
+		return x.Cidr6
+	}
+	return ""
+}
+
+func (x *NetworkConfig) GetBlockLan() bool {
+	if x != nil {
+		return x.BlockLan
+	}
+	return false
+}
+
+// Peer is a node in a NetworkTable. Servers that run no VMs are listed too, because guests must not
+// reach them. A node that was removed as lost has no key and no tunnel addresses.
+type Peer struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Name   string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Node.address: host:port, where host may be a DNS name; empty: the node has no port. WireGuard's
+	// endpoint is this host, with port.
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// See HostNetwork.
+	Addresses []string    `protobuf:"bytes,4,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Mode      NetworkMode `protobuf:"varint,5,opt,name=mode,proto3,enum=blixard.log.v1.NetworkMode" json:"mode,omitempty"`
+	PublicKey []byte      `protobuf:"bytes,6,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
+	Port      uint32      `protobuf:"varint,7,opt,name=port,proto3" json:"port,omitempty"`
+	// The host's own addresses in the default network, without prefix lengths. They are the source of
+	// packets that the host sends to VMs. Empty: the node is not a host, or the range is full.
+	TunnelAddress  string `protobuf:"bytes,9,opt,name=tunnel_address,json=tunnelAddress,proto3" json:"tunnel_address,omitempty"`
+	TunnelAddress6 string `protobuf:"bytes,10,opt,name=tunnel_address6,json=tunnelAddress6,proto3" json:"tunnel_address6,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Peer) Reset() {
+	*x = Peer{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Peer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Peer) ProtoMessage() {}
+
+func (x *Peer) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Peer.ProtoReflect.Descriptor instead.
+func (*Peer) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Peer) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *Peer) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Peer) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Peer) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *Peer) GetMode() NetworkMode {
+	if x != nil {
+		return x.Mode
+	}
+	return NetworkMode_NETWORK_MODE_UNSPECIFIED
+}
+
+func (x *Peer) GetPublicKey() []byte {
+	if x != nil {
+		return x.PublicKey
+	}
+	return nil
+}
+
+func (x *Peer) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *Peer) GetTunnelAddress() string {
+	if x != nil {
+		return x.TunnelAddress
+	}
+	return ""
+}
+
+func (x *Peer) GetTunnelAddress6() string {
+	if x != nil {
+		return x.TunnelAddress6
+	}
+	return ""
+}
+
+// Endpoint is a VM in a NetworkTable. A VM that has never had an interface on a network has none.
+type Endpoint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Uid   string                 `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The only host that may send from the VM's addresses, and to which they are routed. 0: the VM has
+	// no host, as after a fence. A live move changes it with the right to run.
+	NodeId uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// Those of the newest spec come first, in its order. The MAC address identifies an interface.
+	Interfaces []*EndpointInterface `protobuf:"bytes,4,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
+	// The VM was stopped or deleted by a user, or has ended permanently. It may still be shutting down.
+	Stopped       bool `protobuf:"varint,5,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Endpoint) Reset() {
+	*x = Endpoint{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Endpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Endpoint) ProtoMessage() {}
+
+func (x *Endpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
+func (*Endpoint) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Endpoint) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *Endpoint) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Endpoint) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *Endpoint) GetInterfaces() []*EndpointInterface {
+	if x != nil {
+		return x.Interfaces
+	}
+	return nil
+}
+
+func (x *Endpoint) GetStopped() bool {
+	if x != nil {
+		return x.Stopped
+	}
+	return false
+}
+
+// EndpointInterface is an interface of a VM on a network, which may be routed or a bridge.
+type EndpointInterface struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Network string                 `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
+	Mac     string                 `protobuf:"bytes,2,opt,name=mac,proto3" json:"mac,omitempty"`
+	// Without a prefix length.
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// Without a prefix length; empty on a bridge.
+	Address6 string `protobuf:"bytes,4,opt,name=address6,proto3" json:"address6,omitempty"`
+	// See Interface.
+	Aliases []string `protobuf:"bytes,5,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// The published ports, with protocol set. No two in the cluster overlap.
+	Ports []*PortForward `protobuf:"bytes,6,rep,name=ports,proto3" json:"ports,omitempty"`
+	// Only an earlier spec has the interface. The guest may use it until its next start.
+	Detached      bool `protobuf:"varint,7,opt,name=detached,proto3" json:"detached,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndpointInterface) Reset() {
+	*x = EndpointInterface{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndpointInterface) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndpointInterface) ProtoMessage() {}
+
+func (x *EndpointInterface) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndpointInterface.ProtoReflect.Descriptor instead.
+func (*EndpointInterface) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *EndpointInterface) GetNetwork() string {
+	if x != nil {
+		return x.Network
+	}
+	return ""
+}
+
+func (x *EndpointInterface) GetMac() string {
+	if x != nil {
+		return x.Mac
+	}
+	return ""
+}
+
+func (x *EndpointInterface) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *EndpointInterface) GetAddress6() string {
+	if x != nil {
+		return x.Address6
+	}
+	return ""
+}
+
+func (x *EndpointInterface) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *EndpointInterface) GetPorts() []*PortForward {
+	if x != nil {
+		return x.Ports
+	}
+	return nil
+}
+
+func (x *EndpointInterface) GetDetached() bool {
+	if x != nil {
+		return x.Detached
+	}
+	return false
+}
+
+// NetworkCursor is the part of the NetworkTable that a host has received. A large table arrives in
+// pages, and is complete when both values are equal. Unset: nothing.
+type NetworkCursor struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The rows whose last change is at or before this revision.
+	Rows uint64 `protobuf:"varint,1,opt,name=rows,proto3" json:"rows,omitempty"`
+	// The removals up to this revision.
+	Removals      uint64 `protobuf:"varint,2,opt,name=removals,proto3" json:"removals,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkCursor) Reset() {
+	*x = NetworkCursor{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkCursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkCursor) ProtoMessage() {}
+
+func (x *NetworkCursor) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkCursor.ProtoReflect.Descriptor instead.
+func (*NetworkCursor) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *NetworkCursor) GetRows() uint64 {
+	if x != nil {
+		return x.Rows
+	}
+	return 0
+}
+
+func (x *NetworkCursor) GetRemovals() uint64 {
+	if x != nil {
+		return x.Removals
+	}
+	return 0
+}
+
+// NetworkPage takes a host from one cursor to another.
+type NetworkPage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unset if table.full is set.
+	From          *NetworkCursor `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            *NetworkCursor `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	Table         *NetworkTable  `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkPage) Reset() {
+	*x = NetworkPage{}
+	mi := &file_blixard_log_v1_network_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkPage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkPage) ProtoMessage() {}
+
+func (x *NetworkPage) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_network_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkPage.ProtoReflect.Descriptor instead.
+func (*NetworkPage) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_network_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *NetworkPage) GetFrom() *NetworkCursor {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *NetworkPage) GetTo() *NetworkCursor {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *NetworkPage) GetTable() *NetworkTable {
+	if x != nil {
+		return x.Table
+	}
+	return nil
+}
+
 var File_blixard_log_v1_network_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/network.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"e\n" +
+	"\x1cblixard/log/v1/network.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd1\x01\n" +
 	"\vNetworkSpec\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x18\n" +
 	"\agateway\x18\x02 \x01(\tR\agateway\x12\x16\n" +
 	"\x06bridge\x18\x03 \x01(\tR\x06bridge\x12\x10\n" +
-	"\x03dns\x18\x04 \x03(\tR\x03dns\"\x96\x02\n" +
+	"\x03dns\x18\x04 \x03(\tR\x03dns\x12\x14\n" +
+	"\x05cidr6\x18\x05 \x01(\tR\x05cidr6\x12\x1a\n" +
+	"\binternal\x18\x06 \x01(\bR\binternal\x128\n" +
+	"\n" +
+	"host_ports\x18\a \x03(\v2\x19.blixard.log.v1.PortRangeR\thostPorts\"k\n" +
+	"\tPortRange\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\rR\x05count\x124\n" +
+	"\bprotocol\x18\x03 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\"\x96\x02\n" +
 	"\x0eClusterNetwork\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x04spec\x18\x02 \x01(\v2\x1b.blixard.log.v1.NetworkSpecR\x04spec\x12;\n" +
@@ -213,7 +1272,90 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x11\n" +
-	"\x03uid\x18\xe8\x01 \x01(\tR\x03uidB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x03uid\x18\xe8\x01 \x01(\tR\x03uid\"\x9d\x02\n" +
+	"\x0fFloatingAddress\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
+	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x1a\n" +
+	"\bverified\x18\x04 \x01(\bR\bverified\x12\x17\n" +
+	"\aused_by\x18\x05 \x01(\tR\x06usedBy\x12;\n" +
+	"\vcreate_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"createTime\x127\n" +
+	"\tmove_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bmoveTime\x12\x1a\n" +
+	"\brevision\x18\b \x01(\x04R\brevision\"\xed\x02\n" +
+	"\vHostNetwork\x12/\n" +
+	"\x04mode\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.NetworkModeR\x04mode\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1d\n" +
+	"\n" +
+	"public_key\x18\x03 \x01(\fR\tpublicKey\x12\x12\n" +
+	"\x04port\x18\x04 \x01(\rR\x04port\x12\x1c\n" +
+	"\taddresses\x18\x06 \x03(\tR\taddresses\x12\x16\n" +
+	"\x06routes\x18\a \x03(\tR\x06routes\x12+\n" +
+	"\x11unreachable_peers\x18\b \x03(\x04R\x10unreachablePeers\x12C\n" +
+	"\x0eport_conflicts\x18\t \x03(\v2\x1c.blixard.log.v1.PortConflictR\rportConflicts\x12:\n" +
+	"\bfloating\x18\n" +
+	" \x03(\v2\x1e.blixard.log.v1.FloatingReportR\bfloating\"O\n" +
+	"\x0eFloatingReport\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
+	"\x04held\x18\x02 \x01(\bR\x04held\x12\x17\n" +
+	"\aused_by\x18\x03 \x01(\tR\x06usedBy\"\xa0\x04\n" +
+	"\fNetworkTable\x12\x12\n" +
+	"\x04full\x18\x01 \x01(\bR\x04full\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x125\n" +
+	"\x06config\x18\x03 \x01(\v2\x1d.blixard.log.v1.NetworkConfigR\x06config\x12:\n" +
+	"\bnetworks\x18\x04 \x03(\v2\x1e.blixard.log.v1.ClusterNetworkR\bnetworks\x12*\n" +
+	"\x05peers\x18\x05 \x03(\v2\x14.blixard.log.v1.PeerR\x05peers\x126\n" +
+	"\tendpoints\x18\x06 \x03(\v2\x18.blixard.log.v1.EndpointR\tendpoints\x12N\n" +
+	"\x12floating_addresses\x18\a \x03(\v2\x1f.blixard.log.v1.FloatingAddressR\x11floatingAddresses\x12)\n" +
+	"\x10removed_networks\x18\b \x03(\tR\x0fremovedNetworks\x12#\n" +
+	"\rremoved_peers\x18\t \x03(\x04R\fremovedPeers\x12+\n" +
+	"\x11removed_endpoints\x18\n" +
+	" \x03(\tR\x10removedEndpoints\x12<\n" +
+	"\x1aremoved_floating_addresses\x18\v \x03(\tR\x18removedFloatingAddresses\"V\n" +
+	"\rNetworkConfig\x12\x12\n" +
+	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x14\n" +
+	"\x05cidr6\x18\x02 \x01(\tR\x05cidr6\x12\x1b\n" +
+	"\tblock_lan\x18\x03 \x01(\bR\bblockLan\"\x9f\x02\n" +
+	"\x04Peer\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x1c\n" +
+	"\taddresses\x18\x04 \x03(\tR\taddresses\x12/\n" +
+	"\x04mode\x18\x05 \x01(\x0e2\x1b.blixard.log.v1.NetworkModeR\x04mode\x12\x1d\n" +
+	"\n" +
+	"public_key\x18\x06 \x01(\fR\tpublicKey\x12\x12\n" +
+	"\x04port\x18\a \x01(\rR\x04port\x12%\n" +
+	"\x0etunnel_address\x18\t \x01(\tR\rtunnelAddress\x12'\n" +
+	"\x0ftunnel_address6\x18\n" +
+	" \x01(\tR\x0etunnelAddress6\"\xa6\x01\n" +
+	"\bEndpoint\x12\x10\n" +
+	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +
+	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12A\n" +
+	"\n" +
+	"interfaces\x18\x04 \x03(\v2!.blixard.log.v1.EndpointInterfaceR\n" +
+	"interfaces\x12\x18\n" +
+	"\astopped\x18\x05 \x01(\bR\astopped\"\xde\x01\n" +
+	"\x11EndpointInterface\x12\x18\n" +
+	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x10\n" +
+	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x1a\n" +
+	"\baddress6\x18\x04 \x01(\tR\baddress6\x12\x18\n" +
+	"\aaliases\x18\x05 \x03(\tR\aaliases\x121\n" +
+	"\x05ports\x18\x06 \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x12\x1a\n" +
+	"\bdetached\x18\a \x01(\bR\bdetached\"?\n" +
+	"\rNetworkCursor\x12\x12\n" +
+	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x1a\n" +
+	"\bremovals\x18\x02 \x01(\x04R\bremovals\"\xa3\x01\n" +
+	"\vNetworkPage\x121\n" +
+	"\x04from\x18\x01 \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\x04from\x12-\n" +
+	"\x02to\x18\x02 \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\x02to\x122\n" +
+	"\x05table\x18\x03 \x01(\v2\x1c.blixard.log.v1.NetworkTableR\x05table*t\n" +
+	"\vNetworkMode\x12\x1c\n" +
+	"\x18NETWORK_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11NETWORK_MODE_NONE\x10\x01\x12\x19\n" +
+	"\x15NETWORK_MODE_ROOTLESS\x10\x02\x12\x15\n" +
+	"\x11NETWORK_MODE_ROOT\x10\x03B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_network_proto_rawDescOnce sync.Once
@@ -227,22 +1369,56 @@ func file_blixard_log_v1_network_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_network_proto_rawDescData
 }
 
-var file_blixard_log_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_blixard_log_v1_network_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_blixard_log_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_blixard_log_v1_network_proto_goTypes = []any{
-	(*NetworkSpec)(nil),           // 0: blixard.log.v1.NetworkSpec
-	(*ClusterNetwork)(nil),        // 1: blixard.log.v1.ClusterNetwork
-	(*timestamppb.Timestamp)(nil), // 2: google.protobuf.Timestamp
-	(*Tags)(nil),                  // 3: blixard.log.v1.Tags
+	(NetworkMode)(0),              // 0: blixard.log.v1.NetworkMode
+	(*NetworkSpec)(nil),           // 1: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),             // 2: blixard.log.v1.PortRange
+	(*ClusterNetwork)(nil),        // 3: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),       // 4: blixard.log.v1.FloatingAddress
+	(*HostNetwork)(nil),           // 5: blixard.log.v1.HostNetwork
+	(*FloatingReport)(nil),        // 6: blixard.log.v1.FloatingReport
+	(*NetworkTable)(nil),          // 7: blixard.log.v1.NetworkTable
+	(*NetworkConfig)(nil),         // 8: blixard.log.v1.NetworkConfig
+	(*Peer)(nil),                  // 9: blixard.log.v1.Peer
+	(*Endpoint)(nil),              // 10: blixard.log.v1.Endpoint
+	(*EndpointInterface)(nil),     // 11: blixard.log.v1.EndpointInterface
+	(*NetworkCursor)(nil),         // 12: blixard.log.v1.NetworkCursor
+	(*NetworkPage)(nil),           // 13: blixard.log.v1.NetworkPage
+	(Protocol)(0),                 // 14: blixard.log.v1.Protocol
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*Tags)(nil),                  // 16: blixard.log.v1.Tags
+	(*PortConflict)(nil),          // 17: blixard.log.v1.PortConflict
+	(*PortForward)(nil),           // 18: blixard.log.v1.PortForward
 }
 var file_blixard_log_v1_network_proto_depIdxs = []int32{
-	0, // 0: blixard.log.v1.ClusterNetwork.spec:type_name -> blixard.log.v1.NetworkSpec
-	2, // 1: blixard.log.v1.ClusterNetwork.create_time:type_name -> google.protobuf.Timestamp
-	3, // 2: blixard.log.v1.ClusterNetwork.tags:type_name -> blixard.log.v1.Tags
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	2,  // 0: blixard.log.v1.NetworkSpec.host_ports:type_name -> blixard.log.v1.PortRange
+	14, // 1: blixard.log.v1.PortRange.protocol:type_name -> blixard.log.v1.Protocol
+	1,  // 2: blixard.log.v1.ClusterNetwork.spec:type_name -> blixard.log.v1.NetworkSpec
+	15, // 3: blixard.log.v1.ClusterNetwork.create_time:type_name -> google.protobuf.Timestamp
+	16, // 4: blixard.log.v1.ClusterNetwork.tags:type_name -> blixard.log.v1.Tags
+	15, // 5: blixard.log.v1.FloatingAddress.create_time:type_name -> google.protobuf.Timestamp
+	15, // 6: blixard.log.v1.FloatingAddress.move_time:type_name -> google.protobuf.Timestamp
+	0,  // 7: blixard.log.v1.HostNetwork.mode:type_name -> blixard.log.v1.NetworkMode
+	17, // 8: blixard.log.v1.HostNetwork.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	6,  // 9: blixard.log.v1.HostNetwork.floating:type_name -> blixard.log.v1.FloatingReport
+	8,  // 10: blixard.log.v1.NetworkTable.config:type_name -> blixard.log.v1.NetworkConfig
+	3,  // 11: blixard.log.v1.NetworkTable.networks:type_name -> blixard.log.v1.ClusterNetwork
+	9,  // 12: blixard.log.v1.NetworkTable.peers:type_name -> blixard.log.v1.Peer
+	10, // 13: blixard.log.v1.NetworkTable.endpoints:type_name -> blixard.log.v1.Endpoint
+	4,  // 14: blixard.log.v1.NetworkTable.floating_addresses:type_name -> blixard.log.v1.FloatingAddress
+	0,  // 15: blixard.log.v1.Peer.mode:type_name -> blixard.log.v1.NetworkMode
+	11, // 16: blixard.log.v1.Endpoint.interfaces:type_name -> blixard.log.v1.EndpointInterface
+	18, // 17: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.log.v1.PortForward
+	12, // 18: blixard.log.v1.NetworkPage.from:type_name -> blixard.log.v1.NetworkCursor
+	12, // 19: blixard.log.v1.NetworkPage.to:type_name -> blixard.log.v1.NetworkCursor
+	7,  // 20: blixard.log.v1.NetworkPage.table:type_name -> blixard.log.v1.NetworkTable
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_network_proto_init() }
@@ -256,13 +1432,14 @@ func file_blixard_log_v1_network_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_network_proto_rawDesc), len(file_blixard_log_v1_network_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   2,
+			NumEnums:      1,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_blixard_log_v1_network_proto_goTypes,
 		DependencyIndexes: file_blixard_log_v1_network_proto_depIdxs,
+		EnumInfos:         file_blixard_log_v1_network_proto_enumTypes,
 		MessageInfos:      file_blixard_log_v1_network_proto_msgTypes,
 	}.Build()
 	File_blixard_log_v1_network_proto = out.File

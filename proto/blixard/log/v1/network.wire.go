@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-553) + uint(553-len(file_blixard_log_v1_network_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-3176) + uint(3176-len(file_blixard_log_v1_network_proto_rawDesc))
 
 func (x *NetworkSpec) sizeWire() (n int) {
 	if x == nil {
@@ -25,6 +25,15 @@ func (x *NetworkSpec) sizeWire() (n int) {
 	for _, v := range x.Dns {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
+	if len(x.Cidr6) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Cidr6))
+	}
+	if x.Internal {
+		n += 1 + 1
+	}
+	for _, v := range x.HostPorts {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -34,6 +43,22 @@ func (x *NetworkSpec) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.HostPorts) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.HostPorts[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 58)
+	}
+	if x.Internal {
+		i = putBool(b, i, x.Internal)
+		i = putVarint(b, i, 48)
+	}
+	if len(x.Cidr6) > 0 {
+		i = putString(b, i, x.Cidr6)
+		i = putVarint(b, i, 42)
+	}
 	for k := len(x.Dns) - 1; k >= 0; k-- {
 		i = putString(b, i, x.Dns[k])
 		i = putVarint(b, i, 34)
@@ -49,6 +74,43 @@ func (x *NetworkSpec) writeWire(b []byte, i int) int {
 	if len(x.Cidr) > 0 {
 		i = putString(b, i, x.Cidr)
 		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *PortRange) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Port != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Port))
+	}
+	if x.Count != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Count))
+	}
+	if x.Protocol != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Protocol))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PortRange) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Protocol != 0 {
+		i = putVarint(b, i, uint64(x.Protocol))
+		i = putVarint(b, i, 24)
+	}
+	if x.Count != 0 {
+		i = putVarint(b, i, uint64(x.Count))
+		i = putVarint(b, i, 16)
+	}
+	if x.Port != 0 {
+		i = putVarint(b, i, uint64(x.Port))
+		i = putVarint(b, i, 8)
 	}
 	return i
 }
@@ -125,6 +187,660 @@ func (x *ClusterNetwork) writeWire(b []byte, i int) int {
 	}
 	if len(x.Name) > 0 {
 		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *FloatingAddress) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	if len(x.Uid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Uid))
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if x.Verified {
+		n += 1 + 1
+	}
+	if len(x.UsedBy) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.UsedBy))
+	}
+	if x.CreateTime != nil {
+		n += 1 + protowire.SizeBytes(sizeTimestamp(x.CreateTime))
+	}
+	if x.MoveTime != nil {
+		n += 1 + protowire.SizeBytes(sizeTimestamp(x.MoveTime))
+	}
+	if x.Revision != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Revision))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FloatingAddress) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Revision != 0 {
+		i = putVarint(b, i, uint64(x.Revision))
+		i = putVarint(b, i, 64)
+	}
+	if x.MoveTime != nil {
+		{
+			end := i
+			i = writeTimestamp(b, i, x.MoveTime)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 58)
+	}
+	if x.CreateTime != nil {
+		{
+			end := i
+			i = writeTimestamp(b, i, x.CreateTime)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 50)
+	}
+	if len(x.UsedBy) > 0 {
+		i = putString(b, i, x.UsedBy)
+		i = putVarint(b, i, 42)
+	}
+	if x.Verified {
+		i = putBool(b, i, x.Verified)
+		i = putVarint(b, i, 32)
+	}
+	if x.NodeId != 0 {
+		i = putVarint(b, i, uint64(x.NodeId))
+		i = putVarint(b, i, 24)
+	}
+	if len(x.Uid) > 0 {
+		i = putString(b, i, x.Uid)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Address) > 0 {
+		i = putString(b, i, x.Address)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *HostNetwork) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Mode != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Mode))
+	}
+	if len(x.Detail) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Detail))
+	}
+	if len(x.PublicKey) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.PublicKey))
+	}
+	if x.Port != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Port))
+	}
+	for _, v := range x.Addresses {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.Routes {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if len(x.UnreachablePeers) > 0 {
+		e := 0
+		for _, v := range x.UnreachablePeers {
+			e += protowire.SizeVarint(uint64(v))
+		}
+		n += 1 + protowire.SizeBytes(e)
+	}
+	for _, v := range x.PortConflicts {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	for _, v := range x.Floating {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *HostNetwork) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Floating) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Floating[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 82)
+	}
+	for k := len(x.PortConflicts) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.PortConflicts[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 74)
+	}
+	if len(x.UnreachablePeers) > 0 {
+		end := i
+		for k := len(x.UnreachablePeers) - 1; k >= 0; k-- {
+			i = putVarint(b, i, uint64(x.UnreachablePeers[k]))
+		}
+		i = putVarint(b, i, uint64(end-i))
+		i = putVarint(b, i, 66)
+	}
+	for k := len(x.Routes) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Routes[k])
+		i = putVarint(b, i, 58)
+	}
+	for k := len(x.Addresses) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Addresses[k])
+		i = putVarint(b, i, 50)
+	}
+	if x.Port != 0 {
+		i = putVarint(b, i, uint64(x.Port))
+		i = putVarint(b, i, 32)
+	}
+	if len(x.PublicKey) > 0 {
+		i = putBytes(b, i, x.PublicKey)
+		i = putVarint(b, i, uint64(len(x.PublicKey)))
+		i = putVarint(b, i, 26)
+	}
+	if len(x.Detail) > 0 {
+		i = putString(b, i, x.Detail)
+		i = putVarint(b, i, 18)
+	}
+	if x.Mode != 0 {
+		i = putVarint(b, i, uint64(x.Mode))
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *FloatingReport) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Uid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Uid))
+	}
+	if x.Held {
+		n += 1 + 1
+	}
+	if len(x.UsedBy) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.UsedBy))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *FloatingReport) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.UsedBy) > 0 {
+		i = putString(b, i, x.UsedBy)
+		i = putVarint(b, i, 26)
+	}
+	if x.Held {
+		i = putBool(b, i, x.Held)
+		i = putVarint(b, i, 16)
+	}
+	if len(x.Uid) > 0 {
+		i = putString(b, i, x.Uid)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *NetworkTable) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Full {
+		n += 1 + 1
+	}
+	if x.Revision != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Revision))
+	}
+	if x.Config != nil {
+		n += 1 + protowire.SizeBytes(x.Config.sizeWire())
+	}
+	for _, v := range x.Networks {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	for _, v := range x.Peers {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	for _, v := range x.Endpoints {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	for _, v := range x.FloatingAddresses {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	for _, v := range x.RemovedNetworks {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if len(x.RemovedPeers) > 0 {
+		e := 0
+		for _, v := range x.RemovedPeers {
+			e += protowire.SizeVarint(uint64(v))
+		}
+		n += 1 + protowire.SizeBytes(e)
+	}
+	for _, v := range x.RemovedEndpoints {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.RemovedFloatingAddresses {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkTable) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.RemovedFloatingAddresses) - 1; k >= 0; k-- {
+		i = putString(b, i, x.RemovedFloatingAddresses[k])
+		i = putVarint(b, i, 90)
+	}
+	for k := len(x.RemovedEndpoints) - 1; k >= 0; k-- {
+		i = putString(b, i, x.RemovedEndpoints[k])
+		i = putVarint(b, i, 82)
+	}
+	if len(x.RemovedPeers) > 0 {
+		end := i
+		for k := len(x.RemovedPeers) - 1; k >= 0; k-- {
+			i = putVarint(b, i, uint64(x.RemovedPeers[k]))
+		}
+		i = putVarint(b, i, uint64(end-i))
+		i = putVarint(b, i, 74)
+	}
+	for k := len(x.RemovedNetworks) - 1; k >= 0; k-- {
+		i = putString(b, i, x.RemovedNetworks[k])
+		i = putVarint(b, i, 66)
+	}
+	for k := len(x.FloatingAddresses) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.FloatingAddresses[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 58)
+	}
+	for k := len(x.Endpoints) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Endpoints[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 50)
+	}
+	for k := len(x.Peers) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Peers[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 42)
+	}
+	for k := len(x.Networks) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Networks[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 34)
+	}
+	if x.Config != nil {
+		{
+			end := i
+			i = x.Config.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 26)
+	}
+	if x.Revision != 0 {
+		i = putVarint(b, i, uint64(x.Revision))
+		i = putVarint(b, i, 16)
+	}
+	if x.Full {
+		i = putBool(b, i, x.Full)
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *NetworkConfig) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Cidr) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Cidr))
+	}
+	if len(x.Cidr6) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Cidr6))
+	}
+	if x.BlockLan {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkConfig) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.BlockLan {
+		i = putBool(b, i, x.BlockLan)
+		i = putVarint(b, i, 24)
+	}
+	if len(x.Cidr6) > 0 {
+		i = putString(b, i, x.Cidr6)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Cidr) > 0 {
+		i = putString(b, i, x.Cidr)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Peer) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	for _, v := range x.Addresses {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if x.Mode != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Mode))
+	}
+	if len(x.PublicKey) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.PublicKey))
+	}
+	if x.Port != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Port))
+	}
+	if len(x.TunnelAddress) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.TunnelAddress))
+	}
+	if len(x.TunnelAddress6) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.TunnelAddress6))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Peer) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.TunnelAddress6) > 0 {
+		i = putString(b, i, x.TunnelAddress6)
+		i = putVarint(b, i, 82)
+	}
+	if len(x.TunnelAddress) > 0 {
+		i = putString(b, i, x.TunnelAddress)
+		i = putVarint(b, i, 74)
+	}
+	if x.Port != 0 {
+		i = putVarint(b, i, uint64(x.Port))
+		i = putVarint(b, i, 56)
+	}
+	if len(x.PublicKey) > 0 {
+		i = putBytes(b, i, x.PublicKey)
+		i = putVarint(b, i, uint64(len(x.PublicKey)))
+		i = putVarint(b, i, 50)
+	}
+	if x.Mode != 0 {
+		i = putVarint(b, i, uint64(x.Mode))
+		i = putVarint(b, i, 40)
+	}
+	for k := len(x.Addresses) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Addresses[k])
+		i = putVarint(b, i, 34)
+	}
+	if len(x.Address) > 0 {
+		i = putString(b, i, x.Address)
+		i = putVarint(b, i, 26)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 18)
+	}
+	if x.NodeId != 0 {
+		i = putVarint(b, i, uint64(x.NodeId))
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *Endpoint) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Uid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Uid))
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	for _, v := range x.Interfaces {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	if x.Stopped {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Endpoint) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Stopped {
+		i = putBool(b, i, x.Stopped)
+		i = putVarint(b, i, 40)
+	}
+	for k := len(x.Interfaces) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Interfaces[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 34)
+	}
+	if x.NodeId != 0 {
+		i = putVarint(b, i, uint64(x.NodeId))
+		i = putVarint(b, i, 24)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Uid) > 0 {
+		i = putString(b, i, x.Uid)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *EndpointInterface) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Network) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Network))
+	}
+	if len(x.Mac) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Mac))
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	if len(x.Address6) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address6))
+	}
+	for _, v := range x.Aliases {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.Ports {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	if x.Detached {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *EndpointInterface) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Detached {
+		i = putBool(b, i, x.Detached)
+		i = putVarint(b, i, 56)
+	}
+	for k := len(x.Ports) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Ports[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 50)
+	}
+	for k := len(x.Aliases) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Aliases[k])
+		i = putVarint(b, i, 42)
+	}
+	if len(x.Address6) > 0 {
+		i = putString(b, i, x.Address6)
+		i = putVarint(b, i, 34)
+	}
+	if len(x.Address) > 0 {
+		i = putString(b, i, x.Address)
+		i = putVarint(b, i, 26)
+	}
+	if len(x.Mac) > 0 {
+		i = putString(b, i, x.Mac)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Network) > 0 {
+		i = putString(b, i, x.Network)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *NetworkCursor) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Rows != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Rows))
+	}
+	if x.Removals != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Removals))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkCursor) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Removals != 0 {
+		i = putVarint(b, i, uint64(x.Removals))
+		i = putVarint(b, i, 16)
+	}
+	if x.Rows != 0 {
+		i = putVarint(b, i, uint64(x.Rows))
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *NetworkPage) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.From != nil {
+		n += 1 + protowire.SizeBytes(x.From.sizeWire())
+	}
+	if x.To != nil {
+		n += 1 + protowire.SizeBytes(x.To.sizeWire())
+	}
+	if x.Table != nil {
+		n += 1 + protowire.SizeBytes(x.Table.sizeWire())
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *NetworkPage) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Table != nil {
+		{
+			end := i
+			i = x.Table.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 26)
+	}
+	if x.To != nil {
+		{
+			end := i
+			i = x.To.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 18)
+	}
+	if x.From != nil {
+		{
+			end := i
+			i = x.From.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
 		i = putVarint(b, i, 10)
 	}
 	return i

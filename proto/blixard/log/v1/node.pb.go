@@ -837,7 +837,11 @@ type HostState struct {
 	// Log index of the last entry that took an assignment away without an order to remove the VM.
 	WithdrawnRevision uint64 `protobuf:"varint,201,opt,name=withdrawn_revision,json=withdrawnRevision,proto3" json:"withdrawn_revision,omitempty"`
 	// Set from the begin of an orderly shutdown until its cancellation or the next epoch.
-	Shutdown      *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	// The last report; unset: none yet. It survives epochs.
+	Network *HostNetwork `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
+	// See Peer.
+	TunnelAddress string `protobuf:"bytes,81,opt,name=tunnel_address,json=tunnelAddress,proto3" json:"tunnel_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1026,6 +1030,20 @@ func (x *HostState) GetShutdown() *Shutdown {
 	return nil
 }
 
+func (x *HostState) GetNetwork() *HostNetwork {
+	if x != nil {
+		return x.Network
+	}
+	return nil
+}
+
+func (x *HostState) GetTunnelAddress() string {
+	if x != nil {
+		return x.TunnelAddress
+	}
+	return ""
+}
+
 // Shutdown is the progress of the orderly shutdown of a host, in one epoch.
 type Shutdown struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1113,7 +1131,9 @@ type Node struct {
 	// The server does not become the second of two voters.
 	Standby bool `protobuf:"varint,402,opt,name=standby,proto3" json:"standby,omitempty"`
 	// The random number of the server's last recorded start. A disk without it is an outdated copy.
-	Start         uint64 `protobuf:"varint,410,opt,name=start,proto3" json:"start,omitempty"`
+	Start uint64 `protobuf:"varint,410,opt,name=start,proto3" json:"start,omitempty"`
+	// Log index at which its Peer last changed.
+	PeerRevision  uint64 `protobuf:"varint,80,opt,name=peer_revision,json=peerRevision,proto3" json:"peer_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1263,6 +1283,13 @@ func (x *Node) GetStandby() bool {
 func (x *Node) GetStart() uint64 {
 	if x != nil {
 		return x.Start
+	}
+	return 0
+}
+
+func (x *Node) GetPeerRevision() uint64 {
+	if x != nil {
+		return x.PeerRevision
 	}
 	return 0
 }
@@ -1443,7 +1470,7 @@ var File_blixard_log_v1_node_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/node.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"[\n" +
+	"\x19blixard/log/v1/node.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/network.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"[\n" +
 	"\tResources\x12\x14\n" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
@@ -1504,7 +1531,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\x99\a\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xf7\a\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1530,11 +1557,13 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"unsearched\x18\xc8\x01 \x01(\bR\n" +
 	"unsearched\x12.\n" +
 	"\x12withdrawn_revision\x18\xc9\x01 \x01(\x04R\x11withdrawnRevision\x125\n" +
-	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdownJ\x04\b\n" +
+	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
+	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12%\n" +
+	"\x0etunnel_address\x18Q \x01(\tR\rtunnelAddressJ\x04\b\n" +
 	"\x10\v\"<\n" +
 	"\bShutdown\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xb2\x04\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xd7\x04\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1554,7 +1583,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x03key\x18\x90\x03 \x01(\tR\x03key\x12\"\n" +
 	"\fserver_since\x18\x91\x03 \x01(\x04R\vserverSince\x12\x19\n" +
 	"\astandby\x18\x92\x03 \x01(\bR\astandby\x12\x15\n" +
-	"\x05start\x18\x9a\x03 \x01(\x04R\x05start\"\xbd\x01\n" +
+	"\x05start\x18\x9a\x03 \x01(\x04R\x05start\x12#\n" +
+	"\rpeer_revision\x18P \x01(\x04R\fpeerRevision\"\xbd\x01\n" +
 	"\x05Drain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
@@ -1628,7 +1658,8 @@ var file_blixard_log_v1_node_proto_goTypes = []any{
 	(Capability)(0),               // 18: blixard.log.v1.Capability
 	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
 	(*VolumeReport)(nil),          // 20: blixard.log.v1.VolumeReport
-	(*Tags)(nil),                  // 21: blixard.log.v1.Tags
+	(*HostNetwork)(nil),           // 21: blixard.log.v1.HostNetwork
+	(*Tags)(nil),                  // 22: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	3,  // 0: blixard.log.v1.HostFacts.capacity:type_name -> blixard.log.v1.Resources
@@ -1648,18 +1679,19 @@ var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	19, // 14: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
 	20, // 15: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
 	11, // 16: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
-	1,  // 17: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
-	10, // 18: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
-	19, // 19: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	13, // 20: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
-	21, // 21: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
-	19, // 22: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
-	2,  // 23: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	21, // 17: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
+	1,  // 18: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
+	10, // 19: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
+	19, // 20: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	13, // 21: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
+	22, // 22: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
+	19, // 23: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
+	2,  // 24: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_node_proto_init() }
@@ -1667,6 +1699,7 @@ func file_blixard_log_v1_node_proto_init() {
 	if File_blixard_log_v1_node_proto != nil {
 		return
 	}
+	file_blixard_log_v1_network_proto_init()
 	file_blixard_log_v1_vm_proto_init()
 	file_blixard_log_v1_volume_proto_init()
 	type x struct{}

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4078) + uint(4078-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4239) + uint(4239-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -468,6 +468,12 @@ func (x *HostState) sizeWire() (n int) {
 	if x.HeardRevision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.HeardRevision))
 	}
+	if x.Network != nil {
+		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
+	}
+	if len(x.TunnelAddress) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.TunnelAddress))
+	}
 	if x.VolumeSequence != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeSequence))
 	}
@@ -547,6 +553,18 @@ func (x *HostState) writeWire(b []byte, i int) int {
 	if x.VolumeSequence != 0 {
 		i = putVarint(b, i, uint64(x.VolumeSequence))
 		i = putVarint(b, i, 960)
+	}
+	if len(x.TunnelAddress) > 0 {
+		i = putString(b, i, x.TunnelAddress)
+		i = putVarint(b, i, 650)
+	}
+	if x.Network != nil {
+		{
+			end := i
+			i = x.Network.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 642)
 	}
 	if x.HeardRevision != 0 {
 		i = putVarint(b, i, uint64(x.HeardRevision))
@@ -682,6 +700,9 @@ func (x *Node) sizeWire() (n int) {
 	if x.Drain != nil {
 		n += 2 + protowire.SizeBytes(x.Drain.sizeWire())
 	}
+	if x.PeerRevision != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.PeerRevision))
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
 	}
@@ -736,6 +757,10 @@ func (x *Node) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1842)
+	}
+	if x.PeerRevision != 0 {
+		i = putVarint(b, i, uint64(x.PeerRevision))
+		i = putVarint(b, i, 640)
 	}
 	if x.Drain != nil {
 		{

@@ -490,7 +490,10 @@ type Sync struct {
 	// The host has searched its disk, so found is complete.
 	Searched bool `protobuf:"varint,201,opt,name=searched,proto3" json:"searched,omitempty"`
 	// Set while the host shuts down.
-	Shutdown      *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	// Sent with facts, once it is known.
+	Network       *HostNetwork   `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
+	NetworkCursor *NetworkCursor `protobuf:"bytes,81,opt,name=network_cursor,json=networkCursor,proto3" json:"network_cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -668,6 +671,20 @@ func (x *Sync) GetSearched() bool {
 func (x *Sync) GetShutdown() *Shutdown {
 	if x != nil {
 		return x.Shutdown
+	}
+	return nil
+}
+
+func (x *Sync) GetNetwork() *HostNetwork {
+	if x != nil {
+		return x.Network
+	}
+	return nil
+}
+
+func (x *Sync) GetNetworkCursor() *NetworkCursor {
+	if x != nil {
+		return x.NetworkCursor
 	}
 	return nil
 }
@@ -917,7 +934,9 @@ type Grant struct {
 	// decision.
 	Disposals []*Disposal `protobuf:"bytes,200,rep,name=disposals,proto3" json:"disposals,omitempty"`
 	// With granted: HostState.shutdown at servers_revision.
-	Shutdown      *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
+	// With granted, or in a push: the changes of the NetworkTable that the host lacks; unset: none.
+	Network       *NetworkPage `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1130,6 +1149,13 @@ func (x *Grant) GetDisposals() []*Disposal {
 func (x *Grant) GetShutdown() *Shutdown {
 	if x != nil {
 		return x.Shutdown
+	}
+	return nil
+}
+
+func (x *Grant) GetNetwork() *NetworkPage {
+	if x != nil {
+		return x.Network
 	}
 	return nil
 }
@@ -1671,14 +1697,19 @@ type InterfaceConfig struct {
 	Mac   string                 `protobuf:"bytes,1,opt,name=mac,proto3" json:"mac,omitempty"`
 	// Empty: a user interface.
 	Network string `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
-	// The bridge that the tap is attached to. A host that creates the bridge gives it bridge_address,
-	// which includes the prefix length.
+	// The bridge that the tap is attached to; empty: the network is routed. A host that creates the
+	// bridge gives it bridge_address, which includes the prefix length.
 	Bridge        string `protobuf:"bytes,3,opt,name=bridge,proto3" json:"bridge,omitempty"`
 	BridgeAddress string `protobuf:"bytes,4,opt,name=bridge_address,json=bridgeAddress,proto3" json:"bridge_address,omitempty"`
 	// The guest's address with its prefix length: 10.1.0.5/24.
-	Address       string   `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
-	Gateway       string   `protobuf:"bytes,6,opt,name=gateway,proto3" json:"gateway,omitempty"`
-	Dns           []string `protobuf:"bytes,7,rep,name=dns,proto3" json:"dns,omitempty"`
+	Address string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
+	Gateway string `protobuf:"bytes,6,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	// In a routed network: the gateway.
+	Dns []string `protobuf:"bytes,7,rep,name=dns,proto3" json:"dns,omitempty"`
+	// In a routed network: the guest's IPv6 address with its prefix length, which is 64.
+	Address6 string `protobuf:"bytes,8,opt,name=address6,proto3" json:"address6,omitempty"`
+	// See NetworkSpec.
+	Internal      bool `protobuf:"varint,9,opt,name=internal,proto3" json:"internal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1760,6 +1791,20 @@ func (x *InterfaceConfig) GetDns() []string {
 		return x.Dns
 	}
 	return nil
+}
+
+func (x *InterfaceConfig) GetAddress6() string {
+	if x != nil {
+		return x.Address6
+	}
+	return ""
+}
+
+func (x *InterfaceConfig) GetInternal() bool {
+	if x != nil {
+		return x.Internal
+	}
+	return false
 }
 
 type ArtifactSource struct {
@@ -1865,7 +1910,7 @@ var File_blixard_log_v1_peer_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x18blixard/log/v1/log.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\"\xec\x03\n" +
+	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\"\xec\x03\n" +
 	"\bEnvelope\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -1896,7 +1941,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
-	"\x06active\x18\x05 \x01(\bR\x06active\"\xb5\x06\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\"\xb2\a\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1919,7 +1964,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x05alive\x18\xd2\x01 \x03(\v2\x17.blixard.log.v1.AliveVMR\x05alive\x12.\n" +
 	"\x05found\x18\xc8\x01 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x12\x1b\n" +
 	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\x125\n" +
-	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\"Z\n" +
+	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
+	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12D\n" +
+	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\"Z\n" +
 	"\aAliveVM\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\"\x83\x01\n" +
@@ -1932,7 +1979,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xd5\a\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\x8c\b\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1961,7 +2008,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\tsnapshots\x18\x8d\x01 \x03(\tR\tsnapshots\x123\n" +
 	"\x05known\x18\x8e\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x127\n" +
 	"\tdisposals\x18\xc8\x01 \x03(\v2\x18.blixard.log.v1.DisposalR\tdisposals\x125\n" +
-	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\"m\n" +
+	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
+	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.NetworkPageR\anetwork\"m\n" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
@@ -2018,7 +2066,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\x06volume\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x120\n" +
-	"\x05limit\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.DiskLimitR\x05limit\"\xc2\x01\n" +
+	"\x05limit\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.DiskLimitR\x05limit\"\xfa\x01\n" +
 	"\x0fInterfaceConfig\x12\x10\n" +
 	"\x03mac\x18\x01 \x01(\tR\x03mac\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x16\n" +
@@ -2026,7 +2074,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x0ebridge_address\x18\x04 \x01(\tR\rbridgeAddress\x12\x18\n" +
 	"\aaddress\x18\x05 \x01(\tR\aaddress\x12\x18\n" +
 	"\agateway\x18\x06 \x01(\tR\agateway\x12\x10\n" +
-	"\x03dns\x18\a \x03(\tR\x03dns\"d\n" +
+	"\x03dns\x18\a \x03(\tR\x03dns\x12\x1a\n" +
+	"\baddress6\x18\b \x01(\tR\baddress6\x12\x1a\n" +
+	"\binternal\x18\t \x01(\bR\binternal\"d\n" +
 	"\x0eArtifactSource\x124\n" +
 	"\bartifact\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\bartifact\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\">\n" +
@@ -2075,22 +2125,25 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*VolumeInventory)(nil), // 20: blixard.log.v1.VolumeInventory
 	(*FoundVM)(nil),         // 21: blixard.log.v1.FoundVM
 	(*Shutdown)(nil),        // 22: blixard.log.v1.Shutdown
-	(*Incarnation)(nil),     // 23: blixard.log.v1.Incarnation
-	(*Settings)(nil),        // 24: blixard.log.v1.Settings
-	(*VolumeOrder)(nil),     // 25: blixard.log.v1.VolumeOrder
-	(*KnownHistory)(nil),    // 26: blixard.log.v1.KnownHistory
-	(*Runner)(nil),          // 27: blixard.log.v1.Runner
-	(*VMSpec)(nil),          // 28: blixard.log.v1.VMSpec
-	(LeaseClass)(0),         // 29: blixard.log.v1.LeaseClass
-	(Hypervisor)(0),         // 30: blixard.log.v1.Hypervisor
-	(*Pins)(nil),            // 31: blixard.log.v1.Pins
-	(*Generation)(nil),      // 32: blixard.log.v1.Generation
-	(*Device)(nil),          // 33: blixard.log.v1.Device
-	(*SnapshotOrder)(nil),   // 34: blixard.log.v1.SnapshotOrder
-	(*RestoreFrom)(nil),     // 35: blixard.log.v1.RestoreFrom
-	(*DiskLimit)(nil),       // 36: blixard.log.v1.DiskLimit
-	(*Artifact)(nil),        // 37: blixard.log.v1.Artifact
-	(*Command)(nil),         // 38: blixard.log.v1.Command
+	(*HostNetwork)(nil),     // 23: blixard.log.v1.HostNetwork
+	(*NetworkCursor)(nil),   // 24: blixard.log.v1.NetworkCursor
+	(*Incarnation)(nil),     // 25: blixard.log.v1.Incarnation
+	(*Settings)(nil),        // 26: blixard.log.v1.Settings
+	(*VolumeOrder)(nil),     // 27: blixard.log.v1.VolumeOrder
+	(*KnownHistory)(nil),    // 28: blixard.log.v1.KnownHistory
+	(*NetworkPage)(nil),     // 29: blixard.log.v1.NetworkPage
+	(*Runner)(nil),          // 30: blixard.log.v1.Runner
+	(*VMSpec)(nil),          // 31: blixard.log.v1.VMSpec
+	(LeaseClass)(0),         // 32: blixard.log.v1.LeaseClass
+	(Hypervisor)(0),         // 33: blixard.log.v1.Hypervisor
+	(*Pins)(nil),            // 34: blixard.log.v1.Pins
+	(*Generation)(nil),      // 35: blixard.log.v1.Generation
+	(*Device)(nil),          // 36: blixard.log.v1.Device
+	(*SnapshotOrder)(nil),   // 37: blixard.log.v1.SnapshotOrder
+	(*RestoreFrom)(nil),     // 38: blixard.log.v1.RestoreFrom
+	(*DiskLimit)(nil),       // 39: blixard.log.v1.DiskLimit
+	(*Artifact)(nil),        // 40: blixard.log.v1.Artifact
+	(*Command)(nil),         // 41: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
@@ -2106,44 +2159,47 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	5,  // 10: blixard.log.v1.Sync.alive:type_name -> blixard.log.v1.AliveVM
 	21, // 11: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
 	22, // 12: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
-	23, // 13: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	23, // 14: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
-	24, // 15: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
-	10, // 16: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	16, // 17: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
-	9,  // 18: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	25, // 19: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
-	26, // 20: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
-	6,  // 21: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
-	22, // 22: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
-	27, // 23: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	23, // 24: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	28, // 25: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
-	29, // 26: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	30, // 27: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	14, // 28: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
-	31, // 29: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	27, // 30: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
-	32, // 31: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	13, // 32: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	33, // 33: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	12, // 34: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	34, // 35: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
-	35, // 36: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	11, // 37: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	7,  // 38: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
-	6,  // 39: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
-	23, // 40: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
-	0,  // 41: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	25, // 42: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	36, // 43: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
-	37, // 44: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
-	38, // 45: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	23, // 13: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
+	24, // 14: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	25, // 15: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	25, // 16: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
+	26, // 17: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	10, // 18: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
+	16, // 19: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	9,  // 20: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
+	27, // 21: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	28, // 22: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	6,  // 23: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
+	22, // 24: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	29, // 25: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
+	30, // 26: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	25, // 27: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	31, // 28: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
+	32, // 29: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	33, // 30: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	14, // 31: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	34, // 32: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
+	30, // 33: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	35, // 34: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
+	13, // 35: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	36, // 36: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	12, // 37: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	37, // 38: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	38, // 39: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	11, // 40: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
+	7,  // 41: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
+	6,  // 42: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
+	25, // 43: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
+	0,  // 44: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	27, // 45: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	39, // 46: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
+	40, // 47: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
+	41, // 48: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	49, // [49:49] is the sub-list for method output_type
+	49, // [49:49] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }
@@ -2153,6 +2209,7 @@ func file_blixard_log_v1_peer_proto_init() {
 	}
 	file_blixard_log_v1_cluster_proto_init()
 	file_blixard_log_v1_log_proto_init()
+	file_blixard_log_v1_network_proto_init()
 	file_blixard_log_v1_node_proto_init()
 	file_blixard_log_v1_snapshot_proto_init()
 	file_blixard_log_v1_vm_proto_init()

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5492) + uint(5492-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5758) + uint(5758-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -284,6 +284,12 @@ func (x *Sync) sizeWire() (n int) {
 	if x.News {
 		n += 1 + 1
 	}
+	if x.Network != nil {
+		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
+	}
+	if x.NetworkCursor != nil {
+		n += 2 + protowire.SizeBytes(x.NetworkCursor.sizeWire())
+	}
 	if x.VolumeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeRevision))
 	}
@@ -371,6 +377,22 @@ func (x *Sync) writeWire(b []byte, i int) int {
 	if x.VolumeRevision != 0 {
 		i = putVarint(b, i, uint64(x.VolumeRevision))
 		i = putVarint(b, i, 960)
+	}
+	if x.NetworkCursor != nil {
+		{
+			end := i
+			i = x.NetworkCursor.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 650)
+	}
+	if x.Network != nil {
+		{
+			end := i
+			i = x.Network.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 642)
 	}
 	if x.News {
 		i = putBool(b, i, x.News)
@@ -613,6 +635,9 @@ func (x *Grant) sizeWire() (n int) {
 	if x.Removed {
 		n += 2 + 1
 	}
+	if x.Network != nil {
+		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
+	}
 	if x.VolumeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeRevision))
 	}
@@ -707,6 +732,14 @@ func (x *Grant) writeWire(b []byte, i int) int {
 	if x.VolumeRevision != 0 {
 		i = putVarint(b, i, uint64(x.VolumeRevision))
 		i = putVarint(b, i, 960)
+	}
+	if x.Network != nil {
+		{
+			end := i
+			i = x.Network.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 642)
 	}
 	if x.Removed {
 		i = putBool(b, i, x.Removed)
@@ -1260,6 +1293,12 @@ func (x *InterfaceConfig) sizeWire() (n int) {
 	for _, v := range x.Dns {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
+	if len(x.Address6) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address6))
+	}
+	if x.Internal {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1269,6 +1308,14 @@ func (x *InterfaceConfig) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Internal {
+		i = putBool(b, i, x.Internal)
+		i = putVarint(b, i, 72)
+	}
+	if len(x.Address6) > 0 {
+		i = putString(b, i, x.Address6)
+		i = putVarint(b, i, 66)
+	}
 	for k := len(x.Dns) - 1; k >= 0; k-- {
 		i = putString(b, i, x.Dns[k])
 		i = putVarint(b, i, 58)

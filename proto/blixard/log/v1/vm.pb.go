@@ -3169,11 +3169,14 @@ type Interface struct {
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// As 02:00:00:00:00:01, unique in the cluster; empty: one is derived.
 	Mac string `protobuf:"bytes,4,opt,name=mac,proto3" json:"mac,omitempty"`
-	// With user: the host ports that are forwarded to the guest.
+	// The published ports, at most 32 ranges. With a routed network, each host forwards them to the
+	// guest, and a change takes effect at once.
 	Ports []*PortForward `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty"`
 	// With network: the limits for receiving and sending; unset: no limit.
-	Receive       *Bandwidth `protobuf:"bytes,150,opt,name=receive,proto3" json:"receive,omitempty"`
-	Send          *Bandwidth `protobuf:"bytes,151,opt,name=send,proto3" json:"send,omitempty"`
+	Receive *Bandwidth `protobuf:"bytes,150,opt,name=receive,proto3" json:"receive,omitempty"`
+	Send    *Bandwidth `protobuf:"bytes,151,opt,name=send,proto3" json:"send,omitempty"`
+	// With network: more names of the VM in that network, at most 16. Several VMs may share one.
+	Aliases       []string `protobuf:"bytes,6,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3268,6 +3271,13 @@ func (x *Interface) GetSend() *Bandwidth {
 	return nil
 }
 
+func (x *Interface) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
 type isInterface_Kind interface {
 	isInterface_Kind()
 }
@@ -3278,7 +3288,8 @@ type Interface_User struct {
 }
 
 type Interface_Network struct {
-	// The name of a network of the cluster.
+	// The name of a network of the cluster. A single interface with the name none stands for no
+	// interface; VM.spec then has none.
 	Network string `protobuf:"bytes,2,opt,name=network,proto3,oneof"`
 }
 
@@ -3443,14 +3454,17 @@ func (x *UserInterface) GetRestrict() bool {
 	return false
 }
 
-// PortForward forwards a host port to a guest port. Only one VM of a host can use the port.
+// PortForward forwards a host port to a guest port. Only one VM can use the port.
 type PortForward struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An address of the host; empty: all addresses.
-	Address       string   `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	HostPort      uint32   `protobuf:"varint,2,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
-	GuestPort     uint32   `protobuf:"varint,3,opt,name=guest_port,json=guestPort,proto3" json:"guest_port,omitempty"`
-	Protocol      Protocol `protobuf:"varint,4,opt,name=protocol,proto3,enum=blixard.log.v1.Protocol" json:"protocol,omitempty"`
+	// An IPv4 or IPv6 address of a host, or a floating one. 0.0.0.0 and :: stand for all addresses
+	// of one family. Empty: all addresses.
+	Address   string   `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	HostPort  uint32   `protobuf:"varint,2,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
+	GuestPort uint32   `protobuf:"varint,3,opt,name=guest_port,json=guestPort,proto3" json:"guest_port,omitempty"`
+	Protocol  Protocol `protobuf:"varint,4,opt,name=protocol,proto3,enum=blixard.log.v1.Protocol" json:"protocol,omitempty"`
+	// The number of consecutive ports, from host_port and guest_port on; 0 means 1.
+	Count         uint32 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3513,6 +3527,93 @@ func (x *PortForward) GetProtocol() Protocol {
 	return Protocol_PROTOCOL_UNSPECIFIED
 }
 
+func (x *PortForward) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+// PortConflict is a published port that a host does not offer, because a program there uses it.
+type PortConflict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The VM that has published the port.
+	VmUid    string   `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	Port     uint32   `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	Protocol Protocol `protobuf:"varint,3,opt,name=protocol,proto3,enum=blixard.log.v1.Protocol" json:"protocol,omitempty"`
+	// For people, as "nginx (pid 812)"; at most 100 bytes.
+	Program string `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
+	// The name of the host. Only in VM.port_conflicts.
+	Node          string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortConflict) Reset() {
+	*x = PortConflict{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortConflict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortConflict) ProtoMessage() {}
+
+func (x *PortConflict) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
+func (*PortConflict) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *PortConflict) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *PortConflict) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *PortConflict) GetProtocol() Protocol {
+	if x != nil {
+		return x.Protocol
+	}
+	return Protocol_PROTOCOL_UNSPECIFIED
+}
+
+func (x *PortConflict) GetProgram() string {
+	if x != nil {
+		return x.Program
+	}
+	return ""
+}
+
+func (x *PortConflict) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
 // HostPort is a port of a host.
 type HostPort struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3524,7 +3625,7 @@ type HostPort struct {
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3536,7 +3637,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3549,7 +3650,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -3574,15 +3675,17 @@ type Attachment struct {
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	Mac     string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
 	// The spec requires exactly this address, or this mac.
-	FixedAddress  bool `protobuf:"varint,4,opt,name=fixed_address,json=fixedAddress,proto3" json:"fixed_address,omitempty"`
-	FixedMac      bool `protobuf:"varint,5,opt,name=fixed_mac,json=fixedMac,proto3" json:"fixed_mac,omitempty"`
+	FixedAddress bool `protobuf:"varint,4,opt,name=fixed_address,json=fixedAddress,proto3" json:"fixed_address,omitempty"`
+	FixedMac     bool `protobuf:"varint,5,opt,name=fixed_mac,json=fixedMac,proto3" json:"fixed_mac,omitempty"`
+	// In a routed network: the network's IPv6 prefix, and the modified EUI-64 of mac (RFC 4291).
+	Address6      string `protobuf:"bytes,6,opt,name=address6,proto3" json:"address6,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3594,7 +3697,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3607,7 +3710,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -3645,6 +3748,13 @@ func (x *Attachment) GetFixedMac() bool {
 	return false
 }
 
+func (x *Attachment) GetAddress6() string {
+	if x != nil {
+		return x.Address6
+	}
+	return ""
+}
+
 // Pins are the flake inputs of NixOS VMs. The operator sets them for the cluster. Each VM keeps the
 // pins from the time of its spec, so that builds are reproducible.
 type Pins struct {
@@ -3663,7 +3773,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3675,7 +3785,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3688,7 +3798,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -3753,7 +3863,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3765,7 +3875,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3778,7 +3888,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -3860,7 +3970,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +3982,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +3995,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -3950,7 +4060,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4072,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4085,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -4033,7 +4143,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4045,7 +4155,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4058,7 +4168,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -4122,7 +4232,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4134,7 +4244,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4147,7 +4257,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -4334,7 +4444,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4346,7 +4456,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4359,7 +4469,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -4513,7 +4623,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4525,7 +4635,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4538,7 +4648,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -4655,14 +4765,18 @@ type VM struct {
 	// Hosts on which the VM did not start, the newest last.
 	StartFailures []*StartFailure `protobuf:"bytes,241,rep,name=start_failures,json=startFailures,proto3" json:"start_failures,omitempty"`
 	// The run generation that its host has reported as finished, or 0. No other host repeats that run.
-	FinishedRun   uint32 `protobuf:"varint,245,opt,name=finished_run,json=finishedRun,proto3" json:"finished_run,omitempty"`
+	FinishedRun uint32 `protobuf:"varint,245,opt,name=finished_run,json=finishedRun,proto3" json:"finished_run,omitempty"`
+	// Log index at which its Endpoint last changed; 0: it has none.
+	EndpointRevision uint64 `protobuf:"varint,81,opt,name=endpoint_revision,json=endpointRevision,proto3" json:"endpoint_revision,omitempty"`
+	// Never stored: State.Shown copies at most 16 from the hosts' reports.
+	PortConflicts []*PortConflict `protobuf:"bytes,82,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4674,7 +4788,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4687,7 +4801,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *VM) GetName() string {
@@ -4970,6 +5084,20 @@ func (x *VM) GetFinishedRun() uint32 {
 	return 0
 }
 
+func (x *VM) GetEndpointRevision() uint64 {
+	if x != nil {
+		return x.EndpointRevision
+	}
+	return 0
+}
+
+func (x *VM) GetPortConflicts() []*PortConflict {
+	if x != nil {
+		return x.PortConflicts
+	}
+	return nil
+}
+
 // HostLoss is the loss of a VM's host.
 type HostLoss struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4982,7 +5110,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4994,7 +5122,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5007,7 +5135,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -5038,7 +5166,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5050,7 +5178,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5063,7 +5191,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -5107,7 +5235,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5119,7 +5247,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5132,7 +5260,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -5169,7 +5297,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5181,7 +5309,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5194,7 +5322,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -5249,7 +5377,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5261,7 +5389,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5274,7 +5402,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *VMDisk) GetName() string {
@@ -5391,7 +5519,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5403,7 +5531,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5416,7 +5544,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -5566,7 +5694,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5578,7 +5706,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5591,7 +5719,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -5632,7 +5760,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5644,7 +5772,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5657,7 +5785,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -5716,7 +5844,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5728,7 +5856,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5741,7 +5869,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -5981,7 +6109,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x16\n" +
-	"\x06status\x18\x04 \x01(\rR\x06status\"\xa9\x02\n" +
+	"\x06status\x18\x04 \x01(\rR\x06status\"\xc3\x02\n" +
 	"\tInterface\x123\n" +
 	"\x04user\x18\x01 \x01(\v2\x1d.blixard.log.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
 	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12\x18\n" +
@@ -5989,7 +6117,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x03mac\x18\x04 \x01(\tR\x03mac\x121\n" +
 	"\x05ports\x18\x05 \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x124\n" +
 	"\areceive\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.BandwidthR\areceive\x12.\n" +
-	"\x04send\x18\x97\x01 \x01(\v2\x19.blixard.log.v1.BandwidthR\x04sendB\x06\n" +
+	"\x04send\x18\x97\x01 \x01(\v2\x19.blixard.log.v1.BandwidthR\x04send\x12\x18\n" +
+	"\aaliases\x18\x06 \x03(\tR\aaliasesB\x06\n" +
 	"\x04kind\"V\n" +
 	"\tBandwidth\x12(\n" +
 	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12\x1f\n" +
@@ -5999,23 +6128,31 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12$\n" +
 	"\x0eops_per_second\x18\x02 \x01(\x04R\fopsPerSecond\"+\n" +
 	"\rUserInterface\x12\x1a\n" +
-	"\brestrict\x18\x01 \x01(\bR\brestrict\"\x99\x01\n" +
+	"\brestrict\x18\x01 \x01(\bR\brestrict\"\xaf\x01\n" +
 	"\vPortForward\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1b\n" +
 	"\thost_port\x18\x02 \x01(\rR\bhostPort\x12\x1d\n" +
 	"\n" +
 	"guest_port\x18\x03 \x01(\rR\tguestPort\x124\n" +
-	"\bprotocol\x18\x04 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\"T\n" +
+	"\bprotocol\x18\x04 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\x12\x14\n" +
+	"\x05count\x18\x05 \x01(\rR\x05count\"\x9d\x01\n" +
+	"\fPortConflict\x12\x15\n" +
+	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x12\n" +
+	"\x04port\x18\x02 \x01(\rR\x04port\x124\n" +
+	"\bprotocol\x18\x03 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\x12\x18\n" +
+	"\aprogram\x18\x04 \x01(\tR\aprogram\x12\x12\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\"T\n" +
 	"\bHostPort\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x124\n" +
-	"\bprotocol\x18\x02 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\"\x94\x01\n" +
+	"\bprotocol\x18\x02 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\"\xb0\x01\n" +
 	"\n" +
 	"Attachment\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03mac\x18\x03 \x01(\tR\x03mac\x12#\n" +
 	"\rfixed_address\x18\x04 \x01(\bR\ffixedAddress\x12\x1b\n" +
-	"\tfixed_mac\x18\x05 \x01(\bR\bfixedMac\"\xa3\x01\n" +
+	"\tfixed_mac\x18\x05 \x01(\bR\bfixedMac\x12\x1a\n" +
+	"\baddress6\x18\x06 \x01(\tR\baddress6\"\xa3\x01\n" +
 	"\x04Pins\x12\x18\n" +
 	"\anixpkgs\x18\x01 \x01(\tR\anixpkgs\x12\x1f\n" +
 	"\vflake_parts\x18\x02 \x01(\tR\n" +
@@ -6113,7 +6250,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xc7\r\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xb9\x0e\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -6157,7 +6294,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\rspec_revision\x18\xea\x01 \x01(\x04R\fspecRevision\x126\n" +
 	"\thost_loss\x18\xf0\x01 \x01(\v2\x18.blixard.log.v1.HostLossR\bhostLoss\x12D\n" +
 	"\x0estart_failures\x18\xf1\x01 \x03(\v2\x1c.blixard.log.v1.StartFailureR\rstartFailures\x12\"\n" +
-	"\ffinished_run\x18\xf5\x01 \x01(\rR\vfinishedRunJ\x04\b\x0f\x10\x10\"N\n" +
+	"\ffinished_run\x18\xf5\x01 \x01(\rR\vfinishedRun\x12+\n" +
+	"\x11endpoint_revision\x18Q \x01(\x04R\x10endpointRevision\x12C\n" +
+	"\x0eport_conflicts\x18R \x03(\v2\x1c.blixard.log.v1.PortConflictR\rportConflictsJ\x04\b\x0f\x10\x10\"N\n" +
 	"\bHostLoss\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"v\n" +
@@ -6335,7 +6474,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -6381,139 +6520,142 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*DiskLimit)(nil),             // 41: blixard.log.v1.DiskLimit
 	(*UserInterface)(nil),         // 42: blixard.log.v1.UserInterface
 	(*PortForward)(nil),           // 43: blixard.log.v1.PortForward
-	(*HostPort)(nil),              // 44: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 45: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 46: blixard.log.v1.Pins
-	(*Runner)(nil),                // 47: blixard.log.v1.Runner
-	(*Generation)(nil),            // 48: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 49: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 50: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 51: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 52: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 53: blixard.log.v1.Failure
-	(*VM)(nil),                    // 54: blixard.log.v1.VM
-	(*HostLoss)(nil),              // 55: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 56: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 57: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 58: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 59: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 60: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 61: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 62: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 63: blixard.log.v1.Explanation
-	nil,                           // 64: blixard.log.v1.Program.EnvEntry
-	nil,                           // 65: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 66: blixard.log.v1.Process.EnvEntry
-	nil,                           // 67: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 68: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 69: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 70: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 71: google.protobuf.Timestamp
+	(*PortConflict)(nil),          // 44: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 45: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 46: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 47: blixard.log.v1.Pins
+	(*Runner)(nil),                // 48: blixard.log.v1.Runner
+	(*Generation)(nil),            // 49: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 50: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 51: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 52: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 53: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 54: blixard.log.v1.Failure
+	(*VM)(nil),                    // 55: blixard.log.v1.VM
+	(*HostLoss)(nil),              // 56: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 57: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 58: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 59: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 60: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 61: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 62: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 63: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 64: blixard.log.v1.Explanation
+	nil,                           // 65: blixard.log.v1.Program.EnvEntry
+	nil,                           // 66: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 67: blixard.log.v1.Process.EnvEntry
+	nil,                           // 68: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 69: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 70: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 71: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 72: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
-	11, // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
-	11, // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
-	15, // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
-	13, // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	64, // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	65, // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
-	11, // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	41, // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	66, // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
-	18, // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
-	21, // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
-	24, // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
-	25, // 12: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
-	26, // 13: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
-	19, // 14: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
-	20, // 15: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
-	22, // 16: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
-	23, // 17: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
-	11, // 18: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
-	11, // 19: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	11, // 20: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
-	28, // 21: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
-	0,  // 22: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	43, // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
-	0,  // 24: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	12, // 25: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	16, // 26: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	17, // 27: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	27, // 28: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	14, // 29: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
-	3,  // 30: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
-	4,  // 31: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	67, // 32: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	68, // 33: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
-	5,  // 34: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	34, // 35: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	39, // 36: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	30, // 37: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	32, // 38: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
-	2,  // 39: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	24, // 40: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	41, // 41: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	35, // 42: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	36, // 43: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	37, // 44: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	38, // 45: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	42, // 46: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
-	43, // 47: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	40, // 48: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	40, // 49: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	9,  // 50: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	9,  // 51: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	11, // 52: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,  // 53: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	29, // 54: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	46, // 55: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	47, // 56: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	71, // 57: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	29, // 58: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	50, // 59: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,  // 60: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,  // 61: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,  // 62: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	44, // 63: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	31, // 64: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	7,  // 65: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	71, // 66: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,  // 67: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	53, // 68: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	71, // 69: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	29, // 70: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	51, // 71: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	52, // 72: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	71, // 73: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	46, // 74: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	47, // 75: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	45, // 76: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	33, // 77: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	49, // 78: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	60, // 79: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	59, // 80: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	50, // 81: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	57, // 82: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	29, // 83: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	58, // 84: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	55, // 85: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	56, // 86: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	71, // 87: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	69, // 88: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	70, // 89: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	50, // 90: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	10, // 91: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	51, // 92: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	61, // 93: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	71, // 94: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	71, // 95: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	54, // 96: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	62, // 97: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	98, // [98:98] is the sub-list for method output_type
-	98, // [98:98] is the sub-list for method input_type
-	98, // [98:98] is the sub-list for extension type_name
-	98, // [98:98] is the sub-list for extension extendee
-	0,  // [0:98] is the sub-list for field type_name
+	11,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
+	11,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
+	15,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
+	13,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
+	65,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	66,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	11,  // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
+	41,  // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	67,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	18,  // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
+	21,  // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
+	24,  // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
+	25,  // 12: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
+	26,  // 13: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
+	19,  // 14: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
+	20,  // 15: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
+	22,  // 16: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
+	23,  // 17: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
+	11,  // 18: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
+	11,  // 19: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
+	11,  // 20: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
+	28,  // 21: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
+	0,   // 22: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	43,  // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	0,   // 24: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	12,  // 25: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	16,  // 26: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	17,  // 27: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	27,  // 28: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	14,  // 29: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	3,   // 30: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
+	4,   // 31: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
+	68,  // 32: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	69,  // 33: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	5,   // 34: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
+	34,  // 35: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	39,  // 36: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	30,  // 37: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	32,  // 38: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	2,   // 39: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
+	24,  // 40: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	41,  // 41: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	35,  // 42: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	36,  // 43: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	37,  // 44: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	38,  // 45: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	42,  // 46: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
+	43,  // 47: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	40,  // 48: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	40,  // 49: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	9,   // 50: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	9,   // 51: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	9,   // 52: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	11,  // 53: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,   // 54: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	29,  // 55: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	47,  // 56: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	48,  // 57: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	72,  // 58: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	29,  // 59: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	51,  // 60: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,   // 61: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,   // 62: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,   // 63: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	45,  // 64: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	31,  // 65: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	7,   // 66: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	72,  // 67: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,   // 68: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	54,  // 69: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	72,  // 70: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	29,  // 71: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	52,  // 72: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	53,  // 73: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	72,  // 74: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	47,  // 75: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	48,  // 76: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	46,  // 77: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	33,  // 78: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	50,  // 79: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	61,  // 80: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	60,  // 81: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	51,  // 82: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	58,  // 83: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	29,  // 84: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	59,  // 85: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	56,  // 86: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	57,  // 87: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	44,  // 88: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	72,  // 89: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	70,  // 90: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	71,  // 91: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	51,  // 92: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	10,  // 93: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	52,  // 94: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	62,  // 95: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	72,  // 96: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	72,  // 97: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	55,  // 98: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	63,  // 99: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	100, // [100:100] is the sub-list for method output_type
+	100, // [100:100] is the sub-list for method input_type
+	100, // [100:100] is the sub-list for extension type_name
+	100, // [100:100] is the sub-list for extension extendee
+	0,   // [0:100] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -6562,7 +6704,7 @@ func file_blixard_log_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      11,
-			NumMessages:   60,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-14664) + uint(14664-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15014) + uint(15014-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -1537,6 +1537,9 @@ func (x *Interface) sizeWire() (n int) {
 	for _, v := range x.Ports {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
+	for _, v := range x.Aliases {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
 	if x.Receive != nil {
 		n += 2 + protowire.SizeBytes(x.Receive.sizeWire())
 	}
@@ -1585,6 +1588,10 @@ func (x *Interface) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1202)
+	}
+	for k := len(x.Aliases) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Aliases[k])
+		i = putVarint(b, i, 50)
 	}
 	for k := len(x.Ports) - 1; k >= 0; k-- {
 		{
@@ -1704,6 +1711,9 @@ func (x *PortForward) sizeWire() (n int) {
 	if x.Protocol != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Protocol))
 	}
+	if x.Count != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Count))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1713,6 +1723,10 @@ func (x *PortForward) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Count != 0 {
+		i = putVarint(b, i, uint64(x.Count))
+		i = putVarint(b, i, 40)
+	}
 	if x.Protocol != 0 {
 		i = putVarint(b, i, uint64(x.Protocol))
 		i = putVarint(b, i, 32)
@@ -1727,6 +1741,57 @@ func (x *PortForward) writeWire(b []byte, i int) int {
 	}
 	if len(x.Address) > 0 {
 		i = putString(b, i, x.Address)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *PortConflict) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.VmUid) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.VmUid))
+	}
+	if x.Port != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Port))
+	}
+	if x.Protocol != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Protocol))
+	}
+	if len(x.Program) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Program))
+	}
+	if len(x.Node) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Node))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PortConflict) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Node) > 0 {
+		i = putString(b, i, x.Node)
+		i = putVarint(b, i, 42)
+	}
+	if len(x.Program) > 0 {
+		i = putString(b, i, x.Program)
+		i = putVarint(b, i, 34)
+	}
+	if x.Protocol != 0 {
+		i = putVarint(b, i, uint64(x.Protocol))
+		i = putVarint(b, i, 24)
+	}
+	if x.Port != 0 {
+		i = putVarint(b, i, uint64(x.Port))
+		i = putVarint(b, i, 16)
+	}
+	if len(x.VmUid) > 0 {
+		i = putString(b, i, x.VmUid)
 		i = putVarint(b, i, 10)
 	}
 	return i
@@ -1781,6 +1846,9 @@ func (x *Attachment) sizeWire() (n int) {
 	if x.FixedMac {
 		n += 1 + 1
 	}
+	if len(x.Address6) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address6))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1790,6 +1858,10 @@ func (x *Attachment) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.Address6) > 0 {
+		i = putString(b, i, x.Address6)
+		i = putVarint(b, i, 50)
+	}
 	if x.FixedMac {
 		i = putBool(b, i, x.FixedMac)
 		i = putVarint(b, i, 40)
@@ -2572,6 +2644,12 @@ func (x *VM) sizeWire() (n int) {
 	for _, v := range x.Attachments {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.EndpointRevision != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.EndpointRevision))
+	}
+	for _, v := range x.PortConflicts {
+		n += 2 + protowire.SizeBytes(v.sizeWire())
+	}
 	if x.Migration != nil {
 		n += 2 + protowire.SizeBytes(x.Migration.sizeWire())
 	}
@@ -2753,6 +2831,18 @@ func (x *VM) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 802)
+	}
+	for k := len(x.PortConflicts) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.PortConflicts[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 658)
+	}
+	if x.EndpointRevision != 0 {
+		i = putVarint(b, i, uint64(x.EndpointRevision))
+		i = putVarint(b, i, 648)
 	}
 	for k := len(x.Attachments) - 1; k >= 0; k-- {
 		{

@@ -45,6 +45,9 @@ const (
 	// NetworkServiceUpdateNetworkProcedure is the fully-qualified name of the NetworkService's
 	// UpdateNetwork RPC.
 	NetworkServiceUpdateNetworkProcedure = "/blixard.v1.NetworkService/UpdateNetwork"
+	// NetworkServiceAllowHostPortsProcedure is the fully-qualified name of the NetworkService's
+	// AllowHostPorts RPC.
+	NetworkServiceAllowHostPortsProcedure = "/blixard.v1.NetworkService/AllowHostPorts"
 	// NetworkServiceDeleteNetworkProcedure is the fully-qualified name of the NetworkService's
 	// DeleteNetwork RPC.
 	NetworkServiceDeleteNetworkProcedure = "/blixard.v1.NetworkService/DeleteNetwork"
@@ -58,7 +61,11 @@ type NetworkServiceClient interface {
 	ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error)
 	// UpdateNetwork changes a network's labels and annotations.
 	UpdateNetwork(context.Context, *v1.UpdateNetworkRequest) (*v1.Network, error)
-	// DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses.
+	// AllowHostPorts opens ports of the hosts to the VMs of a network, or closes them again.
+	// FAILED_PRECONDITION: the network is a bridge.
+	AllowHostPorts(context.Context, *v1.AllowHostPortsRequest) (*v1.Network, error)
+	// DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses, or it is
+	// the network named default.
 	DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error)
 }
 
@@ -99,6 +106,12 @@ func NewNetworkServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(networkServiceMethods.ByName("UpdateNetwork")),
 			connect.WithClientOptions(opts...),
 		),
+		allowHostPorts: connect.NewClient[v1.AllowHostPortsRequest, v1.Network](
+			httpClient,
+			baseURL+NetworkServiceAllowHostPortsProcedure,
+			connect.WithSchema(networkServiceMethods.ByName("AllowHostPorts")),
+			connect.WithClientOptions(opts...),
+		),
 		deleteNetwork: connect.NewClient[v1.DeleteNetworkRequest, v1.Network](
 			httpClient,
 			baseURL+NetworkServiceDeleteNetworkProcedure,
@@ -110,11 +123,12 @@ func NewNetworkServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 
 // networkServiceClient implements NetworkServiceClient.
 type networkServiceClient struct {
-	createNetwork *connect.Client[v1.CreateNetworkRequest, v1.Network]
-	getNetwork    *connect.Client[v1.GetNetworkRequest, v1.Network]
-	listNetworks  *connect.Client[v1.ListNetworksRequest, v1.ListNetworksResponse]
-	updateNetwork *connect.Client[v1.UpdateNetworkRequest, v1.Network]
-	deleteNetwork *connect.Client[v1.DeleteNetworkRequest, v1.Network]
+	createNetwork  *connect.Client[v1.CreateNetworkRequest, v1.Network]
+	getNetwork     *connect.Client[v1.GetNetworkRequest, v1.Network]
+	listNetworks   *connect.Client[v1.ListNetworksRequest, v1.ListNetworksResponse]
+	updateNetwork  *connect.Client[v1.UpdateNetworkRequest, v1.Network]
+	allowHostPorts *connect.Client[v1.AllowHostPortsRequest, v1.Network]
+	deleteNetwork  *connect.Client[v1.DeleteNetworkRequest, v1.Network]
 }
 
 // CreateNetwork calls blixard.v1.NetworkService.CreateNetwork.
@@ -153,6 +167,15 @@ func (c *networkServiceClient) UpdateNetwork(ctx context.Context, req *v1.Update
 	return nil, err
 }
 
+// AllowHostPorts calls blixard.v1.NetworkService.AllowHostPorts.
+func (c *networkServiceClient) AllowHostPorts(ctx context.Context, req *v1.AllowHostPortsRequest) (*v1.Network, error) {
+	response, err := c.allowHostPorts.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // DeleteNetwork calls blixard.v1.NetworkService.DeleteNetwork.
 func (c *networkServiceClient) DeleteNetwork(ctx context.Context, req *v1.DeleteNetworkRequest) (*v1.Network, error) {
 	response, err := c.deleteNetwork.CallUnary(ctx, connect.NewRequest(req))
@@ -170,7 +193,11 @@ type NetworkServiceHandler interface {
 	ListNetworks(context.Context, *v1.ListNetworksRequest) (*v1.ListNetworksResponse, error)
 	// UpdateNetwork changes a network's labels and annotations.
 	UpdateNetwork(context.Context, *v1.UpdateNetworkRequest) (*v1.Network, error)
-	// DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses.
+	// AllowHostPorts opens ports of the hosts to the VMs of a network, or closes them again.
+	// FAILED_PRECONDITION: the network is a bridge.
+	AllowHostPorts(context.Context, *v1.AllowHostPortsRequest) (*v1.Network, error)
+	// DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses, or it is
+	// the network named default.
 	DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error)
 }
 
@@ -207,6 +234,12 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 		connect.WithSchema(networkServiceMethods.ByName("UpdateNetwork")),
 		connect.WithHandlerOptions(opts...),
 	)
+	networkServiceAllowHostPortsHandler := connect.NewUnaryHandlerSimple(
+		NetworkServiceAllowHostPortsProcedure,
+		svc.AllowHostPorts,
+		connect.WithSchema(networkServiceMethods.ByName("AllowHostPorts")),
+		connect.WithHandlerOptions(opts...),
+	)
 	networkServiceDeleteNetworkHandler := connect.NewUnaryHandlerSimple(
 		NetworkServiceDeleteNetworkProcedure,
 		svc.DeleteNetwork,
@@ -223,6 +256,8 @@ func NewNetworkServiceHandler(svc NetworkServiceHandler, opts ...connect.Handler
 			networkServiceListNetworksHandler.ServeHTTP(w, r)
 		case NetworkServiceUpdateNetworkProcedure:
 			networkServiceUpdateNetworkHandler.ServeHTTP(w, r)
+		case NetworkServiceAllowHostPortsProcedure:
+			networkServiceAllowHostPortsHandler.ServeHTTP(w, r)
 		case NetworkServiceDeleteNetworkProcedure:
 			networkServiceDeleteNetworkHandler.ServeHTTP(w, r)
 		default:
@@ -248,6 +283,10 @@ func (UnimplementedNetworkServiceHandler) ListNetworks(context.Context, *v1.List
 
 func (UnimplementedNetworkServiceHandler) UpdateNetwork(context.Context, *v1.UpdateNetworkRequest) (*v1.Network, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.UpdateNetwork is not implemented"))
+}
+
+func (UnimplementedNetworkServiceHandler) AllowHostPorts(context.Context, *v1.AllowHostPortsRequest) (*v1.Network, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NetworkService.AllowHostPorts is not implemented"))
 }
 
 func (UnimplementedNetworkServiceHandler) DeleteNetwork(context.Context, *v1.DeleteNetworkRequest) (*v1.Network, error) {

@@ -32,6 +32,14 @@ NodeRole = Literal[
     "NODE_ROLE_HOST",
 ]
 
+# AddressPhase is the phase of a floating address.
+AddressPhase = Literal[
+    "ADDRESS_PHASE_UNSPECIFIED",
+    "ADDRESS_PHASE_PENDING",
+    "ADDRESS_PHASE_HELD",
+    "ADDRESS_PHASE_IN_USE",
+]
+
 # NodePhase is the phase of a node's life.
 NodePhase = Literal[
     "NODE_PHASE_UNSPECIFIED",
@@ -60,6 +68,14 @@ DrainStep = Literal[
     "DRAIN_STEP_STAYS",
     "DRAIN_STEP_STOPPING",
     "DRAIN_STEP_STOPPED",
+]
+
+# NetworkMode is the way in which a host connects VMs to routed networks.
+NetworkMode = Literal[
+    "NETWORK_MODE_UNSPECIFIED",
+    "NETWORK_MODE_NONE",
+    "NETWORK_MODE_ROOTLESS",
+    "NETWORK_MODE_ROOT",
 ]
 
 # VolumeFormat is the format of a volume's file.
@@ -204,6 +220,7 @@ Kind = Literal[
     "KIND_SNAPSHOT",
     "KIND_IMAGE",
     "KIND_EVENT",
+    "KIND_FLOATING_ADDRESS",
 ]
 
 
@@ -319,6 +336,58 @@ class ReplaceAuthorityRequest(TypedDict, total=False):
     ca: str
 
 
+class AddAddressRequest(TypedDict, total=False):
+    requestId: str
+    # IPv4 or IPv6, without a prefix length.
+    address: str
+
+
+class Address(TypedDict, total=False):
+    """Address is a floating address: one host in its subnet holds it, and offers all published ports."""
+    # IPv4 or IPv6, such as 192.168.1.50.
+    address: str
+    # Never used twice.
+    uid: str
+    # The revision of the cluster at which the address last changed.
+    revision: Int64
+    createTime: str
+    status: AddressStatus
+
+
+class AddressStatus(TypedDict, total=False):
+    """AddressStatus is the state of a floating address."""
+    phase: AddressPhase
+    # The name of the host that holds the address, or is to; empty: none.
+    node: str
+    # When the address was given to that host.
+    moveTime: str
+    # A sentence for people.
+    message: str
+
+
+class GetAddressRequest(TypedDict, total=False):
+    address: str
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListAddressesRequest(TypedDict, total=False):
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListAddressesResponse(TypedDict, total=False):
+    addresses: list[Address]
+    # The revision of the list.
+    revision: Int64
+
+
+class DeleteAddressRequest(TypedDict, total=False):
+    requestId: str
+    address: str
+    uid: str
+
+
 class GetClusterRequest(TypedDict, total=False):
     pass
 
@@ -419,6 +488,13 @@ class NodeStatus(TypedDict, total=False):
     voter: bool
     # Sentences for people about what the host can run. Only GetNode returns them.
     details: list[str]
+    # How the host connects VMs to networks.
+    networkMode: NetworkMode
+    # The names of the hosts that respond to the cluster, but that this host can't reach through
+    # WireGuard.
+    unreachablePeers: list[str]
+    # WireGuard's UDP port; 0: none.
+    tunnelPort: int
 
 
 class NodeResources(TypedDict, total=False):
@@ -480,6 +556,9 @@ class CreateClusterRequest(TypedDict, total=False):
     ca: str
     # HOST:PORT at which a node without a port opens one. HOST may be a DNS name.
     advertise: str
+    # The IPv4 range of the default network, /8 to /28 (default: a /16 that overlaps no route of
+    # the node's machine).
+    networkCidr: str
 
 
 class Settings(TypedDict, total=False):
@@ -510,6 +589,10 @@ class Settings(TypedDict, total=False):
     layerOvercommit: float
     # The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
     maxVmLease: str
+    # Guests reach no private address outside their network, and no subnet of a host (default false).
+    blockLan: bool
+    # The lowest port that users other than admins may publish, 1 to 65535 (default 1024).
+    unprivilegedPortStart: int
 
 
 class JoinClusterRequest(TypedDict, total=False):
@@ -824,11 +907,14 @@ class MicrovmConfig(TypedDict, total=False):
 
 class PortForward(TypedDict, total=False):
     """PortForward forwards a port of the host to a port of the guest."""
-    # An address of the host (default: all).
+    # An IPv4 or IPv6 address of a host, or a floating address. 0.0.0.0 and :: stand for all
+    # addresses of one family (default: all).
     address: str
     hostPort: int
     guestPort: int
     protocol: Protocol
+    # The number of consecutive ports, from host_port and guest_port on (default 1).
+    count: int
 
 
 class EvaluateFlakeResponse(TypedDict, total=False):
@@ -1034,7 +1120,8 @@ class Interface(TypedDict, total=False):
     """Interface is a network interface of a VM."""
     # Connected through the hypervisor's NAT. Others reach the guest only through ports.
     user: UserInterface
-    # The name of a network of the cluster. Not with NixOS.
+    # The name of a network of the cluster. A single interface with the name none stands for no
+    # interface.
     network: str
     # An interface of the host. Only with NixOS.
     tap: TapInterface
@@ -1042,11 +1129,14 @@ class Interface(TypedDict, total=False):
     address: str
     # Such as 02:00:00:00:00:01, unique in the cluster (default: derived from the uid).
     mac: str
-    # With user: ports of the host that are forwarded to the guest.
+    # Published ports, at most 32 ranges. With a network, each host forwards them to the guest. Not
+    # with a network that is a bridge or internal.
     ports: list[PortForward]
     # With a network: limits for both directions.
     receive: Bandwidth
     send: Bandwidth
+    # With a network: more names of the VM in that network, at most 16. Several VMs may share one.
+    aliases: list[str]
 
 
 class UserInterface(TypedDict, total=False):
@@ -1389,20 +1479,35 @@ class CreateNetworkRequest(TypedDict, total=False):
 
 
 class NetworkSpec(TypedDict, total=False):
-    """NetworkSpec describes a network. It never changes."""
-    # IPv4, /8 to /30, such as 10.1.0.0/24.
+    """NetworkSpec describes a network. Only host_ports can change."""
+    # IPv4, /8 to /30, such as 10.1.0.0/24. Required with bridge (default: a /22 that overlaps no
+    # network, and no route of a host).
     cidr: str
-    # The address of the hosts' bridges (default: the first address).
+    # The address of the guests' router (default: the first address).
     gateway: str
-    # The name of the bridge on each host, at most 15 characters. Blixard creates a bridge
-    # that does not exist (default: a name that is derived from the network's).
+    # The name of a bridge on each host that VMs are attached to, at most 15 characters. Empty: the
+    # network is routed, and spans the cluster.
     bridge: str
-    # Addresses of name servers, at most 3.
+    # Addresses of name servers, at most 3. Only with bridge.
     dns: list[str]
+    # The VMs reach only each other, and resolve no outside names. Not with bridge.
+    internal: bool
+    # The ports of the hosts that the VMs may connect to, at most 64 ranges. Not with bridge.
+    hostPorts: list[PortRange]
+
+
+class PortRange(TypedDict, total=False):
+    """PortRange is one port, or several consecutive ones."""
+    # 1 to 65535.
+    port: int
+    # The number of ports (default 1).
+    count: int
+    protocol: Protocol
 
 
 class Network(TypedDict, total=False):
-    """Network is a bridge on each host, and a range of addresses for VMs."""
+    """Network is a range of addresses for VMs that reach each other. Each cluster has a network named
+    default."""
     name: str
     # Never used twice.
     uid: str
@@ -1421,12 +1526,16 @@ class NetworkStatus(TypedDict, total=False):
     usedAddresses: int
     # The addresses in use, at most 1000. Only GetNetwork returns them.
     addresses: list[NetworkAddress]
+    # The IPv6 range, a /64. Empty for a bridge.
+    cidr6: str
 
 
 class NetworkAddress(TypedDict, total=False):
-    """NetworkAddress is an address of a VM."""
+    """NetworkAddress is an address of a VM, or of a host in the default network."""
     address: str
     vm: str
+    # The name of the host, if vm is empty.
+    node: str
 
 
 class GetNetworkRequest(TypedDict, total=False):
@@ -1462,6 +1571,17 @@ class UpdateNetworkRequest(TypedDict, total=False):
     annotations: dict[str, str]
     # As in UpdateVMRequest.
     updateMask: list[str]
+
+
+class AllowHostPortsRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # At least one.
+    ports: list[PortRange]
+    # Close the ports. Each range must be one of NetworkSpec.host_ports.
+    remove: bool
 
 
 class DeleteNetworkRequest(TypedDict, total=False):
@@ -1749,6 +1869,8 @@ class VMStatus(TypedDict, total=False):
     resizing: bool
     # The snapshot from which the VM starts next; empty: none.
     restoreSnapshot: str
+    # The hosts that do not offer a published port of the VM, at most 16.
+    portConflicts: list[PortConflict]
 
 
 class VMFailure(TypedDict, total=False):
@@ -1767,6 +1889,8 @@ class VMInterface(TypedDict, total=False):
     network: str
     address: str
     mac: str
+    # The IPv6 address; empty on a bridge.
+    address6: str
 
 
 class VMVolume(TypedDict, total=False):
@@ -1822,6 +1946,16 @@ class VMDisk(TypedDict, total=False):
     # Why the disk cannot be used; empty: it can. The VM does not start without it: see
     # StartVMRequest.new_disks.
     missing: str
+
+
+class PortConflict(TypedDict, total=False):
+    """PortConflict is a published port that a host does not offer, because a program there uses it."""
+    # The name of the host.
+    node: str
+    port: int
+    protocol: Protocol
+    # For people, such as "nginx (pid 812)".
+    program: str
 
 
 class CloneSnapshotRequest(TypedDict, total=False):
@@ -2187,6 +2321,7 @@ class WatchResponse(TypedDict, total=False):
     snapshots: list[Snapshot]
     images: list[Image]
     events: list[Event]
+    addresses: list[Address]
 
 
 class Removal(TypedDict, total=False):
@@ -2242,6 +2377,22 @@ class Methods:
         """ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
         certificates. Clients need the certificate of the new CA."""
         return self.call("AccessService", "ReplaceAuthority", request, False)
+
+    def add_address(self, **request: Unpack[AddAddressRequest]) -> Address:
+        """AddAddress adds a floating address. A host probes it before any host takes it: see
+        AddressStatus.phase. FAILED_PRECONDITION: no host is in its subnet, or a node has the address."""
+        return self.call("AddressService", "AddAddress", request, True)
+
+    def get_address(self, **request: Unpack[GetAddressRequest]) -> Address:
+        return self.call("AddressService", "GetAddress", request, False)
+
+    def list_addresses(self, **request: Unpack[ListAddressesRequest]) -> ListAddressesResponse:
+        """ListAddresses returns all floating addresses. A cluster has at most 64."""
+        return self.call("AddressService", "ListAddresses", request, False)
+
+    def delete_address(self, **request: Unpack[DeleteAddressRequest]) -> Address:
+        """DeleteAddress deletes a floating address. Its host releases it."""
+        return self.call("AddressService", "DeleteAddress", request, True)
 
     def get_cluster(self, **request: Unpack[GetClusterRequest]) -> Cluster:
         """GetCluster returns the called node's view of its cluster. It needs no quorum."""
@@ -2363,8 +2514,14 @@ class Methods:
         """UpdateNetwork changes a network's labels and annotations."""
         return self.call("NetworkService", "UpdateNetwork", request, True)
 
+    def allow_host_ports(self, **request: Unpack[AllowHostPortsRequest]) -> Network:
+        """AllowHostPorts opens ports of the hosts to the VMs of a network, or closes them again.
+        FAILED_PRECONDITION: the network is a bridge."""
+        return self.call("NetworkService", "AllowHostPorts", request, True)
+
     def delete_network(self, **request: Unpack[DeleteNetworkRequest]) -> Network:
-        """DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses."""
+        """DeleteNetwork deletes a network. FAILED_PRECONDITION: a VM has one of its addresses, or it is
+        the network named default."""
         return self.call("NetworkService", "DeleteNetwork", request, True)
 
     def get_node(self, **request: Unpack[GetNodeRequest]) -> Node:

@@ -18,7 +18,7 @@
         src = self;
         # Changes with go.sum (go mod vendor -o DIR && nix hash path DIR); nix prints
         # the right one when it is stale.
-        vendorHash = "sha256-7cBU5vflZlBgyNosLSuTHVeO5C86CSSUz74j8WPQ+u4=";
+        vendorHash = "sha256-SqYgHSjCQEP+/svMjahhvdgmhPWNtE/CFcmupPifcuI=";
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         env.CGO_ENABLED = 0;

@@ -63,7 +63,7 @@ var layers = []string{
 	"vmm/storage vmm/network vmm/isolate",
 	"vmm/storage/* vmm/network/* vmm/isolate/* vmm/nix vmm/oci vmm/guest/*",
 	"vmm vmm/guest vmm/oci/erofs vmm/egress vmm/shim/*",
-	"vmm/hypervisor",
+	"vmm/hypervisor vmm/netplan",
 	"vmm/bootspec vmm/shim",
 
 	"nixflake vmm/durable",
@@ -88,7 +88,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
 	"core", "core/cluster", "core/epoch", "core/schedule", "core/text", "core/vmspec",
-	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/shim", "vmm/storage/diskimage",
+	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/netplan", "vmm/shim", "vmm/storage/diskimage",
 }
 
 var impureImports = []string{

@@ -38,6 +38,9 @@ const (
 	DiskSocket     = "disks"
 )
 
+// NetworkSocket returns the socket in Dir.Run for an interface of a VM on a host without root.
+func NetworkSocket(index int) string { return fmt.Sprintf("net%d", index) }
+
 // Files in Dir.Run.
 const (
 	// InputPipe replaces ConsoleSocket for a hypervisor that reads the console from its standard input.

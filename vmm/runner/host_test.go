@@ -24,6 +24,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/hosttest"
+	"github.com/blixard/blixard/vmm/network/router/routerproc"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/shim/shims"
@@ -32,6 +33,9 @@ import (
 
 // TestMain lets the test binary also act as the shim and as a hypervisor.
 func TestMain(m *testing.M) {
+	if routerproc.Called() {
+		os.Exit(routerproc.Main())
+	}
 	if shims.Called() {
 		os.Exit(shims.Main())
 	}

@@ -288,8 +288,8 @@ func (v *vm) releaseResources() {
 		v.h.volumeQueue.push(v.h.volumes.RetryOrders)
 	}
 	v.reclaimDisks()
-	if v.rec != nil && v.rec.Plugs > 0 {
-		if err := v.h.links.Unplug(v.uid); err != nil {
+	if v.rec != nil {
+		if err := v.detachNetworks(v.rec.Plugs > 0); err != nil {
 			v.h.cfg.Log.Warn("failed to detach a VM from its networks; trying again when it is started or removed", "vm", v.rec.Instance, "err", err)
 		}
 	}

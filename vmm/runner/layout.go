@@ -23,6 +23,7 @@ func (l layout) runOf(uid string) string {
 	return filepath.Join(l.runsDir(), hostfs.ShortHash(16, uid))
 }
 func (l layout) leasesDir() string { return filepath.Join(l.run, "leases") }
+func (l layout) routerDir() string { return filepath.Join(l.run, "router") }
 func (l layout) statesDir() string { return filepath.Join(l.state, "vms") }
 func (l layout) trashDir() string  { return filepath.Join(l.state, "trash") }
 
@@ -40,7 +41,7 @@ func (l layout) createDirs(boot string) error {
 	}
 	bootFile := filepath.Join(l.run, "boot")
 	if last, err := vmdir.ReadFile(bootFile, 100); err == nil && string(last) != boot {
-		if err := errors.Join(os.RemoveAll(l.runsDir()), os.RemoveAll(l.leasesDir())); err != nil {
+		if err := errors.Join(os.RemoveAll(l.runsDir()), os.RemoveAll(l.leasesDir()), os.RemoveAll(l.routerDir())); err != nil {
 			return fmt.Errorf("remove the files of the last boot: %w", err)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/vmm/network/router/routerproc"
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
@@ -22,6 +23,9 @@ import (
 func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	if shims.Called() { // the daemon starts this program again as the parent of each VM
 		return shims.Main()
+	}
+	if routerproc.Called() { // and as the router of its host
+		return routerproc.Main()
 	}
 	ctx, stop := signal.NotifyContext(ctx, session.EndSignals(args)...)
 	defer stop()

@@ -79,9 +79,11 @@ type Config struct {
 	Registries []string `toml:"registries"`
 	// KVM is auto (VMs use KVM where a test at the start finds it fast), yes (without a
 	// test) or no. Empty: auto.
-	KVM kvm.Use   `toml:"kvm"`
-	Nix NixConfig `toml:"nix"`
-	Log LogConfig `toml:"log"`
+	KVM kvm.Use `toml:"kvm"`
+	// NetworkMode is auto, root or rootless. With a loopback address, auto is rootless. Empty: auto.
+	NetworkMode runner.NetworkMode `toml:"network_mode"`
+	Nix         NixConfig          `toml:"nix"`
+	Log         LogConfig          `toml:"log"`
 	// Incomplete is set if the configuration file could not be used. Shutdown then does not act as the daemon.
 	Incomplete bool `toml:"-"`
 	// Version is the version of the program.
@@ -176,6 +178,7 @@ func (c *Config) Defaults() (err error) {
 	c.Cache = cmp.Or(c.Cache, filepath.Join(c.DataDir, "cache"))
 	c.VMUsers = cmp.Or(c.VMUsers, isolate.AutoUsers)
 	c.KVM = cmp.Or(c.KVM, kvm.Auto)
+	c.NetworkMode = cmp.Or(c.NetworkMode, runner.NetworkAuto)
 	c.Log.Level = cmp.Or(c.Log.Level, "info")
 	c.Log.Format = cmp.Or(c.Log.Format, "text")
 	if len(c.Roles) == 0 {
@@ -239,6 +242,9 @@ func (c *Config) Validate() error {
 	}
 	if !slices.Contains(kvm.Uses(), c.KVM) {
 		return failure.Usagef("kvm %q: want auto, yes or no", c.KVM)
+	}
+	if m := c.NetworkMode; m != runner.NetworkAuto && m != runner.NetworkRoot && m != runner.NetworkRootless {
+		return failure.Usagef("network_mode %q: want auto, root or rootless", m)
 	}
 	if err := c.Nix.validate(); err != nil {
 		return err
@@ -307,6 +313,16 @@ func (c *NixConfig) parseTimeout() (time.Duration, error) {
 		err = errors.New("must be greater than 0")
 	}
 	return d, err
+}
+
+// networkModeAt returns the mode of a node with an address. Nodes on loopback share their machine with other
+// nodes, as those of 'blixard up' do, so they leave its network alone.
+func (c *Config) networkModeAt(address string) runner.NetworkMode {
+	host, _, _ := net.SplitHostPort(address)
+	if c.NetworkMode == runner.NetworkAuto && (host == "localhost" || net.ParseIP(host).IsLoopback()) {
+		return runner.NetworkRootless
+	}
+	return c.NetworkMode
 }
 
 func (c *Config) hasRole(role string) bool { return slices.Contains(c.Roles, role) }

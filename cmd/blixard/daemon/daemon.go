@@ -290,6 +290,9 @@ func (d *daemon) close(timeout time.Duration) error {
 		d.peers.Close()
 	}
 	if live != nil {
+		if d.shutdown.isRequested() && !hasLiveVMs(d.cfg.RunDir) {
+			live.leaveNetworks()
+		}
 		live.close()
 	}
 	if d.shutdownListener != nil {

@@ -79,10 +79,16 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 		env.Hypervisor = live.host
 	}
 	live.loop = newLoop(node, env, in)
-	live.loop.onStep = d.metrics.observeStep
+	live.loop.onStep = func(out core.Output) {
+		d.metrics.observeStep(out)
+		if out.Network != nil {
+			live.host.ApplyNetworkTable(out.Network)
+		}
+	}
 	live.loop.onRemoved = func() {
 		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; "+backend.RemovedAdvice,
 			"node", id.ID, "data", d.cfg.DataDir)
+		live.working.Go(live.leaveNetworks)
 	}
 	d.peers.Identify(id)
 	go live.loop.run()
@@ -172,6 +178,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.
 		KVM:       d.cfg.KVM,
 		Version:   d.cfg.Version,
 
+		NetworkMode:   d.cfg.networkModeAt(d.self.Address),
 		OpenDirectory: d.server.Hosts.OpenDirectory,
 		HostKey:       d.server.Keys.Fetch,
 		DenyProcess:   !slices.Contains(d.cfg.Allow, "process"),
@@ -205,6 +212,12 @@ func (live *liveNode) stopNode() {
 	})
 	<-live.loop.done
 	live.working.Wait()
+}
+
+func (live *liveNode) leaveNetworks() {
+	if live.host != nil {
+		live.host.LeaveNetworks()
+	}
 }
 
 // close releases the host and the builder, after stopNode. VMs keep running.

@@ -138,7 +138,7 @@ func (l *leaks) checkDetection() {
 	}
 	if l.qemu {
 		l.Must("vm", "create", "seen2", "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--network", "lan")
-		want = append(want, "process 1 of qemu-system-x86_64", "link bt", "link bb", "addresses: ")
+		want = append(want, "process 1 of qemu-system-x86_64", "link blx", "link bb", "addresses: ")
 	}
 	more := strings.Join(l.addedSince(before), "\n")
 	for _, w := range want {

@@ -5,7 +5,7 @@
 //
 //	guest ── hypervisor ── tap ── bridge ── the host, and what the operator plugs in
 //
-// The name of a tap identifies its owner: bt, five characters for the daemon, seven for the VM, and
+// The name of a tap identifies its owner: blx, four characters for the daemon, seven for the VM, and
 // the index of the interface. So links that a crash leaves behind are found without any records.
 // Links with other names are never changed.
 //
@@ -36,18 +36,18 @@ import (
 // Links makes and removes links for one daemon.
 type Links struct {
 	dir  string
-	host string // five characters
+	host string // four characters
 }
 
 // New returns the links of the daemon with an identity. dir must be the same for all daemons of
 // this machine.
-func New(dir, identity string) *Links { return &Links{dir, shortHash(5, "host", identity)} }
+func New(dir, identity string) *Links { return &Links{dir, shortHash(4, "host", identity)} }
 
 // Plug is one interface of a VM.
 type Plug struct {
 	// Index of the interface, below 10.
 	Index int
-	// Bridge is the bridge to attach to. Address is the host's address with its prefix length, for
+	// Bridge is the bridge to attach to. Without one, the tap stays down until the router sets it up. Address is the host's address with its prefix length, for
 	// a bridge that this package creates.
 	Bridge, Address string
 	// Receive and Send limit the traffic to and from the guest.
@@ -55,9 +55,11 @@ type Plug struct {
 }
 
 const (
-	tapPrefix    = "bt"
+	// Prefix begins the name of each tap and of the tunnel, so that a firewall needs one pattern for them.
+	Prefix       = "blx"
+	tapPrefix    = Prefix
 	bridgePrefix = "bb"
-	ifbPrefix    = "bf"
+	ifbPrefix    = "blf"
 	mark         = "blixard" // a bridge's alias
 	// MaxPlugs is the largest number of interfaces of a VM.
 	MaxPlugs = 10
@@ -225,8 +227,11 @@ func (l *Links) withLock(do func() error) error {
 	return do()
 }
 
-// ensureBridge returns the bridge of p, and creates it if necessary.
+// ensureBridge returns the bridge of p, and creates it if necessary. The result is nil for a routed tap.
 func (l *Links) ensureBridge(p Plug) (netlink.Link, error) {
+	if p.Bridge == "" {
+		return nil, nil
+	}
 	link, err := netlink.LinkByName(p.Bridge)
 	if err == nil {
 		if link.Type() != "bridge" {

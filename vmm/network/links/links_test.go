@@ -134,13 +134,13 @@ func TestOthersAreLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	theirs := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "dmz"}}
-	lookalike := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "bt0"}, Mode: netlink.TUNTAP_MODE_TAP}
+	lookalike := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "blx0"}, Mode: netlink.TUNTAP_MODE_TAP}
 	for _, l := range []netlink.Link{theirs, lookalike} {
 		if err := netlink.LinkAdd(l); err != nil {
 			t.Fatal(err)
 		}
 	}
-	stays := []string{"lan", other.Tap("1-1", 0), "dmz", "bt0"}
+	stays := []string{"lan", other.Tap("1-1", 0), "dmz", "blx0"}
 	if err := me.Plug("1-1", twoPlugs, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -152,7 +152,7 @@ func TestOthersAreLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect(t, "swept", stays...)
-	lan, err := netlink.LinkByName("bt0")
+	lan, err := netlink.LinkByName("blx0")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/version"
 	"github.com/blixard/blixard/rpc/specfile"
 	"github.com/blixard/blixard/vmm/driver/kvm"
+	"github.com/blixard/blixard/vmm/runner"
 )
 
 // ServeCmd is 'blixard serve'. A flag overrides the environment, which overrides the configuration file.
@@ -41,6 +42,7 @@ type ServeCmd struct {
 	VMUsers    string            `name:"vm-users" env:"BLIXARD_VM_USERS" placeholder:"FIRST-LAST" help:"${vm_users_help}"`
 	Jailer     string            `env:"BLIXARD_JAILER" placeholder:"FILE" help:"Firecracker's jailer program, or none (default: jailer in PATH, if root)."`
 	KVM        string            `name:"kvm" env:"BLIXARD_KVM" placeholder:"auto|yes|no" help:"${kvm_help}"`
+	Network    string            `name:"network-mode" env:"BLIXARD_NETWORK_MODE" placeholder:"auto|root|rootless" help:"${network_mode_help}"`
 	Nix        string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"Nix program that builds NixOS VMs (default: nix in PATH)."`
 	Allow      []string          `env:"BLIXARD_ALLOW" placeholder:"KIND" help:"${allow_help}"`
 	Init       bool              `env:"BLIXARD_INIT" hidden:"" help:"Create a cluster of only this node, unless the node is in one."`
@@ -53,18 +55,19 @@ type ServeCmd struct {
 
 // LongHelp has the help texts that don't fit in the line of their flag.
 var LongHelp = kong.Vars{
-	"config_help":      "Configuration file (default without --data-dir: /etc/blixard/blixard.toml, or ~/.config/blixard/blixard.toml).",
-	"data_dir_help":    "Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root).",
-	"run_dir_help":     "Directory for sockets and runtime files; use a short path in memory (default /run/blixard).",
-	"listen_help":      "Address to listen on (default none: only cluster init, cluster join and invitations open a port).",
-	"advertise_help":   "Address or DNS name that other nodes use to reach this one (default: --listen).",
-	"cgroup_help":      "Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root).",
-	"vm_users_help":    "User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root).",
-	"kvm_help":         "Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto).",
-	"allow_help":       "VMs that may run programs on this host: process, nix or both (default: neither).",
-	"allow_input_help": "Path or internal server that flakes may use as an input, or any. Repeatable.",
-	"registry_help":    "Registry that may have a private address, and may lack TLS. Repeatable.",
-	"pins_file_help":   "YAML file with nixpkgs, flake_parts, microvm, modules and lock. Missing keys get their default.",
+	"config_help":       "Configuration file (default without --data-dir: /etc/blixard/blixard.toml, or ~/.config/blixard/blixard.toml).",
+	"data_dir_help":     "Directory for persistent data (default /var/lib/blixard, or ~/.local/share/blixard without root).",
+	"run_dir_help":      "Directory for sockets and runtime files; use a short path in memory (default /run/blixard).",
+	"listen_help":       "Address to listen on (default none: only cluster init, cluster join and invitations open a port).",
+	"advertise_help":    "Address or DNS name that other nodes use to reach this one (default: --listen).",
+	"cgroup_help":       "Parent cgroup of VMs, or none (default: the one delegated by systemd, or the root).",
+	"vm_users_help":     "User ids for hypervisor processes: a range, one user name, or none (default 1900000000-1900009999, if root).",
+	"kvm_help":          "Run VMs with KVM: auto tests its speed, yes requires it without a test (default auto).",
+	"network_mode_help": "Connect VMs by the kernel's routes and nftables (root), or only by sockets (default auto: root if possible).",
+	"allow_help":        "VMs that may run programs on this host: process, nix or both (default: neither).",
+	"allow_input_help":  "Path or internal server that flakes may use as an input, or any. Repeatable.",
+	"registry_help":     "Registry that may have a private address, and may lack TLS. Repeatable.",
+	"pins_file_help":    "YAML file with nixpkgs, flake_parts, microvm, modules and lock. Missing keys get their default.",
 }
 
 // BeforeReset gives this machine's node the environment of its service, before kong reads the environment.
@@ -111,6 +114,7 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	daemon.Set(&cfg.VMUsers, c.VMUsers)
 	daemon.Set(&cfg.Jailer, c.Jailer)
 	daemon.Set(&cfg.KVM, kvm.Use(c.KVM))
+	daemon.Set(&cfg.NetworkMode, runner.NetworkMode(c.Network))
 	daemon.Set(&cfg.Nix.Path, c.Nix)
 	daemon.Set(&cfg.Log.Level, c.LogLevel)
 	daemon.Set(&cfg.Log.Format, c.LogFormat)

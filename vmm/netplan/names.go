@@ -1,0 +1,55 @@
+package netplan
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Member is a VM with one of its interfaces.
+type Member struct {
+	VM        *logv1.Endpoint
+	Interface *logv1.EndpointInterface
+}
+
+// MemberAt returns the VM that has an address.
+func (t *Table) MemberAt(address netip.Addr) (Member, bool) {
+	if list := t.byAddress[address]; len(list) > 0 {
+		return list[0], true
+	}
+	return Member{}, false
+}
+
+// MembersNamed returns the VMs of a network that have a name or an alias, sorted by their MAC addresses.
+// Stopped VMs are included. The caller must not change the list.
+func (t *Table) MembersNamed(network, label string) []Member { return t.byName[name{network, label}] }
+
+// name is the name or an alias of a VM in one network.
+type name struct{ network, label string }
+
+// index finds members by a key. Two of them have one address only in the middle of an Apply.
+type index[K comparable] map[K][]Member
+
+func (t *Table) indexInterface(vm *logv1.Endpoint, i *logv1.EndpointInterface, d direction) {
+	for _, text := range []string{i.Address, i.Address6} {
+		if a := parseAddress(text); a.IsValid() {
+			t.byAddress.update(a, Member{vm, i}, d)
+		}
+	}
+	for _, label := range append([]string{vm.Name}, i.Aliases...) {
+		t.byName.update(name{i.Network, label}, Member{vm, i}, d)
+	}
+}
+
+func (x index[K]) update(key K, m Member, d direction) {
+	list := slices.DeleteFunc(slices.Clone(x[key]), func(other Member) bool { return other == m })
+	if d == add {
+		at, _ := slices.BinarySearchFunc(list, m, func(a, b Member) int { return strings.Compare(a.Interface.Mac, b.Interface.Mac) })
+		list = slices.Insert(list, at, m)
+	}
+	if x[key] = list; len(list) == 0 {
+		delete(x, key)
+	}
+}

@@ -1,0 +1,263 @@
+package netplan
+
+import (
+	"cmp"
+	"iter"
+	"math"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Plan is what one host must set up for the routed networks.
+type Plan struct {
+	// Networks are routed into the tunnel, except for the addresses of Guests.
+	Networks Set[Network]
+	// HostPorts are the exceptions to the rule that guests reach no node.
+	HostPorts Set[HostPorts]
+	// Self has one entry, once this host has its tunnel addresses.
+	Self Set[Peer]
+	// Peers are the other hosts that have a tunnel.
+	Peers Set[Peer]
+	// Routes lead to the VMs and the tunnel addresses of other hosts.
+	Routes Set[Route]
+	// Guests are the interfaces that may send on this host.
+	Guests Set[Guest]
+	// Forwards are the published ports of the whole cluster.
+	Forwards Set[Forward]
+	// Nodes are the addresses of all nodes, and the floating addresses.
+	Nodes Set[netip.Addr]
+	// Subnets are the networks in which nodes have an address.
+	Subnets Set[netip.Prefix]
+	// BlockLAN closes Subnets and PrivateRanges to guests.
+	BlockLAN bool
+}
+
+// Settle forgets the changes of all sets, after the caller has carried them out.
+func (p *Plan) Settle() {
+	p.Networks.settle()
+	p.HostPorts.settle()
+	p.Self.settle()
+	p.Peers.settle()
+	p.Routes.settle()
+	p.Guests.settle()
+	p.Forwards.settle()
+	p.Nodes.settle()
+	p.Subnets.settle()
+}
+
+// Network is a routed network.
+type Network struct {
+	Name            string
+	Prefix, Prefix6 netip.Prefix
+	// Gateway is the guests' router and name server on every host.
+	Gateway netip.Addr
+	// Internal is set if guests have no way out.
+	Internal bool
+}
+
+// Ports is a range of ports.
+type Ports struct {
+	Protocol    Protocol
+	First, Last uint16
+}
+
+// Contains reports whether a port is in the range.
+func (r Ports) Contains(protocol Protocol, port uint16) bool {
+	return protocol == r.Protocol && r.First <= port && port <= r.Last
+}
+
+// All returns the ports in ascending order.
+func (r Ports) All() iter.Seq[uint16] {
+	return func(yield func(uint16) bool) {
+		for port := int(r.First); port <= int(r.Last) && yield(uint16(port)); port++ {
+		}
+	}
+}
+
+// Protocol is the number of a protocol in the IP header.
+type Protocol uint8
+
+// The protocols that have ports.
+const (
+	TCP Protocol = 6
+	UDP Protocol = 17
+)
+
+// HostPorts are ports of the nodes that the guests of a network may connect to.
+type HostPorts struct {
+	Network string
+	Ports
+}
+
+// Peer is one end of the tunnel.
+type Peer struct {
+	Node uint64
+	// Key is the host's public WireGuard key.
+	Key [32]byte
+	// Endpoint is where the host receives WireGuard's packets. The value is not valid if the node has no
+	// port, or until its name is resolved.
+	Endpoint netip.AddrPort
+	// Address and Address6 are the sources of the packets that the host itself sends to VMs.
+	Address, Address6 netip.Addr
+}
+
+// Route means that packets to an address go to a node, and that no other node may send from that address.
+type Route struct {
+	Address netip.Addr
+	Node    uint64
+}
+
+// Guest is an interface of a VM on a routed network.
+type Guest struct {
+	UID, Name, Network string
+	// MAC is in lower case, with colons.
+	MAC               string
+	Address, Address6 netip.Addr
+	// First is set for the VM's first interface, which has its default route.
+	First bool
+}
+
+// Forward is a range of published ports in one address family.
+type Forward struct {
+	UID string
+	// Listen is the address at which hosts offer the ports. 0.0.0.0 and :: stand for all addresses of a host.
+	Listen netip.Addr
+	Ports
+	// To is the destination of the first port.
+	To netip.AddrPort
+}
+
+// Target returns the destination of one port of the range.
+func (f Forward) Target(port uint16) netip.AddrPort {
+	return netip.AddrPortFrom(f.To.Addr(), f.To.Port()+port-f.First)
+}
+
+func (t *Table) planNetwork(row *logv1.ClusterNetwork, d direction) {
+	n, routed := parseNetwork(row)
+	if !routed {
+		return
+	}
+	t.Plan.Networks.count(n, d)
+	for _, r := range row.Spec.HostPorts {
+		if ports, ok := parsePorts(r.Protocol, r.Port, r.Count); ok && !n.Internal {
+			t.Plan.HostPorts.count(HostPorts{n.Name, ports}, d)
+		}
+	}
+}
+
+func (t *Table) planPeer(row *logv1.Peer, d direction) {
+	p := Peer{Node: row.NodeId, Address: parseAddress(row.TunnelAddress), Address6: parseAddress(row.TunnelAddress6)}
+	host, port := splitAddress(row.Address)
+	advertised := t.resolved[host]
+	if a := parseAddress(host); a.IsValid() {
+		advertised = []netip.Addr{a}
+	}
+	for _, a := range advertised {
+		t.Plan.Nodes.count(a, d)
+	}
+	if port = cmp.Or(uint16(row.Port), port); len(advertised) > 0 && port != 0 {
+		p.Endpoint = netip.AddrPortFrom(advertised[0], port)
+	}
+	for _, text := range row.Addresses {
+		if a, err := netip.ParsePrefix(text); err == nil {
+			t.Plan.Nodes.count(a.Addr(), d)
+			t.Plan.Subnets.count(a.Masked(), d)
+		}
+	}
+	hasKey := copy(p.Key[:], row.PublicKey) == len(p.Key)
+	switch {
+	case !p.Address.Is4() || !p.Address6.Is6():
+	case p.Node == t.self:
+		t.Plan.Self.count(p, d)
+	case hasKey:
+		t.Plan.Peers.count(p, d)
+		t.Plan.Routes.count(Route{p.Address, p.Node}, d)
+		t.Plan.Routes.count(Route{p.Address6, p.Node}, d)
+	}
+}
+
+func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
+	for index, i := range row.Interfaces {
+		g := Guest{
+			UID: row.Uid, Name: row.Name, Network: i.Network, MAC: strings.ToLower(i.Mac),
+			Address: parseAddress(i.Address), Address6: parseAddress(i.Address6), First: index == 0,
+		}
+		t.indexInterface(row, i, d)
+		if !g.Address.Is4() || !g.Address6.Is6() { // an interface on a bridge
+			continue
+		}
+		switch row.NodeId {
+		case 0:
+		case t.self:
+			t.Plan.Guests.count(g, d)
+		default:
+			t.Plan.Routes.count(Route{g.Address, row.NodeId}, d)
+			t.Plan.Routes.count(Route{g.Address6, row.NodeId}, d)
+		}
+		for _, p := range i.Ports {
+			t.planPorts(g, p, d)
+		}
+	}
+}
+
+func (t *Table) planPorts(g Guest, p *logv1.PortForward, d direction) {
+	ports, ok := parsePorts(p.Protocol, p.HostPort, p.Count)
+	if _, fits := parsePorts(p.Protocol, p.GuestPort, p.Count); !ok || !fits {
+		return
+	}
+	listen := []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()}
+	if p.Address != "" {
+		listen = []netip.Addr{parseAddress(p.Address)}
+	}
+	for _, a := range listen {
+		to := g.Address
+		if a.Is6() {
+			to = g.Address6
+		}
+		if a.IsValid() {
+			t.Plan.Forwards.count(Forward{g.UID, a, ports, netip.AddrPortFrom(to, uint16(p.GuestPort))}, d)
+		}
+	}
+}
+
+func (t *Table) planFloating(row *logv1.FloatingAddress, d direction) {
+	if a := parseAddress(row.Address); a.IsValid() {
+		t.Plan.Nodes.count(a, d)
+	}
+}
+
+func parseNetwork(row *logv1.ClusterNetwork) (n Network, routed bool) {
+	spec := row.GetSpec()
+	n = Network{Name: row.GetName(), Gateway: parseAddress(spec.GetGateway()), Internal: spec.GetInternal()}
+	n.Prefix, _ = netip.ParsePrefix(spec.GetCidr())
+	n.Prefix6, _ = netip.ParsePrefix(spec.GetCidr6())
+	return n, spec.GetBridge() == "" && n.Prefix.Addr().Is4() && n.Prefix6.Addr().Is6() && n.Gateway.Is4()
+}
+
+func parsePorts(protocol logv1.Protocol, first, count uint32) (r Ports, ok bool) {
+	last := uint64(first) + uint64(max(count, 1)) - 1
+	r = Ports{TCP, uint16(first), uint16(last)}
+	if protocol == logv1.Protocol_PROTOCOL_UDP {
+		r.Protocol = UDP
+	}
+	return r, first > 0 && last <= math.MaxUint16
+}
+
+// parseAddress returns the zero value for a text that is not an address.
+func parseAddress(text string) netip.Addr {
+	a, _ := netip.ParseAddr(text)
+	return a.Unmap().WithZone("")
+}
+
+// splitAddress splits HOST:PORT. The port is 0 if the text has none.
+func splitAddress(text string) (host string, port uint16) {
+	colon := strings.LastIndexByte(text, ':')
+	n, err := strconv.ParseUint(text[colon+1:], 10, 16)
+	if colon < 0 || err != nil {
+		return "", 0
+	}
+	return strings.Trim(text[:colon], "[]"), uint16(n)
+}

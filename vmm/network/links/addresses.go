@@ -1,0 +1,52 @@
+package links
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+)
+
+// Addresses returns the machine's addresses with their prefix lengths, IPv4 first. Loopback and link-local addresses
+// are left out, and so are those of Blixard's own interfaces.
+func Addresses() (list []netip.Prefix, err error) {
+	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	if err != nil {
+		return nil, err
+	}
+	for _, a := range all {
+		address, _ := netip.AddrFromSlice(a.IP)
+		if address = address.Unmap(); !address.IsGlobalUnicast() {
+			continue
+		}
+		if link, err := netlink.LinkByIndex(a.LinkIndex); err == nil && !strings.HasPrefix(link.Attrs().Name, Prefix) && !isMarked(link) {
+			bits, _ := a.Mask.Size()
+			list = append(list, netip.PrefixFrom(address, bits))
+		}
+	}
+	slices.SortFunc(list, netip.Prefix.Compare)
+	return slices.Compact(list), nil
+}
+
+// Routes returns the destinations in the main routing table, sorted as strings. Default routes, link-local and
+// multicast ranges, and the bridges that this package has created are left out.
+func Routes() (list []string, err error) {
+	all, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
+	if err != nil {
+		return nil, err
+	}
+	own := map[int]bool{}
+	links, err := netlink.LinkList()
+	for _, link := range links {
+		own[link.Attrs().Index] = isMarked(link)
+	}
+	for _, r := range all {
+		// VPNs cover the default route with two halves.
+		if p, err := netip.ParsePrefix(r.Dst.String()); err == nil && p.Bits() > 1 && p.Addr().IsGlobalUnicast() && !own[r.LinkIndex] {
+			list = append(list, p.String())
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list), err
+}

@@ -1,0 +1,76 @@
+// Package listeners finds the programs that wait for connections in this network namespace.
+package listeners
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/mdlayher/netlink"
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// Listener is a TCP socket that listens, or a UDP socket that is bound and not connected.
+type Listener struct {
+	Protocol netplan.Protocol
+	Address  netip.AddrPort
+	Inode    uint32
+}
+
+// List returns all listeners. The time does not depend on the number of connections.
+func List() (list []Listener, err error) {
+	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	for protocol, state := range map[netplan.Protocol]int{netplan.TCP: unix.BPF_TCP_LISTEN, netplan.UDP: unix.BPF_TCP_CLOSE} {
+		for family, length := range map[byte]int{unix.AF_INET: 4, unix.AF_INET6: 16} {
+			// The layouts are inet_diag_req_v2 and inet_diag_msg: see sock_diag(7).
+			request := make([]byte, 56)
+			request[0], request[1] = family, byte(protocol)
+			binary.NativeEndian.PutUint32(request[4:], 1<<state)
+			header := netlink.Header{Type: unix.SOCK_DIAG_BY_FAMILY, Flags: netlink.Request | netlink.Dump}
+			answers, err := conn.Execute(netlink.Message{Header: header, Data: request})
+			if err != nil && (family == unix.AF_INET || !errors.Is(err, unix.ENOENT)) {
+				return nil, fmt.Errorf("list the sockets, which needs the kernel modules tcp_diag and udp_diag: %w", err)
+			}
+			for _, m := range answers {
+				address, _ := netip.AddrFromSlice(m.Data[8 : 8+length])
+				port := binary.BigEndian.Uint16(m.Data[4:])
+				list = append(list, Listener{protocol, netip.AddrPortFrom(address.Unmap(), port), binary.NativeEndian.Uint32(m.Data[68:])})
+			}
+		}
+	}
+	return list, nil
+}
+
+// Overlaps reports whether the listener would get packets that are sent to its port at an address. The
+// unspecified address of either family stands for all addresses.
+func (l Listener) Overlaps(address netip.Addr) bool {
+	return address.IsUnspecified() || l.Address.Addr().IsUnspecified() || l.Address.Addr() == address
+}
+
+// Unknown is the owner of a socket that no visible process has.
+const Unknown = "another program"
+
+// Owner describes the process that has the socket, as "nginx (pid 812)". Owner reads the open files of all processes.
+func (l Listener) Owner() string {
+	procs, _ := procfs.AllProcs()
+	slices.SortFunc(procs, func(a, b procfs.Proc) int { return a.PID - b.PID }) // a parent before its workers
+	for _, proc := range procs {
+		files, err := proc.FileDescriptorTargets()
+		if err != nil || !slices.Contains(files, fmt.Sprintf("socket:[%d]", l.Inode)) {
+			continue
+		}
+		if name, err := proc.Comm(); err == nil {
+			return fmt.Sprintf("%s (pid %d)", name, proc.PID)
+		}
+	}
+	return Unknown
+}

@@ -1,0 +1,285 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// Config configures a Client.
+type Config struct {
+	Identity
+	// Dir is a directory in memory that belongs to this host.
+	Dir string
+	// Cgroup is the cgroup2 directory for the router; empty: that of the daemon.
+	Cgroup string
+	// Detail says why the mode is not ROOT.
+	Detail string
+	// Report gets the host's report before Open returns, and after each change. A failure of the router is in detail.
+	Report func(*logv1.HostNetwork)
+	Log    *slog.Logger
+}
+
+// Client keeps a router running, with the newest table and attachments. Its methods are safe for concurrent use.
+type Client struct {
+	cfg    Config
+	wake   chan struct{}
+	ctx    context.Context
+	cancel context.CancelFunc
+	worker sync.WaitGroup
+
+	inboxMu sync.Mutex
+	inbox   []*logv1.NetworkTable
+
+	mu      sync.Mutex // held during calls of the router
+	state   State
+	router  *process // nil without a connection
+	current bool     // the table came from the cluster, and not from the file
+	unsaved bool     // the table differs from the file
+	left    bool
+	problem string // the last one that was logged
+
+	reported *logv1.HostNetwork
+	routesAt time.Time // when reported.Routes were read
+}
+
+// Open returns a client with the table and the attachments of the previous daemon. The router of that
+// daemon is adopted.
+func Open(cfg Config) (*Client, error) {
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	c := &Client{cfg: cfg, wake: make(chan struct{}, 1), state: State{netplan.NewTable(cfg.Node), map[string]Attachment{}}}
+	if err := c.state.load(cfg.Dir); err != nil {
+		return nil, err
+	}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.report(&logv1.HostNetwork{}, nil)
+	c.worker.Go(c.run)
+	return c, nil
+}
+
+// Apply passes a change of the table to the router, without waiting.
+func (c *Client) Apply(change *logv1.NetworkTable) {
+	c.inboxMu.Lock()
+	c.inbox = append(c.inbox, change)
+	c.inboxMu.Unlock()
+	select {
+	case c.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Attach replaces the attachments of a VM, and returns when the router has set them up.
+func (c *Client) Attach(uid string, list []Attachment) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.state.Attachments, func(_ string, a Attachment) bool { return a.UID == uid })
+	for _, a := range list {
+		c.state.Attachments[a.MAC] = a
+	}
+	if err := c.state.saveAttachments(c.cfg.Dir); err != nil {
+		return err
+	}
+	err := c.sync(true)
+	if err != nil { // the router may have died since the last call
+		err = c.sync(true)
+	}
+	return err
+}
+
+// Detach removes the attachments of the VMs that gone selects. A router that is down gets the change later.
+func (c *Client) Detach(gone func(uid string) bool) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	kept := maps.Clone(c.state.Attachments)
+	maps.DeleteFunc(kept, func(_ string, a Attachment) bool { return gone(a.UID) })
+	if len(kept) == len(c.state.Attachments) {
+		return nil
+	}
+	c.state.Attachments = kept
+	c.logProblem(c.sync(true))
+	return c.state.saveAttachments(c.cfg.Dir)
+}
+
+// Leave makes the router remove everything that it has set up, and end. The client starts no other router.
+func (c *Client) Leave() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.left {
+		return nil
+	}
+	c.left = true
+	c.disconnect()
+	p, err := dialRouter(c.ctx, c.cfg.Dir)
+	if err != nil && hasRun(c.cfg.Dir) { // a router that has died has left its tables behind
+		p, err = startRouter(c.ctx, c.cfg.Dir, c.cfg.Cgroup, c.cfg.Identity)
+	} else if err != nil {
+		return forget(c.cfg.Dir)
+	}
+	if err != nil {
+		return err
+	}
+	defer p.close()
+	return errors.Join(p.leave(c.ctx), forget(c.cfg.Dir))
+}
+
+// Close stops the client. The router continues.
+func (c *Client) Close() {
+	c.cancel()
+	c.worker.Wait()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.disconnect()
+	c.saveTable()
+}
+
+func (c *Client) run() {
+	c.check()
+	for tick := time.Tick(checkInterval); ; {
+		select {
+		case <-c.ctx.Done():
+			return
+		case <-tick:
+			c.check()
+		case <-c.wake:
+			c.mu.Lock()
+			c.logProblem(c.sync(false))
+			c.mu.Unlock()
+		}
+	}
+}
+
+// check restarts a router that has died, and reports the result of its last check.
+func (c *Client) check() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.router != nil {
+		if err := c.router.call(c.ctx, "Status", struct{}{}); err != nil && c.ctx.Err() == nil {
+			c.cfg.Log.Warn("the router has ended; starting another one", "error", err, "log", string(lastWords(c.cfg.Dir)))
+			c.disconnect()
+		}
+	}
+	report := &logv1.HostNetwork{}
+	err := c.sync(false)
+	if err == nil && c.router != nil {
+		if err = proto.Unmarshal(c.router.status.Report, report); c.router.status.Problem != "" {
+			err = errors.New(c.router.status.Problem)
+		}
+	}
+	if c.ctx.Err() == nil {
+		c.logProblem(err)
+		c.report(report, err)
+		c.saveTable()
+	}
+}
+
+// sync applies the inbox to the table, and sends the router what it lacks. A router that is needed is started.
+func (c *Client) sync(attachmentsChanged bool) (err error) {
+	c.inboxMu.Lock()
+	changes := c.inbox
+	c.inbox = nil
+	c.inboxMu.Unlock()
+	for _, change := range changes {
+		c.state.Table.Apply(change)
+		c.current, c.unsaved = true, true
+	}
+	c.state.Table.Plan.Settle()
+	switch {
+	case c.left:
+		return nil
+	case c.router == nil:
+		if c.router, err = c.connect(); c.router == nil {
+			return err
+		}
+		if changes = nil; c.current || !c.router.status.HasTable { // the file can be older than a running router's table
+			changes = append(changes, c.state.Table.Full())
+		}
+	case len(changes) == 0 && !attachmentsChanged:
+		return nil
+	}
+	request := Request{Attachments: c.state.Attachments}
+	for _, change := range changes {
+		encoded, err := proto.Marshal(change)
+		if err != nil {
+			return err
+		}
+		request.Changes = append(request.Changes, encoded)
+	}
+	if err := c.router.call(c.ctx, "Update", request); err != nil {
+		c.disconnect()
+		return fmt.Errorf("update the router: %w", err)
+	}
+	return nil
+}
+
+// connect adopts the running router, or starts one. The result is nil if the host needs none.
+func (c *Client) connect() (*process, error) {
+	root := c.cfg.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT
+	if p, err := dialRouter(c.ctx, c.cfg.Dir); err == nil {
+		switch {
+		case p.status.Identity.Mode != c.cfg.Mode:
+			err = p.leave(c.ctx)
+		case root && p.status.Program != program():
+			err = p.kill(c.ctx)
+		default:
+			return p, nil
+		}
+		if p.close(); err != nil {
+			return nil, fmt.Errorf("replace the router: %w", err)
+		}
+	}
+	if !c.needsRouter() {
+		return nil, nil
+	}
+	p, err := startRouter(c.ctx, c.cfg.Dir, c.cfg.Cgroup, c.cfg.Identity)
+	if err != nil {
+		return nil, fmt.Errorf("start the router: %w", err)
+	}
+	return p, nil
+}
+
+// needsRouter reports whether the host has work, or is probed by other routers. Hosts with root probe each other
+// from the start, so that a closed port shows before a VM depends on it.
+func (c *Client) needsRouter() bool {
+	plan := &c.state.Table.Plan
+	othersHaveVMs := plan.Routes.Len() > 2*plan.Peers.Len() // each peer has two tunnel addresses
+	return c.state.hasWork() || othersHaveVMs || hasRun(c.cfg.Dir) || c.cfg.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT && plan.Peers.Len() > 0
+}
+
+func (c *Client) disconnect() {
+	if c.router != nil {
+		c.router.close()
+		c.router = nil
+	}
+}
+
+func (c *Client) saveTable() {
+	if c.unsaved && !c.left {
+		c.unsaved = false
+		if err := c.state.saveTable(c.cfg.Dir); err != nil {
+			c.cfg.Log.Warn("failed to store the network table", "error", err)
+		}
+	}
+}
+
+func (c *Client) logProblem(err error) {
+	problem := ""
+	if err != nil && c.ctx.Err() == nil {
+		problem = err.Error()
+	}
+	if problem != c.problem && problem != "" {
+		c.cfg.Log.Warn("the network of this host is not complete; trying again", "error", problem)
+	}
+	c.problem = problem
+}

@@ -1,0 +1,72 @@
+package router
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
+)
+
+// load reads the files that exist.
+func (s *State) load(dir string) error {
+	var table logv1.NetworkTable
+	for name, decode := range map[string]func([]byte) error{
+		tableFile:       func(b []byte) error { return proto.Unmarshal(b, &table) },
+		attachmentsFile: func(b []byte) error { return json.Unmarshal(b, &s.Attachments) },
+	} {
+		b, err := os.ReadFile(filepath.Join(dir, name))
+		if err == nil {
+			err = decode(b)
+		}
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("read %s: %w", filepath.Join(dir, name), err)
+		}
+	}
+	s.Table.Apply(&table)
+	return nil
+}
+
+func (s State) saveTable(dir string) error {
+	b, err := proto.Marshal(s.Table.Full())
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(filepath.Join(dir, tableFile), b, 0o600)
+}
+
+func (s State) saveAttachments(dir string) error {
+	b, err := json.Marshal(s.Attachments)
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(filepath.Join(dir, attachmentsFile), b, 0o600)
+}
+
+// ModeInUse returns the mode in which VMs are attached in a directory, or UNSPECIFIED if none is.
+func ModeInUse(dir string) logv1.NetworkMode {
+	var attachments map[string]Attachment
+	b, _ := os.ReadFile(filepath.Join(dir, attachmentsFile))
+	_ = json.Unmarshal(b, &attachments) // Open reports a damaged file
+	for _, a := range attachments {
+		if a.Tap != "" {
+			return logv1.NetworkMode_NETWORK_MODE_ROOT
+		}
+		return logv1.NetworkMode_NETWORK_MODE_ROOTLESS
+	}
+	return logv1.NetworkMode_NETWORK_MODE_UNSPECIFIED
+}
+
+// hasRun reports whether a directory has or had a router that has not left the host. Such a router keeps its socket.
+func hasRun(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, socketFile))
+	return err == nil
+}
+
+// forget removes the table, so that the next daemon waits for a current one.
+func forget(dir string) error { return os.RemoveAll(filepath.Join(dir, tableFile)) }

@@ -1,0 +1,166 @@
+package router
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/rpc"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// callTimeout is how long a router may take for a call, or for its start, before it is killed.
+const callTimeout = time.Minute
+
+// pollInterval is the time between two looks at a router that starts or ends.
+const pollInterval = 10 * time.Millisecond
+
+// process is the connection to a running router.
+type process struct {
+	dir     string
+	calls   *rpc.Client
+	process *os.Process // nil if the router is in another PID namespace
+	status  Status      // the last answer
+}
+
+// dialRouter connects to the router of a directory.
+func dialRouter(ctx context.Context, dir string) (*process, error) {
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: filepath.Join(dir, socketFile), Net: "unix"})
+	if err != nil {
+		return nil, err
+	}
+	p := &process{dir: dir, process: peerOf(conn), calls: rpc.NewClient(conn)}
+	if err := p.call(ctx, "Status", struct{}{}); err != nil {
+		p.close()
+		return nil, err
+	}
+	return p, nil
+}
+
+func peerOf(conn *net.UnixConn) (peer *os.Process) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			if cred, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && cred.Pid > 0 {
+				peer, _ = os.FindProcess(int(cred.Pid)) // never fails on Unix
+			}
+		})
+	}
+	return peer
+}
+
+// startRouter starts a router as the leader of a session of its own, and connects to it. cgroup may be empty.
+func startRouter(ctx context.Context, dir, cgroup string, identity Identity) (*process, error) {
+	input, err := json.Marshal(identity)
+	if err != nil {
+		return nil, err
+	}
+	log, err := os.OpenFile(filepath.Join(dir, logFile), os.O_WRONLY|os.O_CREATE|os.O_TRUNC|os.O_APPEND, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+	cmd := &exec.Cmd{
+		Path:        "/proc/self/exe", // an upgrade may have replaced the file
+		Args:        []string{Name, dir},
+		Env:         []string{}, // the daemon's environment may have secrets
+		Dir:         "/",
+		Stdin:       bytes.NewReader(input),
+		Stderr:      log,
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+	}
+	if cgroup != "" {
+		f, err := os.Open(cgroup)
+		if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		cmd.SysProcAttr.UseCgroupFD, cmd.SysProcAttr.CgroupFD = true, int(f.Fd())
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	for timeout := time.After(callTimeout); ; {
+		if p, err := dialRouter(ctx, dir); err == nil {
+			return p, nil
+		}
+		select {
+		case err := <-ended:
+			return nil, fmt.Errorf("%s (%w)", lastWords(dir), err)
+		case <-timeout:
+			return nil, errors.Join(errors.New("the router does not respond"), cmd.Process.Kill())
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// lastWords returns the end of a router's log.
+func lastWords(dir string) []byte {
+	log, _ := os.ReadFile(filepath.Join(dir, logFile))
+	return bytes.TrimSpace(log[max(0, len(log)-4096):])
+}
+
+// call calls a method of service, and kills a router that hangs.
+func (p *process) call(ctx context.Context, method string, request any) error {
+	var status Status
+	done := make(chan error, 1)
+	go func() { done <- p.calls.Call("Router."+method, request, &status) }() // sending can block too
+	select {
+	case err := <-done:
+		if err == nil {
+			p.status = status
+		}
+		return err
+	case <-time.After(callTimeout):
+		return errors.Join(fmt.Errorf("the router has not responded for %v", callTimeout), p.kill(ctx))
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// kill ends the router, which leaves its tables to the next one.
+func (p *process) kill(ctx context.Context) error {
+	if p.process == nil {
+		return errors.New("the router is in another PID namespace")
+	}
+	if err := p.process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		return err
+	}
+	return p.wait(ctx)
+}
+
+// leave makes the router remove its tables and end.
+func (p *process) leave(ctx context.Context) error {
+	_ = p.call(ctx, "Leave", struct{}{}) // the router may end before it answers
+	return p.wait(ctx)
+}
+
+func (p *process) wait(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	for IsRunning(p.dir) {
+		if ctx.Err() != nil {
+			return fmt.Errorf("the router has not ended: %w", ctx.Err())
+		}
+		time.Sleep(pollInterval)
+	}
+	return nil
+}
+
+func (p *process) close() {
+	p.calls.Close()
+	if p.process != nil {
+		_ = p.process.Release()
+	}
+}

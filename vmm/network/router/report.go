@@ -1,0 +1,58 @@
+package router
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/network/tunnel"
+)
+
+// The limits of a logv1.HostNetwork.
+const (
+	maxAddresses = 64
+	maxRoutes    = 256
+	maxDetail    = 200
+)
+
+// routesInterval is the time between two looks at the machine's routes, which can be many.
+const routesInterval = 10 * time.Second
+
+// report completes the backend's report, and passes it on if it is new. problem may be nil.
+func (c *Client) report(r *logv1.HostNetwork, problem error) {
+	r.Mode, r.PublicKey, r.Port = c.cfg.Mode, tunnel.PublicKey(c.cfg.Key), uint32(c.state.Table.Port())
+	if r.Detail = cmp.Or(c.cfg.Detail, r.Detail); problem != nil {
+		r.Detail, _, _ = strings.Cut(problem.Error(), "\n")
+	}
+	r.Detail = strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetail)], "")
+	r.Addresses, r.Routes = c.reported.GetAddresses(), c.reported.GetRoutes() // for a failed look
+	if addresses, err := links.Addresses(); err == nil {
+		r.Addresses = c.withoutFloating(addresses)
+	}
+	if time.Since(c.routesAt) > routesInterval || !slices.Equal(r.Addresses, c.reported.GetAddresses()) {
+		if routes, err := links.Routes(); err == nil {
+			r.Routes, c.routesAt = routes[:min(len(routes), maxRoutes)], time.Now()
+		}
+	}
+	if !proto.Equal(r, c.reported) {
+		c.reported = r
+		c.cfg.Report(r)
+	}
+}
+
+func (c *Client) withoutFloating(addresses []netip.Prefix) (list []string) {
+	floating := c.state.Table.FloatingAddresses()
+	for _, a := range addresses {
+		if len(list) < maxAddresses && !slices.ContainsFunc(floating, func(f *logv1.FloatingAddress) bool { return f.Address == a.Addr().String() }) {
+			list = append(list, a.String())
+		}
+	}
+	slices.Sort(list)
+	return list
+}

@@ -1,0 +1,33 @@
+// Package routerproc is the main function of a router's process. A program that opens a router.Client must begin with
+//
+//	if routerproc.Called() {
+//		os.Exit(routerproc.Main())
+//	}
+package routerproc
+
+import (
+	"fmt"
+	"os"
+
+	"github.com/blixard/blixard/vmm/network/router"
+)
+
+// Called reports whether this process was started as a router.
+func Called() bool { return len(os.Args) == 2 && os.Args[0] == router.Name }
+
+// Main runs the router, and returns the exit code.
+func Main() int {
+	_ = os.WriteFile("/proc/self/comm", []byte(router.Name), 0) // for ps, which would show "exe"
+	if err := router.Serve(os.Args[1], os.Stdin, openBackend); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return 0
+}
+
+func openBackend(env router.Env) (router.Backend, error) {
+	switch env.Mode {
+	default:
+		return nil, fmt.Errorf("this program has no router for the mode %v", env.Mode)
+	}
+}

@@ -1,0 +1,304 @@
+package router
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"net/rpc"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// Name is the first argument of a router's process.
+const Name = "blixard-router"
+
+// The files in a router's directory.
+const (
+	socketFile      = "router.sock"
+	logFile         = "router.log"
+	tableFile       = "table"
+	attachmentsFile = "attachments.json"
+)
+
+const (
+	checkInterval   = time.Second
+	resolveInterval = 30 * time.Second
+	// idleLimit is how long a router without work waits for a daemon.
+	idleLimit = 10 * time.Second
+)
+
+// Request is a message to the router. Routers and daemons of different versions ignore each other's unknown fields.
+type Request struct {
+	// Changes are encoded logv1.NetworkTable messages, oldest first.
+	Changes [][]byte
+	// Attachments replace all earlier ones.
+	Attachments map[string]Attachment
+}
+
+// Status is the router's answer.
+type Status struct {
+	Identity Identity // without the key
+	// Program identifies the router's executable.
+	Program string
+	// HasTable is false until the router has received a change.
+	HasTable bool
+	// Report is an encoded logv1.HostNetwork with the fields of Backend.Check.
+	Report []byte
+	// Problem is the error of the backend's last call.
+	Problem string
+}
+
+// server is the state of a router's process.
+type server struct {
+	env     Env
+	daemons atomic.Int32 // connections
+	status  atomic.Pointer[Status]
+	left    chan error
+
+	tableMu sync.RWMutex // for Env.View; writers also hold mu
+
+	mu      sync.Mutex
+	backend Backend // nil after leave
+	state   State
+}
+
+// Serve runs a router in dir until it has left the host. The identity is read from input, as JSON.
+func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
+	s := &server{env: Env{Dir: dir, Log: slog.New(slog.NewTextHandler(os.Stderr, nil))}, left: make(chan error, 1)}
+	if err := json.NewDecoder(input).Decode(&s.env.Identity); err != nil {
+		return fmt.Errorf("read the identity: %w", err)
+	}
+	lock, err := lockDir(dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	s.state.Table, s.env.View = netplan.NewTable(s.env.Node), s.view
+	s.status.Store(&Status{Identity: Identity{Node: s.env.Node, Mode: s.env.Mode}, Program: program()})
+	if s.backend, err = open(s.env); err != nil {
+		return err
+	}
+	path := filepath.Join(dir, socketFile)
+	_ = os.Remove(path) // of a router that was killed
+	listener, err := net.Listen("unix", path)
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+	calls := rpc.NewServer()
+	if err := calls.RegisterName("Router", service{s}); err != nil {
+		return err
+	}
+	go s.accept(listener, calls)
+	go s.resolveNames()
+	return s.run(path)
+}
+
+// errRunning means that the directory has a router.
+var errRunning = errors.New("another router uses the directory")
+
+// lockDir takes the lock that a router holds for its whole life.
+func lockDir(dir string) (*os.File, error) {
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	if unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
+		f.Close()
+		return nil, errRunning
+	}
+	return f, nil
+}
+
+// IsRunning reports whether a directory has a router.
+func IsRunning(dir string) bool {
+	lock, err := lockDir(dir)
+	if err == nil {
+		lock.Close()
+	}
+	return errors.Is(err, errRunning)
+}
+
+// program identifies the file that this process executes.
+func program() string {
+	var st unix.Stat_t
+	_ = unix.Stat("/proc/self/exe", &st) // without /proc, no router can be started
+	return fmt.Sprint(st.Dev, st.Ino, st.Size, st.Mtim)
+}
+
+func (s *server) accept(listener net.Listener, calls *rpc.Server) {
+	for {
+		conn, err := listener.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		} else if err != nil {
+			time.Sleep(checkInterval) // too many open files
+			continue
+		}
+		s.daemons.Add(1)
+		go func() {
+			defer s.daemons.Add(-1)
+			calls.ServeConn(conn)
+		}()
+	}
+}
+
+func (s *server) run(socket string) error {
+	needed := time.Now()
+	for tick := time.Tick(checkInterval); ; {
+		select {
+		case err := <-s.left:
+			return err
+		case <-tick:
+		}
+		if hasWork := s.check(); hasWork || s.daemons.Load() > 0 {
+			needed = time.Now()
+		}
+		if _, err := os.Stat(socket); errors.Is(err, os.ErrNotExist) || time.Since(needed) > idleLimit {
+			s.leave()
+		}
+	}
+}
+
+// hasWork reports whether a host must carry packets: those of its guests, or those for ports and addresses of the cluster.
+func (s State) hasWork() bool {
+	return len(s.Attachments) > 0 || s.Table.Plan.Forwards.Len() > 0 || len(s.Table.FloatingAddresses()) > 0
+}
+
+func (s *server) view(read func(*netplan.Table)) {
+	s.tableMu.RLock()
+	defer s.tableMu.RUnlock()
+	read(s.state.Table)
+}
+
+// update changes the state, and passes it to the backend.
+func (s *server) update(change func(*State)) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.backend == nil {
+		return errors.New("the router is ending")
+	}
+	s.tableMu.Lock()
+	change(&s.state)
+	s.tableMu.Unlock()
+	if s.state.Table.Revision() == 0 {
+		return nil // the tables of an earlier router are better than empty ones
+	}
+	err := s.backend.Update(s.state)
+	s.tableMu.Lock()
+	s.state.Table.Plan.Settle()
+	s.tableMu.Unlock()
+	s.publish(err, s.status.Load().Report)
+	return nil
+}
+
+func (s *server) check() (hasWork bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.backend != nil && s.status.Load().HasTable {
+		var report logv1.HostNetwork
+		err := s.backend.Check(s.state, &report)
+		encoded, invalid := proto.Marshal(&report)
+		s.publish(errors.Join(err, invalid), encoded)
+	}
+	return s.state.hasWork()
+}
+
+func (s *server) publish(problem error, report []byte) {
+	old := s.status.Load()
+	status := Status{Identity: old.Identity, Program: old.Program, HasTable: true, Report: report}
+	if problem != nil {
+		status.Problem = problem.Error()
+	}
+	if status.Problem != old.Problem && problem != nil {
+		s.env.Log.Error("failed to set up the network; trying again", "error", problem)
+	}
+	s.status.Store(&status)
+}
+
+func (s *server) leave() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.backend != nil {
+		s.left <- s.backend.Leave()
+		s.backend = nil
+	}
+}
+
+// resolveNames looks up the DNS names of nodes: a new one at once, and each again after resolveInterval.
+func (s *server) resolveNames() {
+	resolvedAt := map[string]time.Time{}
+	for range time.Tick(checkInterval) {
+		var names []string
+		s.view(func(t *netplan.Table) { names = t.NodeNames() })
+		for _, name := range names {
+			if time.Since(resolvedAt[name]) < resolveInterval {
+				continue
+			}
+			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+			found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
+			cancel()
+			if err != nil {
+				continue // the last answer stays
+			}
+			for i := range found {
+				found[i] = found[i].Unmap()
+			}
+			slices.SortFunc(found, netip.Addr.Compare) // IPv4 first, and the same choice each time
+			resolvedAt[name] = time.Now()
+			if s.update(func(s *State) { s.Table.Resolve(name, found) }) != nil {
+				return
+			}
+		}
+	}
+}
+
+// service has the calls of the daemon, for net/rpc.
+type service struct{ *server }
+
+// Update applies a request, and returns when the backend has carried it out.
+func (s service) Update(request Request, status *Status) error {
+	changes := make([]logv1.NetworkTable, len(request.Changes))
+	for i, encoded := range request.Changes {
+		if err := proto.Unmarshal(encoded, &changes[i]); err != nil {
+			return err
+		}
+	}
+	err := s.update(func(state *State) {
+		for i := range changes {
+			state.Table.Apply(&changes[i])
+		}
+		state.Attachments = request.Attachments
+	})
+	*status = *s.status.Load()
+	return err
+}
+
+// Status returns the result of the last check. A backend that hangs does not answer.
+func (s service) Status(_ struct{}, status *Status) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	*status = *s.status.Load()
+	return nil
+}
+
+// Leave ends the router. The connection may close before the answer.
+func (s service) Leave(struct{}, *Status) error {
+	s.leave()
+	return nil
+}

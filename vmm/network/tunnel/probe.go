@@ -1,0 +1,61 @@
+package tunnel
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// The limits of a Prober, in rounds.
+const (
+	// A peer that answers is probed every minInterval rounds, or less often if that needs more than probesPerRound.
+	minInterval    = 5
+	probesPerRound = 50
+	// maxMisses is longer than two retries of a lost handshake, which WireGuard repeats after 5 s.
+	maxMisses = 12
+)
+
+// maxUnreachable is the limit of HostNetwork.unreachable_peers.
+const maxUnreachable = 64
+
+// Prober finds the peers that don't answer through the tunnel. Its probes also start the handshakes, so that the first
+// packet of a guest does not wait for one. The zero value is ready, and is safe for concurrent use.
+type Prober struct {
+	mu     sync.Mutex
+	round  uint64
+	misses map[netip.Addr]int // the probes since the last answer
+}
+
+// NextRound must be called each second. The caller sends an ICMP echo request to each address in due. unreachable
+// has node ids, sorted.
+func (p *Prober) NextRound(plan *netplan.Plan) (due []netip.Addr, unreachable []uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.round++
+	interval := uint64(max(minInterval, plan.Peers.Len()/probesPerRound))
+	next := make(map[netip.Addr]int, plan.Peers.Len())
+	for peer := range plan.Peers.All() {
+		misses, known := p.misses[peer.Address]
+		if misses >= maxMisses {
+			unreachable = append(unreachable, peer.Node)
+		}
+		if !known || misses > 0 && misses < maxMisses || (p.round+peer.Node)%interval == 0 {
+			due, misses = append(due, peer.Address), misses+1
+		}
+		next[peer.Address] = misses
+	}
+	p.misses = next
+	slices.Sort(unreachable)
+	return due, unreachable[:min(len(unreachable), maxUnreachable)]
+}
+
+// Answered records an echo reply from an address.
+func (p *Prober) Answered(from netip.Addr) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, probed := p.misses[from]; probed {
+		p.misses[from] = 0
+	}
+}

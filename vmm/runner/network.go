@@ -1,0 +1,119 @@
+package runner
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/network"
+	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/network/tunnel"
+)
+
+// NetworkMode is the way in which a host connects its VMs to routed networks.
+type NetworkMode string
+
+const (
+	// NetworkAuto is NetworkRoot if that is possible, and NetworkRootless otherwise.
+	NetworkAuto NetworkMode = "auto"
+	// NetworkRoot uses the taps, routes and nftables of the daemon's network namespace.
+	NetworkRoot NetworkMode = "root"
+	// NetworkRootless uses only sockets, and changes nothing on the host.
+	NetworkRootless NetworkMode = "rootless"
+)
+
+const (
+	modeRoot     = logv1.NetworkMode_NETWORK_MODE_ROOT
+	modeRootless = logv1.NetworkMode_NETWORK_MODE_ROOTLESS
+)
+
+// openRouter connects to the host's router, which keeps the attachments of the VMs with the given uids.
+func (h *Host) openRouter(uids []string) error {
+	key, err := tunnel.LoadKey(filepath.Join(h.cfg.StateDir, "wireguard.key"))
+	if err != nil {
+		return err
+	}
+	mode, why, err := h.chooseNetworkMode()
+	if err != nil {
+		return err
+	}
+	node, _ := strconv.ParseUint(h.cfg.HostID, 10, 64) // a host with another id is in no table
+	h.networkMode = mode
+	h.router, err = router.Open(router.Config{
+		Identity: router.Identity{Node: node, Mode: mode, Key: key},
+		Dir:      h.paths.routerDir(), Cgroup: h.cfg.Spawner.Cgroup, Detail: why, Log: h.cfg.Log,
+		Report: func(r *logv1.HostNetwork) { h.sendObservation(vmm.Observed{Network: r}) },
+	})
+	if err != nil {
+		return err
+	}
+	h.warnIfError("failed to detach old VMs", h.router.Detach(func(uid string) bool { return !slices.Contains(uids, uid) }))
+	return nil
+}
+
+// chooseNetworkMode returns the mode, and why it is not ROOT.
+func (h *Host) chooseNetworkMode() (mode logv1.NetworkMode, why string, err error) {
+	mode, why = modeRootless, "the node's network mode is rootless"
+	if h.cfg.NetworkMode == NetworkRoot {
+		return 0, "", fmt.Errorf("this version lacks the network mode %s", NetworkRoot)
+	}
+	if inUse := router.ModeInUse(h.paths.routerDir()); inUse != 0 && inUse != mode {
+		mode, why = inUse, "running VMs use this mode; it changes when the daemon starts without them"
+		h.cfg.Log.Warn("the network mode is not the configured one", "mode", mode, "why", why)
+	}
+	return mode, why, nil
+}
+
+// ApplyNetworkTable passes a change of the cluster's table to the router, without blocking.
+func (h *Host) ApplyNetworkTable(change *logv1.NetworkTable) { h.router.Apply(change) }
+
+// LeaveNetworks ends the router, which removes its routes, rules and settings. Only the next Host starts another one.
+func (h *Host) LeaveNetworks() {
+	h.warnIfError("failed to remove the network of this host", h.router.Leave())
+}
+
+// plugsOf returns the taps that a VM needs on this host.
+func (h *Host) plugsOf(a *logv1.Assignment) ([]links.Plug, error) {
+	plugs, err := network.PlugsOf(a)
+	return slices.DeleteFunc(plugs, func(p links.Plug) bool { return p.Bridge == "" && h.networkMode != modeRoot }), err
+}
+
+// attachmentOf returns the host's end of a VM's interface on a routed network. run is the VM's run directory.
+func (h *Host) attachmentOf(uid, run string, index int, mac string) router.Attachment {
+	if h.networkMode == modeRoot {
+		return router.Attachment{UID: uid, MAC: mac, Tap: h.links.Tap(uid, index)}
+	}
+	return router.Attachment{UID: uid, MAC: mac, Socket: filepath.Join(run, driver.NetworkSocket(index))}
+}
+
+// attachNetworks creates the taps of a VM that has no process, and connects its interfaces to the router.
+func (v *vm) attachNetworks(a *logv1.Assignment, plugs []links.Plug) error {
+	if len(plugs) > 0 {
+		if err := v.h.links.Plug(v.uid, plugs, v.rec.User); err != nil {
+			return err
+		}
+	}
+	var routed []router.Attachment
+	for i, c := range a.GetInterfaces() {
+		if c.Network != "" && c.Bridge == "" {
+			routed = append(routed, v.h.attachmentOf(v.uid, v.paths.Run, i, c.Mac))
+		}
+	}
+	if len(routed) == 0 {
+		return nil
+	}
+	return v.h.router.Attach(v.uid, routed)
+}
+
+// detachNetworks undoes attachNetworks. hasTaps is false if the VM certainly has none.
+func (v *vm) detachNetworks(hasTaps bool) error {
+	if err := v.h.router.Detach(func(uid string) bool { return uid == v.uid }); err != nil || !hasTaps {
+		return err
+	}
+	return v.h.links.Unplug(v.uid)
+}

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"os"
 	"os/exec"
 	"runtime"
@@ -44,13 +43,14 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	exitPort, portErr := pid1.OpenOutput(p, container.ExitPort, c.Token)
 	printk, _ := os.OpenFile("/proc/sys/kernel/printk", os.O_WRONLY, 0) // while /proc is certain to exist
 	_, _ = printk.WriteAt([]byte("4"), 0)                               // the log shows errors from now on, such as a lack of memory
-	nameservers, netErr := configureNetwork(p.Nets.List())
-	used, err := c.Enter(p, nameservers)
+	interfaces := new(pid1.Interfaces)
+	_, netErr := interfaces.Configure(append(p.Nets.List(), pid1.Loopback))
+	used, err := c.Enter(p)
 	pid1.MarkTime("image mounted")
 
 	ns, program := &namespace{ready: make(chan struct{})}, agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname, "container=blixard"}, c.Env...), Dir: c.Dir, User: c.User}
-	go pid1.ServeAgent(out, p, &agent.Server{Defaults: command, Start: ns.startInside, Main: program, Restored: pid1.RefreshAfterRestore})
+	go pid1.ServeAgent(out, p, &agent.Server{Defaults: command, Start: ns.startInside, Main: program, Restored: refresher(interfaces)})
 	if c.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
 	}
@@ -89,22 +89,16 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	pid1.PowerOff()
 }
 
-// configureNetwork configures loopback and the interfaces, and returns their name servers.
-func configureNetwork(nets []boot.Net) (nameservers []netip.Addr, err error) {
-	if _, err := pid1.ConfigureInterface(boot.Net{Device: "lo", Addr: netip.MustParsePrefix("127.0.0.1/8")}); err != nil {
-		return nil, err
-	}
-	for _, n := range nets {
-		if _, err := pid1.ConfigureInterface(n); err != nil {
-			return nil, err
+// refresher returns what updates a restored guest. A clone has another name and other addresses.
+func refresher(interfaces *pid1.Interfaces) func(agent.Restored) (time.Duration, error) {
+	return func(r agent.Restored) (time.Duration, error) {
+		step, err := pid1.RefreshAfterRestore(r)
+		changed, netErr := interfaces.Configure(r.Nets)
+		if len(changed) > 0 {
+			err = errors.Join(err, container.WriteNames(r.Name, r.Nets))
 		}
-		for _, server := range n.DNS {
-			if server.IsValid() {
-				nameservers = append(nameservers, server)
-			}
-		}
+		return step, errors.Join(err, netErr)
 	}
-	return nameservers, nil
 }
 
 // namespace is the PID namespace of a container image. The image's program is process 1 there, which

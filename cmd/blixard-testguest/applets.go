@@ -21,6 +21,7 @@ import (
 var applets = map[string]func(args []string) error{
 	"cat":   runCat,
 	"date":  func([]string) error { fmt.Println(time.Now().UTC().Format(time.RFC3339Nano)); return nil },
+	"dial":  runDial,
 	"echo":  func(args []string) error { fmt.Println(strings.Join(args, " ")); return nil },
 	"env":   func([]string) error { fmt.Println(strings.Join(os.Environ(), "\n")); return nil },
 	"false": func([]string) error { return errQuiet },

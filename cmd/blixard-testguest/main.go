@@ -5,7 +5,7 @@
 // agent's port, as blixard-guest does.
 //
 // The guest prints a line with a counter at each tick, and powers off when the power button is
-// pressed. With a network, it runs an echo server on TCP port 7. The program can also dial the echo
+// pressed. With a network, it runs an echo server on TCP and UDP port 7. The program can also dial the echo
 // server of another guest, and prints a line for each reply.
 //
 // Hosts and tests parse these console lines, so they are an interface:
@@ -64,7 +64,7 @@ func main() {
 
 // servePort serves the agent's port. As a stand-in for NixOS, the guest does what
 // nixflake/modules/core/agent.nix does, and starts the agent on the host's disk.
-func servePort(out *pid1.Console, p boot.Params) {
+func servePort(out *pid1.Console, p boot.Params, interfaces *pid1.Interfaces) {
 	if dev, _, err := findDisk(p, pid1.ServiceName); err == nil {
 		program, err := os.ReadFile(dev)
 		service := &exec.Cmd{Path: "/run/" + pid1.ServiceName, Env: []string{"PATH=/bin"}, Stderr: out.File}
@@ -73,6 +73,7 @@ func servePort(out *pid1.Console, p boot.Params) {
 	}
 	pid1.ServeAgent(out, p, &agent.Server{Restored: func(r agent.Restored) (time.Duration, error) {
 		step, err := pid1.RefreshAfterRestore(r)
+		configureNet(out, interfaces, r.Nets)
 		out.Printf("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())
 		return step, err
 	}})
@@ -81,13 +82,14 @@ func servePort(out *pid1.Console, p boot.Params) {
 // run behaves as the package comment describes, and never returns.
 func run(out *pid1.Console, p testparams.Params, pressed <-chan pid1.Press) {
 	linkApplets(out)
-	go servePort(out, p.Params)
+	interfaces := new(pid1.Interfaces)
+	go servePort(out, p.Params, interfaces)
 	leaveNotes(out, p)
 	reportHostKey(out, p.Params)
 	mountShares(out, p)
 	out.Printf("up name=%s uid=%s attempt=%d", p.Name, p.UID, p.Attempt)
 	if nets := p.Nets.List(); len(nets) > 0 {
-		go serveNet(out, nets, p)
+		go serveNet(out, interfaces, nets, p)
 	}
 
 	end := func(how func()) {

@@ -3,9 +3,12 @@
 package main
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/boot"
@@ -13,25 +16,21 @@ import (
 	"github.com/blixard/blixard/vmm/guest/testparams"
 )
 
-// serveNet configures the interfaces, and runs an echo server on TCP port 7. The server listens
+// serveNet configures the interfaces, and runs an echo server on TCP and UDP port 7. The server listens
 // before an address is printed, so a test can connect at once.
-func serveNet(out *pid1.Console, nets []boot.Net, p testparams.Params) {
-	l, err := net.Listen("tcp4", ":7")
-	if err != nil {
+func serveNet(out *pid1.Console, interfaces *pid1.Interfaces, nets []boot.Net, p testparams.Params) {
+	_, loErr := interfaces.Configure([]boot.Net{pid1.Loopback}) // Go tests ::1 before it listens on IPv6
+	l, tcpErr := net.Listen("tcp", ":7")
+	datagrams, udpErr := net.ListenPacket("udp", ":7")
+	if err := cmp.Or(loErr, tcpErr, udpErr); err != nil {
 		out.Printf("error: network: %v", err)
 		return
 	}
-	for _, n := range nets {
-		name, err := pid1.ConfigureInterface(n)
-		if err != nil {
-			out.Printf("error: network: %v", err)
-			continue
-		}
-		out.Printf("net %s %s", name, n.Addr)
-	}
+	configureNet(out, interfaces, nets)
 	if p.Dial != "" {
 		go dialEcho(out, p)
 	}
+	go echoDatagrams(datagrams)
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -40,33 +39,69 @@ func serveNet(out *pid1.Console, nets []boot.Net, p testparams.Params) {
 		}
 		go func() {
 			defer c.Close()
-			_, _ = io.Copy(c, c)
+			_, _ = io.Copy(c, struct{ io.Reader }{c}) // splice would need two more descriptors
 		}()
+	}
+}
+
+// configureNet configures the interfaces that are new or have changed, and prints them.
+func configureNet(out *pid1.Console, interfaces *pid1.Interfaces, nets []boot.Net) {
+	changed, err := interfaces.Configure(nets)
+	if err == nil && len(changed) > 0 {
+		err = cmp.Or(os.MkdirAll("/etc", 0o755), os.WriteFile("/etc/resolv.conf", []byte(boot.ResolvConf(nets)), 0o644))
+	}
+	if err != nil {
+		out.Printf("error: network: %v", err)
+	}
+	for _, i := range changed {
+		out.Printf("net %s %s", i.Name, i.Addr)
+	}
+}
+
+func echoDatagrams(c net.PacketConn) {
+	for b := make([]byte, 1<<16); ; {
+		if n, from, err := c.ReadFrom(b); err == nil {
+			_, _ = c.WriteTo(b[:n], from)
+		}
 	}
 }
 
 // dialEcho sends a greeting to the echo server at p.Dial on each tick, and prints each success.
 func dialEcho(out *pid1.Console, p testparams.Params) {
-	once := func() error {
-		c, err := net.DialTimeout("tcp4", p.Dial, 3*time.Second)
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		_ = c.SetDeadline(time.Now().Add(3 * time.Second))
-		word := []byte("greetings from " + p.Name)
-		if _, err := c.Write(word); err != nil {
-			return err
-		}
-		back := make([]byte, len(word))
-		if _, err := io.ReadFull(c, back); err != nil || string(back) != string(word) {
-			return fmt.Errorf("heard %q: %w", back, err)
-		}
-		return nil
-	}
 	for ; ; time.Sleep(p.Tick) {
-		if once() == nil { // the peer may not be up yet
+		if _, err := greet("tcp", p.Dial); err == nil { // the peer may not be up yet
 			out.Printf("reached %s", p.Dial)
 		}
 	}
+}
+
+// runDial greets an echo server once, and prints the address that has answered.
+func runDial(args []string) error {
+	if len(args) != 2 {
+		return errors.New("want a network, such as tcp6 or udp4, and HOST:PORT")
+	}
+	peer, err := greet(args[0], args[1])
+	if err == nil {
+		fmt.Println("reached", peer)
+	}
+	return err
+}
+
+// greet sends a greeting to an echo server, checks the answer, and returns the server's address.
+func greet(network, address string) (net.Addr, error) {
+	const greeting, timeout = "greetings", 3 * time.Second
+	c, err := net.DialTimeout(network, address, timeout)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(timeout))
+	if _, err := io.WriteString(c, greeting); err != nil {
+		return nil, err
+	}
+	back := make([]byte, len(greeting))
+	if _, err := io.ReadFull(c, back); err != nil || string(back) != greeting {
+		return nil, fmt.Errorf("received %q: %w", back, err)
+	}
+	return c.RemoteAddr(), nil
 }

@@ -25,7 +25,7 @@ var loadOrder = []string{
 	"virtio_console",  // the agent's port
 	"button", "evdev", // the power button
 	"virtio_blk",
-	"failover", "net_failover", "virtio_net",
+	"failover", "net_failover", "virtio_net", "ipv6",
 	"virtio_balloon",
 	"virtio-rng",
 	"vsock", "vmw_vsock_virtio_transport_common", "vmw_vsock_virtio_transport",

@@ -37,6 +37,8 @@
 // unknown operations. TestClientTalksToFirstAgent has the bytes of the first version.
 package agent
 
+import "github.com/blixard/blixard/vmm/guest/boot"
+
 // Channel is a byte stream between a guest and its host.
 type Channel struct {
 	Name  string // of a virtio-serial port
@@ -122,4 +124,6 @@ type Restored struct {
 	Name    string `json:"name"`
 	UID     string `json:"uid"`
 	Attempt uint64 `json:"attempt"`
+	// Nets are the guest's interfaces. Those of a clone differ from the ones in its memory.
+	Nets []boot.Net `json:"nets,omitempty"`
 }

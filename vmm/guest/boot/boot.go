@@ -22,7 +22,7 @@ type Params struct {
 	Name    string // blixard.name: the VM's name
 	UID     string // blixard.uid: the VM's uid
 	Attempt uint64 // blixard.attempt: the number of this start
-	Nets    Nets   // ip, ifname
+	Nets    Nets   // ip, ifname, blixard.routed
 	Vsock   bool   // blixard.agent=vsock: the channels to the host use vsock, not virtio-serial
 	// Disks is blixard.disks: the names of vda, vdb and so on, with commas between them. Without it, the
 	// name of a disk is its serial number.
@@ -80,6 +80,8 @@ func (p *Params) Set(key, value string) (err error) {
 		err = p.Nets.parseIP(value)
 	case "ifname":
 		err = p.Nets.parseIfname(value)
+	case "blixard.routed":
+		err = p.Nets.parseRouted(value)
 	default:
 		if strings.HasPrefix(key, "blixard.") {
 			return errors.New("no such parameter")

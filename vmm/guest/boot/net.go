@@ -13,7 +13,23 @@ import (
 //
 //	ip=CLIENT::GATEWAY:NETMASK:HOSTNAME:DEVICE:off:DNS:DNS  ifname=DEVICE:MAC
 //
-// The parser ignores an ip= without a device, or with a mode other than off or none.
+// The parser ignores an ip= without a device, or with a mode other than off or none. An interface on a routed
+// network also has a parameter for Blixard's agent. Other guests get the same values by DHCP.
+//
+//	blixard.routed=DEVICE,IPV6/BITS,NETWORK
+
+// RoutedMTU is the MTU of routed networks: 1500 bytes, less the headers of WireGuard over IPv6. It is the same on
+// all hosts, so that it stays right for a guest that moves.
+const RoutedMTU = 1420
+
+// Router is the IPv6 address of every host, as the guests of routed networks see it.
+var Router = netip.MustParseAddr("fe80::1")
+
+// Domain contains the names of all VMs, as VM.NETWORK.blixard.internal.
+const Domain = "blixard.internal"
+
+// SearchDomain returns the domain with the names of a network's VMs.
+func SearchDomain(network string) string { return network + "." + Domain }
 
 // MaxNets is the maximum number of interfaces on a command line.
 const MaxNets = 8
@@ -25,6 +41,9 @@ type Net struct {
 	Addr    netip.Prefix // IPv4; invalid: no ip= was given for it
 	Gateway netip.Addr   // optional
 	DNS     [2]netip.Addr
+	// Network and Addr6 are set for an interface on a routed network. Addr6 has the prefix length of the network.
+	Network string
+	Addr6   netip.Prefix
 }
 
 // Nets holds the interfaces in command line order.
@@ -82,7 +101,7 @@ func (n *Nets) parseIP(value string) error {
 	}
 	at, err := n.findOrAdd(one.Device)
 	if err == nil {
-		one.MAC = at.MAC
+		one.MAC, one.Network, one.Addr6 = at.MAC, at.Network, at.Addr6
 		*at = one
 	}
 	return err
@@ -101,7 +120,23 @@ func (n *Nets) parseIfname(value string) error {
 	return err
 }
 
-// KernelArgs returns the ip= and ifname= parameters of n, for a guest with the given hostname.
+func (n *Nets) parseRouted(value string) error {
+	f := strings.Split(value, ",")
+	if len(f) != 3 || f[0] == "" || f[2] == "" {
+		return errors.New("want DEVICE,IPV6/BITS,NETWORK")
+	}
+	addr, err := netip.ParsePrefix(f[1])
+	if err != nil || !addr.Addr().Is6() {
+		return errors.New("want an IPv6 address with a prefix length")
+	}
+	at, err := n.findOrAdd(f[0])
+	if err == nil {
+		at.Addr6, at.Network = addr, f[2]
+	}
+	return err
+}
+
+// KernelArgs returns the parameters of n, for a guest with the given hostname.
 func (n Net) KernelArgs(hostname string) (list []string) {
 	text := func(a netip.Addr) string {
 		if !a.IsValid() {
@@ -118,6 +153,9 @@ func (n Net) KernelArgs(hostname string) (list []string) {
 	}
 	if n.MAC != "" {
 		list = append(list, "ifname="+n.Device+":"+n.MAC)
+	}
+	if n.Network != "" {
+		list = append(list, fmt.Sprintf("blixard.routed=%s,%s,%s", n.Device, n.Addr6, n.Network))
 	}
 	return list
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -35,14 +34,14 @@ const (
 
 // Enter makes the image the root directory of this process, and mounts everything that the program
 // sees. Enter reports whether the writable layer was used by an earlier start.
-func (c *Config) Enter(p boot.Params, nameservers []netip.Addr) (used bool, err error) {
+func (c *Config) Enter(p boot.Params) (used bool, err error) {
 	if used, err = mountRoot(p); err != nil {
 		return used, err
 	}
 	if err := switchRoot(); err != nil {
 		return used, err
 	}
-	if err := c.writeNames(nameservers); err != nil && !errors.Is(err, unix.ENOSPC) { // a full VM must start, to be cleaned up
+	if err := WriteNames(c.Hostname, p.Nets.List()); err != nil && !errors.Is(err, unix.ENOSPC) { // a full VM must start, to be cleaned up
 		return used, err
 	}
 	for _, m := range c.Mounts {
@@ -162,20 +161,16 @@ func fillVolume(volume, from string) error {
 	return os.Remove(unfinished)
 }
 
-// writeNames writes the files by which programs find the name of the guest and a name server. As in
+// WriteNames writes the files by which programs find the name of the guest and a name server. As in
 // Docker, each start writes them again: a clone has another name, and a network may have changed.
-func (c *Config) writeNames(nameservers []netip.Addr) error {
+func WriteNames(hostname string, nets []boot.Net) error {
 	if err := os.MkdirAll("/etc", 0o755); err != nil {
 		return err
 	}
-	resolv := ""
-	for _, n := range nameservers {
-		resolv += "nameserver " + n.String() + "\n"
-	}
 	for name, text := range map[string]string{
-		"/etc/hostname":    c.Hostname + "\n",
-		"/etc/hosts":       "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n127.0.1.1\t" + c.Hostname + "\n",
-		"/etc/resolv.conf": resolv,
+		"/etc/hostname":    hostname + "\n",
+		"/etc/hosts":       boot.Hosts(hostname, nets),
+		"/etc/resolv.conf": boot.ResolvConf(nets),
 	} {
 		if old, _ := os.ReadFile(name); text == "" || string(old) == text {
 			continue

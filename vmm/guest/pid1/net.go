@@ -3,104 +3,117 @@
 package pid1
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/netip"
 	"os"
+	"sync"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// interfaceOf waits for the interface with n's MAC address, or else its device name, and returns the
-// name.
-func interfaceOf(n boot.Net) (string, error) {
+// Loopback is the configuration of the loopback interface.
+var Loopback = boot.Net{Device: "lo", Addr: netip.MustParsePrefix("127.0.0.1/8")}
+
+// Interface is an interface that has been configured.
+type Interface struct {
+	boot.Net
+	Name  string // the kernel's
+	index int
+}
+
+// Interfaces configures the interfaces of a guest. The zero value is ready for use.
+type Interfaces struct {
+	mu       sync.Mutex
+	byDevice map[string]Interface
+}
+
+// Configure waits for interfaces, gives them their addresses and routes, and returns those that it has changed.
+// A later call replaces the configuration of a device, including its MAC address.
+func (s *Interfaces) Configure(nets []boot.Net) (changed []Interface, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byDevice == nil {
+		s.byDevice = map[string]Interface{}
+	}
+	for _, n := range nets {
+		i, known := s.byDevice[n.Device]
+		switch {
+		case known && i.Net == n:
+			continue
+		case known:
+			i.Net = n
+			err = i.reset()
+		default:
+			i, err = findInterface(n)
+		}
+		if err == nil {
+			err = i.configure()
+		}
+		if err != nil {
+			return changed, fmt.Errorf("configure the interface %s: %w", n.Device, err)
+		}
+		s.byDevice[n.Device], changed = i, append(changed, i)
+	}
+	return changed, nil
+}
+
+// findInterface waits for the interface with n's MAC address, or else its device name.
+func findInterface(n boot.Net) (Interface, error) {
 	for wait := 5 * time.Millisecond; wait < 10*time.Second; wait *= 2 {
 		all, _ := net.Interfaces()
 		for _, i := range all {
 			if n.MAC != "" && i.HardwareAddr.String() == n.MAC || n.MAC == "" && i.Name == n.Device {
-				return i.Name, nil
+				return Interface{n, i.Name, i.Index}, nil
 			}
 		}
 		time.Sleep(wait)
 	}
-	return "", fmt.Errorf("there is no interface %s %s", n.Device, n.MAC)
+	return Interface{}, fmt.Errorf("no interface has the address %s", n.MAC)
 }
 
-// configureInterface sets the address, the mask and the default route. The function uses
-// ioctls, because netlink would need a library.
-func configureInterface(name string, n boot.Net) error {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+// reset removes all addresses and routes, and sets the MAC address.
+func (i Interface) reset() error {
+	mac, err := net.ParseMAC(i.MAC)
 	if err != nil {
 		return err
 	}
-	defer unix.Close(fd)
-	mask := netip.AddrFrom4([4]byte(net.CIDRMask(n.Addr.Bits(), 32)))
-	for _, step := range []struct {
-		what string
-		req  uint
-		set  func(*unix.Ifreq) error
-	}{
-		{"set address", unix.SIOCSIFADDR, func(r *unix.Ifreq) error { return r.SetInet4Addr(n.Addr.Addr().AsSlice()) }},
-		{"set mask", unix.SIOCSIFNETMASK, func(r *unix.Ifreq) error { return r.SetInet4Addr(mask.AsSlice()) }},
-		{"bring up", unix.SIOCSIFFLAGS, func(r *unix.Ifreq) error { r.SetUint16(unix.IFF_UP | unix.IFF_RUNNING); return nil }},
-	} {
-		r, err := unix.NewIfreq(name)
-		if err == nil {
-			err = step.set(r)
-		}
-		if err == nil {
-			err = unix.IoctlIfreq(fd, step.req, r)
-		}
-		if err != nil {
-			return fmt.Errorf("%s: %s: %w", name, step.what, err)
-		}
+	err = setLink(i.index, 0, attribute(unix.IFLA_ADDRESS, mac)) // an interface that is down has only IPv4 addresses
+	for err == nil {
+		err = rtnetlink(unix.RTM_DELADDR, 0, unix.IfAddrmsg{Family: unix.AF_INET, Index: uint32(i.index)})
 	}
-	if n.Gateway.IsValid() {
-		if err := addDefaultRoute(fd, n.Gateway); err != nil {
-			return fmt.Errorf("%s: add route by %s: %w", name, n.Gateway, err)
-		}
+	if errors.Is(err, unix.EADDRNOTAVAIL) {
+		return nil
 	}
-	return nil
+	return err
 }
 
-// rtentry is struct rtentry of <linux/route.h> on 64-bit; x/sys has none.
-type rtentry struct {
-	_                     uint64
-	dst, gateway, genmask unix.RawSockaddrInet4
-	flags                 uint16
-	_                     int16
-	_                     [4]byte
-	_                     uint64
-	_                     uintptr
-	metric                int16
-	_                     [6]byte
-	dev                   uintptr
-	mtu, window           uint64
-	irtt                  uint16
-	_                     [6]byte
-}
-
-func addDefaultRoute(fd int, gw netip.Addr) error {
-	const up, gateway = 0x1, 0x2
-	inet := unix.RawSockaddrInet4{Family: unix.AF_INET}
-	r := rtentry{dst: inet, gateway: inet, genmask: inet, flags: up | gateway}
-	r.gateway.Addr = gw.As4()
-	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCADDRT, uintptr(unsafe.Pointer(&r)))
-	if errno != 0 {
-		return os.NewSyscallError("ioctl", errno)
+func (i Interface) configure() error {
+	var options [][]byte
+	ipv6 := i.Addr6.IsValid()
+	if ipv6 {
+		options = append(options, attribute(unix.IFLA_MTU, uint32(boot.RoutedMTU)))
+		// The routes are static, and no other machine is on the link. A kernel without IPv6 has neither file.
+		dir := "/proc/sys/net/ipv6/conf/" + i.Name
+		err := cmp.Or(os.WriteFile(dir+"/accept_ra", []byte("0"), 0), os.WriteFile(dir+"/accept_dad", []byte("0"), 0))
+		ipv6 = !errors.Is(err, fs.ErrNotExist)
 	}
-	return nil
-}
-
-// ConfigureInterface waits for an interface, gives it its address and route, and returns its name.
-func ConfigureInterface(n boot.Net) (string, error) {
-	name, err := interfaceOf(n)
-	if err != nil {
-		return "", err
+	err := cmp.Or(addAddress(i.index, i.Addr), setLink(i.index, unix.IFF_UP, options...))
+	if err == nil && i.Gateway.IsValid() {
+		err = addRoute(i.index, netip.PrefixFrom(netip.IPv4Unspecified(), 0), i.Gateway)
 	}
-	return name, configureInterface(name, n)
+	if err != nil || !ipv6 {
+		return err
+	}
+	reachable := i.Addr6.Masked()
+	if i.Gateway.IsValid() {
+		reachable = netip.PrefixFrom(netip.IPv6Unspecified(), 0)
+	}
+	return cmp.Or(addAddress(i.index, netip.PrefixFrom(i.Addr6.Addr(), 128)), addRoute(i.index, reachable, boot.Router))
 }

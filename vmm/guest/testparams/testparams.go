@@ -7,7 +7,7 @@ package testparams
 import (
 	"errors"
 	"fmt"
-	"net/netip"
+	"net"
 	"strconv"
 	"strings"
 	"time"
@@ -54,7 +54,7 @@ func (p *Params) set(key, value string) (err error) {
 			p.Behave = b
 		}
 	case "blixard.dial":
-		if _, err = netip.ParseAddrPort(value); err == nil {
+		if _, _, err = net.SplitHostPort(value); err == nil {
 			p.Dial = value
 		}
 	case "blixard.note":

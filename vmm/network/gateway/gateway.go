@@ -1,0 +1,99 @@
+// Package gateway tells the guests of routed networks their addresses.
+//
+// A guest is alone on its link, and its host is the only neighbour:
+//
+//	ARP                   every other IPv4 address is at [MAC]
+//	DHCP                  the IPv4 address, router, MTU, name server, search domain and host name
+//	router solicitation   the router fe80::1, and a hint to use DHCPv6
+//	DHCPv6                the IPv6 address
+//
+// The cluster has chosen the addresses, so no leases are stored. An answer depends only on the
+// question and on the [Guest], and is the same on all hosts. A guest that moves notices no change.
+package gateway
+
+import (
+	"bytes"
+	"net"
+	"net/netip"
+	"time"
+
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// MAC is the hardware address of every host, as its guests see it.
+var MAC = net.HardwareAddr{0x02, 0x62, 0x78, 0x00, 0x00, 0x01}
+
+// leaseTime is long, because an address never changes while its guest runs.
+const leaseTime = 30 * 24 * time.Hour
+
+// Guest is one interface of a guest.
+type Guest struct {
+	MAC net.HardwareAddr
+	// Name is the VM's name, and Network the name of the interface's network.
+	Name, Network string
+	// IPv4 and IPv6 are the guest's addresses, with the prefix lengths of the network.
+	IPv4, IPv6 netip.Prefix
+	// Gateway is the IPv4 address of the router and the name server.
+	Gateway netip.Addr
+	// Default is set for the interface that has the guest's default routes.
+	Default bool
+}
+
+// GuestOf returns an interface of a host's plan, which is on the network n.
+func GuestOf(g netplan.Guest, n netplan.Network) Guest {
+	mac, _ := net.ParseMAC(g.MAC) // without one, no frame is answered
+	return Guest{
+		MAC: mac, Name: g.Name, Network: n.Name, Gateway: n.Gateway, Default: g.First,
+		IPv4: netip.PrefixFrom(g.Address, n.Prefix.Bits()), IPv6: netip.PrefixFrom(g.Address6, n.Prefix6.Bits()),
+	}
+}
+
+// Answer returns the Ethernet frames that answer a frame of the guest. The result is empty for a frame
+// that is not a question to the gateway, is malformed, or has another source than the guest's MAC.
+func (g Guest) Answer(frame []byte) [][]byte {
+	if len(frame) < header.EthernetMinimumSize || !bytes.Equal([]byte(header.Ethernet(frame).SourceAddress()), g.MAC) {
+		return nil
+	}
+	switch packet := frame[header.EthernetMinimumSize:]; header.Ethernet(frame).Type() {
+	case header.ARPProtocolNumber:
+		return g.answerARP(packet)
+	case header.IPv4ProtocolNumber:
+		ip := header.IPv4(packet)
+		if ip.IsValid(len(ip)) && ip.FragmentOffset() == 0 && ip.TransportProtocol() == header.UDPProtocolNumber && g.isForGateway(ip) {
+			return g.answerDHCPv4(udpPayload(ip.Payload(), dhcpv4ServerPort))
+		}
+	case header.IPv6ProtocolNumber:
+		ip := header.IPv6(packet)
+		switch {
+		case !ip.IsValid(len(ip)):
+		case ip.TransportProtocol() == header.ICMPv6ProtocolNumber:
+			return g.answerNDP(ip)
+		case ip.TransportProtocol() == header.UDPProtocolNumber && header.IsV6MulticastAddress(ip.DestinationAddress()):
+			return g.answerDHCPv6(ip.SourceAddress(), udpPayload(ip.Payload(), dhcpv6ServerPort))
+		}
+	}
+	return nil
+}
+
+// isForGateway reports whether a packet is a broadcast, or has the gateway as its destination.
+func (g Guest) isForGateway(ip header.IPv4) bool {
+	return ip.DestinationAddress() == header.IPv4Broadcast || ip.DestinationAddress() == address(g.Gateway)
+}
+
+// answerARP answers for every address except the guest's own, which guests probe for conflicts.
+func (g Guest) answerARP(request header.ARP) [][]byte {
+	if !request.IsValid() || request.Op() != header.ARPRequest || bytes.Equal(request.ProtocolAddressTarget(), g.IPv4.Addr().AsSlice()) ||
+		!bytes.Equal(request.ProtocolAddressSender(), g.IPv4.Addr().AsSlice()) {
+		return nil
+	}
+	reply := make(header.ARP, header.ARPSize)
+	reply.SetIPv4OverEthernet()
+	reply.SetOp(header.ARPReply)
+	copy(reply.HardwareAddressSender(), MAC)
+	copy(reply.ProtocolAddressSender(), request.ProtocolAddressTarget())
+	copy(reply.HardwareAddressTarget(), g.MAC)
+	copy(reply.ProtocolAddressTarget(), request.ProtocolAddressSender())
+	return [][]byte{ethernetFrame(g.MAC, header.ARPProtocolNumber, reply)}
+}

@@ -1,0 +1,69 @@
+package gateway
+
+import (
+	"encoding/binary"
+	"math"
+	"net"
+	"net/netip"
+	"slices"
+
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+
+	"github.com/blixard/blixard/vmm/guest/boot"
+)
+
+// The options of neighbour discovery: RFC 4861, section 4.6, and RFC 4191, section 2.3.
+const (
+	optionSourceMAC = 1
+	optionTargetMAC = 2
+	optionMTU       = 5
+	optionRoute     = 24
+)
+
+// allNodesMAC is the hardware address of ff02::1.
+var allNodesMAC = net.HardwareAddr{0x33, 0x33, 0, 0, 0, 1}
+
+// answerNDP answers router solicitations, and neighbour solicitations for the router. No prefix is
+// on-link, so a guest has no other neighbour.
+func (g Guest) answerNDP(ip header.IPv6) [][]byte {
+	icmp, router := header.ICMPv6(ip.Payload()), address(boot.Router)
+	switch {
+	case len(icmp) < header.ICMPv6MinimumSize || ip.HopLimit() != header.NDPHopLimit:
+	case icmp.Type() == header.ICMPv6RouterSolicit:
+		return [][]byte{g.routerAdvertisement()}
+	case icmp.Type() == header.ICMPv6NeighborSolicit && len(icmp) >= header.ICMPv6NeighborSolicitMinimumSize &&
+		header.NDPNeighborSolicit(icmp.MessageBody()).TargetAddress() == router && !ip.SourceAddress().Unspecified():
+		const routerSolicitedOverride = 0xe0
+		body := slices.Concat([]byte{routerSolicitedOverride, 0, 0, 0}, router.AsSlice(), ndpOption(optionTargetMAC, MAC))
+		return [][]byte{g.Frame(ndpPacket(netip.AddrFrom16(ip.SourceAddress().As16()), header.ICMPv6NeighborAdvert, body))}
+	}
+	return nil
+}
+
+// routerAdvertisement returns the frame of RFC 4861, section 4.2. The router's lifetime is the longest
+// that RFC 8319 allows, 18 hours.
+func (g Guest) routerAdvertisement() []byte {
+	const managed = 0x80 // the address comes from DHCPv6
+	var lifetime uint16
+	if g.Default {
+		lifetime = math.MaxUint16
+	}
+	body := slices.Concat(
+		binary.BigEndian.AppendUint16([]byte{0, managed}, lifetime),
+		make([]byte, 8), // the guest chooses its timers
+		ndpOption(optionSourceMAC, MAC),
+		ndpOption(optionMTU, binary.BigEndian.AppendUint32([]byte{0, 0}, boot.RoutedMTU)),
+		ndpOption(optionRoute, slices.Concat(
+			binary.BigEndian.AppendUint32([]byte{byte(g.IPv6.Bits()), 0}, math.MaxUint16), g.IPv6.Masked().Addr().AsSlice())),
+	)
+	return ethernetFrame(allNodesMAC, header.IPv6ProtocolNumber, ndpPacket(netip.IPv6LinkLocalAllNodes(), header.ICMPv6RouterAdvert, body))
+}
+
+// ndpOption returns an option. Its size, including two bytes before value, must be a multiple of 8.
+func ndpOption(kind byte, value []byte) []byte {
+	return append([]byte{kind, byte((len(value) + 2) / 8)}, value...)
+}
+
+func ndpPacket(to netip.Addr, kind header.ICMPv6Type, body []byte) []byte {
+	return ICMPPacket(boot.Router, to, byte(kind), body)
+}

@@ -1,0 +1,99 @@
+package gateway
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/net/bpf"
+	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+)
+
+// A guest that sends more questions than these limits allow fills only the queue of its own socket.
+const (
+	questionsPerSecond = 20
+	questionBurst      = 50
+)
+
+// maxFrame is the size of an Ethernet frame with the default MTU.
+const maxFrame = header.EthernetMinimumSize + 1500
+
+// ServeTap answers DHCP, DHCPv6 and router solicitations on the interface with an index, until ctx ends. The
+// kernel answers ARP and neighbour solicitations there. A packet socket needs CAP_NET_RAW, but no port, so
+// it works beside the host's own DHCP server and firewall.
+func (g Guest) ServeTap(ctx context.Context, index int) error {
+	socket, err := listenForQuestions(index)
+	if err != nil {
+		return fmt.Errorf("open a packet socket for DHCP: %w", err)
+	}
+	defer socket.Close()
+	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	limit, frame := rate.NewLimiter(questionsPerSecond, questionBurst), make([]byte, maxFrame)
+	for limit.Wait(ctx) == nil {
+		n, err := socket.Read(frame)
+		switch {
+		case ctx.Err() != nil, errors.Is(err, unix.ENETDOWN): // the socket works again when the tap is up
+			continue
+		case err != nil:
+			return err
+		}
+		for _, reply := range g.Answer(frame[:n]) {
+			_, _ = socket.Write(reply) // the guest asks again
+		}
+	}
+	return nil
+}
+
+func listenForQuestions(index int) (*os.File, error) {
+	program, err := bpf.Assemble(questionFilter)
+	if err != nil {
+		return nil, err
+	}
+	var filter []unix.SockFilter
+	for _, i := range program {
+		filter = append(filter, unix.SockFilter{Code: i.Op, Jt: i.Jt, Jf: i.Jf, K: i.K})
+	}
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0) // receives nothing until it is bound
+	if err != nil {
+		return nil, err
+	}
+	socket := os.NewFile(uintptr(fd), "packet socket")
+	allProtocols := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
+	if err := errors.Join(
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
+		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
+		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols, Ifindex: index}),
+	); err != nil {
+		return nil, errors.Join(err, socket.Close())
+	}
+	return socket, nil
+}
+
+// questionFilter keeps all other traffic in the kernel. In the words of pcap-filter(7):
+//
+//	ip and udp dst port 67 or ip6 and (udp dst port 547 or icmp6[0] == 133)
+var questionFilter = []bpf.Instruction{
+	bpf.LoadAbsolute{Off: 12, Size: 2},
+	bpf.JumpIf{Val: unix.ETH_P_IP, SkipFalse: 5},
+	bpf.LoadAbsolute{Off: 14 + 9, Size: 1},
+	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 12},
+	bpf.LoadMemShift{Off: 14},
+	bpf.LoadIndirect{Off: 14 + 2, Size: 2},
+	bpf.JumpIf{Val: dhcpv4ServerPort, SkipTrue: 8, SkipFalse: 9},
+
+	bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipFalse: 8},
+	bpf.LoadAbsolute{Off: 14 + 6, Size: 1},
+	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 2},
+	bpf.LoadAbsolute{Off: 14 + 40 + 2, Size: 2},
+	bpf.JumpIf{Val: dhcpv6ServerPort, SkipTrue: 3, SkipFalse: 4},
+	bpf.JumpIf{Val: unix.IPPROTO_ICMPV6, SkipFalse: 3},
+	bpf.LoadAbsolute{Off: 14 + 40, Size: 1},
+	bpf.JumpIf{Val: uint32(header.ICMPv6RouterSolicit), SkipFalse: 1},
+
+	bpf.RetConstant{Val: maxFrame},
+	bpf.RetConstant{Val: 0},
+}

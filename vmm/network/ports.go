@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
+	"net/netip"
 	"strconv"
 	"syscall"
 
-	"github.com/prometheus/procfs"
-
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/listeners"
 )
 
 // The cluster tracks the ports of VMs, but not those of other programs. So the host checks the ports
@@ -64,49 +64,10 @@ func portText(p *logv1.PortForward) string {
 	return text
 }
 
-// portOwner describes the process that listens on a port, if the daemon can see it.
 func portOwner(p *logv1.PortForward) string {
-	const unknown = "another program"
-	fs, err := procfs.NewDefaultFS()
-	if err != nil {
-		return unknown
-	}
-	var inodes []string
-	add := func(port, inode uint64) {
-		if port == uint64(p.HostPort) && inode != 0 {
-			inodes = append(inodes, fmt.Sprintf("socket:[%d]", inode))
-		}
-	}
-	const listens = 0x0a
+	protocol := netplan.TCP
 	if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
-		for _, list := range []func() (procfs.NetUDP, error){fs.NetUDP, fs.NetUDP6} {
-			lines, _ := list()
-			for _, l := range lines {
-				add(l.LocalPort, l.Inode)
-			}
-		}
-	} else {
-		for _, list := range []func() (procfs.NetTCP, error){fs.NetTCP, fs.NetTCP6} {
-			lines, _ := list()
-			for _, l := range lines {
-				if l.St == listens {
-					add(l.LocalPort, l.Inode)
-				}
-			}
-		}
+		protocol = netplan.UDP
 	}
-	procs, err := fs.AllProcs()
-	if err != nil {
-		return unknown
-	}
-	for _, proc := range procs {
-		files, err := proc.FileDescriptorTargets()
-		if err != nil || !slices.ContainsFunc(files, func(f string) bool { return slices.Contains(inodes, f) }) {
-			continue
-		}
-		if name, err := proc.Comm(); err == nil {
-			return fmt.Sprintf("%s (pid %d)", name, proc.PID)
-		}
-	}
-	return unknown
+	return listeners.OwnerOf(protocol, netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(p.HostPort)))
 }

@@ -74,3 +74,14 @@ func (l Listener) Owner() string {
 	}
 	return Unknown
 }
+
+// OwnerOf describes the process that keeps others from listening at an address.
+func OwnerOf(protocol netplan.Protocol, at netip.AddrPort) string {
+	list, _ := List()
+	for _, l := range list {
+		if l.Protocol == protocol && l.Address.Port() == at.Port() && l.Overlaps(at.Addr()) {
+			return l.Owner()
+		}
+	}
+	return Unknown
+}

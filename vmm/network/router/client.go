@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"os"
 	"sync"
 	"time"
@@ -110,6 +111,14 @@ func (c *Client) Detach(gone func(uid string) bool) error {
 	c.state.Attachments = kept
 	c.logProblem(c.sync(true))
 	return c.state.saveAttachments(c.cfg.Dir)
+}
+
+// HasVMAt reports whether a VM has an address in a routed network.
+func (c *Client) HasVMAt(address netip.Addr) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	m, _ := c.state.Table.MemberAt(address)
+	return m.Interface.GetAddress6() != ""
 }
 
 // Leave makes the router remove everything that it has set up, and end. The client starts no other router.

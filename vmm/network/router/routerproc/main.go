@@ -9,7 +9,11 @@ import (
 	"fmt"
 	"os"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/network/dns"
 	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/network/userspace"
 )
 
 // Called reports whether this process was started as a router.
@@ -27,6 +31,8 @@ func Main() int {
 
 func openBackend(env router.Env) (router.Backend, error) {
 	switch env.Mode {
+	case logv1.NetworkMode_NETWORK_MODE_ROOTLESS:
+		return userspace.Open(env, driver.DialHypervisor, dns.HostResolvers("/etc/resolv.conf"))
 	default:
 		return nil, fmt.Errorf("this program has no router for the mode %v", env.Mode)
 	}

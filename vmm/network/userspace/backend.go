@@ -1,0 +1,176 @@
+package userspace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/dns"
+	"github.com/blixard/blixard/vmm/network/gateway"
+	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/network/tunnel"
+)
+
+// Backend is the router.Backend of the mode ROOTLESS.
+type Backend struct {
+	env            router.Env
+	dialHypervisor Dialer
+	ctx            context.Context
+	cancel         context.CancelFunc
+	workers        sync.WaitGroup
+
+	stack  *netStack
+	tun    *tunDevice
+	tunnel *tunnel.Tunnel
+	prober tunnel.Prober
+	names  *dns.Server
+	ports  publisher
+	local  atomic.Pointer[localView]
+
+	links       map[router.Attachment]*link
+	nameServers map[netip.Addr]context.CancelFunc // by gateway
+}
+
+var _ router.Backend = (*Backend)(nil)
+
+// Dialer connects to the socket of a router.Attachment, and verifies that its hypervisor listens there.
+type Dialer func(ctx context.Context, path string) (*net.UnixConn, error)
+
+// localView is what the path of a packet needs besides the table. Each update replaces it.
+type localView struct {
+	self   netplan.Peer
+	peers  map[netip.Addr]bool // the tunnel addresses of other hosts
+	guests map[netip.Addr]*attachedGuest
+	byLink map[*link]*attachedGuest
+}
+
+// attachedGuest is an interface that both the table and a hypervisor have on this host.
+type attachedGuest struct {
+	gateway.Guest
+	uid  string
+	link *link
+}
+
+// Open returns a backend without guests. resolvers returns the host's name servers: see dns.HostResolvers.
+func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Backend, error) {
+	b := &Backend{
+		env: env, dialHypervisor: dialHypervisor, names: dns.NewServer(env.View, resolvers),
+		links: map[router.Attachment]*link{}, nameServers: map[netip.Addr]context.CancelFunc{},
+	}
+	b.ctx, b.cancel = context.WithCancel(context.Background())
+	b.local.Store(&localView{})
+	b.ports = publisher{dial: b.dialGuest}
+	var err error
+	if b.stack, err = newNetStack(b.forwardTCP, b.forwardUDP); err != nil {
+		return nil, err
+	}
+	b.tun = newTunDevice(b.routeFromTunnel)
+	b.tunnel = tunnel.New(tunnel.OpenUserspace(b.tun, conn.NewDefaultBind(), env.Log), env.Key)
+	b.workers.Go(func() { b.stack.readPackets(b.ctx, b.routeFromStack) })
+	if err := b.serveProbes(); err != nil {
+		return nil, errors.Join(err, b.Leave())
+	}
+	return b, nil
+}
+
+// Update implements router.Backend.
+func (b *Backend) Update(s router.State) error {
+	b.updateLinks(s.Attachments)
+	view := &localView{peers: map[netip.Addr]bool{}, guests: map[netip.Addr]*attachedGuest{}, byLink: map[*link]*attachedGuest{}}
+	view.self, _ = s.Table.Self()
+	for p := range s.Table.Plan.Peers.All() {
+		view.peers[p.Address], view.peers[p.Address6] = true, true
+	}
+	for g := range s.Table.Plan.Guests.All() {
+		attachment := s.Attachments[g.MAC]
+		if n, routed := s.Table.Network(g.Network); routed && attachment.UID == g.UID {
+			attached := &attachedGuest{gateway.GuestOf(g, n), g.UID, b.links[attachment]}
+			view.guests[g.Address], view.guests[g.Address6], view.byLink[attached.link] = attached, attached, attached
+		}
+	}
+	b.local.Store(view)
+	if s.Table.Plan.Forwards.Changed() {
+		b.ports.update(b.ctx, s.Table)
+	}
+	return errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))
+}
+
+// Check implements router.Backend.
+func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
+	err := errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))
+	var due []netip.Addr
+	due, report.UnreachablePeers = b.prober.NextRound(&s.Table.Plan)
+	for _, peer := range due {
+		if self := b.local.Load().self.Address; self.IsValid() {
+			b.tun.send(echoRequest(self, peer))
+		}
+	}
+	report.PortConflicts = b.ports.check(b.ctx, s.Table)
+	return err
+}
+
+// Leave implements router.Backend.
+func (b *Backend) Leave() error {
+	b.cancel()
+	b.ports.close()
+	err := b.tunnel.Close()
+	b.workers.Wait()
+	b.stack.Close()
+	return err
+}
+
+func (b *Backend) updateLinks(attachments map[string]router.Attachment) {
+	for a, l := range b.links {
+		if attachments[a.MAC] != a {
+			l.close()
+			delete(b.links, a)
+		}
+	}
+	for a := range maps.Values(attachments) {
+		if b.links[a] == nil {
+			l := newLink(b.ctx)
+			b.links[a] = l
+			b.workers.Go(func() { l.run(b.dialHypervisor, a.Socket, b.routeFromGuest) })
+		}
+	}
+}
+
+// updateNameServers listens at the gateway of each network that has a guest on this host.
+func (b *Backend) updateNameServers() error {
+	wanted := map[netip.Addr]bool{}
+	for _, g := range b.local.Load().byLink {
+		wanted[g.Gateway] = true
+	}
+	for address, stop := range b.nameServers {
+		if !wanted[address] {
+			stop()
+			delete(b.nameServers, address)
+		}
+	}
+	for address := range wanted {
+		if b.nameServers[address] != nil {
+			continue
+		}
+		udp, tcp, err := b.stack.listen(netip.AddrPortFrom(address, 53))
+		if err != nil {
+			return fmt.Errorf("start the name server at %s: %w", address, err)
+		}
+		ctx, cancel := context.WithCancel(b.ctx)
+		b.nameServers[address] = func() { cancel(); udp.Close(); tcp.Close() } // the address is free at once
+		b.workers.Go(func() {
+			if err := b.names.Serve(ctx, udp, tcp); err != nil {
+				b.env.Log.Error("the name server has failed", "address", address, "error", err)
+			}
+		})
+	}
+	return nil
+}

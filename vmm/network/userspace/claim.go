@@ -1,0 +1,95 @@
+package userspace
+
+import (
+	"encoding/binary"
+	"fmt"
+	"net"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// claim decides which router of a machine listens on the published ports. The nodes of 'blixard up' share them.
+//
+// The claim is an abstract socket, which the kernel frees when its holder ends. A router outlives its daemon,
+// and its table then ages. So each other router sends the holder its revision, and a holder that stays behind gives up.
+type claim struct {
+	socket *net.UnixConn // nil unless this router holds the claim
+	// seen is the newest revision of another router, at the previous check.
+	seen uint64
+	// yielded is when this router last gave up.
+	yielded time.Time
+}
+
+// yieldFor lets another router take the claim at its next check.
+const yieldFor = 2 * time.Second
+
+// take reports whether this router may listen on the ports.
+func (c *claim) take(t *netplan.Table) bool {
+	if c.socket != nil || time.Since(c.yielded) < yieldFor {
+		return c.socket != nil
+	}
+	network, _ := t.Network("default") // its IPv6 range is random, and identifies the cluster
+	address := &net.UnixAddr{Net: "unixgram", Name: fmt.Sprintf("@blixard-ports-%d-%s", os.Getuid(), network.Prefix6)}
+	if socket, err := net.ListenUnixgram(address.Net, address); err == nil {
+		c.socket, c.seen = socket, 0
+		c.control(func(fd int) { _ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) }) // without it, no message counts
+		return true
+	}
+	if holder, err := net.DialUnix(address.Net, nil, address); err == nil {
+		defer holder.Close()
+		_ = holder.SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
+		_, _ = holder.Write(binary.BigEndian.AppendUint64(nil, t.Revision())) // repeated at the next check
+	}
+	return false
+}
+
+// isOutdated reports whether this router holds the claim, and has been behind another one since the previous call.
+// The caller must then release the claim.
+func (c *claim) isOutdated(t *netplan.Table) bool {
+	if c.socket == nil {
+		return false
+	}
+	if t.Revision() < c.seen {
+		c.yielded = time.Now()
+		return true
+	}
+	c.control(func(fd int) {
+		revision, control := make([]byte, 8), make([]byte, unix.CmsgSpace(unix.SizeofUcred))
+		for range queueLength {
+			_, size, _, _, err := unix.Recvmsg(fd, revision, control, unix.MSG_DONTWAIT)
+			if err != nil {
+				return
+			}
+			if isFromOwnUser(control[:size]) {
+				c.seen = max(c.seen, binary.BigEndian.Uint64(revision))
+			}
+		}
+	})
+	return false
+}
+
+func isFromOwnUser(control []byte) bool {
+	messages, err := unix.ParseSocketControlMessage(control)
+	if err != nil || len(messages) == 0 {
+		return false
+	}
+	sender, err := unix.ParseUnixCredentials(&messages[0])
+	return err == nil && int(sender.Uid) == os.Getuid()
+}
+
+func (c *claim) control(do func(fd int)) {
+	if raw, err := c.socket.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { do(int(fd)) }) // fails only after Close
+	}
+}
+
+func (c *claim) release() {
+	if c.socket != nil {
+		c.socket.Close()
+		c.socket = nil
+	}
+}

@@ -1,0 +1,18 @@
+// Package userspace carries the packets of a host without root. Only QEMU can be attached to it.
+//
+//	QEMU ── link ──┐
+//	QEMU ── link ──┼── route ── wireguard-go ── other hosts
+//	               │
+//	          gVisor's TCP/IP stack: names, the way out, published ports and health probes
+//	               │
+//	          sockets of the host
+//
+// A packet between two VMs is passed on unchanged, if both are on one network. Every other connection ends in the
+// stack, and continues as an ordinary socket of this process. So a guest reaches only what the router opens for it.
+// Those connections end with the router, and connections between VMs survive its restart.
+//
+// Guests see the same gateway as on a host with root, and other hosts see the same tunnel.
+//
+// The design is that of containers/gvisor-tap-vsock, with the same stack. Its own switch and forwarders can't be
+// used: they support only IPv4 and one subnet, dial every address, and stall all guests while one is paused.
+package userspace

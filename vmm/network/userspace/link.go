@@ -1,0 +1,108 @@
+package userspace
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"io"
+	"net"
+	"time"
+)
+
+const (
+	// maxFrame is the size of QEMU's own buffer for a frame.
+	maxFrame = 4096 + 65536
+	// queueLength is how many packets wait for a guest, the tunnel or the router. Further ones are lost, as in a switch.
+	queueLength = 1024
+	// maxFlows limits the sockets that one interface makes the router open.
+	maxFlows = 2048
+)
+
+// link is the connection to one interface of a guest. The protocol is that of QEMU's -netdev stream: each Ethernet
+// frame follows its size, as 32 bits in big-endian order. QEMU listens, because before version 8 it can't connect again.
+type link struct {
+	ctx   context.Context // ends when the interface is detached
+	close context.CancelFunc
+	out   chan []byte
+	flows chan struct{} // a semaphore
+}
+
+func newLink(ctx context.Context) *link {
+	l := &link{out: make(chan []byte, queueLength), flows: make(chan struct{}, maxFlows)}
+	l.ctx, l.close = context.WithCancel(ctx)
+	return l
+}
+
+// send queues a frame, and keeps it. A paused guest must not block the sender.
+func (l *link) send(frame []byte) {
+	select {
+	case l.out <- frame:
+	default:
+	}
+}
+
+// startFlow runs flow in the background, and reports whether the guest's limit has allowed that.
+func (l *link) startFlow(flow func()) bool {
+	select {
+	case l.flows <- struct{}{}:
+		go func() {
+			defer func() { <-l.flows }()
+			flow()
+		}()
+		return true
+	default:
+		return false
+	}
+}
+
+// run connects to each hypervisor that listens at path, and passes its frames to receive, which must not keep them.
+func (l *link) run(dial Dialer, path string, receive func(*link, []byte)) {
+	const shortest, longest = 10 * time.Millisecond, 250 * time.Millisecond
+	for wait := shortest; l.ctx.Err() == nil; wait = min(wait+wait/8, longest) {
+		if c, err := dial(l.ctx, path); err == nil {
+			l.exchange(c, receive)
+			wait = shortest
+		}
+		select {
+		case <-l.ctx.Done():
+		case <-time.After(wait):
+		}
+	}
+}
+
+// exchange carries frames until the connection ends, or the hypervisor breaks the protocol.
+func (l *link) exchange(c net.Conn, receive func(*link, []byte)) {
+	ctx, cancel := context.WithCancel(l.ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { c.Close() })
+	go l.writeFrames(ctx, c)
+	r, frame := bufio.NewReaderSize(c, maxFrame), make([]byte, maxFrame)
+	for {
+		if _, err := io.ReadFull(r, frame[:4]); err != nil {
+			return
+		}
+		size := binary.BigEndian.Uint32(frame)
+		if size > maxFrame {
+			return
+		}
+		if _, err := io.ReadFull(r, frame[:size]); err != nil {
+			return
+		}
+		receive(l, frame[:size])
+	}
+}
+
+func (l *link) writeFrames(ctx context.Context, c net.Conn) {
+	for w := bufio.NewWriterSize(c, maxFrame); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case frame := <-l.out: // after an error, the reader ends the connection
+			_, _ = w.Write(binary.BigEndian.AppendUint32(w.AvailableBuffer(), uint32(len(frame))))
+			_, _ = w.Write(frame)
+			if len(l.out) == 0 {
+				_ = w.Flush()
+			}
+		}
+	}
+}

@@ -1,0 +1,143 @@
+package userspace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
+	"gvisor.dev/gvisor/pkg/tcpip/stack"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
+	"gvisor.dev/gvisor/pkg/waiter"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// dialTimeout limits the handshake of a connection that the router opens for a guest or a client.
+const dialTimeout = 30 * time.Second
+
+var errClosed = errors.New("the address is closed to guests")
+
+// forwardTCP handles a connection that a guest begins. The guest's handshake ends only after the router's own, so
+// the guest learns of a refusal as it would without a router.
+func (b *Backend) forwardTCP(r *tcp.ForwarderRequest) {
+	g, to := b.flowOf(r.ID())
+	if g == nil || !g.link.startFlow(func() {
+		outer, err := b.dialFor(g, netplan.TCP, to)
+		if err != nil {
+			r.Complete(true)
+			return
+		}
+		var events waiter.Queue
+		endpoint, refused := r.CreateEndpoint(&events)
+		if r.Complete(refused != nil); refused != nil {
+			outer.Close()
+			return
+		}
+		relay(g.link.ctx, newStackConn(&events, endpoint), outer)
+	}) {
+		r.Complete(true)
+	}
+}
+
+// forwardUDP handles the first datagram between two ports. The stack calls it synchronously, and the endpoint
+// must exist before the next datagram.
+func (b *Backend) forwardUDP(r *udp.ForwarderRequest) {
+	g, to := b.flowOf(r.ID())
+	if g == nil {
+		return
+	}
+	var events waiter.Queue
+	endpoint, err := r.CreateEndpoint(&events)
+	if err != nil {
+		return
+	}
+	inner := gonet.NewUDPConn(&events, endpoint)
+	if !g.link.startFlow(func() {
+		defer inner.Close()
+		if outer, err := b.dialFor(g, netplan.UDP, to); err == nil {
+			relayDatagrams(g.link.ctx, inner, outer)
+		}
+	}) {
+		inner.Close()
+	}
+}
+
+// flowOf returns the source and the destination of a new flow. The guest is nil if the flow comes from another host.
+func (b *Backend) flowOf(id stack.TransportEndpointID) (*attachedGuest, netip.AddrPort) {
+	return b.local.Load().guests[fromStackAddress(id.RemoteAddress)], netip.AddrPortFrom(fromStackAddress(id.LocalAddress), id.LocalPort)
+}
+
+// dialFor opens the connection that a guest has asked for, if it is allowed.
+func (b *Backend) dialFor(g *attachedGuest, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(g.link.ctx, dialTimeout)
+	defer cancel()
+	var published netip.AddrPort
+	b.env.View(func(t *netplan.Table) {
+		if n, _ := t.Network(g.Network); !n.Internal && (to.Addr() == g.Gateway || t.Plan.Nodes.Has(to.Addr())) {
+			published = publishedTarget(t, protocol, to)
+		}
+	})
+	switch {
+	case published.IsValid():
+		return b.dialGuest(ctx, protocol, published)
+	case b.mayLeave(g.Network, protocol, to):
+		return new(net.Dialer).DialContext(ctx, protocolName(protocol), to.String())
+	}
+	return nil, errClosed
+}
+
+// publishedTarget returns where a published port leads, or the zero value.
+func publishedTarget(t *netplan.Table, protocol netplan.Protocol, at netip.AddrPort) netip.AddrPort {
+	for f := range t.Plan.Forwards.All() {
+		if f.Contains(protocol, at.Port()) && (f.Listen == at.Addr() || f.Listen.IsUnspecified() && f.Listen.Is4() == at.Addr().Is4()) {
+			return f.Target(at.Port())
+		}
+	}
+	return netip.AddrPort{}
+}
+
+// mayLeave reports whether the router may open a socket for a guest. The table lacks an address that the host has
+// just got, so the kernel has the last word about its own addresses.
+func (b *Backend) mayLeave(network string, protocol netplan.Protocol, to netip.AddrPort) bool {
+	var outside, hostPort bool
+	b.env.View(func(t *netplan.Table) {
+		outside, hostPort = t.MayLeave(network, protocol, to), t.AllowsHostPort(network, protocol, to.Port())
+	})
+	if !outside || hostPort {
+		return outside
+	}
+	routes, err := netlink.RouteGet(to.Addr().AsSlice())
+	return err == nil && len(routes) > 0 && routes[0].Type == unix.RTN_UNICAST
+}
+
+// dialGuest connects to a VM on any host, from this host's tunnel address. Such a connection survives a live move.
+func (b *Backend) dialGuest(ctx context.Context, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
+	self := b.local.Load().self
+	from := self.Address6
+	if to.Addr().Is4() {
+		from = self.Address
+	}
+	var m netplan.Member
+	b.env.View(func(t *netplan.Table) { m, _ = t.MemberAt(to.Addr()) })
+	switch {
+	case !from.IsValid():
+		return nil, errors.New("this host has no address in the default network")
+	case m.VM.GetNodeId() == 0 || m.VM.Stopped:
+		return nil, fmt.Errorf("no running VM has the address %s", to.Addr())
+	}
+	return b.stack.dial(ctx, protocol, from, to)
+}
+
+func protocolName(p netplan.Protocol) string {
+	if p == netplan.UDP {
+		return "udp"
+	}
+	return "tcp"
+}

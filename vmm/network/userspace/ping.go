@@ -1,0 +1,66 @@
+package userspace
+
+import (
+	"bytes"
+	"net"
+	"net/netip"
+	"time"
+
+	"golang.org/x/net/icmp"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+
+	"github.com/blixard/blixard/vmm/network/gateway"
+)
+
+// pingTimeout is how long a guest's echo request waits for its reply.
+const pingTimeout = 5 * time.Second
+
+func (p packet) isEchoRequest() bool { return p.isICMP(header.ICMPv4Echo, header.ICMPv6EchoRequest) }
+
+func (p packet) isEchoReply() bool { return p.isICMP(header.ICMPv4EchoReply, header.ICMPv6EchoReply) }
+
+func (p packet) isICMP(v4 header.ICMPv4Type, v6 header.ICMPv6Type) bool {
+	return len(p.payload) >= header.ICMPv4MinimumSize &&
+		(p.protocol == header.ICMPv4ProtocolNumber && p.payload[0] == byte(v4) || p.protocol == header.ICMPv6ProtocolNumber && p.payload[0] == byte(v6))
+}
+
+// forwardPing repeats an echo request with a socket of the host. The host must allow such sockets: see
+// ping_group_range in icmp(7).
+func (b *Backend) forwardPing(g *attachedGuest, p packet) {
+	if !b.mayLeave(g.Network, 0, netip.AddrPortFrom(p.to, 0)) {
+		return
+	}
+	request, _ := parsePacket(bytes.Clone(p.data))
+	g.link.startFlow(func() {
+		network := "udp6"
+		if request.to.Is4() {
+			network = "udp4"
+		}
+		c, err := icmp.ListenPacket(network, "")
+		if err != nil {
+			return
+		}
+		defer c.Close()
+		_ = c.SetDeadline(time.Now().Add(pingTimeout)) // fails only after Close
+		if _, err = c.WriteTo(request.payload, &net.UDPAddr{IP: request.to.AsSlice()}); err == nil {
+			_, _, err = c.ReadFrom(make([]byte, len(request.payload)))
+		}
+		if err == nil {
+			g.link.send(g.Frame(request.echoReply()))
+		}
+	})
+}
+
+// echoReply returns the answer to an echo request.
+func (p packet) echoReply() []byte {
+	kind := byte(header.ICMPv6EchoReply)
+	if p.to.Is4() {
+		kind = byte(header.ICMPv4EchoReply)
+	}
+	return gateway.ICMPPacket(p.to, p.from, kind, p.payload[4:])
+}
+
+// echoRequest returns an IPv4 packet that probes another host.
+func echoRequest(from, to netip.Addr) []byte {
+	return gateway.ICMPPacket(from, to, byte(header.ICMPv4Echo), make([]byte, 4))
+}

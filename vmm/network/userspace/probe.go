@@ -1,0 +1,86 @@
+package userspace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// Without root, the host's kernel has no route to a guest. The daemon's health probes go through a socket in the router's
+// directory. The daemon sends a line with ADDRESS:PORT. The router answers with a line that is empty or has an error,
+// and then relays the connection.
+const probeSocket = "probe.sock"
+
+// ErrNoRouter means that a connection has failed before the router has tried it.
+var ErrNoRouter = errors.New("the router does not respond")
+
+// Dial opens a TCP connection to a VM, through the router with a directory.
+func Dial(ctx context.Context, dir string, to netip.AddrPort) (net.Conn, error) {
+	c, err := new(net.Dialer).DialContext(ctx, "unix", filepath.Join(dir, probeSocket))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrNoRouter, err)
+	}
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	_, _ = fmt.Fprintln(c, to) // the read fails too
+	switch problem, err := readLine(c); {
+	case err == nil && problem == "":
+		return c, nil
+	case err == nil:
+		return nil, errors.Join(fmt.Errorf("connect to %s: %s", to, problem), c.Close())
+	case ctx.Err() != nil:
+		return nil, ctx.Err()
+	default:
+		return nil, errors.Join(fmt.Errorf("%w: %w", ErrNoRouter, err), c.Close())
+	}
+}
+
+func (b *Backend) serveProbes() error {
+	path := filepath.Join(b.env.Dir, probeSocket)
+	_ = os.Remove(path) // of a router that was killed
+	l, err := net.Listen("unix", path)
+	if err != nil {
+		return err
+	}
+	b.workers.Go(func() {
+		context.AfterFunc(b.ctx, func() { l.Close() })
+		acceptAll(l, b.relayProbe)
+	})
+	return nil
+}
+
+func (b *Backend) relayProbe(daemon net.Conn) {
+	defer daemon.Close()
+	line, _ := readLine(daemon)
+	to, err := netip.ParseAddrPort(line)
+	var guest net.Conn
+	if err == nil {
+		ctx, cancel := context.WithTimeout(b.ctx, time.Minute) // the longest timeout of a probe
+		defer cancel()
+		guest, err = b.dialGuest(ctx, netplan.TCP, to)
+	}
+	if err != nil {
+		fmt.Fprintln(daemon, err)
+		return
+	}
+	fmt.Fprintln(daemon)
+	relay(b.ctx, daemon, guest)
+}
+
+// readLine reads nothing beyond the end of the line.
+func readLine(r io.Reader) (string, error) {
+	var line strings.Builder
+	for b := make([]byte, 1); ; line.Write(b) {
+		if _, err := io.ReadFull(r, b); err != nil || b[0] == '\n' {
+			return line.String(), err
+		}
+	}
+}

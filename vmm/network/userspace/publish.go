@@ -1,0 +1,168 @@
+package userspace
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/listeners"
+)
+
+// maxConflicts is the limit of HostNetwork.port_conflicts.
+const maxConflicts = 64
+
+// publisher listens on the published ports of the cluster.
+type publisher struct {
+	dial  dialFunc
+	claim claim
+	ports map[publishedPort]*listener
+}
+
+// dialFunc connects to a VM.
+type dialFunc func(context.Context, netplan.Protocol, netip.AddrPort) (net.Conn, error)
+
+// publishedPort is one port in one address family.
+type publishedPort struct {
+	uid        string
+	protocol   netplan.Protocol
+	at, target netip.AddrPort
+}
+
+// listener is an open port, or the reason why it is not open.
+type listener struct {
+	socket   io.Closer
+	conflict string // PortConflict.program
+}
+
+// update opens and closes ports. Accepted connections outlive their port, until ctx ends.
+func (p *publisher) update(ctx context.Context, t *netplan.Table) {
+	wanted := map[publishedPort]bool{}
+	if t.Plan.Forwards.Len() == 0 {
+		p.claim.release()
+	} else if p.claim.take(t) {
+		for f := range t.Plan.Forwards.All() {
+			for port := int(f.First); port <= int(f.Last); port++ {
+				wanted[publishedPort{f.UID, f.Protocol, netip.AddrPortFrom(f.Listen, uint16(port)), f.Target(uint16(port))}] = true
+			}
+		}
+	}
+	p.closeExcept(wanted)
+	if p.ports == nil {
+		p.ports = map[publishedPort]*listener{}
+	}
+	for port := range wanted {
+		if p.ports[port] == nil {
+			p.ports[port] = new(listener)
+		}
+		if l := p.ports[port]; l.socket == nil {
+			l.open(ctx, port, p.dial)
+		}
+	}
+}
+
+// check tries again to open ports, and returns those that other programs use, sorted.
+func (p *publisher) check(ctx context.Context, t *netplan.Table) (conflicts []*logv1.PortConflict) {
+	if p.claim.isOutdated(t) {
+		p.close()
+		return nil
+	}
+	p.update(ctx, t)
+	for port, l := range p.ports {
+		if l.conflict != "" {
+			c := &logv1.PortConflict{VmUid: port.uid, Port: uint32(port.at.Port()), Protocol: logv1.Protocol_PROTOCOL_TCP, Program: l.conflict}
+			if conflicts = append(conflicts, c); port.protocol == netplan.UDP {
+				c.Protocol = logv1.Protocol_PROTOCOL_UDP
+			}
+		}
+	}
+	byPort := func(a, b *logv1.PortConflict) int {
+		return cmp.Or(cmp.Compare(a.VmUid, b.VmUid), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Protocol, b.Protocol))
+	}
+	slices.SortFunc(conflicts, func(a, b *logv1.PortConflict) int { return cmp.Or(byPort(a, b), cmp.Compare(a.Program, b.Program)) })
+	conflicts = slices.CompactFunc(conflicts, func(a, b *logv1.PortConflict) bool { return byPort(a, b) == 0 }) // both families
+	return conflicts[:min(len(conflicts), maxConflicts)]
+}
+
+func (p *publisher) close() {
+	p.closeExcept(nil)
+	p.claim.release()
+}
+
+func (p *publisher) closeExcept(wanted map[publishedPort]bool) {
+	for port, l := range p.ports {
+		if !wanted[port] {
+			if delete(p.ports, port); l.socket != nil {
+				l.socket.Close()
+			}
+		}
+	}
+}
+
+func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc) {
+	network := protocolName(port.protocol) + "6"
+	if port.at.Addr().Is4() {
+		network = protocolName(port.protocol) + "4"
+	}
+	connect := func() (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		return dial(ctx, port.protocol, port.target)
+	}
+	listen := listenTCP
+	if port.protocol == netplan.UDP {
+		listen = listenUDP
+	}
+	var err error
+	var errno unix.Errno
+	switch l.socket, err = listen(ctx, network, port.at, connect); {
+	case err == nil, errors.Is(err, unix.EADDRNOTAVAIL), errors.Is(err, unix.EAFNOSUPPORT): // the address is that of another host
+		l.conflict = ""
+	case l.conflict != "": // the search for a program is slow
+	case errors.Is(err, unix.EADDRINUSE):
+		l.conflict = listeners.OwnerOf(port.protocol, port.at)
+	case errors.Is(err, unix.EACCES):
+		l.conflict = "the kernel, which reserves it for root"
+	case errors.As(err, &errno):
+		l.conflict = fmt.Sprintf("the kernel (%v)", errno)
+	}
+}
+
+// listenTCP relays each connection to a new one from connect. Go listens with the longest queue that the kernel allows.
+func listenTCP(ctx context.Context, network string, at netip.AddrPort, connect func() (net.Conn, error)) (io.Closer, error) {
+	l, err := net.ListenTCP(network, net.TCPAddrFromAddrPort(at))
+	if err != nil {
+		return nil, err
+	}
+	go acceptAll(l, func(client net.Conn) {
+		if guest, err := connect(); err != nil {
+			reset(client)
+		} else {
+			relay(ctx, client, guest)
+		}
+	})
+	return l, nil
+}
+
+// acceptAll handles each connection in a goroutine of its own, until the listener is closed.
+func acceptAll(l net.Listener, handle func(net.Conn)) {
+	for {
+		switch c, err := l.Accept(); {
+		case err == nil:
+			go handle(c)
+		case errors.Is(err, net.ErrClosed):
+			return
+		default:
+			time.Sleep(100 * time.Millisecond) // too many open files
+		}
+	}
+}

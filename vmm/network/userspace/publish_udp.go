@@ -1,0 +1,118 @@
+package userspace
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// udpPort gives each client of a published UDP port its own flow to the guest.
+type udpPort struct {
+	socket  *net.UDPConn
+	connect func() (net.Conn, error)
+
+	mu    sync.Mutex
+	flows map[netip.AddrPort]*udpClient
+}
+
+// udpClient is the datagrams of one client, as a connected socket.
+type udpClient struct {
+	socket  *net.UDPConn
+	address netip.AddrPort
+	// control names the address that the client has sent to. Answers must have it as their source.
+	control []byte
+	in      chan []byte
+	closed  chan struct{}
+	close   func()
+}
+
+func listenUDP(ctx context.Context, network string, at netip.AddrPort, connect func() (net.Conn, error)) (io.Closer, error) {
+	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
+		return c.Control(func(fd uintptr) { // one of them fails in each family
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1)
+			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 4<<20) // the kernel may grant less
+		})
+	}}
+	socket, err := config.ListenPacket(ctx, network, at.String())
+	if err != nil {
+		return nil, err
+	}
+	p := &udpPort{socket: socket.(*net.UDPConn), connect: connect, flows: map[netip.AddrPort]*udpClient{}}
+	go p.run(ctx)
+	return socket, nil
+}
+
+func (p *udpPort) run(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for datagram, control := make([]byte, maxDatagram), make([]byte, unix.CmsgSpace(unix.SizeofInet6Pktinfo)); ; {
+		n, controlSize, _, from, err := p.socket.ReadMsgUDPAddrPort(datagram, control)
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err == nil {
+			select {
+			case p.clientAt(ctx, from, control[:controlSize]).in <- bytes.Clone(datagram[:n]):
+			default:
+			}
+		}
+	}
+}
+
+// clientAt returns the flow of a client. At the limit, a new flow ends a random other one, so that forged
+// sources can't lock all clients out.
+func (p *udpPort) clientAt(ctx context.Context, address netip.AddrPort, control []byte) *udpClient {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c := p.flows[address]; c != nil {
+		return c
+	}
+	for _, other := range p.flows {
+		if len(p.flows) < maxFlows {
+			break
+		}
+		other.close()
+		delete(p.flows, other.address)
+	}
+	c := &udpClient{socket: p.socket, address: address, control: bytes.Clone(control), in: make(chan []byte, 64), closed: make(chan struct{})}
+	c.close = sync.OnceFunc(func() { close(c.closed) })
+	p.flows[address] = c
+	go func() {
+		if guest, err := p.connect(); err == nil {
+			relayDatagrams(ctx, c, guest)
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.flows[address] == c {
+			delete(p.flows, address)
+		}
+	}()
+	return c
+}
+
+func (c *udpClient) Read(b []byte) (int, error) {
+	select {
+	case datagram := <-c.in:
+		return copy(b, datagram), nil
+	case <-c.closed:
+		return 0, net.ErrClosed
+	}
+}
+
+func (c *udpClient) Write(b []byte) (int, error) {
+	n, _, err := c.socket.WriteMsgUDPAddrPort(b, c.control, c.address)
+	return n, err
+}
+
+func (c *udpClient) Close() error {
+	c.close()
+	return nil
+}

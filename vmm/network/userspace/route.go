@@ -1,0 +1,112 @@
+package userspace
+
+import (
+	"bytes"
+	"net/netip"
+
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// packet is an IPv4 or IPv6 packet with a valid header.
+type packet struct {
+	data     []byte
+	from, to netip.Addr
+	protocol tcpip.TransportProtocolNumber
+	payload  []byte
+}
+
+func parsePacket(data []byte) (p packet, valid bool) {
+	var ip header.Network
+	switch version := header.IPVersion(data); {
+	case version == header.IPv4Version && header.IPv4(data).IsValid(len(data)):
+		ip = header.IPv4(data)
+	case version == header.IPv6Version && header.IPv6(data).IsValid(len(data)):
+		ip = header.IPv6(data)
+	default:
+		return p, false
+	}
+	p = packet{data, fromStackAddress(ip.SourceAddress()), fromStackAddress(ip.DestinationAddress()), ip.TransportProtocol(), ip.Payload()}
+	// A socket would treat ::ffff:127.0.0.1 as IPv4. A connection to a metadata address gets a reset, so that cloud-init does not wait.
+	return p, p.to.IsGlobalUnicast() && !p.to.Is4In6() || p.to.Is4() && p.to.IsLinkLocalUnicast()
+}
+
+// routeFromGuest handles a frame of a guest. A guest may send from the address of any of its interfaces, because it
+// answers by its default route.
+func (b *Backend) routeFromGuest(l *link, frame []byte) {
+	view := b.local.Load()
+	g := view.byLink[l]
+	if g == nil || len(frame) < header.EthernetMinimumSize || !bytes.Equal([]byte(header.Ethernet(frame).SourceAddress()), g.MAC) {
+		return
+	}
+	if replies := g.Answer(frame); len(replies) > 0 {
+		for _, reply := range replies {
+			l.send(reply)
+		}
+		return
+	}
+	p, valid := parsePacket(frame[header.EthernetMinimumSize:])
+	source := view.guests[p.from]
+	if !valid || source == nil || source.uid != g.uid {
+		return
+	}
+	switch network := b.networkOf(p.to); {
+	case network == source.Network:
+		b.deliver(view, p)
+	case network != "":
+	case view.peers[p.to]: // an answer to a published port of that host, which accepts nothing else
+		b.tun.send(p.data)
+	case !p.isEchoRequest():
+		b.stack.inject(p.data)
+	case p.to == source.Gateway:
+		l.send(g.Frame(p.echoReply()))
+	default:
+		b.forwardPing(source, p)
+	}
+}
+
+// routeFromTunnel handles a packet of another host. WireGuard has verified that the table has the source on that host.
+func (b *Backend) routeFromTunnel(data []byte) {
+	view := b.local.Load()
+	p, valid := parsePacket(data)
+	switch g := view.guests[p.to]; {
+	case !valid:
+	case view.isSelf(p.to) && p.isEchoReply():
+		b.prober.Answered(p.from)
+	case view.isSelf(p.to) && p.isEchoRequest() && view.peers[p.from]:
+		b.tun.send(p.echoReply())
+	case view.isSelf(p.to):
+		b.stack.inject(data)
+	case g != nil && (view.peers[p.from] || b.networkOf(p.from) == g.Network):
+		g.link.send(g.Frame(data))
+	}
+}
+
+// routeFromStack handles a packet of the stack.
+func (b *Backend) routeFromStack(data []byte) {
+	if p, valid := parsePacket(data); valid {
+		b.deliver(b.local.Load(), p)
+	}
+}
+
+// deliver passes a packet to the guest or the host that has its destination. The tunnel drops all other packets.
+func (b *Backend) deliver(view *localView, p packet) {
+	if g := view.guests[p.to]; g != nil {
+		g.link.send(g.Frame(p.data))
+	} else {
+		b.tun.send(p.data)
+	}
+}
+
+// networkOf returns the network in which a VM has an address, or "".
+func (b *Backend) networkOf(address netip.Addr) (network string) {
+	b.env.View(func(t *netplan.Table) {
+		m, _ := t.MemberAt(address)
+		network = m.Interface.GetNetwork()
+	})
+	return network
+}
+
+func (v *localView) isSelf(a netip.Addr) bool { return a == v.self.Address || a == v.self.Address6 }

@@ -1,0 +1,159 @@
+package userspace
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"time"
+
+	"gvisor.dev/gvisor/pkg/buffer"
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+	"gvisor.dev/gvisor/pkg/tcpip/link/channel"
+	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
+	"gvisor.dev/gvisor/pkg/tcpip/network/ipv6"
+	"gvisor.dev/gvisor/pkg/tcpip/stack"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
+	"gvisor.dev/gvisor/pkg/waiter"
+
+	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// netStack is a TCP/IP stack with one interface, on which it has every address.
+type netStack struct {
+	*stack.Stack
+	link *channel.Endpoint
+}
+
+const nic tcpip.NICID = 1
+
+// newNetStack returns a stack that passes new connections to the handlers, unless it has a listener for them.
+func newNetStack(handleTCP func(*tcp.ForwarderRequest), handleUDP func(*udp.ForwarderRequest)) (*netStack, error) {
+	s := &netStack{link: channel.New(queueLength, boot.RoutedMTU, ""), Stack: stack.New(stack.Options{
+		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
+		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
+	})}
+	const maxHandshakes = 4 * maxFlows // so that one guest can't use all
+	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcp.NewForwarder(s.Stack, 0, maxHandshakes, handleTCP).HandlePacket)
+	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s.Stack, handleUDP).HandlePacket)
+	s.SetRouteTable([]tcpip.Route{{Destination: header.IPv4EmptySubnet, NIC: nic}, {Destination: header.IPv6EmptySubnet, NIC: nic}})
+	return s, stackError(cmp.Or(
+		s.CreateNIC(nic, s.link), s.SetPromiscuousMode(nic, true), s.SetSpoofing(nic, true),
+		s.SetTransportProtocolOption(tcp.ProtocolNumber, new(tcpip.TCPSACKEnabled(true))),
+		// All published connections have one source address, whose ports must become free soon.
+		s.SetTransportProtocolOption(tcp.ProtocolNumber, new(tcpip.TCPTimeWaitTimeoutOption(5*time.Second))),
+	))
+}
+
+// inject passes a copy of an IP packet to the stack.
+func (s *netStack) inject(packet []byte) {
+	protocol := ipv6.ProtocolNumber
+	if header.IPVersion(packet) == header.IPv4Version {
+		protocol = ipv4.ProtocolNumber
+	}
+	p := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: buffer.MakeWithData(packet)})
+	defer p.DecRef()
+	s.link.InjectInbound(protocol, p)
+}
+
+// readPackets passes the packets that the stack sends to send, which must not keep them, until ctx ends.
+func (s *netStack) readPackets(ctx context.Context, send func([]byte)) {
+	for p := s.link.ReadContext(ctx); p != nil; p = s.link.ReadContext(ctx) {
+		view := p.ToView()
+		send(view.AsSlice())
+		view.Release()
+		p.DecRef()
+	}
+}
+
+func (s *netStack) listen(at netip.AddrPort) (net.PacketConn, net.Listener, error) {
+	datagrams, err := gonet.DialUDP(s.Stack, new(fullAddress(at)), nil, protocolOf(at.Addr()))
+	if err != nil {
+		return nil, nil, err
+	}
+	listener, err := gonet.ListenTCP(s.Stack, fullAddress(at), protocolOf(at.Addr()))
+	if err != nil {
+		return nil, nil, errors.Join(err, datagrams.Close())
+	}
+	return datagrams, listener, nil
+}
+
+func (s *netStack) dial(ctx context.Context, protocol netplan.Protocol, from netip.Addr, to netip.AddrPort) (net.Conn, error) {
+	local := fullAddress(netip.AddrPortFrom(from, 0))
+	if protocol == netplan.UDP {
+		return gonet.DialUDP(s.Stack, &local, new(fullAddress(to)), protocolOf(from))
+	}
+	var events waiter.Queue
+	endpoint, err := s.NewEndpoint(tcp.ProtocolNumber, protocolOf(from), &events)
+	if err != nil {
+		return nil, stackError(err)
+	}
+	entry, writable := waiter.NewChannelEntry(waiter.WritableEvents)
+	events.EventRegister(&entry)
+	defer events.EventUnregister(&entry)
+	if err = endpoint.Bind(local); err == nil {
+		err = endpoint.Connect(fullAddress(to))
+	}
+	if _, started := err.(*tcpip.ErrConnectStarted); started {
+		select {
+		case <-writable:
+			err = endpoint.LastError()
+		case <-ctx.Done():
+			err = &tcpip.ErrTimeout{}
+		}
+	}
+	if err != nil {
+		endpoint.Close()
+		return nil, stackError(err)
+	}
+	return newStackConn(&events, endpoint), nil
+}
+
+// stackConn is a TCP connection of the stack, with the methods of net.TCPConn that relay needs.
+type stackConn struct {
+	*gonet.TCPConn
+	endpoint tcpip.Endpoint
+}
+
+// newStackConn returns a connection that ends when its guest has been gone for some minutes.
+func newStackConn(events *waiter.Queue, endpoint tcpip.Endpoint) stackConn {
+	endpoint.SocketOptions().SetKeepAlive(true)
+	_ = endpoint.SetSockOpt(new(tcpip.KeepaliveIdleOption(time.Minute))) // never fails
+	return stackConn{gonet.NewTCPConn(events, endpoint), endpoint}
+}
+
+// SetLinger supports only 0 seconds, with which Close resets the connection.
+func (c stackConn) SetLinger(int) error {
+	c.endpoint.SocketOptions().SetLinger(tcpip.LingerOption{Enabled: true})
+	return nil
+}
+
+func stackError(err tcpip.Error) error {
+	if err == nil {
+		return nil
+	}
+	return errors.New(err.String())
+}
+
+func protocolOf(a netip.Addr) tcpip.NetworkProtocolNumber {
+	if a.Is4() {
+		return ipv4.ProtocolNumber
+	}
+	return ipv6.ProtocolNumber
+}
+
+func toStackAddress(a netip.Addr) tcpip.Address { return tcpip.AddrFromSlice(a.AsSlice()) }
+
+func fromStackAddress(a tcpip.Address) netip.Addr {
+	converted, _ := netip.AddrFromSlice(a.AsSlice())
+	return converted
+}
+
+func fullAddress(a netip.AddrPort) tcpip.FullAddress {
+	return tcpip.FullAddress{NIC: nic, Addr: toStackAddress(a.Addr()), Port: a.Port()}
+}

@@ -43,19 +43,19 @@ func (u *Unit) healthCheck() *logv1.Health {
 	if h.GetAgent() == nil && h.GetTcp() == nil && h.GetHttp() == nil {
 		return nil
 	}
-	return resolveProbe(h, spec)
+	return resolveProbe(h, spec, u.Want.GetInterfaces())
 }
 
 // resolveProbe returns h with the address at which this host reaches the guest. A probe without an
-// address uses the host port that is forwarded to the guest port.
-func resolveProbe(h *logv1.Health, spec *logv1.VMSpec) *logv1.Health {
+// address uses the host port that is forwarded to the guest port, or else the first interface on a network.
+func resolveProbe(h *logv1.Health, spec *logv1.VMSpec, interfaces []*logv1.InterfaceConfig) *logv1.Health {
 	if h.GetAgent() != nil || h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != "" {
 		return h
 	}
 	port := h.GetTcp().GetPort() + h.GetHttp().GetPort() // only one is set
 	for _, i := range spec.GetNetworks() {
 		for _, p := range i.GetPorts() {
-			if p.GuestPort != port || p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+			if i.GetNetwork() != "" || p.GuestPort != port || p.Protocol == logv1.Protocol_PROTOCOL_UDP {
 				continue
 			}
 			h = proto.CloneOf(h)
@@ -69,6 +69,16 @@ func resolveProbe(h *logv1.Health, spec *logv1.VMSpec) *logv1.Health {
 				h.GetHttp().Host, h.GetHttp().Port = host, p.HostPort
 			}
 			return h
+		}
+	}
+	for _, c := range interfaces {
+		if a, err := netip.ParsePrefix(c.Address); err == nil {
+			if h = proto.CloneOf(h); h.GetTcp() != nil {
+				h.GetTcp().Host = a.Addr().String()
+			} else {
+				h.GetHttp().Host = a.Addr().String()
+			}
+			break
 		}
 	}
 	return h

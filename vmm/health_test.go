@@ -23,11 +23,11 @@ func TestProbeWithoutAddressUsesForwardedPort(t *testing.T) {
 		at   uint32
 	}{{"", 80, "127.0.0.1", 8080}, {"", 443, "192.0.2.7", 8443}, {"", 22, "127.0.0.1", 8022}, {"192.0.2.1", 80, "192.0.2.1", 80}, {"", 81, "", 81}} {
 		tcp := &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: c.host, Port: c.port}}}
-		if got := resolveProbe(tcp, spec).GetTcp(); got.Host != c.want || got.Port != c.at {
+		if got := resolveProbe(tcp, spec, nil).GetTcp(); got.Host != c.want || got.Port != c.at {
 			t.Errorf("tcp %s %d: asked at %s %d", c.host, c.port, got.Host, got.Port)
 		}
 		http := &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: c.host, Port: c.port, Path: "/x"}}}
-		if got := resolveProbe(http, spec).GetHttp(); got.Host != c.want || got.Port != c.at || got.Path != "/x" {
+		if got := resolveProbe(http, spec, nil).GetHttp(); got.Host != c.want || got.Port != c.at || got.Path != "/x" {
 			t.Errorf("http %s %d: asked at %s %d", c.host, c.port, got.Host, got.Port)
 		}
 		if tcp.GetTcp().Host != c.host || http.GetHttp().Host != c.host {

@@ -14,6 +14,7 @@ let
       };
     })
     ./core/agent.nix
+    ./core/dhcp.nix
     ./core/flush.nix
     ./core/host-key.nix
   ];

@@ -50,7 +50,7 @@ const (
 )
 
 // Builder is a driver that does not boot a kernel and disks from the spec. The runner prepares no
-// files for it, so its Boot has only the assignment, the instance and the directories.
+// files for it, so its Boot has only the assignment, the instance, the directories and the interfaces.
 type Builder interface {
 	// RequiredArtifacts validates the spec and returns the artifacts to fetch.
 	RequiredArtifacts(*logv1.Assignment) ([]*logv1.Artifact, error)

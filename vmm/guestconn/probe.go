@@ -12,25 +12,24 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+// Dialer opens a connection to a guest, like net.Dialer.DialContext.
+type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
+
 // CheckHealth runs one agent, TCP or HTTP check, and returns nil if the guest is healthy.
-func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string) error {
+func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string, dial Dialer) error {
 	switch p := h.GetProbe().(type) {
 	case *logv1.Health_Agent:
 		return a.Ping(ctx, run)
 	case *logv1.Health_Tcp:
-		c, err := dialTCP(ctx, p.Tcp.Host, p.Tcp.Port)
+		c, err := dial(ctx, "tcp", net.JoinHostPort(p.Tcp.Host, strconv.FormatUint(uint64(p.Tcp.Port), 10)))
 		if err == nil {
 			c.Close()
 		}
 		return err
 	case *logv1.Health_Http:
-		return probeHTTP(ctx, p.Http)
+		return probeHTTP(ctx, p.Http, dial)
 	}
 	return fmt.Errorf("this version does not support the probe %T: %w", h.GetProbe(), errHostSide)
-}
-
-func dialTCP(ctx context.Context, host string, port uint32) (net.Conn, error) {
-	return (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10)))
 }
 
 // preferContextError returns ctx's error if ctx has ended, and otherwise err.
@@ -41,7 +40,7 @@ func preferContextError(ctx context.Context, err error) error {
 	return err
 }
 
-func probeHTTP(ctx context.Context, p *logv1.HTTPProbe) error {
+func probeHTTP(ctx context.Context, p *logv1.HTTPProbe, dial Dialer) error {
 	url := "http://" + net.JoinHostPort(p.Host, strconv.FormatUint(uint64(p.Port), 10)) + p.Path
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -49,7 +48,7 @@ func probeHTTP(ctx context.Context, p *logv1.HTTPProbe) error {
 	}
 	req.Header.Set("User-Agent", "blixard-probe")
 	client := http.Client{
-		Transport:     &http.Transport{DisableKeepAlives: true}, // and no proxy
+		Transport:     &http.Transport{DialContext: dial, DisableKeepAlives: true}, // and no proxy
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	r, err := client.Do(req)

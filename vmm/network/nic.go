@@ -14,7 +14,8 @@ import (
 // NIC is one network interface of a guest.
 type NIC struct {
 	MAC string
-	Tap string // empty for a user interface
+	// Tap is the host's interface. Without root, Socket is the path at which QEMU listens for the router instead.
+	Tap, Socket string
 	// User is set for an interface behind the hypervisor's own NAT.
 	User     bool
 	Restrict bool
@@ -71,11 +72,22 @@ func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
 
 // parseGuestNet returns the guest's configuration for an interface on a network.
 func parseGuestNet(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
+	if c.Bridge != "" && c.Address == "" { // the guest asks the DHCP server of the bridge's network
+		return n, nil
+	}
 	if n.Addr, err = netip.ParsePrefix(c.Address); err != nil || !n.Addr.Addr().Is4() {
 		return n, fmt.Errorf("%.40q is not an IPv4 address with a prefix length", c.Address)
 	}
 	if n.Gateway, err = netip.ParseAddr(c.Gateway); err != nil || !n.Gateway.Is4() {
 		return n, fmt.Errorf("the gateway %.40q is not an IPv4 address", c.Gateway)
+	}
+	if c.Bridge == "" {
+		if n.Addr6, err = netip.ParsePrefix(c.Address6); err != nil || !n.Addr6.Addr().Is6() {
+			return n, fmt.Errorf("%.60q is not an IPv6 address with a prefix length", c.Address6)
+		}
+		if n.Network = c.Network; strings.Trim(c.Network, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
+			return n, fmt.Errorf("%.70q is not the name of a network", c.Network)
+		}
 	}
 	for i, text := range c.Dns[:min(len(c.Dns), len(n.DNS))] {
 		if n.DNS[i], err = netip.ParseAddr(text); err != nil || !n.DNS[i].Is4() {
@@ -85,16 +97,16 @@ func parseGuestNet(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
 	return n, nil
 }
 
-// PlugsOf returns the taps that an image VM needs.
+// PlugsOf returns the taps that a VM needs.
 func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
-	if a.GetSpec().GetImage() == nil || len(a.GetInterfaces()) > links.MaxPlugs {
+	if len(a.GetInterfaces()) > links.MaxPlugs {
 		return nil, nil
 	}
 	for i, c := range a.GetInterfaces() {
 		if c.Network == "" {
 			continue
 		}
-		if len(c.Bridge) < 1 || len(c.Bridge) > 15 || strings.ContainsAny(c.Bridge, "/ \t\n:") {
+		if len(c.Bridge) > 15 || strings.ContainsAny(c.Bridge, "/ \t\n:") {
 			return nil, fmt.Errorf("interface %d: %.40q is not a valid name of a bridge", i, c.Bridge)
 		}
 		p := links.Plug{Index: i, Bridge: c.Bridge, Address: c.BridgeAddress}

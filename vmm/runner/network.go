@@ -91,10 +91,31 @@ func (h *Host) attachmentOf(uid, run string, index int, mac string) router.Attac
 	return router.Attachment{UID: uid, MAC: mac, Socket: filepath.Join(run, driver.NetworkSocket(index))}
 }
 
+// nicsOf returns the interfaces of a VM, with the taps or sockets that its hypervisor must use.
+func (v *vm) nicsOf(a *logv1.Assignment) ([]network.NIC, error) {
+	nics, err := network.NICsOf(a)
+	for i, n := range nics {
+		switch {
+		case n.User:
+		case n.GuestConfig.Network == "" || v.h.networkMode == modeRoot:
+			nics[i].Tap = v.h.links.Tap(v.uid, i)
+		case a.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU:
+			nics[i].Socket = v.dirWithUser().SocketPath(driver.NetworkSocket(i))
+		default:
+			return nil, fmt.Errorf("without root, only QEMU can join the network %s", n.GuestConfig.Network)
+		}
+	}
+	return nics, err
+}
+
 // attachNetworks creates the taps of a VM that has no process, and connects its interfaces to the router.
 func (v *vm) attachNetworks(a *logv1.Assignment, plugs []links.Plug) error {
 	if len(plugs) > 0 {
-		if err := v.h.links.Plug(v.uid, plugs, v.rec.User); err != nil {
+		owner := v.rec.User
+		if isNixSpec(a.Spec) {
+			owner = v.h.nix.User
+		}
+		if err := v.h.links.Plug(v.uid, plugs, owner); err != nil {
 			return err
 		}
 	}

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guestconn"
+	"github.com/blixard/blixard/vmm/network/userspace"
 )
 
 // A probe runs one health check, outside the VM's queue. A failure is reported as unknown if the
@@ -24,7 +27,7 @@ func (h *Host) runProbe(a vmm.Action) {
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()
 	meter, start := newStallMeter(), time.Now()
-	err := h.agents.CheckHealth(ctx, a.Health, h.paths.runOf(a.Instance.UID))
+	err := h.agents.CheckHealth(ctx, a.Health, h.paths.runOf(a.Instance.UID), h.dialGuest)
 	stall := meter.stopAndMeasure()
 	if h.ctx.Err() != nil {
 		return // the host is closing
@@ -34,9 +37,17 @@ func (h *Host) runProbe(a vmm.Action) {
 		if d.Err = err.Error(); errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
 			d.Err = fmt.Sprintf("no answer within %s", timeout)
 		}
-		d.Unknown = guestconn.CausedByHost(err) || stall > timeout/4 || h.wasPausedSince(a.Instance.UID, start)
+		d.Unknown = guestconn.CausedByHost(err) || errors.Is(err, userspace.ErrNoRouter) || stall > timeout/4 || h.wasPausedSince(a.Instance.UID, start)
 	}
 	h.sendObservation(vmm.Observed{Done: []vmm.Done{d}})
+}
+
+// dialGuest connects to an address of a guest. Without root, only the router reaches those of routed networks.
+func (h *Host) dialGuest(ctx context.Context, network, address string) (net.Conn, error) {
+	if to, err := netip.ParseAddrPort(address); err == nil && h.networkMode == modeRootless && h.router.HasVMAt(to.Addr()) {
+		return userspace.Dial(ctx, h.paths.routerDir(), to)
+	}
+	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
 // wasPausedSince reports whether a guest was paused to save its memory at any time after since.

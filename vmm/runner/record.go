@@ -13,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
@@ -32,6 +33,8 @@ type record struct {
 	Nix *nixRunners `json:"nix,omitempty"`
 	// Plugs is the number of taps that may exist: see package links.
 	Plugs int `json:"plugs,omitempty"`
+	// Nets is the guest's configuration of its interfaces, for a resync.
+	Nets []boot.Net `json:"nets,omitempty"`
 	// Volumes lists the volumes that the instance may have open.
 	Volumes []storage.OpenVolume `json:"volumes,omitempty"`
 	// User is the hypervisor's user, or nil for the daemon's user.

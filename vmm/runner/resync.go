@@ -31,12 +31,12 @@ func (v *vm) resyncGuest() {
 		return
 	}
 	v.resyncing = true
-	name, i := v.rec.ResyncName, v.rec.Instance
+	name, i, nets := v.rec.ResyncName, v.rec.Instance, v.rec.Nets
 	v.h.workers.Go(func() {
 		ctx, cancel := context.WithTimeout(v.h.ctx, resyncTimeout)
 		defer cancel()
 		step, err := v.h.agents.NotifyRestored(ctx, v.paths.Run,
-			agent.Restored{Name: name, UID: i.UID, Attempt: uint64(i.Attempt)})
+			agent.Restored{Name: name, UID: i.UID, Attempt: uint64(i.Attempt), Nets: nets})
 		if v.h.ctx.Err() != nil {
 			return // the next daemon repeats the resync
 		}

@@ -21,7 +21,7 @@ in
 {
   _class = "nixos";
 
-  imports = [ ./agent.nix ./flush.nix ];
+  imports = [ ./agent.nix ./dhcp.nix ./flush.nix ];
 
   options.blixard.vm = import ./options.nix { inherit lib; };
 

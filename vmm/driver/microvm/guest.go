@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/guest/agent"
@@ -64,11 +63,7 @@ func (d *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
 
 // forwardPorts returns the arguments for the ports of a spec. The ports are added to the runner's user
 // network, or to a new interface if it has none.
-func forwardPorts(a *logv1.Assignment, runner string) (args []string, err error) {
-	nics, err := network.NICsOf(a)
-	if err != nil || len(nics) == 0 {
-		return nil, err
-	}
+func forwardPorts(nics []network.NIC, runner string) (args []string, err error) {
 	if !nix.TakesArgs(runner) {
 		return nil, errors.New("ports can't be added to this runner: use microvm.forwardPorts, or QEMU without a microvm.extraArgsScript")
 	}

@@ -136,11 +136,11 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 		return driver.Command{}, err
 	}
 	agentArgs, agentErr := d.attachAgent(p, runner)
-	portArgs, portErr := forwardPorts(a, runner)
+	portArgs, portErr := addInterfaces(&c, p, runner, b.NICs)
 	if err := errors.Join(agentErr, portErr); err != nil {
 		return driver.Command{}, err
 	}
-	return c, d.addQMPSocket(p, &c, runner, append(agentArgs, portArgs...)...)
+	return c, d.addQMPSocket(b, &c, runner, append(agentArgs, portArgs...)...)
 }
 
 // linkWorkDir creates driver.WorkLink, and removes the links of an earlier start that lead through it.

@@ -41,17 +41,17 @@ const (
 
 // addQMPSocket adds the second QMP socket to c, if the runner supports it. The shape is set if the
 // guest can also migrate.
-func (d *Driver) addQMPSocket(p driver.Dir, c *driver.Command, runner string, more ...string) error {
+func (d *Driver) addQMPSocket(b driver.Boot, c *driver.Command, runner string, more ...string) error {
 	if !nix.TakesArgs(runner) {
 		return nil
 	}
 	for _, name := range []string{driver.QMPSocket, driver.IncomingSocket, driver.DiskSocket} {
-		if err := linkSocket(p, name, name); err != nil {
+		if err := linkSocket(b.Dir, name, name); err != nil {
 			return err
 		}
 	}
 	if nix.WhyNotMigratable(runner) == "" {
-		c.Shape = runnerShape(runner, d.HasKVM())
+		c.Shape = strings.Join(append(qemu.InterfaceShapes(b.NICs), runnerShape(runner, d.HasKVM())), "\n")
 	}
 	c.Env = append(c.Env, nix.ArgsEnv+"="+strings.Join(append(more, qmpArgs), " "))
 	return nil

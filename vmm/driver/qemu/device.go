@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/network"
 )
 
@@ -18,6 +19,9 @@ func VirtioDevice(pci bool, device string) string {
 // InterfaceArgs returns the arguments for a network interface, whose backend gets the name id.
 func InterfaceArgs(pci bool, id string, n network.NIC) []string {
 	device := fmt.Sprintf("%s,netdev=%s,mac=%s", VirtioDevice(pci, "net"), id, n.MAC)
+	if n.GuestConfig.Network != "" {
+		device += fmt.Sprintf(",host_mtu=%d", boot.RoutedMTU) // for a guest that ignores the MTU of DHCP
+	}
 	if pci {
 		device += ",romfile=" // guests don't boot from the network
 	}
@@ -28,6 +32,9 @@ func InterfaceArgs(pci bool, id string, n network.NIC) []string {
 func netdevArg(n network.NIC, id string) string {
 	if n.Tap != "" {
 		return "tap,id=" + id + ",ifname=" + n.Tap + ",script=no,downscript=no"
+	}
+	if n.Socket != "" {
+		return "stream,id=" + id + ",server=on,addr.type=unix,addr.path=" + escapeCommas(n.Socket)
 	}
 	text := "user,id=" + id + ",ipv6=off"
 	if n.Restrict {
@@ -46,4 +53,12 @@ func HostForward(dir *logv1.PortForward) string {
 		protocol = "udp"
 	}
 	return fmt.Sprintf("hostfwd=%s:%s:%d-:%d", protocol, dir.Address, dir.HostPort, dir.GuestPort)
+}
+
+// InterfaceShapes returns the entries of a shape for interfaces. Only a tap offers a guest checksum offloading.
+func InterfaceShapes(nics []network.NIC) (words []string) {
+	for _, n := range nics {
+		words = append(words, fmt.Sprintf("nic=%s,tap=%t", n.MAC, n.Tap != ""))
+	}
+	return words
 }

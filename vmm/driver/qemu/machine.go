@@ -65,8 +65,5 @@ func (m Machine) shapeOf(b driver.Boot) string {
 	for _, d := range b.Disks {
 		words = append(words, fmt.Sprintf("disk=%s,ro=%t,bytes=%d", d.Name, d.ReadOnly, d.Bytes))
 	}
-	for _, n := range b.NICs {
-		words = append(words, fmt.Sprintf("nic=%s,user=%t", n.MAC, n.User))
-	}
-	return strings.Join(words, "\n")
+	return strings.Join(append(words, InterfaceShapes(b.NICs)...), "\n")
 }

@@ -30,13 +30,14 @@ var privateRanges = parsePrefixes("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16
 // MayLeave reports whether a guest of a network may open a connection to the outside, with its host's
 // address. Published ports are not outside: the caller handles them first.
 func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) bool {
-	contains := func(p netip.Prefix) bool { return p.Contains(to.Addr()) }
+	address := to.Addr().Unmap()
+	contains := func(p netip.Prefix) bool { return p.Contains(address) }
 	switch n, routed := t.Network(network); {
 	case !routed || n.Internal || slices.ContainsFunc(closedRanges, contains):
 		return false
 	case containsFunc(&t.Plan.Networks, func(n Network) bool { return contains(n.Prefix) || contains(n.Prefix6) }):
 		return false
-	case t.Plan.Nodes.Has(to.Addr()):
+	case t.Plan.Nodes.Has(address):
 		return t.AllowsHostPort(network, protocol, to.Port())
 	}
 	return !t.Plan.BlockLAN || !slices.ContainsFunc(privateRanges, contains) && !containsFunc(&t.Plan.Subnets, contains)

@@ -102,6 +102,8 @@ type Peer struct {
 	Endpoint netip.AddrPort
 	// Address and Address6 are the sources of the packets that the host itself sends to VMs.
 	Address, Address6 netip.Addr
+	// Root is set if the host's mode is ROOT.
+	Root bool
 }
 
 // Route means that packets to an address go to a node, and that no other node may send from that address.
@@ -150,6 +152,7 @@ func (t *Table) planNetwork(row *logv1.ClusterNetwork, d direction) {
 
 func (t *Table) planPeer(row *logv1.Peer, d direction) {
 	p := Peer{Node: row.NodeId, Address: parseAddress(row.TunnelAddress), Address6: parseAddress(row.TunnelAddress6)}
+	p.Root = row.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT
 	host, port := splitAddress(row.Address)
 	advertised := t.resolved[host]
 	if a := parseAddress(host); a.IsValid() {

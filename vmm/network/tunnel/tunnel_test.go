@@ -1,0 +1,122 @@
+package tunnel
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"testing"
+
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+	"pgregory.net/rapid"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// model is a device with the semantics of WireGuard: an allowed address belongs to the last peer that got it.
+type model struct {
+	peers   map[wgtypes.Key]bool
+	allowed map[string]wgtypes.Key
+	fail    bool
+}
+
+func (m *model) Close() error { return nil }
+
+func (m *model) Configure(c wgtypes.Config) error {
+	if m.fail {
+		return errors.New("out of memory")
+	}
+	if c.ReplacePeers {
+		m.peers, m.allowed = map[wgtypes.Key]bool{}, map[string]wgtypes.Key{}
+	}
+	for _, p := range c.Peers {
+		m.peers[p.PublicKey] = true
+		for _, a := range p.AllowedIPs {
+			m.allowed[a.IP.String()] = p.PublicKey
+		}
+		if p.Remove {
+			delete(m.peers, p.PublicKey)
+			maps.DeleteFunc(m.allowed, func(_ string, key wgtypes.Key) bool { return key == p.PublicKey })
+		}
+	}
+	return nil
+}
+
+func peerRow(node uint64, keyVersion, port int) *logv1.Peer {
+	key := wgtypes.Key{2, byte(node), byte(keyVersion)}
+	return &logv1.Peer{
+		NodeId: node, Address: fmt.Sprintf("192.0.2.%d:%d", node, port), PublicKey: key[:],
+		TunnelAddress: fmt.Sprintf("10.1.255.%d", node), TunnelAddress6: fmt.Sprintf("fd00::ff:%d", node),
+	}
+}
+
+func TestDeviceFollowsPlan(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		device, table := &model{}, netplan.NewTable(1)
+		tunnel, node, small := New(device, [32]byte{}), rapid.Uint64Range(1, 4), rapid.IntRange(1, 3)
+		table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{peerRow(1, 1, 1)}})
+		t.Repeat(map[string]func(*rapid.T){
+			"peer": func(t *rapid.T) {
+				table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{peerRow(node.Draw(t, "node"), small.Draw(t, "key"), small.Draw(t, "port"))}})
+			},
+			"leave": func(t *rapid.T) {
+				table.Apply(&logv1.NetworkTable{RemovedPeers: []uint64{rapid.Uint64Range(2, 4).Draw(t, "node")}})
+			},
+			"place": func(t *rapid.T) {
+				vm := fmt.Sprint(small.Draw(t, "vm"))
+				table.Apply(&logv1.NetworkTable{Endpoints: []*logv1.Endpoint{{
+					Uid: vm, NodeId: rapid.Uint64Range(0, 4).Draw(t, "node"), Interfaces: []*logv1.EndpointInterface{{Address: "10.1.0." + vm, Address6: "fd00::" + vm}},
+				}}})
+			},
+			"update": func(t *rapid.T) {
+				device.fail = rapid.IntRange(0, 5).Draw(t, "fail") == 0
+				err := tunnel.Update(table)
+				if table.Plan.Settle(); err != nil {
+					return
+				}
+				want := model{peers: map[wgtypes.Key]bool{}, allowed: map[string]wgtypes.Key{}}
+				for p := range table.Plan.Peers.All() {
+					want.peers[p.Key] = true
+					for r := range table.Plan.Routes.All() {
+						if r.Node == p.Node {
+							want.allowed[r.Address.String()] = p.Key
+						}
+					}
+				}
+				if !maps.Equal(device.peers, want.peers) || !maps.Equal(device.allowed, want.allowed) {
+					t.Fatalf("the device has %v, want %v", *device, want)
+				}
+			},
+		})
+	})
+}
+
+func TestProberReportsOnlySilentPeers(t *testing.T) {
+	table, silent := netplan.NewTable(1), netip.MustParseAddr("10.1.255.3")
+	table.Apply(&logv1.NetworkTable{Peers: []*logv1.Peer{peerRow(1, 1, 1), peerRow(2, 1, 1), peerRow(3, 1, 1)}})
+	var p Prober
+	rounds := func(n int, answers func(netip.Addr) bool) (unreachable []uint64) {
+		for range n {
+			var due []netip.Addr
+			due, unreachable = p.NextRound(&table.Plan)
+			for _, a := range due {
+				if answers(a) {
+					p.Answered(a)
+				}
+			}
+		}
+		return unreachable
+	}
+	others := func(a netip.Addr) bool { return a != silent }
+	if got := rounds(maxMisses, others); got != nil {
+		t.Errorf("%v are unreachable before the last probe is lost", got)
+	}
+	if got := rounds(1, others); !slices.Equal(got, []uint64{3}) {
+		t.Errorf("%v are unreachable, want 3", got)
+	}
+	if got := rounds(minInterval+1, func(netip.Addr) bool { return true }); got != nil {
+		t.Errorf("%v are still unreachable", got)
+	}
+}

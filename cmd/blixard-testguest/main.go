@@ -16,6 +16,7 @@
 //	blixard-guest: power button, ignored
 //	blixard-guest: net DEVICE ADDRESS/BITS
 //	blixard-guest: reached HOST:PORT
+//	blixard-guest: held HOST:PORT
 //	blixard-guest: disk SERIAL of BYTES holds "NOTE"
 //	blixard-guest: disk SERIAL has the marks MARK...
 //	blixard-guest: disk SERIAL is read-only

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/boot"
@@ -29,6 +30,9 @@ func serveNet(out *pid1.Console, interfaces *pid1.Interfaces, nets []boot.Net, p
 	configureNet(out, interfaces, nets)
 	if p.Dial != "" {
 		go dialEcho(out, p)
+	}
+	if p.Hold != "" {
+		go holdEcho(out, p)
 	}
 	go echoDatagrams(datagrams)
 	for {
@@ -69,39 +73,69 @@ func echoDatagrams(c net.PacketConn) {
 // dialEcho sends a greeting to the echo server at p.Dial on each tick, and prints each success.
 func dialEcho(out *pid1.Console, p testparams.Params) {
 	for ; ; time.Sleep(p.Tick) {
-		if _, err := greet("tcp", p.Dial); err == nil { // the peer may not be up yet
+		if _, err := greet(net.Dialer{}, "tcp", p.Dial); err == nil { // the peer may not be up yet
 			out.Printf("reached %s", p.Dial)
 		}
 	}
 }
 
-// runDial greets an echo server once, and prints the address that has answered.
+// holdEcho greets the echo server at p.Hold on each tick, and prints each success. The first failure of the connection is final.
+func holdEcho(out *pid1.Console, p testparams.Params) {
+	c, err := net.DialTimeout("tcp", p.Hold, greetTimeout)
+	for ; err != nil; time.Sleep(p.Tick) { // the peer may not be up yet
+		c, err = net.DialTimeout("tcp", p.Hold, greetTimeout)
+	}
+	for ; err == nil; time.Sleep(p.Tick) {
+		if err = exchangeGreeting(c); err == nil {
+			out.Printf("held %s", p.Hold)
+		}
+	}
+	out.Printf("error: hold: %v", err)
+}
+
+// runDial greets an echo server once, and prints the address that has answered. A third argument is the source
+// address for UDP, which the guest need not have.
 func runDial(args []string) error {
-	if len(args) != 2 {
+	var dialer net.Dialer
+	switch len(args) {
+	case 2:
+	case 3:
+		dialer.LocalAddr = &net.UDPAddr{IP: net.ParseIP(args[2])}
+		dialer.Control = func(_, _ string, c syscall.RawConn) error {
+			return c.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_IP, syscall.IP_TRANSPARENT, 1) }) // or bind fails
+		}
+	default:
 		return errors.New("want a network, such as tcp6 or udp4, and HOST:PORT")
 	}
-	peer, err := greet(args[0], args[1])
+	peer, err := greet(dialer, args[0], args[1])
 	if err == nil {
 		fmt.Println("reached", peer)
 	}
 	return err
 }
 
+const greetTimeout = 3 * time.Second
+
 // greet sends a greeting to an echo server, checks the answer, and returns the server's address.
-func greet(network, address string) (net.Addr, error) {
-	const greeting, timeout = "greetings", 3 * time.Second
-	c, err := net.DialTimeout(network, address, timeout)
+func greet(dialer net.Dialer, network, address string) (net.Addr, error) {
+	dialer.Timeout = greetTimeout
+	c, err := dialer.Dial(network, address)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(timeout))
+	_ = c.SetDeadline(time.Now().Add(greetTimeout))
+	return c.RemoteAddr(), exchangeGreeting(c)
+}
+
+func exchangeGreeting(c net.Conn) error {
+	const greeting = "greetings"
 	if _, err := io.WriteString(c, greeting); err != nil {
-		return nil, err
+		return err
 	}
 	back := make([]byte, len(greeting))
 	if _, err := io.ReadFull(c, back); err != nil || string(back) != greeting {
-		return nil, fmt.Errorf("received %q: %w", back, err)
+		return fmt.Errorf("received %q: %w", back, err)
 	}
-	return c.RemoteAddr(), nil
+	return nil
 }

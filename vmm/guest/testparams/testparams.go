@@ -21,6 +21,7 @@ type Params struct {
 	Tick   time.Duration // blixard.tick: between heartbeats; default 5s
 	Behave Behaviour     // blixard.behave
 	Dial   string        // blixard.dial: HOST:PORT that the guest greets with each tick
+	Hold   string        // blixard.hold: HOST:PORT that the guest greets with each tick, on one connection
 	Note   string        // blixard.note: serials of disks on which the guest reads and writes a note: a,b
 	Share  string        // blixard.share: tags of shares to mount at /run/TAG, also with a note: a,b
 	Work   uint32        // blixard.work: memory pages to write and verify in a loop; at most 65536
@@ -57,6 +58,10 @@ func (p *Params) set(key, value string) (err error) {
 		if _, _, err = net.SplitHostPort(value); err == nil {
 			p.Dial = value
 		}
+	case "blixard.hold":
+		if _, _, err = net.SplitHostPort(value); err == nil {
+			p.Hold = value
+		}
 	case "blixard.note":
 		p.Note = value
 	case "blixard.share":
@@ -86,6 +91,9 @@ func (p Params) Cmdline() (string, error) {
 		{"blixard.attempt", strconv.FormatUint(p.Attempt, 10)},
 		{"blixard.tick", tick.String()},
 		{"blixard.behave", p.Behave.String()},
+	}
+	if p.Hold != "" {
+		pairs = append(pairs, [2]string{"blixard.hold", p.Hold})
 	}
 	if p.Dial != "" {
 		pairs = append(pairs, [2]string{"blixard.dial", p.Dial})

@@ -18,7 +18,7 @@
         src = self;
         # Changes with go.sum (go mod vendor -o DIR && nix hash path DIR); nix prints
         # the right one when it is stale.
-        vendorHash = "sha256-0Yuvaw3+zovqA82kvCGZR3JGRqQDM7wu7bfT4MpRYO0=";
+        vendorHash = "sha256-JVn6IOqfj6ihny1rEjnuecVvTleNU4akR5ACqd+Ldh4=";
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         env.CGO_ENABLED = 0;

@@ -13,6 +13,7 @@ require (
 	github.com/cockroachdb/datadriven v1.0.2
 	github.com/erofs/go-erofs v0.3.1
 	github.com/google/go-containerregistry v0.22.1
+	github.com/google/nftables v0.3.0
 	github.com/insomniacslk/dhcp v0.0.0-20260901064844-234b97448fae
 	github.com/jotaen/kong-completion v0.0.4
 	github.com/klauspost/compress v1.19.2

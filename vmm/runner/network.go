@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/network"
+	"github.com/blixard/blixard/vmm/network/kernel"
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/tunnel"
@@ -47,7 +48,7 @@ func (h *Host) openRouter(uids []string) error {
 	h.router, err = router.Open(router.Config{
 		Identity: router.Identity{Node: node, Mode: mode, Key: key},
 		Dir:      h.paths.routerDir(), Cgroup: h.cfg.Spawner.Cgroup, Detail: why, Log: h.cfg.Log,
-		Report: func(r *logv1.HostNetwork) { h.sendObservation(vmm.Observed{Network: r}) },
+		Report: h.reportNetwork,
 	})
 	if err != nil {
 		return err
@@ -56,11 +57,27 @@ func (h *Host) openRouter(uids []string) error {
 	return nil
 }
 
+// reportNetwork passes the router's report on. The first one is part of the inventory.
+func (h *Host) reportNetwork(r *logv1.HostNetwork) {
+	h.factsMu.Lock()
+	defer h.factsMu.Unlock()
+	if h.network = r; h.inventorySent {
+		h.sendObservation(vmm.Observed{Network: r})
+	}
+}
+
 // chooseNetworkMode returns the mode, and why it is not ROOT.
 func (h *Host) chooseNetworkMode() (mode logv1.NetworkMode, why string, err error) {
 	mode, why = modeRootless, "the node's network mode is rootless"
-	if h.cfg.NetworkMode == NetworkRoot {
-		return 0, "", fmt.Errorf("this version lacks the network mode %s", NetworkRoot)
+	if wanted := h.cfg.NetworkMode; wanted == NetworkAuto || wanted == NetworkRoot {
+		switch err := kernel.Check(h.paths.routerDir()); {
+		case err == nil:
+			mode, why = modeRoot, ""
+		case wanted == NetworkRoot:
+			return 0, "", fmt.Errorf("the network mode root is not possible: %w", err)
+		default:
+			why = err.Error()
+		}
 	}
 	if inUse := router.ModeInUse(h.paths.routerDir()); inUse != 0 && inUse != mode {
 		mode, why = inUse, "running VMs use this mode; it changes when the daemon starts without them"

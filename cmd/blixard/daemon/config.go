@@ -80,7 +80,7 @@ type Config struct {
 	// KVM is auto (VMs use KVM where a test at the start finds it fast), yes (without a
 	// test) or no. Empty: auto.
 	KVM kvm.Use `toml:"kvm"`
-	// NetworkMode is auto, root or rootless. With a loopback address, auto is rootless. Empty: auto.
+	// NetworkMode is auto, root or rootless. Empty: auto.
 	NetworkMode runner.NetworkMode `toml:"network_mode"`
 	Nix         NixConfig          `toml:"nix"`
 	Log         LogConfig          `toml:"log"`
@@ -315,11 +315,11 @@ func (c *NixConfig) parseTimeout() (time.Duration, error) {
 	return d, err
 }
 
-// networkModeAt returns the mode of a node with an address. Nodes on loopback share their machine with other
-// nodes, as those of 'blixard up' do, so they leave its network alone.
+// networkModeAt returns the mode of a node with an address. A node on loopback leaves the machine's network alone,
+// unless it is the machine's own node. The nodes of 'blixard up' share their machine.
 func (c *Config) networkModeAt(address string) runner.NetworkMode {
 	host, _, _ := net.SplitHostPort(address)
-	if c.NetworkMode == runner.NetworkAuto && (host == "localhost" || net.ParseIP(host).IsLoopback()) {
+	if c.NetworkMode == runner.NetworkAuto && c.DataDir != SystemDataDir && (host == "localhost" || net.ParseIP(host).IsLoopback()) {
 		return runner.NetworkRootless
 	}
 	return c.NetworkMode

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"context"
 	"errors"
 	"io/fs"
 	"os"
@@ -97,4 +98,13 @@ func runDirInUse(dataDir string) string {
 func VMDirs(runDir string) []string {
 	dirs, _ := filepath.Glob(filepath.Join(runDir, "*", "v", "*"))
 	return dirs
+}
+
+// EndRouters calls end, which is router.Leave or router.Kill, for each router below runDir.
+func EndRouters(ctx context.Context, runDir string, end func(context.Context, string) error) (err error) {
+	dirs, _ := filepath.Glob(filepath.Join(runDir, "*", "router"))
+	for _, dir := range dirs {
+		err = errors.Join(err, end(ctx, dir))
+	}
+	return err
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
@@ -210,7 +211,7 @@ func (s *shutdown) awaitDaemon(ctx context.Context) (done bool, err error) {
 	for seen := time.Now(); time.Since(seen) < restartDelay; {
 		c, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: s.files.socket, Net: "unix"})
 		if err != nil && !hasLiveVMs(s.cfg.RunDir) {
-			return true, nil
+			return true, EndRouters(ctx, s.cfg.RunDir, router.Leave) // a daemon does that when it stops
 		}
 		if err == nil {
 			if done, err := s.readProgress(ctx, c); done || err != nil {

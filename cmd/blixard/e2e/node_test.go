@@ -2,17 +2,20 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/local"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/network/router"
 )
 
 // Node is a node of a test cluster. The methods fail the test where those of local.Node return an error.
@@ -78,12 +81,17 @@ func (n *Node) Signal(s syscall.Signal) {
 	}
 }
 
-// Lose kills the whole node as a loss of power would: daemon, shims and VMs.
+// Lose kills the whole node as a loss of power would: daemon, shims, VMs and router.
 func (n *Node) Lose() {
 	n.Kill()
-	if err := n.KillVMs(); err != nil {
+	if err := errors.Join(n.KillVMs(), n.KillRouter()); err != nil {
 		n.t.Errorf("kill the VMs of %s: %v", n.Name, err)
 	}
+}
+
+// KillRouter kills the router, whose tables stay in the kernel.
+func (n *Node) KillRouter() error {
+	return daemon.EndRouters(context.Background(), n.RunDir, router.Kill)
 }
 
 func (n *Node) server() string {

@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
@@ -268,12 +269,12 @@ func (n *Node) KillVMs() error {
 	return errors.Join(errs...)
 }
 
-// Release kills the VMs of a stopped node, and removes the run directory that NewNode has created.
+// Release ends the VMs and the router of a stopped node, and removes the run directory that NewNode has created.
 func (n *Node) Release() error {
 	if !strings.HasPrefix(filepath.Base(n.RunDir), runDirPrefix) { // the path may come from a file
 		return fmt.Errorf("%s is not a temporary run directory", n.RunDir)
 	}
-	if err := n.KillVMs(); err != nil {
+	if err := errors.Join(n.KillVMs(), daemon.EndRouters(context.Background(), n.RunDir, router.Leave)); err != nil {
 		return err
 	}
 	return os.RemoveAll(n.RunDir)

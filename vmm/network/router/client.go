@@ -258,12 +258,17 @@ func (c *Client) connect() (*process, error) {
 	return p, nil
 }
 
-// needsRouter reports whether the host has work, or is probed by other routers. Hosts with root probe each other
+// needsRouter reports whether the host has work, or is probed by other routers. Hosts with root probe their peers
 // from the start, so that a closed port shows before a VM depends on it.
 func (c *Client) needsRouter() bool {
 	plan := &c.state.Table.Plan
+	for p := range plan.Peers.All() {
+		if p.Root || c.cfg.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT {
+			return true
+		}
+	}
 	othersHaveVMs := plan.Routes.Len() > 2*plan.Peers.Len() // each peer has two tunnel addresses
-	return c.state.hasWork() || othersHaveVMs || hasRun(c.cfg.Dir) || c.cfg.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT && plan.Peers.Len() > 0
+	return c.state.hasWork() || othersHaveVMs || hasRun(c.cfg.Dir)
 }
 
 func (c *Client) disconnect() {

@@ -45,6 +45,20 @@ func dialRouter(ctx context.Context, dir string) (*process, error) {
 	return p, nil
 }
 
+// Leave makes the router of a directory remove its tables and end. Kill ends it as a crash would. Both
+// are for a host whose daemon has ended, and succeed if no router runs.
+func Leave(ctx context.Context, dir string) error { return endRouter(ctx, dir, (*process).leave) }
+func Kill(ctx context.Context, dir string) error  { return endRouter(ctx, dir, (*process).kill) }
+
+func endRouter(ctx context.Context, dir string, end func(*process, context.Context) error) error {
+	p, err := dialRouter(ctx, dir)
+	if err != nil {
+		return ctx.Err()
+	}
+	defer p.close()
+	return end(p, ctx)
+}
+
 func peerOf(conn *net.UnixConn) (peer *os.Process) {
 	if raw, err := conn.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {

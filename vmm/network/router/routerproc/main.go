@@ -12,6 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/network/dns"
+	"github.com/blixard/blixard/vmm/network/kernel"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/userspace"
 )
@@ -33,6 +34,8 @@ func openBackend(env router.Env) (router.Backend, error) {
 	switch env.Mode {
 	case logv1.NetworkMode_NETWORK_MODE_ROOTLESS:
 		return userspace.Open(env, driver.DialHypervisor, dns.HostResolvers("/etc/resolv.conf"))
+	case logv1.NetworkMode_NETWORK_MODE_ROOT:
+		return kernel.Open(env)
 	default:
 		return nil, fmt.Errorf("this program has no router for the mode %v", env.Mode)
 	}

@@ -1,0 +1,327 @@
+package kernel
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/dns"
+	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/network/tunnel"
+)
+
+// repairInterval is the number of calls of Check from one look at all links, routes and settings to the next.
+const repairInterval = 3
+
+// Backend implements router.Backend.
+type Backend struct {
+	env    router.Env
+	ctx    context.Context // ends when the backend is closed
+	cancel context.CancelFunc
+
+	firewall   *firewall
+	forwarding forwarding
+	routes     routes
+	taps       map[string]*tap // by name
+	conflicts  []conflict
+	owners     map[uint32]string // of the conflicts' sockets, by inode
+
+	hasModule   func() bool
+	tunnel      *tunnel.Tunnel // nil while the node has no port
+	tunnelIndex int
+	mtu         int
+	detail      string
+	prober      tunnel.Prober
+
+	self         netplan.Peer // only its addresses
+	echoes       *net.IPConn  // nil until the sockets at self.Address are open
+	dnsPorts     map[netplan.Protocol]uint16
+	closeSockets context.CancelFunc
+
+	checks     int
+	complete   bool       // the last reconcile has succeeded
+	staleFlows bool       // conntrack may have outdated entries
+	cleaning   sync.Mutex // held while they are deleted
+}
+
+var _ router.Backend = (*Backend)(nil)
+
+// CheckSystem returns why this process can't use the backend. CheckSystem changes nothing.
+func CheckSystem() error {
+	conn, err := nftables.New()
+	if err == nil {
+		_, err = conn.ListTables()
+	}
+	switch {
+	case errors.Is(err, os.ErrPermission):
+		return errors.New("the daemon is not root (CAP_NET_ADMIN)")
+	case err != nil:
+		return fmt.Errorf("the kernel has no nftables: %w", err)
+	}
+	for _, path := range []string{"/dev/net/tun", forwarding4("all").path()} {
+		if err := unix.Access(path, unix.W_OK); err != nil {
+			return fmt.Errorf("%s can't be written: %w", path, err)
+		}
+	}
+	return nil
+}
+
+// Check is like CheckSystem, and also fails if the network namespace has another router than that of dir.
+func Check(dir string) error {
+	if link, err := netlink.LinkByName(tunnelName); err == nil {
+		if owner := link.Attrs().Alias; owner != dir && router.IsRunning(owner) {
+			return fmt.Errorf("another node on this machine routes VMs, from %s", owner)
+		}
+	}
+	return CheckSystem()
+}
+
+// Open returns the backend. Nothing is changed before the first Update.
+func Open(env router.Env) (*Backend, error) {
+	if err := Check(env.Dir); err != nil {
+		return nil, err
+	}
+	b := &Backend{env: env, taps: map[string]*tap{}, mtu: boot.RoutedMTU, hasModule: sync.OnceValue(HasWireGuardModule), closeSockets: func() {}}
+	var err error
+	if b.forwarding, err = loadForwarding(env.Dir); err != nil {
+		return nil, err
+	}
+	if b.firewall, err = openFirewall(env.Log); err != nil {
+		return nil, err
+	}
+	b.ctx, b.cancel = context.WithCancel(context.Background())
+	return b, nil
+}
+
+// Update implements router.Backend.
+func (b *Backend) Update(s router.State) error { return b.reconcile(s, false) }
+
+// Check implements router.Backend.
+func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
+	b.checks++
+	plan := &s.Table.Plan
+	if b.checks%(10*repairInterval) == repairInterval {
+		b.mtu = tunnelMTU(plan)
+	}
+	err := errors.Join(b.findConflicts(plan), b.reconcile(s, b.checks%repairInterval == 0))
+	report.Detail, report.PortConflicts = b.detail, b.reportConflicts()
+	if b.tunnel != nil && b.echoes != nil {
+		var due []netip.Addr
+		due, report.UnreachablePeers = b.prober.NextRound(plan)
+		for _, a := range due {
+			_ = b.echoes.SetWriteDeadline(time.Now().Add(time.Millisecond))
+			_, _ = b.echoes.WriteToIP(echoRequest, &net.IPAddr{IP: a.AsSlice()}) // a failure counts as a miss
+		}
+	}
+	b.deleteStaleFlows(plan)
+	return err
+}
+
+// reconcile carries out the changes of the state. With repair, or after a failure, everything is compared with the kernel.
+func (b *Backend) reconcile(s router.State, repair bool) error {
+	plan := &s.Table.Plan
+	self, known := s.Table.Self()
+	if self = (netplan.Peer{Address: self.Address, Address6: self.Address6}); !known {
+		b.complete = false
+		return errors.New("the cluster has given this host no tunnel address")
+	}
+	all := !b.complete || self != b.self || b.tunnel == nil && s.Table.Port() != 0
+	var errs []error
+	if repair = repair || all; repair {
+		if err := b.prepareHost(s.Table, self, all); err != nil {
+			b.complete = false
+			return err
+		}
+	}
+	if b.tunnel != nil {
+		errs = append(errs, b.tunnel.Update(s.Table))
+	}
+	tapsChanged, err := b.updateTaps(s, repair)
+	errs = append(errs, err)
+
+	changed := contents{}
+	if all || plan.Nodes.Changed() || plan.Peers.Changed() {
+		maps.Copy(changed, nodeContents(plan))
+	}
+	if all || plan.Forwards.Changed() {
+		maps.Copy(changed, portContents(plan))
+		errs = append(errs, b.findConflicts(plan))
+	}
+	if all || plan.Forwards.Changed() || tapsChanged {
+		maps.Copy(changed, guestContents(plan, b.taps))
+		b.staleFlows = true
+	}
+	if repair {
+		maps.Copy(changed, b.forwarding.contents())
+	}
+	maps.Copy(changed, conflictContents(b.conflicts))
+	if err := b.firewall.set(b.policy(s.Table), changed); err != nil { // no packet may be routed without its rules
+		b.complete = false
+		return err
+	}
+	if repair {
+		errs = append(errs, setRules(true), b.forwarding.enable())
+	}
+	errs = append(errs, b.routes.change(b.wantedRoutes(plan), self.Address))
+	b.complete = true
+	return errors.Join(errs...)
+}
+
+// prepareHost sets up the tunnel's interface and the sockets, and reads the host's routes and settings.
+func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, all bool) (err error) {
+	if self != b.self {
+		b.closeSockets()
+		b.self, b.echoes = self, nil
+	}
+	if all { // the tunnel may have missed changes
+		b.mtu = tunnelMTU(&t.Plan)
+		if b.tunnel != nil {
+			b.tunnel.Reset()
+		}
+	}
+	if err := b.updateTunnelLink(t); err != nil {
+		return fmt.Errorf("set up the interface %s: %w", tunnelName, err)
+	}
+	if b.echoes == nil {
+		if err := b.openSockets(); err != nil {
+			return err
+		}
+	}
+	if b.routes, err = listRoutes(); err != nil {
+		return fmt.Errorf("list the routes: %w", err)
+	}
+	return b.forwarding.claim(b.env.Dir)
+}
+
+// openSockets starts the name server and the prober at the tunnel address.
+func (b *Backend) openSockets() error {
+	ctx, cancel := context.WithCancel(b.ctx)
+	b.closeSockets()
+	b.closeSockets = cancel
+	udp, err := net.ListenUDP("udp4", &net.UDPAddr{IP: b.self.Address.AsSlice()})
+	if err != nil {
+		return fmt.Errorf("start the name server: %w", err)
+	}
+	context.AfterFunc(ctx, func() { udp.Close() })
+	tcp, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: b.self.Address.AsSlice()})
+	if err != nil {
+		return fmt.Errorf("start the name server: %w", err)
+	}
+	context.AfterFunc(ctx, func() { tcp.Close() })
+	echoes, err := b.listenForEchoes()
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { echoes.Close() })
+	b.echoes = echoes
+	b.dnsPorts = map[netplan.Protocol]uint16{netplan.UDP: uint16(udp.LocalAddr().(*net.UDPAddr).Port), netplan.TCP: uint16(tcp.Addr().(*net.TCPAddr).Port)}
+	go func() {
+		if err := dns.NewServer(b.env.View, dns.HostResolvers("/etc/resolv.conf")).Serve(ctx, udp, tcp); err != nil && ctx.Err() == nil {
+			b.env.Log.Error("the name server has ended", "error", err)
+		}
+	}()
+	return nil
+}
+
+func (b *Backend) findConflicts(plan *netplan.Plan) error {
+	found, err := findConflicts(plan, b.self.Address)
+	if err == nil && !slices.EqualFunc(found, b.conflicts, func(a, b conflict) bool { return a.listener == b.listener }) {
+		b.staleFlows = true
+	}
+	if err == nil {
+		b.conflicts = found
+	}
+	return err
+}
+
+func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
+	if !b.staleFlows || !b.complete || !b.cleaning.TryLock() {
+		return
+	}
+	b.staleFlows = false
+	filter := b.newFlowFilter(plan)
+	go func() {
+		defer b.cleaning.Unlock()
+		if err := filter.deleteFlows(); err != nil {
+			b.env.Log.Warn("failed to delete outdated connections", "error", err)
+		}
+	}()
+}
+
+func (b *Backend) policy(t *netplan.Table) policy {
+	p := policy{self: b.self, dnsPorts: b.dnsPorts, closed: netplan.ClosedRanges(), guard6: b.forwarding.IPv6}
+	used := map[string]bool{}
+	for _, tap := range b.taps {
+		used[tap.guest.Network] = true
+	}
+	for _, name := range slices.Sorted(maps.Keys(used)) {
+		if n, routed := t.Network(name); routed {
+			p.networks = append(p.networks, n)
+		}
+	}
+	for h := range t.Plan.HostPorts.All() {
+		if used[h.Network] {
+			p.hostPorts = append(p.hostPorts, h)
+		}
+	}
+	slices.SortFunc(p.hostPorts, func(a, b netplan.HostPorts) int {
+		return cmp.Or(cmp.Compare(a.Network, b.Network), cmp.Compare(a.Protocol, b.Protocol), cmp.Compare(a.First, b.First), cmp.Compare(a.Last, b.Last))
+	})
+	if t.Plan.BlockLAN {
+		private := netplan.PrivateRanges()
+		public := slices.DeleteFunc(slices.SortedFunc(t.Plan.Subnets.All(), netip.Prefix.Compare), func(subnet netip.Prefix) bool {
+			return subnet.IsSingleIP() || slices.ContainsFunc(private, func(r netip.Prefix) bool { return r.Bits() <= subnet.Bits() && r.Overlaps(subnet) })
+		})
+		p.closed = slices.Concat(p.closed, private, public)
+	}
+	return p
+}
+
+func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
+	wanted := routes{}
+	for n := range plan.Networks.All() {
+		wanted[n.Prefix], wanted[n.Prefix6] = b.tunnelIndex, b.tunnelIndex
+	}
+	for _, t := range b.taps {
+		wanted[only(t.guest.Address)], wanted[only(t.guest.Address6)] = t.index, t.index
+	}
+	return wanted
+}
+
+// Leave implements router.Backend. The rules go last, because they guard everything else.
+func (b *Backend) Leave() error {
+	b.Close()
+	errs := []error{b.forwarding.restore(b.env.Dir), setRules(false)}
+	for name := range b.taps { // of VMs that are still ending
+		if link, err := netlink.LinkByName(name); err == nil {
+			errs = append(errs, netlink.LinkSetDown(link))
+		}
+	}
+	if link, err := netlink.LinkByName(tunnelName); err == nil {
+		errs = append(errs, netlink.LinkDel(link))
+	}
+	left, err := listRoutes()
+	return errors.Join(append(errs, err, left.change(nil, netip.Addr{}), b.firewall.remove())...)
+}
+
+// Close stops the backend as the end of its process would. The kernel keeps everything.
+func (b *Backend) Close() {
+	b.cancel()
+	b.closeTunnel()
+	b.firewall.close()
+}

@@ -1,0 +1,91 @@
+package kernel
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/netplan"
+	"github.com/blixard/blixard/vmm/network/listeners"
+)
+
+// maxConflicts is the limit of HostNetwork.port_conflicts.
+const maxConflicts = 64
+
+// conflict is a published port that a program of the host uses.
+type conflict struct {
+	forward  netplan.Forward
+	listener listeners.Listener
+}
+
+// findConflicts returns the conflicts at the addresses that this host has.
+func findConflicts(plan *netplan.Plan, self netip.Addr) (found []conflict, err error) {
+	if plan.Forwards.Len() == 0 {
+		return nil, nil
+	}
+	all, err := listeners.List()
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(l listeners.Listener) bool { return l.Address.Addr() == self }) // the name server
+	byPort := func(l listeners.Listener, port uint16) int { return cmp.Compare(l.Address.Port(), port) }
+	slices.SortFunc(all, func(a, b listeners.Listener) int { return byPort(a, b.Address.Port()) })
+	for f := range plan.Forwards.All() {
+		first, _ := slices.BinarySearchFunc(all, f.First, byPort)
+		for _, l := range all[first:] {
+			if l.Address.Port() > f.Last {
+				break
+			}
+			if l.Protocol == f.Protocol && l.Overlaps(f.Listen) && isOwnAddress(f.Listen) {
+				found = append(found, conflict{f, l})
+			}
+		}
+	}
+	slices.SortFunc(found, func(a, b conflict) int {
+		return cmp.Or(byPort(a.listener, b.listener.Address.Port()), cmp.Compare(a.forward.Protocol, b.forward.Protocol),
+			cmp.Compare(a.forward.UID, b.forward.UID), cmp.Compare(a.listener.Inode, b.listener.Inode))
+	})
+	return found, nil
+}
+
+func isOwnAddress(a netip.Addr) bool {
+	if a.IsUnspecified() || a.IsLoopback() {
+		return true
+	}
+	found, err := netlink.RouteGet(a.AsSlice())
+	return err == nil && len(found) > 0 && found[0].Type == unix.RTN_LOCAL
+}
+
+func conflictContents(conflicts []conflict) contents {
+	c := newContents(busy, busyAt)
+	for _, x := range conflicts {
+		s, key := portKey(busy, busyAt, x.forward.Listen, x.forward.Protocol, x.listener.Address.Port())
+		c[s][key] = ""
+	}
+	return c
+}
+
+// reportConflicts returns one conflict for each port of a VM.
+func (b *Backend) reportConflicts() (list []*logv1.PortConflict) {
+	owners := map[uint32]string{}
+	for _, c := range b.conflicts {
+		r := &logv1.PortConflict{VmUid: c.forward.UID, Port: uint32(c.listener.Address.Port()), Protocol: logv1.Protocol_PROTOCOL_TCP}
+		if c.forward.Protocol == netplan.UDP {
+			r.Protocol = logv1.Protocol_PROTOCOL_UDP
+		}
+		if n := len(list); n == maxConflicts || n > 0 && list[n-1].VmUid == r.VmUid && list[n-1].Port == r.Port && list[n-1].Protocol == r.Protocol {
+			continue
+		}
+		if r.Program = b.owners[c.listener.Inode]; r.Program == "" {
+			r.Program = strings.ToValidUTF8(c.listener.Owner(), "?")
+		}
+		owners[c.listener.Inode], list = r.Program, append(list, r)
+	}
+	b.owners = owners
+	return list
+}

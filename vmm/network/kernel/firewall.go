@@ -1,0 +1,238 @@
+package kernel
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+var table = &nftables.Table{Family: nftables.TableFamilyINet, Name: "blixard"}
+
+const (
+	// socketBuffer limits one transaction, and the notifications about it. The kernel allocates only what is used.
+	socketBuffer = 256 << 20
+	// elementsPerMessage keeps a list of elements below the 64 KiB of a netlink attribute.
+	elementsPerMessage = 500
+	// repairPause limits the work that a program causes which keeps changing the rules.
+	repairPause = 100 * time.Millisecond
+)
+
+// firewall keeps the table equal to a policy and the contents of its sets. Each change is one transaction.
+type firewall struct {
+	log     *slog.Logger
+	events  *netlink.Conn
+	ownPort atomic.Uint32 // marks the notifications about our own changes
+
+	damaged        atomic.Bool // another program has changed the table
+	foreignChanged atomic.Bool // or any other table
+	wake           chan struct{}
+
+	mu                sync.Mutex
+	conn              *nftables.Conn // stays open, because closing waits for the kernel's clean-up; nil after an error
+	wanted, committed ruleset
+	closed            bool
+}
+
+type ruleset struct {
+	policy   *policy // nil: there is no table
+	contents contents
+}
+
+func openFirewall(log *slog.Logger) (*firewall, error) {
+	events, err := netlink.Dial(unix.NETLINK_NETFILTER, &netlink.Config{Groups: 1 << (unix.NFNLGRP_NFTABLES - 1)})
+	if err != nil {
+		return nil, fmt.Errorf("watch nftables: %w", err)
+	}
+	if err := events.SetReadBuffer(socketBuffer); err != nil {
+		return nil, errors.Join(err, events.Close())
+	}
+	f := &firewall{log: log, events: events, wake: make(chan struct{}, 1), wanted: ruleset{contents: contents{}}}
+	f.foreignChanged.Store(true)
+	go f.watch()
+	go func() {
+		for range f.wake {
+			_ = f.commit() // the next Check tries again, and reports the error
+			time.Sleep(repairPause)
+		}
+	}()
+	return f, nil
+}
+
+// watch notices the changes of other programs.
+func (f *firewall) watch() {
+	defer close(f.wake)
+	for {
+		messages, err := f.events.Receive()
+		lost := errors.Is(err, unix.ENOBUFS)
+		if err != nil && !lost {
+			return
+		}
+		messages = slices.DeleteFunc(messages, func(m netlink.Message) bool { return m.Header.PID == f.ownPort.Load() })
+		if !lost && len(messages) == 0 {
+			continue
+		}
+		f.foreignChanged.Store(true)
+		if lost || slices.ContainsFunc(messages, func(m netlink.Message) bool { return bytes.Contains(m.Data, []byte(table.Name+"\x00")) }) {
+			f.damaged.Store(true)
+		}
+		select {
+		case f.wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// set replaces the policy and the contents of some sets, and commits what differs.
+func (f *firewall) set(p policy, changed contents) error {
+	f.mu.Lock()
+	f.wanted = ruleset{&p, maps.Clone(f.wanted.contents)}
+	maps.Copy(f.wanted.contents, changed)
+	f.mu.Unlock()
+	return f.commit()
+}
+
+// contents returns the wanted elements of all sets.
+func (f *firewall) contents() contents {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.wanted.contents
+}
+
+func (f *firewall) commit() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.closed || f.wanted.policy == nil {
+		return nil
+	}
+	if f.damaged.Swap(false) {
+		f.log.Info("another program has changed the nftables table; creating it again")
+		f.committed = ruleset{}
+	}
+	err := f.transact(func(c *nftables.Conn) error { return queueChanges(c, f.committed, f.wanted) })
+	if f.committed = f.wanted; err != nil {
+		f.committed = ruleset{}
+		return fmt.Errorf("write the nftables table: %w", err)
+	}
+	if f.foreignChanged.Swap(false) {
+		if err := f.transact(openForeignChains); err != nil {
+			f.log.Warn("failed to add Blixard's interfaces to another firewall", "error", err)
+		}
+	}
+	return nil
+}
+
+// transact sends the commands that queue adds as one transaction.
+func (f *firewall) transact(queue func(*nftables.Conn) error) (err error) {
+	if f.conn == nil {
+		if f.conn, err = nftables.New(nftables.AsLasting(), nftables.WithSockOptions(f.prepareSocket)); err != nil {
+			return err
+		}
+	}
+	if err = queue(f.conn); err == nil {
+		err = f.conn.Flush()
+	}
+	if err != nil { // commands or answers may be left in the connection
+		_ = f.conn.CloseLasting()
+		f.conn = nil
+	}
+	return err
+}
+
+func (f *firewall) prepareSocket(c *netlink.Conn) error {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return err
+	}
+	return errors.Join(c.SetReadBuffer(socketBuffer), c.SetWriteBuffer(socketBuffer), raw.Control(func(fd uintptr) {
+		if own, err := unix.Getsockname(int(fd)); err == nil {
+			f.ownPort.Store(own.(*unix.SockaddrNetlink).Pid)
+		}
+	}))
+}
+
+// queueChanges adds the commands that lead from one ruleset to another.
+func queueChanges(c *nftables.Conn, old, wanted ruleset) error {
+	if old.policy == nil {
+		queueDeletion(c)
+		c.AddTable(table)
+		for _, s := range allSets {
+			if err := c.AddSet(s.declaration(table), nil); err != nil {
+				return err
+			}
+		}
+	}
+	if !reflect.DeepEqual(old.policy, wanted.policy) {
+		for _, ch := range wanted.policy.chains() {
+			if ch.Table = table; old.policy == nil {
+				c.AddChain(&ch.Chain)
+			} else {
+				c.FlushChain(&ch.Chain)
+			}
+			for _, rule := range ch.rules {
+				c.AddRule(&nftables.Rule{Table: table, Chain: &ch.Chain, Exprs: rule})
+			}
+		}
+	}
+	var errs []error
+	for _, s := range allSets {
+		before, after := old.contents[s], wanted.contents[s]
+		if reflect.ValueOf(before).UnsafePointer() == reflect.ValueOf(after).UnsafePointer() {
+			continue
+		}
+		for chunk := range slices.Chunk(difference(before, after, false), elementsPerMessage) {
+			errs = append(errs, c.SetDeleteElements(s.declaration(table), chunk))
+		}
+		for chunk := range slices.Chunk(difference(after, before, true), elementsPerMessage) {
+			errs = append(errs, c.SetAddElements(s.declaration(table), chunk))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// queueDeletion deletes the table, which need not exist.
+func queueDeletion(c *nftables.Conn) {
+	c.AddTable(table)
+	c.DelTable(table)
+}
+
+// difference returns the elements of a that b lacks, or has with another value.
+func difference(a, b elements, withValues bool) (list []nftables.SetElement) {
+	for key, value := range a {
+		if other, has := b[key]; has && other == value {
+			continue
+		}
+		e := nftables.SetElement{Key: []byte(key)}
+		if withValues {
+			e.Val = []byte(value)
+		}
+		list = append(list, e)
+	}
+	return list
+}
+
+// remove deletes the table and the rules in other tables, and closes the firewall.
+func (f *firewall) remove() error {
+	f.close()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return errors.Join(f.transact(restoreForeignChains), f.transact(func(c *nftables.Conn) error { queueDeletion(c); return nil }))
+}
+
+// close stops the repairs.
+func (f *firewall) close() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.closed = true
+	f.events.Close()
+}

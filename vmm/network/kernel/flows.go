@@ -1,0 +1,77 @@
+package kernel
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// flowFilter selects the entries of conntrack that the rules would no longer create. The kernel translates only the
+// first packet of a flow, and a UDP client that keeps sending would keep an outdated translation permanently.
+type flowFilter struct {
+	contents contents
+	networks []netip.Prefix
+	guests   map[netip.Addr]bool // of this host
+}
+
+func (b *Backend) newFlowFilter(plan *netplan.Plan) *flowFilter {
+	f := &flowFilter{contents: b.firewall.contents(), guests: map[netip.Addr]bool{}}
+	for n := range plan.Networks.All() {
+		f.networks = append(f.networks, n.Prefix, n.Prefix6)
+	}
+	for _, t := range b.taps {
+		f.guests[t.guest.Address], f.guests[t.guest.Address6] = true, true
+	}
+	return f
+}
+
+// deleteFlows reads all flows of the host, which can take seconds.
+func (f *flowFilter) deleteFlows() error {
+	var errs []error
+	for _, family := range routeFamilies() {
+		_, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.InetFamily(family), f)
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// MatchConntrackFlow reports whether a flow is outdated.
+func (f *flowFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
+	client, asked := addressOf(flow.Forward.SrcIP), netip.AddrPortFrom(addressOf(flow.Forward.DstIP), flow.Forward.DstPort)
+	server := netip.AddrPortFrom(addressOf(flow.Reverse.SrcIP), flow.Reverse.SrcPort)
+	proto, keepsClient := netplan.Protocol(flow.Forward.Protocol), client == addressOf(flow.Reverse.DstIP)
+	target, isPublished := f.find(ports, portsAt, asked, proto)
+	_, isBusy := f.find(busy, busyAt, asked, proto)
+	switch {
+	case f.isVM(client) && !f.guests[client] && !keepsClient: // the next VM with that address must not get the replies
+		return true
+	case server != asked && f.isVM(server.Addr()):
+		return target != targetValue(server) || keepsClient && !f.guests[server.Addr()] || isBusy && proto == netplan.UDP
+	}
+	_, toNode := f.contents[nodes.of(asked.Addr())][element(asked.Addr().AsSlice())]
+	return server == asked && proto == netplan.UDP && isPublished && !isBusy && (toNode || asked.Addr().IsLoopback())
+}
+
+func (f *flowFilter) isVM(a netip.Addr) bool {
+	_, isHost := f.contents[hosts.of(a)][element(a.AsSlice())]
+	return !isHost && slices.ContainsFunc(f.networks, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// find looks up a port in the set for one address, and then in that for all.
+func (f *flowFilter) find(all, at setPair, to netip.AddrPort, p netplan.Protocol) (value string, found bool) {
+	everywhere := netip.IPv6Unspecified()
+	if to.Addr().Is4() {
+		everywhere = netip.IPv4Unspecified()
+	}
+	for _, a := range []netip.Addr{to.Addr(), everywhere} {
+		s, key := portKey(all, at, a, p, to.Port())
+		if value, found = f.contents[s][key]; found {
+			break
+		}
+	}
+	return value, found
+}

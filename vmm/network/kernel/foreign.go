@@ -1,0 +1,91 @@
+package kernel
+
+import (
+	"bytes"
+	"reflect"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/userdata"
+)
+
+// A packet must pass every table, so no rule of Blixard's table can lift the policy of another one. Docker sets
+// the policy of FORWARD to drop, and so do ufw and most hand-written firewalls for FORWARD and INPUT. Such a
+// chain gets rules at its end that leave Blixard's interfaces to Blixard's table. Its own rules still come first.
+//
+// The rules use only what iptables-nft can show, because it refuses to work on a table with other expressions.
+
+var ownComment = userdata.AppendString(nil, userdata.TypeComment, "added by Blixard")
+
+// exceptions returns the conditions that a chain of another program must accept.
+func exceptions(c *nftables.Chain) []term {
+	isIP := slices.Contains([]nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}, c.Table.Family)
+	if !isIP || c.Hooknum == nil || c.Type != nftables.ChainTypeFilter || c.Table.Name == table.Name {
+		return nil
+	}
+	return map[nftables.ChainHook][]term{
+		*nftables.ChainHookInput:   {fromInside},
+		*nftables.ChainHookForward: {fromInside, toInside},
+		*nftables.ChainHookOutput:  {toInside},
+	}[*c.Hooknum]
+}
+
+// openForeignChains adds the exceptions that chains with the policy drop lack.
+func openForeignChains(conn *nftables.Conn) error {
+	chains, err := conn.ListChains()
+	if err != nil {
+		return err
+	}
+	for _, c := range chains {
+		if exceptions(c) == nil || c.Policy == nil || *c.Policy != nftables.ChainPolicyDrop {
+			continue
+		}
+		rules, err := conn.GetRules(c.Table, c)
+		if err != nil {
+			return err
+		}
+		for _, condition := range exceptions(c) {
+			if !slices.ContainsFunc(rules, func(r *nftables.Rule) bool { return decides(r, condition) }) {
+				conn.AddRule(&nftables.Rule{Table: c.Table, Chain: c, Exprs: slices.Concat(condition, term{&expr.Counter{}}, accept), UserData: ownComment})
+			}
+		}
+	}
+	return nil
+}
+
+// decides reports whether a rule has a verdict for exactly the packets of a condition. A saved and restored
+// rule has a counter, and may have its comment as a match.
+func decides(r *nftables.Rule, condition term) bool {
+	rest := slices.DeleteFunc(slices.Clone(r.Exprs), func(e expr.Any) bool {
+		match, isMatch := e.(*expr.Match)
+		_, isCounter := e.(*expr.Counter)
+		return isCounter || isMatch && match.Name == "comment"
+	})
+	return len(rest) == len(condition)+1 && reflect.DeepEqual(term(rest[:len(condition)]), condition)
+}
+
+// restoreForeignChains deletes the rules that openForeignChains has added.
+func restoreForeignChains(conn *nftables.Conn) error {
+	chains, err := conn.ListChains()
+	if err != nil {
+		return err
+	}
+	for _, c := range chains {
+		if exceptions(c) == nil {
+			continue
+		}
+		rules, err := conn.GetRules(c.Table, c)
+		if err != nil {
+			return err
+		}
+		for _, r := range rules {
+			if bytes.Equal(r.UserData, ownComment) {
+				if err := conn.DelRule(r); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,181 @@
+package kernel
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/network/links"
+)
+
+// forwarding lists where Blixard has turned forwarding on. The rules let nothing else through there.
+//
+// IPv4 forwards by the setting of the interface at which a packet arrives. IPv6 has one setting for the host, and
+// that of an interface only chooses between the manners of a host and a router. So Blixard leaves ipv4/ip_forward and
+// ipv6/conf/default/forwarding off. A program that turns one of them on wants the host to forward, as Docker
+// does, and the setting is no longer Blixard's.
+type forwarding struct {
+	Interfaces []string // for IPv4
+	IPv6       bool
+}
+
+const forwardingFile = "forwarding.json"
+
+// loadForwarding returns the record of an earlier router, or an empty one.
+func loadForwarding(dir string) (f forwarding, err error) {
+	b, err := os.ReadFile(filepath.Join(dir, forwardingFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return f, nil
+	} else if err != nil {
+		return f, err
+	}
+	return f, json.Unmarshal(b, &f)
+}
+
+// claim records in dir where forwarding is off, and forgets the settings that another program has taken over.
+func (f *forwarding) claim(dir string) error {
+	next := forwarding{IPv6: sysctl("ipv6/conf/all/forwarding").is("0") || f.ownsIPv6()}
+	for _, name := range interfacesOf("ipv4") {
+		if name != "default" && name != "lo" && !strings.HasPrefix(name, links.Prefix) && (forwarding4(name).is("0") || f.ownsIPv4(name)) {
+			next.Interfaces = append(next.Interfaces, name)
+		}
+	}
+	if reflect.DeepEqual(next, *f) {
+		return nil
+	}
+	b, err := json.Marshal(next)
+	if err == nil {
+		err = durable.WriteFile(filepath.Join(dir, forwardingFile), b, 0o600)
+	}
+	if err == nil {
+		*f = next
+	}
+	return err
+}
+
+func (f *forwarding) ownsIPv4(name string) bool {
+	return slices.Contains(f.Interfaces, name) && sysctl("ipv4/ip_forward").is("0")
+}
+
+func (f *forwarding) ownsIPv6() bool { return f.IPv6 && forwarding6("default").is("0") }
+
+// enable turns on what claim has recorded. The rules must be in place.
+func (f *forwarding) enable() error {
+	var errs []error
+	for _, name := range f.Interfaces {
+		errs = append(errs, forwarding4(name).set("1"))
+	}
+	if f.IPv6 {
+		errs = append(errs, setForwarding6("1"))
+	}
+	return errors.Join(errs...)
+}
+
+// restore turns off what is still Blixard's.
+func (f *forwarding) restore(dir string) error {
+	var errs []error
+	for _, name := range f.Interfaces {
+		if f.ownsIPv4(name) {
+			errs = append(errs, forwarding4(name).set("0"))
+		}
+	}
+	if f.ownsIPv6() {
+		errs = append(errs, setForwarding6("0"))
+	}
+	return errors.Join(append(errs, os.RemoveAll(filepath.Join(dir, forwardingFile)))...)
+}
+
+// contents returns the sets that keep other traffic from being forwarded. With the module br_netfilter, packets
+// that a bridge passes between its ports meet the same rules.
+func (f *forwarding) contents() contents {
+	c := contents{guarded: {}, bridges: {}}
+	if sysctl("bridge/bridge-nf-call-iptables").get() != "" {
+		all, _ := netlink.LinkList() // the next repair tries again
+		for _, link := range all {
+			if name := nameBytes(link.Attrs().Name); link.Type() == "bridge" {
+				c[bridges][element(name, name)] = ""
+			}
+		}
+	}
+	for _, name := range f.Interfaces {
+		c[guarded][element(nameBytes(name))] = ""
+	}
+	return c
+}
+
+// setForwarding6 changes the host's setting. The kernel copies that to all interfaces, so their values are put back.
+func setForwarding6(value string) error {
+	if forwarding6("all").is(value) {
+		return nil
+	}
+	return keepingRouters(func() error {
+		before := map[sysctl]string{}
+		for _, name := range interfacesOf("ipv6") {
+			before[forwarding6(name)] = forwarding6(name).get()
+		}
+		errs := []error{forwarding6("all").set(value)}
+		for setting, value := range before {
+			errs = append(errs, setting.set(value))
+		}
+		return errors.Join(errs...)
+	})
+}
+
+// keepingRouters calls change, which may turn on IPv6 forwarding. The kernel then deletes the default routes
+// that routers have advertised on all interfaces, except where accept_ra is 2.
+func keepingRouters(change func() error) (err error) {
+	for _, name := range interfacesOf("ipv6") {
+		if acceptRA := sysctl("ipv6/conf/" + name + "/accept_ra"); name != "default" && !strings.HasPrefix(name, links.Prefix) && acceptRA.is("1") {
+			if err := acceptRA.set("2"); err != nil {
+				return err
+			}
+			defer func() { err = errors.Join(err, acceptRA.set("1")) }()
+		}
+	}
+	return change()
+}
+
+// sysctl is the path of a setting below /proc/sys/net.
+type sysctl string
+
+func forwarding4(name string) sysctl { return sysctl("ipv4/conf/" + name + "/forwarding") }
+func forwarding6(name string) sysctl { return sysctl("ipv6/conf/" + name + "/forwarding") }
+
+func (s sysctl) path() string { return "/proc/sys/net/" + string(s) }
+
+// get returns "" for a missing setting.
+func (s sysctl) get() string {
+	b, _ := os.ReadFile(s.path())
+	return strings.TrimSpace(string(b))
+}
+
+func (s sysctl) is(value string) bool { return s.get() == value }
+
+// set writes only another value, because each write has side effects. A missing setting is skipped: its interface
+// is gone, or the kernel has no IPv6.
+func (s sysctl) set(value string) error {
+	if now := s.get(); now == value || now == "" {
+		return nil
+	}
+	return os.WriteFile(s.path(), []byte(value), 0)
+}
+
+// interfacesOf returns the interfaces that have settings for "ipv4" or "ipv6", and "default", sorted.
+func interfacesOf(family string) (names []string) {
+	entries, _ := os.ReadDir(sysctl(family + "/conf").path())
+	for _, e := range entries {
+		if e.Name() != "all" {
+			names = append(names, e.Name())
+		}
+	}
+	return names
+}
+
+func hasIPv6() bool { return forwarding6("all").get() != "" }

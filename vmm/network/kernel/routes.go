@@ -1,0 +1,107 @@
+package kernel
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// routeTable is the number of Blixard's routing table, and rulePriority that of the rule which looks it up. The
+// rule comes before those of the main table (32766), of wg-quick and of Tailscale (5210 to 5270).
+const (
+	routeTable   = 7946
+	rulePriority = 4946
+)
+
+// routes has the index of the interface for each destination.
+type routes map[netip.Prefix]int
+
+func routeFamilies() []int {
+	if hasIPv6() {
+		return []int{netlink.FAMILY_V4, netlink.FAMILY_V6}
+	}
+	return []int{netlink.FAMILY_V4}
+}
+
+// listRoutes returns the routes in Blixard's table.
+func listRoutes() (routes, error) {
+	list, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Table: routeTable}, netlink.RT_FILTER_TABLE)
+	found := routes{}
+	for _, r := range list {
+		if r.Dst != nil {
+			found[prefixOf(r.Dst)] = r.LinkIndex
+		}
+	}
+	return found, err
+}
+
+// change makes the kernel's routes, which r mirrors, equal to wanted. The host sends to IPv4 destinations from source.
+func (r routes) change(wanted routes, source netip.Addr) error {
+	var errs []error
+	for destination, index := range wanted {
+		if r[destination] == index || destination.Addr().Is6() && !hasIPv6() {
+			continue
+		}
+		route := &netlink.Route{Table: routeTable, Dst: ipNet(destination), LinkIndex: index, Protocol: unix.RTPROT_KERNEL}
+		if destination.Addr().Is4() {
+			route.Src, route.Scope = source.AsSlice(), netlink.SCOPE_LINK
+		}
+		if err := netlink.RouteReplace(route); err != nil {
+			errs = append(errs, fmt.Errorf("add the route to %v: %w", destination, err))
+			continue
+		}
+		r[destination] = index
+	}
+	for destination := range r {
+		if _, keep := wanted[destination]; keep {
+			continue
+		}
+		delete(r, destination)
+		err := netlink.RouteDel(&netlink.Route{Table: routeTable, Dst: ipNet(destination), Scope: netlink.SCOPE_NOWHERE})
+		if err != nil && !errors.Is(err, unix.ESRCH) { // a route ends with its interface
+			errs = append(errs, fmt.Errorf("delete the route to %v: %w", destination, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// setRules adds or deletes the rules that look up Blixard's table.
+func setRules(wanted bool) error {
+	for _, family := range routeFamilies() {
+		rule := netlink.NewRule()
+		// systemd-networkd deletes the rules and routes of other programs, but not those of the kernel.
+		rule.Family, rule.Table, rule.Priority, rule.Protocol = family, routeTable, rulePriority, unix.RTPROT_KERNEL
+		all, err := netlink.RuleList(family)
+		exists := slices.ContainsFunc(all, func(r netlink.Rule) bool { return r.Table == routeTable && r.Priority == rulePriority })
+		switch {
+		case err != nil:
+		case wanted && !exists:
+			err = netlink.RuleAdd(rule)
+		case !wanted && exists:
+			err = netlink.RuleDel(rule)
+		}
+		if err != nil {
+			return fmt.Errorf("change the rule for the routing table %d: %w", routeTable, err)
+		}
+	}
+	return nil
+}
+
+func ipNet(p netip.Prefix) *net.IPNet {
+	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
+}
+
+func prefixOf(n *net.IPNet) netip.Prefix {
+	bits, _ := n.Mask.Size()
+	return netip.PrefixFrom(addressOf(n.IP), bits)
+}
+
+func addressOf(ip net.IP) netip.Addr {
+	a, _ := netip.AddrFromSlice(ip)
+	return a.Unmap()
+}

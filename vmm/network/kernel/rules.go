@@ -1,0 +1,245 @@
+package kernel
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// policy is all that the rules depend on. A VM, a host or a published port costs only elements of sets.
+type policy struct {
+	self netplan.Peer // only its addresses
+	// dnsPorts are the ports of the name server at self.Address.
+	dnsPorts map[netplan.Protocol]uint16
+	// networks are those with a guest on this host, and hostPorts their exceptions. Both are sorted.
+	networks  []netplan.Network
+	hostPorts []netplan.HostPorts
+	// closed are the outside ranges that guests don't reach.
+	closed []netip.Prefix
+	// guard6 is set if the host forwards IPv6 only because of Blixard.
+	guard6 bool
+}
+
+// chain is a chain of the table with its rules.
+type chain struct {
+	nftables.Chain
+	rules []term
+}
+
+func (c *chain) add(terms ...term) { c.rules = append(c.rules, slices.Concat(terms...)) }
+
+func regularChain(name string) *chain { return &chain{Chain: nftables.Chain{Name: name}} }
+
+func baseChain(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority nftables.ChainPriority) *chain {
+	return &chain{Chain: nftables.Chain{Name: name, Type: kind, Hooknum: hook, Priority: &priority}}
+}
+
+// The priorities of nft(8).
+const (
+	priorityRaw    = -300
+	priorityFilter = 0
+	priorityDNAT   = -100
+	prioritySNAT   = 100
+	// late lets the translations of other programs win, such as the published ports of Docker.
+	late = 10
+)
+
+var (
+	loopback  = netip.MustParsePrefix("127.0.0.0/8")
+	loopback6 = netip.IPv6Loopback()
+)
+
+// chains returns all chains. Their names don't depend on the policy.
+func (p policy) chains() []*chain {
+	return slices.Concat(p.sourceChains(), p.dnatChains(), p.forwardChains(), p.hostChains(), p.snatChains())
+}
+
+// sourceChains check each packet before conntrack sees it. WireGuard has checked the sources in the tunnel.
+func (p policy) sourceChains() []*chain {
+	c := baseChain("sources", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, priorityRaw)
+	c.add(fromLoopback, accept)
+	c.add(to(loopback), drop)
+	c.add(fromOutside, hasInsideSource, drop)
+	c.add(fromOutside, accept)
+	c.add(fromTunnel, accept)
+	for _, f := range families {
+		c.add(isEthernet, sources[f].has(), accept)
+	}
+	c.add(isNeighbourDiscovery, to(netip.MustParsePrefix("fe80::/10")), accept)
+	c.add(isNeighbourDiscovery, to(netip.MustParsePrefix("ff02::/16")), accept)
+	c.add(drop)
+	return []*chain{c}
+}
+
+// dnatChains lead new connections to published ports, and from the gateway's address to the host.
+func (p policy) dnatChains() []*chain {
+	publish := regularChain("publish")
+	unlessBusy := regularChain("publish_unless_busy")
+	for _, f := range families {
+		publish.add(portsAt[f].dnat())
+		publish.add(ports[f].dnat())
+		unlessBusy.add(busyAt[f].has(), goBack)
+		unlessBusy.add(busy[f].has(), goBack)
+	}
+	unlessBusy.add(goTo(publish.Name))
+
+	// A guest's own host translates the ports of all nodes. Otherwise the guest could reach the program
+	// that keeps a node from offering a port.
+	hairpin := regularChain("hairpin")
+	guest := regularChain("dnat_guest")
+	for _, n := range p.networks {
+		for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
+			guest.add(to(only(n.Gateway)), toPort(proto, 53), dnat(p.self.Address, p.dnsPorts[proto]))
+		}
+		if n.Internal {
+			hairpin.add(from(n.Prefix), goBack)
+			hairpin.add(from(n.Prefix6), goBack)
+		}
+	}
+	hairpin.add(goTo(publish.Name))
+	for _, n := range p.networks {
+		guest.add(to(only(n.Gateway)), jump(hairpin.Name))
+		guest.add(to(only(n.Gateway)), dnat(p.self.Address, 0))
+	}
+	for _, f := range families {
+		guest.add(nodes[f].has(), goTo(hairpin.Name))
+	}
+	guest.add(toThisHost, goTo(hairpin.Name))
+
+	arriving := baseChain("dnat_arriving", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, priorityDNAT+late)
+	arriving.add(fromTunnel, accept)
+	arriving.add(fromInside, goTo(guest.Name))
+	arriving.add(hasSocket, accept) // the busy sets follow a new program only after a second
+	arriving.add(toThisHost, goTo(unlessBusy.Name))
+
+	local := baseChain("dnat_local", nftables.ChainTypeNAT, nftables.ChainHookOutput, priorityDNAT+late)
+	local.add(toThisHost, goTo(unlessBusy.Name))
+	return []*chain{publish, unlessBusy, hairpin, guest, arriving, local}
+}
+
+// forwardChains decide which packets pass through the host.
+func (p policy) forwardChains() []*chain {
+	foreign := regularChain("forward_foreign")
+	foreign.add(bridges.has(), accept)
+	foreign.add(ip.term, guarded.has(), drop)
+	if p.guard6 {
+		foreign.add(ip6.term, drop)
+	}
+
+	// These rules need no state, so connections continue on the host to which a VM has moved.
+	inside := regularChain("forward_inside")
+	inside.add(isTranslated, accept)
+	for _, f := range families {
+		inside.add(hosts[f].has(f.saddr), targets[f].has(), accept)
+		inside.add(hosts[f].has(f.daddr), targets[f].has(f.saddr, l4proto, sport), accept)
+		inside.add(hosts[f].has(f.saddr), drop)
+		inside.add(hosts[f].has(f.daddr), drop)
+	}
+	for _, n := range p.networks {
+		inside.add(from(n.Prefix), to(n.Prefix), accept)
+		inside.add(from(n.Prefix6), to(n.Prefix6), accept)
+	}
+	inside.add(drop)
+
+	out := regularChain("forward_out")
+	out.add(fromTunnel, drop)
+	out.add(isInvalid, drop) // NAT would leave the guest's address in it
+	for _, n := range p.networks {
+		if n.Internal {
+			out.add(from(n.Prefix), reject)
+			out.add(from(n.Prefix6), reject)
+		}
+	}
+	for _, f := range families {
+		out.add(nodes[f].has(), goTo(hostPortsChain))
+	}
+	out.add(isTranslated, reject) // another program has redirected an address of the host
+	for _, r := range p.closed {
+		out.add(to(r), reject)
+	}
+
+	c := baseChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, priorityFilter)
+	c.add(fromOutside, toOutside, goTo(foreign.Name))
+	c.add(isSYN, clampMSS)
+	c.add(isEstablished, accept)
+	c.add(toOutside, goTo(out.Name))
+	c.add(fromInside, goTo(inside.Name))
+	c.add(isTranslated, accept)
+	c.add(drop)
+	return []*chain{p.hostPortsChain(), foreign, inside, out, c}
+}
+
+const hostPortsChain = "host_ports"
+
+// hostPortsChain decides about a guest's connection to a node.
+func (p policy) hostPortsChain() *chain {
+	c := regularChain(hostPortsChain)
+	for _, n := range p.networks {
+		for _, h := range p.hostPorts {
+			if h.Network == n.Name {
+				c.add(from(n.Prefix), toPorts(h.Ports), accept)
+				c.add(from(n.Prefix6), toPorts(h.Ports), accept)
+			}
+		}
+	}
+	c.add(reject)
+	return c
+}
+
+// hostChains decide about the packets between the host itself and guests.
+func (p policy) hostChains() []*chain {
+	// IPv6 has no route_localnet, and routes nothing from an interface to ::1. So the reply to a connection from
+	// ::1 has the tunnel address while it is routed.
+	reply := baseChain("loopback6", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, priorityDNAT+late)
+	reply.add(fromInside, to(only(loopback6)), setDaddr6(p.self.Address6))
+	cameFromLoopback := conntrack(nftables.TypeIP6Addr, expr.CtKeySRC).is(loopback6.AsSlice()...)
+
+	inside := regularChain("input_inside")
+	inside.add(to(only(p.self.Address6)), cameFromLoopback, setDaddr6(loopback6))
+	inside.add(isEstablished, accept)
+	inside.add(to(only(p.self.Address)), isPing, accept) // to the gateway, or from a peer's prober
+	inside.add(fromTunnel, drop)
+	inside.add(isNeighbourDiscovery, accept)
+	for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
+		inside.add(to(only(p.self.Address)), toPort(proto, p.dnsPorts[proto]), accept)
+	}
+	inside.add(toPort(netplan.UDP, 67), drop) // a packet socket has answered DHCP
+	inside.add(goTo(hostPortsChain))
+
+	input := baseChain("input", nftables.ChainTypeFilter, nftables.ChainHookInput, priorityFilter)
+	input.add(fromInside, goTo(inside.Name))
+	input.add(fromLoopback, accept)
+	input.add(to(only(p.self.Address)), drop)
+	input.add(to(only(p.self.Address6)), drop)
+
+	output := baseChain("output", nftables.ChainTypeFilter, nftables.ChainHookOutput, priorityFilter)
+	output.add(toOutside, accept)
+	output.add(isEstablished, accept)
+	output.add(isTranslated, accept)
+	output.add(isSentByRoot, accept) // health checks and the prober; root could open the tap anyway
+	for _, f := range families {
+		output.add(f.term, protocol(f.icmp), accept)
+	}
+	output.add(reject)
+	return []*chain{reply, inside, input, output}
+}
+
+// snatChains give guests the host's address for the way out. A guest of this host sees the address of an outside client.
+// All other clients of a published port get the tunnel address, so that the replies return through this host.
+func (p policy) snatChains() []*chain {
+	asHost := regularChain("snat_to_host")
+	asHost.add(ip.term, snat(p.self.Address))
+	asHost.add(ip6.term, snat(p.self.Address6))
+
+	c := baseChain("snat_leaving", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, prioritySNAT-late)
+	c.add(fromInside, toOutside, masquerade)
+	c.add(toOutside, accept)
+	for _, client := range []term{toTunnel, fromInside, fromThisHost} {
+		c.add(isTranslated, client, goTo(asHost.Name))
+	}
+	return []*chain{asHost, c}
+}

@@ -1,0 +1,113 @@
+package kernel
+
+import (
+	"net/netip"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// allSets lists the sets of the table.
+var allSets []*set
+
+func newSet(s set) *set {
+	allSets = append(allSets, &s)
+	return &s
+}
+
+// setPair is a set for each address family.
+type setPair map[*family]*set
+
+func newSetPair(name string, isMap bool, key func(*family) []field) setPair {
+	return setPair{ip: newSet(set{name + "4", ip, key(ip), isMap}), ip6: newSet(set{name + "6", ip6, key(ip6), isMap})}
+}
+
+func (p setPair) of(a netip.Addr) *set { return p[familyOf(a)] }
+
+func byAddress(f *family) []field        { return []field{f.daddr} }
+func byPort(*family) []field             { return []field{l4proto, dport} }
+func byAddressAndPort(f *family) []field { return []field{f.daddr, l4proto, dport} }
+
+var (
+	// sources are the addresses that the guest at each tap may use.
+	sources = newSetPair("sources", false, func(f *family) []field { return []field{iifname, etherSaddr, f.saddr} })
+	// nodes is Plan.Nodes, and hosts has the tunnel addresses of all hosts.
+	nodes = newSetPair("nodes", false, byAddress)
+	hosts = newSetPair("hosts", false, byAddress)
+	// ports and portsAt lead from the published ports to their guests: those at all addresses, and those at one.
+	ports   = newSetPair("ports", true, byPort)
+	portsAt = newSetPair("ports_at", true, byAddressAndPort)
+	// busy and busyAt are the keys of these maps that a program of the host uses.
+	busy   = newSetPair("busy", false, byPort)
+	busyAt = newSetPair("busy_at", false, byAddressAndPort)
+	// targets are the values of these maps that are guests of this host.
+	targets = newSetPair("targets", false, byAddressAndPort)
+	// guarded are the interfaces that forward IPv4 only because of Blixard.
+	guarded = newSet(set{name: "guarded", key: []field{iifname}})
+	// bridges has each bridge as input and output, if bridged packets pass the rules.
+	bridges = newSet(set{name: "bridges", key: []field{iifname, oifname}})
+)
+
+// elements has the keys of a set, with their values for a map. A map of elements never changes once it is complete.
+type elements map[string]string
+
+// contents has the elements of some sets.
+type contents map[*set]elements
+
+func newContents(pairs ...setPair) contents {
+	c := contents{}
+	for _, p := range pairs {
+		c[p[ip]], c[p[ip6]] = elements{}, elements{}
+	}
+	return c
+}
+
+// portKey returns the key of a port in one of two sets: that for all addresses, or that for one.
+func portKey(all, at setPair, address netip.Addr, p netplan.Protocol, port uint16) (*set, string) {
+	if address.IsUnspecified() {
+		return all.of(address), element([]byte{byte(p)}, portBytes(port))
+	}
+	return at.of(address), element(address.AsSlice(), []byte{byte(p)}, portBytes(port))
+}
+
+func targetValue(to netip.AddrPort) string { return element(to.Addr().AsSlice(), portBytes(to.Port())) }
+
+func nodeContents(plan *netplan.Plan) contents {
+	c := newContents(nodes, hosts)
+	for a := range plan.Nodes.All() {
+		c[nodes.of(a)][element(a.AsSlice())] = ""
+	}
+	for _, peers := range []*netplan.Set[netplan.Peer]{&plan.Self, &plan.Peers} {
+		for p := range peers.All() {
+			c[hosts[ip]][element(p.Address.AsSlice())], c[hosts[ip6]][element(p.Address6.AsSlice())] = "", ""
+		}
+	}
+	return c
+}
+
+func portContents(plan *netplan.Plan) contents {
+	c := newContents(ports, portsAt)
+	for f := range plan.Forwards.All() {
+		for port := range f.All() {
+			s, key := portKey(ports, portsAt, f.Listen, f.Protocol, port)
+			c[s][key] = targetValue(f.Target(port))
+		}
+	}
+	return c
+}
+
+func guestContents(plan *netplan.Plan, taps map[string]*tap) contents {
+	c, here := newContents(sources, targets), map[netip.Addr]bool{}
+	for name, t := range taps {
+		for _, a := range t.addresses() {
+			c[sources.of(a)][element(nameBytes(name), t.mac, a.AsSlice())], here[a] = "", true
+		}
+	}
+	for f := range plan.Forwards.All() {
+		if a := f.To.Addr(); here[a] {
+			for port := range f.All() {
+				c[targets.of(a)][element(a.AsSlice(), []byte{byte(f.Protocol)}, portBytes(f.Target(port).Port()))] = ""
+			}
+		}
+	}
+	return c
+}

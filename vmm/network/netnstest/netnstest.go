@@ -1,0 +1,149 @@
+// Package netnstest builds networks for tests from network namespaces. The namespaces have no names, and no
+// link to the machine's own network. They end with the test and its processes.
+package netnstest
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Namespace is a network namespace.
+type Namespace struct {
+	t    testing.TB
+	file *os.File
+}
+
+// New returns a namespace that has only its loopback interface. The test is skipped without root or iproute2.
+func New(t testing.TB) *Namespace {
+	t.Helper()
+	if _, err := exec.LookPath("ip"); err != nil {
+		t.Skip("there is no ip: it is in iproute2")
+	}
+	n := &Namespace{t: t}
+	err := onOwnThread(func() (err error) {
+		if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
+			n.file, err = os.Open("/proc/thread-self/ns/net")
+		}
+		return err
+	})
+	if err != nil {
+		t.Skipf("only root can create network namespaces: %v", err)
+	}
+	t.Cleanup(func() { n.file.Close() })
+	// A new namespace copies the machine's IPv4 settings. Without duplicate address detection, IPv6 works at once.
+	n.Run("cd /proc/sys/net; echo 0 | tee ipv4/ip_forward ipv4/conf/*/forwarding ipv6/conf/*/accept_dad; ip link set lo up")
+	return n
+}
+
+// onOwnThread calls f on a thread that ends afterwards. The main thread can't end, and must keep its namespace.
+func onOwnThread(f func() error) error {
+	result := make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		if unix.Gettid() == os.Getpid() {
+			defer runtime.UnlockOSThread()
+			result <- onOwnThread(f)
+			return
+		}
+		result <- f()
+	}()
+	return <-result
+}
+
+// Path returns a path of the namespace, for nsenter and ip.
+func (n *Namespace) Path() string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), n.file.Fd()) }
+
+// Do calls f in the namespace. The sockets and processes that f creates stay there, but goroutines don't start there.
+func (n *Namespace) Do(f func() error) error {
+	return onOwnThread(func() error {
+		if err := unix.Setns(int(n.file.Fd()), unix.CLONE_NEWNET); err != nil {
+			return err
+		}
+		return f()
+	})
+}
+
+// Try runs a shell script in the namespace until a command fails, and returns its output.
+func (n *Namespace) Try(format string, args ...any) (output string, err error) {
+	script := fmt.Sprintf(format, args...)
+	err = n.Do(func() error {
+		out, err := exec.Command("sh", "-ec", script).CombinedOutput()
+		if output = strings.TrimSpace(string(out)); err != nil {
+			return fmt.Errorf("%s: %w: %s", script, err, output)
+		}
+		return nil
+	})
+	return output, err
+}
+
+// Run is like Try, and fails the test after an error.
+func (n *Namespace) Run(format string, args ...any) string {
+	n.t.Helper()
+	output, err := n.Try(format, args...)
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	return output
+}
+
+// Dial connects from the namespace to an IP address with a port. from is the local address, and may be nil.
+func (n *Namespace) Dial(network string, from net.Addr, to string, timeout time.Duration) (conn net.Conn, err error) {
+	err = n.Do(func() (err error) {
+		conn, err = (&net.Dialer{LocalAddr: from, Timeout: timeout}).DialContext(context.Background(), network, to)
+		return err
+	})
+	return conn, err
+}
+
+// Listen opens a TCP port and a UDP port in the namespace, until the end of the test.
+func (n *Namespace) Listen(address string) (tcp net.Listener, udp net.PacketConn) {
+	n.t.Helper()
+	err := n.Do(func() (err error) {
+		if tcp, err = net.Listen("tcp", address); err == nil {
+			udp, err = net.ListenPacket("udp", address)
+		}
+		return err
+	})
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	n.t.Cleanup(func() { tcp.Close(); udp.Close() })
+	return tcp, udp
+}
+
+// LAN is a switch with the ranges 192.0.2.0/24 and 2001:db8::/64.
+type LAN struct{ *Namespace }
+
+// NewLAN returns a switch without machines.
+func NewLAN(t testing.TB) LAN {
+	t.Helper()
+	n := New(t)
+	n.Run("ip link add switch up type bridge mcast_snooping 0")
+	return LAN{n}
+}
+
+// Address and Address6 return the addresses of the machine with a number, from 1 to 254.
+func Address(number int) string  { return fmt.Sprintf("192.0.2.%d", number) }
+func Address6(number int) string { return fmt.Sprintf("2001:db8::%d", number) }
+
+// Add returns a new machine, whose eth0 is plugged into the switch.
+func (l LAN) Add(number int) *Namespace {
+	l.t.Helper()
+	n := New(l.t)
+	l.Run("ip link add port%d up master switch type veth peer name eth0 netns %s", number, n.Path())
+	n.Run("ip addr add %s/24 dev eth0; ip addr add %s/64 dev eth0; ip link set eth0 up", Address(number), Address6(number))
+	return n
+}
+
+// Unplug drops all frames from and to a machine, which does not notice that. Plug undoes it.
+func (l LAN) Unplug(number int) { l.t.Helper(); l.Run("ip link set port%d nomaster", number) }
+func (l LAN) Plug(number int)   { l.t.Helper(); l.Run("ip link set port%d master switch", number) }

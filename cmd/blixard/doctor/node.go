@@ -64,7 +64,7 @@ func (d doctor) checkPort(ctx context.Context) *check {
 	if status, err := d.Node.Status(ctx); err == nil {
 		for _, n := range status.GetStatus().GetNodes() {
 			if own := n.GetStatus().GetAddress(); n.GetName() == status.GetStatus().GetNode() && own != "" {
-				return ok("the node listens at %s; firewalls must admit that TCP port", own)
+				return ok("the node listens at %s; firewalls must admit that port for TCP and UDP", own)
 			}
 		}
 	}

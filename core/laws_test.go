@@ -67,7 +67,7 @@ var layers = []string{
 	"vmm/hypervisor vmm/netplan",
 	"vmm/bootspec vmm/shim",
 
-	"nixflake vmm/durable",
+	"nixflake vmm/distro vmm/durable",
 	"proto/*",
 }
 

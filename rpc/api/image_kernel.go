@@ -67,7 +67,7 @@ func (s *Images) ensureKernel(ctx context.Context, report func(step string)) err
 		s.log.Warn("the kernel of this machine is not stored; new VMs get the kernel that the cluster has", "err", err)
 		s.kernelFailed = time.Now()
 	case errors.As(err, &missing):
-		return apierr.FailedPrecondition(missing.Error(), "install the package "+missing.Package+" on this node; a reboot is not necessary")
+		return apierr.FailedPrecondition(missing.Error(), "on this node, "+missing.Advice)
 	case err != nil:
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/rpc/api"
+	"github.com/blixard/blixard/vmm/distro"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 	"github.com/blixard/blixard/vmm/oci"
 	"github.com/blixard/blixard/vmm/runner"
@@ -104,7 +105,7 @@ func (d *daemon) findKernel(ctx context.Context, wanted func(version, agent stri
 		return err
 	})
 	if missing := new(hostkernel.NotFoundError); errors.Is(bootErr, exec.ErrNotFound) && errors.As(err, &missing) {
-		missing.Package = "qemu-system-x86"
+		missing.Advice = distro.Detect(os.DirFS("/")).QEMU
 	}
 	return tested, err
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/cmd/blixard/daemon"
+	"github.com/blixard/blixard/vmm/distro"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
@@ -57,22 +58,14 @@ func checkQEMU(ctx context.Context) *check {
 	path, version, err := driver.FindProgram(ctx, "qemu-system-x86_64")
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
-		return failed("qemu-system-x86_64 is not installed", installAdvice("qemu-system-x86"))
+		return failed("qemu-system-x86_64 is not installed", installAdvice().QEMU)
 	case err != nil:
 		return failed(err.Error(), "repeat the check when the machine is idle; if it fails again, reinstall QEMU")
 	}
 	return ok("%s, version %s", path, version)
 }
 
-// installAdvice returns the command that installs a package.
-func installAdvice(name string) string {
-	for _, command := range []string{"apt install", "dnf install", "zypper install", "pacman -S"} {
-		if _, err := exec.LookPath(strings.Fields(command)[0]); err == nil {
-			return "run 'sudo " + command + " " + name + "'"
-		}
-	}
-	return "install " + name
-}
+func installAdvice() distro.Advice { return distro.Detect(os.DirFS("/")) }
 
 func checkAgent() *check {
 	if _, err := daemon.ReadAgent(); err != nil {
@@ -91,7 +84,7 @@ func (d doctor) checkKernel() *check {
 	case !isMissing:
 		return failed(err.Error(), "run 'blixard kernel list' to see whether the cluster has a kernel")
 	case !strings.Contains(err.Error(), unix.EACCES.Error()):
-		return failed(err.Error(), installAdvice(missing.Package))
+		return failed(err.Error(), missing.Advice)
 	case d.ofRoot:
 		return warning("only root can read the kernels", "run 'sudo blixard doctor' to check them")
 	}
@@ -140,7 +133,7 @@ func checkClock() *check {
 	if state, err := unix.Adjtimex(new(unix.Timex)); err != nil || state == unix.TIME_ERROR {
 		advice := "run 'sudo timedatectl set-ntp true'"
 		if _, err := os.Stat("/usr/lib/systemd/systemd-timesyncd"); err != nil {
-			advice = installAdvice("chrony")
+			advice = installAdvice().Clock
 		}
 		return warning("the clock is not synchronized, so guests and events can have the wrong time", advice)
 	}

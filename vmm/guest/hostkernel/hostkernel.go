@@ -24,6 +24,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/vmm/distro"
 	"github.com/blixard/blixard/vmm/guest"
 )
 
@@ -42,8 +43,8 @@ var requiredModules = []string{"erofs", "overlay", "ext4", "virtio_blk"}
 type NotFoundError struct {
 	// Rejected lists the kernels that were found, each with the reason.
 	Rejected []string
-	// Package is the distribution's package that provides a kernel.
-	Package string
+	// Advice tells the user how to install what is missing.
+	Advice string
 }
 
 func (e *NotFoundError) Error() string {
@@ -92,7 +93,7 @@ func Find(root fs.FS, release string, accept func(*Kernel) error, caches ...stri
 			add(version, dir+"/modules", dir+"/vmlinuz")
 		}
 	}
-	missing := &NotFoundError{Package: packageOf(root)}
+	missing := &NotFoundError{Advice: distro.Detect(root).Kernel}
 	for _, k := range all {
 		why := k.whyUnusable()
 		if why == "" {
@@ -138,26 +139,6 @@ func (k *Kernel) whyUnusable() string {
 		}
 	}
 	return ""
-}
-
-// packageOf returns the name of the distribution's kernel package.
-func packageOf(root fs.FS) string {
-	release, _ := fs.ReadFile(root, "etc/os-release")
-	like := ""
-	for line := range strings.Lines(string(release)) {
-		if key, value, _ := strings.Cut(strings.TrimSpace(line), "="); key == "ID" || key == "ID_LIKE" {
-			like += " " + strings.Trim(value, `"'`)
-		}
-	}
-	for _, d := range [][2]string{
-		{"ubuntu", "linux-image-generic"}, {"debian", "linux-image-cloud-amd64"}, {"fedora", "kernel-core"},
-		{"rhel", "kernel-core"}, {"arch", "linux"}, {"suse", "kernel-default"},
-	} {
-		if slices.Contains(strings.Fields(like), d[0]) || strings.Contains(like, d[0]) && d[0] == "suse" {
-			return d[1]
-		}
-	}
-	return "linux-image-cloud-amd64 (Debian), kernel-core (Fedora) or linux (Arch)"
 }
 
 // Packed is a kernel and an initrd, ready to boot.

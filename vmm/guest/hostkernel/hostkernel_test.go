@@ -79,10 +79,10 @@ func TestFindWithoutKernelNamesPackage(t *testing.T) {
 	files["etc/os-release"] = &fstest.MapFile{Data: []byte("ID=ubuntu\nID_LIKE=debian\n")}
 	_, err := Find(files, "5.4", acceptAll)
 	var missing *NotFoundError
-	if !errors.As(err, &missing) || missing.Package != "linux-image-generic" || !strings.Contains(err.Error(), "5.4 has no module erofs") {
+	if !errors.As(err, &missing) || !strings.Contains(missing.Advice, "linux-image-generic") || !strings.Contains(err.Error(), "5.4 has no module erofs") {
 		t.Errorf("%v", err)
 	}
-	if _, err := Find(fstest.MapFS{}, "", acceptAll); !errors.As(err, &missing) || missing.Package == "" || len(missing.Rejected) > 0 {
+	if _, err := Find(fstest.MapFS{}, "", acceptAll); !errors.As(err, &missing) || missing.Advice == "" || len(missing.Rejected) > 0 {
 		t.Errorf("%v", err)
 	}
 }

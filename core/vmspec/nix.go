@@ -409,8 +409,14 @@ func wordRune(r rune) bool { return nameRune(r) || r >= 'A' && r <= 'Z' || r == 
 
 func pathRune(r rune) bool { return wordRune(r) || strings.ContainsRune("./+@", r) }
 
-// CompleteNixos sets the default hypervisor of a NixOS spec.
+// nixosStopGraceMs is the time that microvm.nix's host module gives a guest to shut down.
+const nixosStopGraceMs = 150_000
+
+// CompleteNixos sets the defaults that are special to NixOS VMs, and the values that a flake decides.
 func CompleteNixos(spec *logv1.VMSpec) {
+	if NixBuilt(spec) && spec.StopGraceMs == 0 {
+		spec.StopGraceMs = nixosStopGraceMs
+	}
 	if c := spec.GetFlake().GetConfig(); c != nil {
 		spec.Hypervisor, spec.Vcpus, spec.MemoryMib = c.Hypervisor, c.Vcpus, c.MemoryMib
 	}

@@ -172,10 +172,11 @@ func TestPinsMayBeLocalDirectories(t *testing.T) {
 }
 
 func TestCompleteNixosAddsDefaults(t *testing.T) {
+	const grace = " stop_grace_ms: 150000"
 	for spec, added := range map[string]string{
-		image: "", flake: "", nixos + qemu: "",
-		nixos:           "hypervisor: HYPERVISOR_CLOUD_HYPERVISOR",
-		configuredFlake: qemu + "vcpus: 2 memory_mib: 512",
+		image: "", flake: grace, nixos + qemu: grace, flake + " stop_grace_ms: 7": "",
+		nixos:           "hypervisor: HYPERVISOR_CLOUD_HYPERVISOR" + grace,
+		configuredFlake: qemu + "vcpus: 2 memory_mib: 512" + grace,
 	} {
 		got := parseSpec(t, spec)
 		CompleteNixos(got)

@@ -63,6 +63,7 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 		return nil
 	}
 	w.done = func() (string, bool, error) {
+		s.ExtendTimeout(w.last.GetSpec().GetStopGrace().AsDuration() + time.Minute) // a guest may use all of its grace period
 		if vmview.NeedsBuild(w.last) {
 			s.ExtendTimeout(BuildTimeout)
 		}

@@ -14,10 +14,13 @@ let
   # The spec's own volumes and shares hold it already.
   places = map (v: if v ? root then "/" else v.data.mountPoint) vm.volumes
     ++ map (s: s.mountPoint) vm.shares;
-  holds = place: place != null && (place == "/" || place == mountPoint || lib.hasPrefix "${place}/" mountPoint);
-  held = lib.any holds places;
+  isKept = path: lib.any (place: place != null && (place == "/" || lib.hasPrefix "${place}/" "${path}/")) places;
+  held = isKept mountPoint;
 in
 {
+  # Reports whether a volume or share of the VM contains a path.
+  inherit isKept;
+
   option = {
     enable = mkOption {
       type = types.bool;

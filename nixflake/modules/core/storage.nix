@@ -20,6 +20,11 @@ let
   readOnly = lib.filter (v: v.data.readOnly or false && v.data.mountPoint or null != null) cfg.volumes;
   images = lib.sort lib.lessThan (lib.subtractLists [ ".agent.img" ".host-key.img" ] (map (v: v.image) config.microvm.volumes));
   mounts = map (v: v.mountPoint) (lib.filter (v: v.mountPoint != null) volumes) ++ map (s: s.mountPoint) cfg.shares;
+
+  isBelow = path: lib.any (m: m.mountPoint != null && ! m.readOnly && lib.hasPrefix "${m.mountPoint}/" path);
+  # The top of a share keeps the owner that it has on the host.
+  isOnMount = path: isBelow "${path}/" config.microvm.volumes || isBelow path config.microvm.shares;
+  hiddenHomes = lib.filter (user: user.enable or true && user.createHome && isOnMount user.home) (lib.attrValues config.users.users);
 in
 {
   _class = "nixos";
@@ -40,6 +45,11 @@ in
     ++ map
       (s: lib.nameValuePair s.mountPoint { options = [ "ro" ]; })
       (lib.filter (s: s.readOnly) cfg.shares));
+
+    # NixOS creates home directories during activation, before most volumes are mounted over them.
+    systemd.tmpfiles.settings."90-blixard-homes" = lib.listToAttrs (map
+      (user: lib.nameValuePair user.home { d = { user = user.name; inherit (user) group; mode = user.homeMode; }; })
+      hiddenHomes);
 
     assertions = [
       {

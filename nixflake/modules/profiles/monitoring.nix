@@ -103,6 +103,7 @@ in
           umask 077
           ${lib.getExe' pkgs.coreutils "head"} -c 32 /dev/urandom | ${lib.getExe' pkgs.coreutils "base64"} > ${secret}.new
           ${lib.getExe' pkgs.coreutils "chown"} grafana ${secret}.new
+          ${lib.getExe' pkgs.coreutils "sync"} ${secret}.new
           ${lib.getExe' pkgs.coreutils "mv"} ${secret}.new ${secret}
         '';
       };

@@ -8,6 +8,9 @@ let
     mountPoint = "/var/www";
     size = 1024;
   };
+  root = "${cfg.root}";
+  writableRoot = ! lib.hasPrefix builtins.storeDir root;
+  certificates = "/var/lib/acme";
 in
 {
   _class = "nixos";
@@ -27,7 +30,7 @@ in
     root = mkOption {
       type = types.path;
       default = "/var/www/html";
-      description = "Folder that is served.";
+      description = "The directory that is served. While it is empty, it gets a first page.";
     };
     port = mkOption {
       type = types.port;
@@ -65,6 +68,7 @@ in
           root = mkDefault cfg.root;
           enableACME = mkDefault cfg.tls;
           addSSL = mkDefault cfg.tls;
+          locations."^~ /.acme/" = lib.mkIf cfg.tls { return = "404"; }; # if the root is /var/www
           listen = mkDefault (
             [ { addr = "0.0.0.0"; inherit (cfg) port; } { addr = "[::]"; inherit (cfg) port; } ]
             ++ lib.optionals cfg.tls [ { addr = "0.0.0.0"; port = 443; ssl = true; } { addr = "[::]"; port = 443; ssl = true; } ]
@@ -73,10 +77,29 @@ in
       };
 
       # A fresh volume is empty, and not nginx's.
-      systemd.tmpfiles.rules = [
-        "d /var/www 0755 root root -"
-        "d ${cfg.root} 0755 nginx nginx -"
-      ];
+      systemd.tmpfiles.rules = lib.optional writableRoot "d ${root} 0755 nginx nginx -";
+
+      # nginx answers 403 for an empty directory.
+      systemd.services.nginx-first-page = lib.mkIf writableRoot {
+        description = "First page of the web server";
+        wantedBy = [ "nginx.service" ];
+        before = [ "nginx.service" ];
+        unitConfig = {
+          ConditionPathIsReadWrite = root;
+          ConditionDirectoryNotEmpty = "!${root}";
+        };
+        serviceConfig.Type = "oneshot";
+        script = ''
+          echo ${lib.escapeShellArg "<!doctype html><title>It works</title><p>nginx serves the files in ${root}."} > ${lib.escapeShellArg root}/index.html
+        '';
+      };
+
+      # Without its certificates, the VM would order new ones at each boot. systemd creates the source.
+      fileSystems.${certificates} = lib.mkIf (cfg.tls && cfg.volume.enable && ! state.isKept certificates) {
+        device = "/var/www/.acme";
+        fsType = "none";
+        options = [ "bind" "x-systemd.requires-mounts-for=/var/www" ];
+      };
 
       networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall ([ cfg.port ] ++ lib.optional cfg.tls 443);
     })

@@ -7,7 +7,14 @@ let
   inherit (lib) mkOption mkEnableOption types literalExpression;
   cfg = config.services.blixard;
   toml = pkgs.formats.toml { };
-  configFile = toml.generate "blixard.toml" cfg.settings;
+  configFile = toml.generate "blixard.toml" (lib.filterAttrs (_: value: value != null) cfg.settings);
+  port = if cfg.settings.listen == null then 7946 else lib.toInt (lib.last (lib.splitString ":" cfg.settings.listen));
+
+  allowed = lib.partition (path: lib.hasPrefix "/dev/" "${path}/") cfg.settings.nix.allow_paths;
+  allowedDevices = allowed.right;
+  allowedDirectories = allowed.wrong;
+  # libvirt and the host module of microvm.nix install the same helper.
+  needsBridgeHelper = ! config.virtualisation.libvirtd.enable && ! config.microvm.host.enable or false;
 in
 {
   _class = "nixos";
@@ -22,6 +29,13 @@ in
       description = "The blixard package. `blixard`'s own flake sets it to its own.";
     };
 
+    hypervisors = mkOption {
+      type = types.listOf types.package;
+      default = [ pkgs.qemu_kvm pkgs.cloud-hypervisor pkgs.firecracker pkgs.virtiofsd ];
+      defaultText = literalExpression "[ pkgs.qemu_kvm pkgs.cloud-hypervisor pkgs.firecracker pkgs.virtiofsd ]";
+      description = "The programs for VMs of images and containers. A NixOS VM has its own.";
+    };
+
     settings = mkOption {
       type = types.submodule {
         freeformType = toml.type;
@@ -33,9 +47,9 @@ in
             description = "The node's name. It cannot be changed once it is in a cluster.";
           };
           listen = mkOption {
-            type = types.str;
-            default = "127.0.0.1:7946";
-            description = "Where to listen. The port always uses TLS.";
+            type = types.nullOr types.str;
+            default = null;
+            description = "Where to listen. Null: nowhere, until `blixard cluster init` or `join` opens port 7946. The port always uses TLS.";
           };
           allow = mkOption {
             type = types.listOf (types.enum [ "process" "nix" ]);
@@ -52,7 +66,10 @@ in
             type = types.listOf (types.strMatching "/[A-Za-z0-9._/+@-]*");
             default = [ ];
             example = [ "/var/lib/microvms" ];
-            description = "Directories that VMs may use for shares and for volumes with an absolute path.";
+            description = ''
+              Directories that VMs may use for shares, credentials and volumes with an absolute path.
+              A directory below `/dev`, such as `/dev/zvol/tank`, allows block devices.
+            '';
           };
         };
       };
@@ -69,7 +86,7 @@ in
     openFirewall = mkOption {
       type = types.bool;
       default = false;
-      description = "Whether the firewall opens the port of `settings.listen`.";
+      description = "Whether the firewall opens the port of the node.";
     };
   };
 
@@ -80,13 +97,25 @@ in
       group = "kvm";
     };
     users.groups.kvm = { };
+    # Members can use the node without sudo. That makes them as powerful as root.
+    users.groups.blixard = { };
 
-    boot.kernelModules = [ "tun" "vhost_net" "macvtap" ];
+    environment.systemPackages = [ cfg.package ] ++ cfg.hypervisors;
+
+    # For interfaces of the type "bridge".
+    security.wrappers.qemu-bridge-helper = lib.mkIf needsBridgeHelper {
+      source = "${pkgs.qemu_kvm}/libexec/qemu-bridge-helper";
+      owner = "root";
+      group = "kvm";
+      permissions = "u+rx,g+x";
+      capabilities = "cap_net_admin+ep";
+    };
+    environment.etc."qemu/bridge.conf" = lib.mkIf needsBridgeHelper { text = lib.mkDefault "allow all\n"; };
+
+    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" ];
     nix.settings.experimental-features = [ "nix-command" "flakes" ];
 
-    networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall [
-      (lib.toInt (lib.last (lib.splitString ":" cfg.settings.listen)))
-    ];
+    networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall [ port ];
 
     environment.etc."blixard/blixard.toml".source = configFile;
 
@@ -101,13 +130,31 @@ in
       stopIfChanged = false;
     };
 
+    # The daemon can write only to allowed directories that exist when it starts. Each is created once,
+    # so that an empty directory never replaces a share that has disappeared.
+    systemd.services.blixard-paths = lib.mkIf (allowedDirectories != [ ]) {
+      description = "Directories for Blixard's VMs";
+      wantedBy = [ "blixard.service" ];
+      before = [ "blixard.service" ];
+      after = [ "remote-fs.target" ];
+      serviceConfig = { Type = "oneshot"; StateDirectory = "blixard-paths"; };
+      script = ''
+        for dir in ${lib.escapeShellArgs allowedDirectories}; do
+          ! grep -sqxF "$dir" "$STATE_DIRECTORY/seen" || continue
+          [ -e "$dir" ] || install -d -o microvm -g kvm -m 0775 "$dir"
+          echo "$dir" >> "$STATE_DIRECTORY/seen"
+        done
+      '';
+    };
+
     systemd.services.blixard = {
       wantedBy = [ "multi-user.target" ];
       after = [ "nix-daemon.socket" ];
       restartTriggers = [ configFile ];
       stopIfChanged = false;
       # The scripts of a runner use these, and a build is a child of the daemon.
-      path = [ config.nix.package pkgs.coreutils pkgs.gnused pkgs.gnugrep pkgs.iproute2 pkgs.kmod pkgs.systemd pkgs.git config.programs.ssh.package ];
+      path = [ config.nix.package pkgs.coreutils pkgs.gnused pkgs.gnugrep pkgs.iproute2 pkgs.kmod pkgs.systemd pkgs.git config.programs.ssh.package ]
+        ++ cfg.hypervisors;
       # As root, Nix would write to the store itself, which is read-only in this unit.
       environment.NIX_REMOTE = "daemon";
       # The daemon is root: it creates PID namespaces and interfaces, changes the user of
@@ -121,7 +168,7 @@ in
         UMask = "0027";
 
         ProtectSystem = "strict";
-        ReadWritePaths = map (path: "-${path}") cfg.settings.nix.allow_paths;
+        ReadWritePaths = map (path: "-${path}") allowedDirectories;
         ProtectHome = "read-only"; # ssh reads the keys of root
         PrivateTmp = true;
         ProtectClock = true;
@@ -140,7 +187,8 @@ in
           "/dev/vfio/vfio rw"
           "char-vfio rw"
           "char-macvtap rw"
-        ];
+          "char-usb_device rw"
+        ] ++ lib.optional (allowedDevices != [ ]) "block-* rwm"; # the node of a volume may appear later
       };
     };
   };

@@ -20,8 +20,8 @@
 
           services.blixard = {
             enable = true;
-            # Beyond loopback it takes certificates: blixard's docs/cluster.md explains them.
-            settings.listen = "127.0.0.1:7946";
+            # For 'blixard cluster init' and 'blixard cluster join'.
+            openFirewall = true;
           };
         }
       ];

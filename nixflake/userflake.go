@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"path"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -97,10 +98,20 @@ type Config struct {
 	VCPUs          uint32   `json:"vcpus"`
 	MemoryMiB      uint64   `json:"memory_mib"`
 	DiskMiB        uint64   `json:"disk_mib"`
-	HostPaths      []string `json:"host_paths"`
+	HostVolumes    []string `json:"host_volumes"`
 	HostInterfaces []string `json:"host_interfaces"`
 	PCIDevices     []string `json:"pci_devices"`
 	Ports          []port   `json:"ports"`
+	// Paths are those of all volumes, shares and credentials, and Store is the directory of the Nix store.
+	// A build does not compare them with the spec, because its host checks the shares of the runner.
+	Paths []string `json:"paths,omitempty"`
+	Store string   `json:"store,omitempty"`
+}
+
+// IsHostPath reports whether the path of a share or volume names a file of the host, which the host must
+// allow. Other paths are in the VM's directory, or in the Nix store at store.
+func IsHostPath(name, store string) bool {
+	return path.IsAbs(name) && !strings.HasPrefix(path.Clean(name)+"/", store+"/")
 }
 
 type port struct {
@@ -114,7 +125,7 @@ func configOf(m *logv1.MicrovmConfig) Config {
 	c := Config{
 		Hypervisor: strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(m.Hypervisor.String(), "HYPERVISOR_")), "_", "-"),
 		VCPUs:      m.Vcpus, MemoryMiB: m.MemoryMib, DiskMiB: m.DiskMib, Ports: []port{},
-		HostPaths: list(m.HostPaths), HostInterfaces: list(m.HostInterfaces), PCIDevices: list(m.PciDevices),
+		HostVolumes: list(m.HostVolumes), HostInterfaces: list(m.HostInterfaces), PCIDevices: list(m.PciDevices),
 	}
 	for _, p := range m.Ports {
 		c.Ports = append(c.Ports, port{p.HostPort, p.GuestPort, p.Protocol == logv1.Protocol_PROTOCOL_UDP})
@@ -130,7 +141,12 @@ func (c *Config) Record() (*logv1.MicrovmConfig, error) {
 	m := &logv1.MicrovmConfig{
 		Hypervisor: logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
 		Vcpus:      c.VCPUs, MemoryMib: c.MemoryMiB, DiskMib: c.DiskMiB,
-		HostPaths: c.HostPaths, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices,
+		HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices,
+	}
+	for _, p := range c.Paths {
+		if IsHostPath(p, c.Store) {
+			m.HostPaths = append(m.HostPaths, path.Clean(p))
+		}
 	}
 	if m.Hypervisor == logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
 		return nil, fmt.Errorf("microvm.hypervisor is %.40q, and Blixard supports cloud-hypervisor, firecracker and qemu", c.Hypervisor)

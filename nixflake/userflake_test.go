@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,20 +24,10 @@ func userFlake(t *testing.T, f *logv1.Flake) []nixflake.File {
 	return files
 }
 
-// fakeSystem returns a stub of a NixOS system with microvm.nix. The name of its runner is the
-// extraArgsScript that extendModules has set.
-func fakeSystem(hypervisor, options string) string {
-	return `{ config.microvm.declaredRunner = null; extendModules = { modules }: let
-		lib = { mkIf = c: v: if c then v else "nothing"; mkDefault = v: v; optionalAttrs = c: v: if c then v else { }; };
-		config.microvm.hypervisor = "` + hypervisor + `";
-		given = (builtins.head modules { inherit config lib; options = { ` + options + ` }; pkgs = null; }).config;
-	in { config.microvm.vcpu = 1; config.microvm.mem = 512; config.microvm.declaredRunner = { type = "derivation"; name = given.microvm.extraArgsScript or "nothing"; }; }; }`
-}
-
 // The wrapper finds the runner in the usual outputs of a flake. The user's flakes are minimal stubs.
 func TestRunnerIsFound(t *testing.T) {
 	nix := findNix(t)
-	const system = `{ config.microvm.vcpu = 1; config.microvm.mem = 512; config.microvm.declaredRunner = { type = "derivation"; name = "system"; }; }`
+	const system = `{ config.microvm.hypervisor = "qemu"; config.microvm.vcpu = 1; config.microvm.mem = 512; config.microvm.declaredRunner = { type = "derivation"; name = "system"; }; }`
 	const runner = `{ type = "derivation"; name = "package"; }`
 	dir := t.TempDir()
 	if err := os.CopyFS(filepath.Join(dir, nixflake.ModulesDir), os.DirFS("modules")); err != nil {
@@ -60,10 +51,6 @@ func TestRunnerIsFound(t *testing.T) {
 		{"", `{ }`, ""},
 		{"", `{ nixosConfigurations.web = { config = { }; }; }`, ""},
 		{"a.b", `{ a = 1; }`, ""},
-		// A NixOS system is extended with a module.
-		{"", `{ nixosConfigurations.web = ` + fakeSystem("qemu", "microvm.extraArgsScript = { };") + `; }`, `printf %s "${BLIXARD_QEMU_ARGS:-}"`},
-		{"", `{ nixosConfigurations.web = ` + fakeSystem("firecracker", "microvm.extraArgsScript = { };") + `; }`, "nothing"},
-		{"", `{ nixosConfigurations.web = ` + fakeSystem("qemu", "microvm.mem = { };") + `; }`, "nothing"},
 	}
 	for i, c := range cases {
 		files := userFlake(t, &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}, Attribute: c.attribute})
@@ -129,6 +116,45 @@ func TestPackedFlakeIsFound(t *testing.T) {
 		out, err := cmd.CombinedOutput()
 		if err != nil || args[0] == "eval" && !strings.Contains(string(out), "-runner.drv") {
 			t.Fatalf("nix %v: %v\n%s", args, err, out)
+		}
+	}
+}
+
+func TestOnlyPathsOutsideOfStoreAndDirectoryBelongToHost(t *testing.T) {
+	config, err := (&nixflake.Config{Hypervisor: "qemu", Store: "/nix/store", Paths: []string{
+		"/nix/store", "/nix/store/", "/nix//store/abc-site/", "./site", "data", "/srv/a/", "/nix/store/../var", "/nix/store2",
+	}}).Record()
+	if want := []string{"/srv/a", "/nix/var", "/nix/store2"}; err != nil || !slices.Equal(config.HostPaths, want) {
+		t.Errorf("%q, %v; want %q", config.HostPaths, err, want)
+	}
+}
+
+func TestUnsupportedOptionsAreNamed(t *testing.T) {
+	cases := [][2]string{
+		{`socket = "control.socket"; shares = [ { source = "./a..b"; socket = null; } { source = builtins.storeDir + "/"; } ];`, ""},
+		{`graphics.enable = true;`, "microvm.graphics.enable"},
+		{`registerWithMachined = true;`, "microvm.registerWithMachined"},
+		{`user = "vm";`, "microvm.user"},
+		{`qemu.extraArgs = [ "-m" "8G" ];`, "use microvm.mem"},
+		{`hypervisor = "firecracker"; firecracker.extraConfig.machine-config.mem_size_mib = 8192;`, "use microvm.mem"},
+		{`hypervisor = "firecracker"; vcpu = 34;`, "at most 32"},
+		{`hypervisor = "firecracker"; vcpu = 5;`, "an even number"},
+		{`socket = "/run/web.sock";`, "/run/web.sock is not in the VM's directory"},
+		{`volumes = [ { image = "a/../../db.img"; } ];`, "may leave the VM's directory"},
+		{`shares = [ { source = builtins.storeDir + "/abc-source/site"; } ];`, "is not a dependency"},
+	}
+	file, _ := filepath.Abs("modules/unsupported.nix")
+	expr := ""
+	for _, c := range cases {
+		expr += fmt.Sprintf(`(toString (import %s ({ hypervisor = "qemu"; vcpu = 1; } // { %s })))`, nixflake.Quote(file), c[0])
+	}
+	var got []string
+	if err := json.Unmarshal(nixEval(t, findNix(t), "["+expr+"]"), &got); err != nil {
+		t.Fatal(err)
+	}
+	for i, c := range cases {
+		if !strings.Contains(got[i], c[1]) || c[1] == "" && got[i] != "" {
+			t.Errorf("%s: %q, want %q", c[0], got[i], c[1])
 		}
 	}
 }

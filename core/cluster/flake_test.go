@@ -41,6 +41,22 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 	}
 }
 
+func TestFlakeVMHasDefaultsAndDisksOfMicrovmHost(t *testing.T) {
+	vm := newFleet(t).must(t, createCmd("web", flakeSpec(&logv1.MicrovmConfig{HostPaths: []string{"/srv/db.img"}, HostVolumes: []string{"/srv/db.img"}})))
+	if vm.Spec.StopGraceMs != 150_000 || diskOf(vm, "/srv/db.img") == nil {
+		t.Errorf("the grace is %d ms, and the disks are %v", vm.Spec.StopGraceMs, vm.Disks)
+	}
+}
+
+func TestRunnerThatCannotEmulateNeedsKVM(t *testing.T) {
+	for _, needsKVM := range []bool{true, false} {
+		vm := &logv1.VM{Spec: flakeSpec(&logv1.MicrovmConfig{}), Runner: &logv1.Runner{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, NeedsKvm: needsKVM}}
+		if choice := newFleet(t).vmNeed(vm).Accept[0]; choice.KVM != needsKVM || strings.Contains(text.Sentence(choice.Name), "microvm.cpu") != needsKVM {
+			t.Errorf("needs KVM %t: %+v", needsKVM, choice)
+		}
+	}
+}
+
 func TestEveryHostSharesItsStoreReadOnly(t *testing.T) {
 	for _, readOnly := range []bool{true, false} {
 		spec := inlineSpec("{ }", 500)

@@ -5,6 +5,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // An offline move of a NixOS VM with data copies the VM's directory. The move has the states and the two
@@ -29,7 +30,7 @@ func StoppedForMigration(vm *logv1.VM) bool {
 
 // whyDisksStay returns why a copy of its directory is not enough for a VM on another host, and what to do.
 func whyDisksStay(vm *logv1.VM) (why, advice string) {
-	if paths := hostPaths(vm.Spec); len(paths) > 0 {
+	if paths := bootspec.HostPaths(vm.Spec); len(paths) > 0 {
 		return text.UsesHostPath.With(paths[0]), text.CreateElsewhereAndCopy.With()
 	}
 	names := vmspec.OwnDisks(vm.Spec)

@@ -97,7 +97,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 	for _, w := range spec.GetNetworks() {
 		n.Bridges = n.Bridges || w.GetNetwork() != ""
 	}
-	n.Shares, n.Directories = len(spec.GetShares()) > 0, hostPaths(spec)
+	n.Shares, n.Directories = len(spec.GetShares()) > 0, bootspec.HostPaths(spec)
 	wants := vmspec.Wanted(spec)
 	for _, c := range wants.List() {
 		n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(c)), Name: hypervisor.Name(c)})
@@ -126,6 +126,9 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 	n.Only = vm.Restore.GetNodeId()
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
 		n.Accept = []schedule.Choice{hypervisorChoice(k)}
+		if vm.Runner.NeedsKvm {
+			n.Accept[0].KVM, n.Accept[0].Name = true, text.RunnerWithoutCPU.With()
+		}
 	}
 	if f := s.fallbackGeneration(vm); f != nil {
 		was := s.specNeed(f.Spec)

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 func specWithShares(list ...*logv1.Share) *logv1.VMSpec {
@@ -131,5 +132,5 @@ func TestHostPathsListEverySourceExceptTheStore(t *testing.T) {
 	spec := specOf(t, `{"shares":[{"source":"/a","mountPoint":"/m"}],"nixos":{
 		"shares":[{"source":"/nix/store","readOnly":true},{"source":"/b"}],
 		"volumes":[{"root":{}},{"data":{"path":"own.img","mountPoint":"/n"}},{"data":{"path":"/c.img"}}]}}`)
-	wantValues(t, hostPaths(spec), "/a", "/b", "/c.img")
+	wantValues(t, bootspec.HostPaths(spec), "/a", "/b", "/c.img")
 }

@@ -77,6 +77,7 @@ var (
 	HostDiskNearlyFull    = define("HostDiskNearlyFull", "has a nearly full disk, and accepts new VMs when %[1]s MiB are free", "")
 	HostDiskOnly          = define("HostDiskOnly", "has only %[1]s MiB of disk space, and %[2]s are needed", "")
 	HostHasNo             = define("HostHasNo", "has no %[1]s", "")
+	RunnerWithoutCPU      = define("RunnerWithoutCPU", "a QEMU runner without microvm.cpu", "")
 	HostHasNoKVM          = define("HostHasNoKVM", "has no usable KVM, which %[1]s needs", "")
 	HostHasNoLease        = define("HostHasNoLease", "has no lease (it is joining, or was lost)", "")
 	HostHasNoNetworks     = define("HostHasNoNetworks", "can't attach VMs to networks, because it is not allowed to create bridges and taps", "")

@@ -24,7 +24,7 @@ func OwnDisks(spec *logv1.VMSpec) (names []string) {
 	if spec.GetFlake() != nil || spec.GetProcess() != nil {
 		names = append(names, Directory)
 	}
-	return names
+	return append(names, spec.GetFlake().GetConfig().GetHostVolumes()...)
 }
 
 // ImageOf returns the path of the image of a NixOS volume, in the directory of its VM.

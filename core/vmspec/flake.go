@@ -39,6 +39,7 @@ func checkMicrovmConfig(s *logv1.VMSpec) *logv1.Error {
 	}
 	return cmp.Or(
 		checkItems(field+"host_paths", c.HostPaths, text.PathInvalid, func(p string) bool { return path.IsAbs(p) && len(p) <= maxHostPath }),
+		checkItems(field+"host_volumes", c.HostVolumes, text.PathInvalid, func(p string) bool { return slices.Contains(c.HostPaths, path.Clean(p)) }),
 		checkItems(field+"host_interfaces", c.HostInterfaces, text.InterfaceNameInvalid, func(n string) bool { return n != "" && len(n) <= interfaceNameLen }),
 		checkItems(field+"pci_devices", c.PciDevices, text.PCIAddressInvalid, func(a string) bool { return len(a) == 12 && strings.Count(a, ":") == 2 }),
 		checkConfigPorts(field+"ports", c.Ports),

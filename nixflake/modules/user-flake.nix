@@ -2,21 +2,15 @@
 # (nixflake/userflake.go). It uses only builtins, because a flake may have no nixpkgs.
 source: system:
 let
-  inherit (builtins) attrNames concatMap concatStringsSep elem elemAt filter foldl' head isString length split substring tail toJSON;
+  inherit (builtins) attrNames attrValues concatMap concatStringsSep elem elemAt filter foldl' head isString length split substring tail toJSON;
 
   # The modules that each guest gets.
   additions = [
-    # QEMU accepts arguments of the daemon, so that its guests can move while they run.
-    ({ config, lib, options, ... }: {
-      config = lib.optionalAttrs (options ? microvm.extraArgsScript) {
-        microvm.extraArgsScript = lib.mkIf (config.microvm.hypervisor == "qemu")
-          (lib.mkDefault ''printf %s "''${BLIXARD_QEMU_ARGS:-}"'');
-      };
-    })
     ./core/agent.nix
     ./core/dhcp.nix
-    ./core/flush.nix
+    ./core/firecracker.nix
     ./core/host-key.nix
+    ./core/runner.nix
   ];
 
   configurations = source.nixosConfigurations or { };
@@ -53,25 +47,32 @@ let
       ));
       extended = if found ? extendModules then found.extendModules { modules = additions; } else found;
       microvm = extended.config.microvm;
+      reasons = import ./unsupported.nix microvm;
     in
     if found == null then
       throw "the flake has no microVM ${attribute} for ${system} in blixard.vms, nixosConfigurations, microvm.vms or packages.${system}"
-    else if isGuest found then { runner = microvm.declaredRunner; config = configOf microvm; }
-    else { runner = found; config = null; };
+    else if ! isGuest found then { runner = found; config = null; }
+    else if reasons != [ ] then throw "Blixard can't run the VM ${name}: ${concatStringsSep "; " reasons}"
+    else { runner = microvm.declaredRunner; config = configOf microvm; };
 
-  # Returns the message MicrovmConfig.
+  # Returns a nixflake.Config.
   configOf = microvm:
     let
       absolute = path: substring 0 1 path == "/";
       volumes = microvm.volumes or [ ];
+      hotplug = microvm.hotplugMem or 0;
+      # Under cloud-hypervisor, the runner passes hotplugMem also as the size of the boot memory.
+      boot = if microvm.hypervisor == "cloud-hypervisor" && hotplug > microvm.mem then hotplug else microvm.mem;
     in
     {
       inherit (microvm) hypervisor;
       vcpus = microvm.vcpu;
-      memory_mib = microvm.mem + microvm.hotplugMem or 0;
+      memory_mib = boot + hotplug;
       disk_mib = foldl' (sum: v: if v.autoCreate or true && ! absolute v.image then sum + v.size else sum) 0 volumes;
-      host_paths = filter (path: absolute path && builtins.match "${builtins.storeDir}(/.*)?" path == null)
-        (map (v: v.image) volumes ++ map (s: s.source) microvm.shares or [ ]);
+      store = builtins.storeDir;
+      # A credential that is not a string is a path, which Nix copies to the store.
+      paths = map (v: v.image) volumes ++ map (s: s.source) microvm.shares or [ ] ++ filter isString (attrValues microvm.credentialFiles or { });
+      host_volumes = filter absolute (map (v: v.image) (filter (v: ! v.readOnly or false) volumes));
       host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]);
       pci_devices = map (d: d.path) (filter (d: d.bus == "pci") microvm.devices or [ ]);
       ports = map (p: { host = p.host.port; guest = p.guest.port; udp = p.proto == "udp"; })

@@ -4,6 +4,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // Within reports whether the path name is one of folders, or below one.
@@ -13,4 +15,29 @@ func Within(name string, dirs []string) bool {
 		f = path.Clean(f)
 		return name == f || strings.HasPrefix(name, strings.TrimSuffix(f, "/")+"/")
 	})
+}
+
+// HostPaths returns the paths that a spec uses on its host, which the host must allow.
+func HostPaths(spec *logv1.VMSpec) (list []string) {
+	for _, s := range slices.Concat(spec.GetShares(), spec.GetNixos().GetShares()) {
+		if !SharesStore(s) {
+			list = append(list, s.Source)
+		}
+	}
+	for _, v := range spec.GetNixos().GetVolumes() {
+		if p := v.GetData().GetPath(); path.IsAbs(p) {
+			list = append(list, p)
+		}
+	}
+	return append(list, spec.GetFlake().GetConfig().GetHostPaths()...)
+}
+
+// HostVolumes returns the absolute paths of the writable volumes of a NixOS VM.
+func HostVolumes(spec *logv1.VMSpec) (list []string) {
+	for _, v := range spec.GetNixos().GetVolumes() {
+		if d := v.GetData(); path.IsAbs(d.GetPath()) && !d.ReadOnly {
+			list = append(list, d.Path)
+		}
+	}
+	return append(list, spec.GetFlake().GetConfig().GetHostVolumes()...)
 }

@@ -25,3 +25,19 @@ func UserNetdev(runner string) string {
 	}
 	return ""
 }
+
+// BridgeHelper is the program with which QEMU creates the interfaces of the type "bridge".
+const BridgeHelper = "/run/wrappers/bin/qemu-bridge-helper"
+
+// UsesBridgeHelper reports whether a runner needs BridgeHelper.
+func UsesBridgeHelper(runner string) bool { return scriptContains(runner, "helper="+BridgeHelper) }
+
+var apiSocket = regexp.MustCompile(`(?:--api-sock(?:et)?'? '?|-qmp'? '?unix:)([^' ,]+)`)
+
+// APISocket returns the path of the hypervisor's socket (microvm.socket), or "" if the script does not show one.
+func APISocket(runner string) string {
+	if m := apiSocket.FindSubmatch(readScript(runner)); m != nil {
+		return string(m[1])
+	}
+	return ""
+}

@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -28,14 +27,14 @@ func WhyNotMigratable(runner string) string {
 		_, err := os.Stat(filepath.Join(runner, "share", "microvm", name))
 		return err == nil
 	}
-	shares, _ := os.ReadDir(filepath.Join(runner, "share", "microvm", "virtiofs"))
+	shares, _ := Shares(runner)
 	name, _ := Fact(runner, "hypervisor")
 	switch {
 	case name != "qemu":
 		return "only QEMU can send a running guest to another host"
 	case !TakesArgs(runner):
 		return "the VM's build does not support live migration"
-	case len(shares) > 0, scriptContains(runner, "virtio-9p-"):
+	case len(shares) > 0:
 		return "the VM shares directories of its host"
 	case exists("pci-devices"), exists("usb-devices"):
 		return "the VM uses devices of its host"
@@ -75,12 +74,3 @@ const HostKeyImage = ".host-key.img"
 
 // NeedsHostKey reports whether a runner uses HostKeyImage.
 func NeedsHostKey(runner string) bool { return scriptContains(runner, HostKeyImage) }
-
-// sharesHost reports whether a runner has a virtiofs share with an absolute path outside of the store.
-func sharesHost(runner string) bool {
-	shares, _ := os.ReadDir(filepath.Join(runner, "share", "microvm", "virtiofs"))
-	return slices.ContainsFunc(shares, func(share os.DirEntry) bool {
-		source, _ := Fact(runner, "virtiofs", share.Name(), "source")
-		return filepath.IsAbs(source) && source != filepath.Dir(runner)
-	})
-}

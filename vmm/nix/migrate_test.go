@@ -22,7 +22,7 @@ func TestWhyNotMigratable(t *testing.T) {
 		"no script":             {nil, "does not support live migration", false},
 		"another hypervisor":    {map[string]string{"bin/microvm-run": command, "share/microvm/hypervisor": "cloud-hypervisor\n"}, "only QEMU", false},
 		"virtiofs":              {map[string]string{"bin/microvm-run": command, "share/microvm/virtiofs/data/source": "/srv"}, "shares directories", true},
-		"9p":                    {map[string]string{"bin/microvm-run": command + "# -device virtio-9p-pci,fsdev=fs0\n"}, "shares directories", true},
+		"9p":                    {map[string]string{"bin/microvm-run": command + "# -fsdev local,id=fs0,path=/srv,readonly=false -device virtio-9p-pci,fsdev=fs0,mount_tag=a\n"}, "shares directories", true},
 		"a PCI device":          {map[string]string{"bin/microvm-run": command, "share/microvm/pci-devices": "0000:01:00.0\n"}, "devices of its host", true},
 		"a script that is none": {map[string]string{"bin/microvm-run/x": command}, "does not support live migration", false},
 	} {

@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -66,9 +67,16 @@ func pathOfDisk(spec *logv1.VMSpec, name string) (string, error) {
 }
 
 // missingDisks is the error of a start that did not find disks which were created earlier.
-type missingDisks struct{ uids, paths []string }
+type missingDisks struct {
+	uids, paths []string
+	shares      bool // the paths are directories, which have no record in the cluster
+}
 
 func (m *missingDisks) Error() string {
+	if m.shares {
+		return fmt.Sprintf("this host had the share %s, and the directory is missing; restore it, or create it to start the VM with an empty one",
+			strings.Join(m.paths, " and "))
+	}
 	return fmt.Sprintf("this host had %s, and the file is missing; the VM does not start without it", strings.Join(m.paths, " and "))
 }
 
@@ -115,7 +123,40 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 	if len(missing.uids) > 0 {
 		return missing
 	}
+	if isNixSpec(a.Assignment.Spec) {
+		return v.claimShares(a.Assignment.Runner.StorePath, r)
+	}
 	return v.claimCopies(a.Assignment.Spec, r)
+}
+
+// claimShares lists the shares of a Nix runner in r. The driver creates a missing directory, so the start
+// fails here if an earlier one has seen it.
+func (v *vm) claimShares(runner string, r *record) error {
+	shares, err := nix.Shares(runner)
+	if err != nil {
+		return err
+	}
+	r.Shares = map[string]bool{}
+	if v.rec != nil {
+		maps.Copy(r.Shares, v.rec.Shares)
+	}
+	missing := &missingDisks{shares: true}
+	for _, s := range shares {
+		share := ownDisk{Path: s.Source}
+		if !filepath.IsAbs(s.Source) {
+			share.Path = filepath.Join(driver.WorkDirName, s.Source)
+		}
+		dir := share.absPath(v.paths.State)
+		isNew := !s.OnHost && !hostfs.Exists(v.paths.WorkDir()) // the user has given up the VM's directory
+		if r.Shares[share.Path] && !isNew && !hostfs.Exists(dir) {
+			missing.uids, missing.paths = append(missing.uids, "share/"+s.Tag), append(missing.paths, dir)
+		}
+		r.Shares[share.Path] = hostfs.Exists(dir)
+	}
+	if len(missing.uids) > 0 {
+		return missing
+	}
+	return nil
 }
 
 // expectDisk records a missing disk, so that a file which a user brings to its path has its uid.
@@ -158,8 +199,11 @@ func (v *vm) claimCopies(spec *logv1.VMSpec, r *record) error {
 	return nil
 }
 
-// markCreatedDisks sets Created for each disk whose file exists.
+// markCreatedDisks records which disks and shares exist.
 func (r *record) markCreatedDisks(state string) {
+	for path, seen := range r.Shares {
+		r.Shares[path] = seen || hostfs.Exists(ownDisk{Path: path}.absPath(state))
+	}
 	for name, d := range r.Own {
 		if !d.Created && hostfs.Exists(d.absPath(state)) {
 			d.Created = true

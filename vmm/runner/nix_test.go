@@ -614,8 +614,14 @@ func TestNixBuildEnforcesAllowPaths(t *testing.T) {
 	if got := s.Roots(); len(got["1-1"]) > 2 {
 		t.Errorf("what is refused is held: %v", got)
 	}
-	s.script["share/microvm/virtiofs/root/source"] = s.dir // the store
-	b.must(vmm.Build, i, flakeVM("1-1", 3))
+	for n, source := range []string{s.dir, s.dir + "/", s.dir + "/abc-site", "./site"} { // s.dir is the store
+		s.script["share/microvm/virtiofs/root/source"] = source
+		b.must(vmm.Build, i, flakeVM("1-1", uint32(3+n)))
+	}
+	s.script["microvm-run"] = "qemu -fsdev 'local,id=fs0,path=/etc,readonly=false' -device 'virtio-9p-pci,fsdev=fs0,mount_tag=etc'"
+	if err := b.doVerb(vmm.Build, i, flakeVM("1-1", 9)); err == nil || !strings.Contains(err.Error(), "the share etc is /etc") {
+		t.Error(err)
+	}
 }
 
 func TestPrepareHoldsListedRunners(t *testing.T) {

@@ -58,6 +58,9 @@ type record struct {
 	Disks []string `json:"disks"`
 	// Own holds the VM's own disks, by name: see disks.go.
 	Own map[string]ownDisk `json:"own,omitempty"`
+	// Shares has the directories that a Nix VM shares or has shared, and whether a start has seen each.
+	// The paths are as in ownDisk.
+	Shares map[string]bool `json:"shares,omitempty"`
 	// Copies maps the name of each read-only disk to the digest of its source.
 	Copies map[string]string `json:"copies,omitempty"`
 	// Name is the VM's name.

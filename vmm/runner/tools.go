@@ -52,8 +52,12 @@ func (i installedHypervisor) isReplaced() bool {
 // areDoubtfulFor reports whether another test could change how a VM starts.
 func (t *tools) areDoubtfulFor(a *logv1.Assignment, use kvm.Use) bool {
 	found := t.hypervisors[a.GetHypervisor()]
-	return found.err != nil || found.isReplaced() || len(a.GetSpec().GetShares()) > 0 && t.sharesErr != nil ||
-		use != kvm.No && !t.kvm.Usable && time.Now().After(t.kvmRetry)
+	return found.err != nil || found.isReplaced() || len(a.GetSpec().GetShares()) > 0 && t.sharesErr != nil || t.isKVMDoubtful(use)
+}
+
+// isKVMDoubtful reports whether a failed test of KVM should be repeated now.
+func (t *tools) isKVMDoubtful(use kvm.Use) bool {
+	return use != kvm.No && !t.kvm.Usable && time.Now().After(t.kvmRetry)
 }
 
 // The limits of one test of a program. The first is short, because the daemon's start waits for it.

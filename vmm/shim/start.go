@@ -208,8 +208,8 @@ func (s *Steps) validate() error {
 	if s == nil {
 		return nil
 	}
-	if len(s.Before) > 16 || len(s.Beside) > 16 || len(s.Sockets) > 64 || s.Seconds > 3600 {
-		return errors.New("steps: at most 16 before, 16 beside, 64 sockets and 3600 seconds")
+	if len(s.Before) > 16 || len(s.Beside) > 64 || len(s.Sockets) > 64 || s.Seconds > 3600 {
+		return errors.New("steps: at most 16 before, 64 beside, 64 sockets and 3600 seconds")
 	}
 	for _, argv := range slices.Concat([][]string{s.Stop}, s.Beside, s.Before) {
 		if len(argv) > 0 && !goodPath(argv[0]) {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -47,4 +49,46 @@ func checkFlakeGuest(t *testing.T, settings ...string) {
 		_, err = io.ReadFull(conn, make([]byte, 4))
 		return err
 	})
+}
+
+// The real runner has a fixed command line, without the arguments that an emulated guest needs.
+func TestFlakeVMIsEmulatedWithoutKVM(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 1, func(o *options) {
+		change := o.change
+		o.change = func(i int, n *Node) { change(i, n); n.Env = append(n.Env, "BLIXARD_KVM=no") }
+	})
+	boot := append(bootingLines(t), "cmdline='console=ttyS0 quiet panic=-1 reboot=t blixard.name=fixed'")
+	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", c.writeFlake("one", boot...), "--health", "agent")
+	c.Await("web", bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
+	c.expectOutput(`tsc_early_khz=.* blixard.name=fixed`, "exec", "web", "cat", "/proc/cmdline")
+
+	c.Must("vm", "create", "package", "--no-wait", "--flake", c.writeFlake("two", append(boot, "extraargs=no")...))
+	c.Await("package", bootTimeout, "names the option", messageHas("set microvm.cpu"))
+}
+
+func messageHas(words string) func(*logv1.VM, string) bool {
+	return func(vm *logv1.VM, _ string) bool { return strings.Contains(vm.String(), words) }
+}
+
+func TestFlakeVMWaitsForShareThatHasDisappeared(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	allowed := t.TempDir()
+	c := startNixCluster(t, 1, func(o *options) {
+		flags := o.flags
+		o.flags = func(i int) []string { return append(flags(i), "--allow-path", allowed) }
+	})
+	share := filepath.Join(allowed, "web", "journal")
+	virtiofsd := filepath.Join(allowed, "virtiofsd")
+	putFile(t, virtiofsd, "#!/bin/sh\necho the reason of virtiofsd >&2; exit 1\n")
+	flake := c.writeFlake("one", append(sleepingLines, "share="+share, "virtiofsd="+virtiofsd)...)
+	c.Must("vm", "create", "web", "--no-wait", "--flake", flake)
+	c.Await("web", bootTimeout, "shows why virtiofsd has failed", messageHas("the reason of virtiofsd"))
+	if err := os.Remove(share); err != nil {
+		t.Fatal("the share was not created: ", err)
+	}
+	c.Await("web", time.Minute, "waits for its share", func(vm *logv1.VM, _ string) bool { return vm.GetStatus().GetReason() == "DiskMissing" })
+	c.expectOutput(`this host had the share `+share, "vm", "get", "web")
 }

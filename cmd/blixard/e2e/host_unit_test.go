@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/blixard/blixard/vmm/nix"
 )
 
 // runMatrixNix runs the Nix of scripts/nix-matrix.
@@ -54,48 +56,67 @@ func writeFleetFlake(t *testing.T) string {
 	return dir
 }
 
-// supervisordConfig returns microvm.nix's configuration for the share of the VM mail, with other commands.
-func supervisordConfig(t *testing.T, host, virtiofsd string) string {
-	context := runMatrixNix(t, "eval", "--raw", host+".microvm.vms.mail.config.config.microvm.binScripts.virtiofsd-run",
-		"--apply", "s: toString (builtins.attrNames (builtins.getContext s))")
-	path := regexp.MustCompile(`\S+supervisord\.conf\.drv`).FindString(string(context))
+// The host finds virtiofsd in the configuration that microvm.nix writes for supervisord.
+func TestMatrixShareServersAreFound(t *testing.T) {
+	var script struct {
+		Text    string
+		Context []string
+	}
+	if err := json.Unmarshal(runMatrixNix(t, "eval", "--json",
+		"path:"+writeFleetFlake(t)+"#nixosConfigurations.host.config.microvm.vms.mail.config.config.microvm.binScripts.virtiofsd-run",
+		"--apply", "s: { text = s; context = builtins.attrNames (builtins.getContext s); }"), &script); err != nil {
+		t.Fatal(err)
+	}
+	path := regexp.MustCompile(`\S+supervisord\.conf\.drv`).FindString(strings.Join(script.Context, " "))
 	var shown map[string]struct{ Env map[string]string }
 	if err := json.Unmarshal(runMatrixNix(t, "derivation", "show", path+"^*"), &shown); err != nil {
 		t.Fatal(err)
 	}
-	attributes := struct{ Text string }{shown[path].Env["text"]}
-	if err := json.Unmarshal([]byte(cmp.Or(shown[path].Env["__json"], "{}")), &attributes); err != nil {
+	config := struct{ Text string }{shown[path].Env["text"]}
+	if err := json.Unmarshal([]byte(cmp.Or(shown[path].Env["__json"], "{}")), &config); err != nil {
 		t.Fatal(err)
 	}
-	text := regexp.MustCompile(`command=\S+-virtiofsd-data`).ReplaceAllLiteralString(attributes.Text, "command="+virtiofsd)
-	return regexp.MustCompile(`command=\S+-event-handler`).ReplaceAllLiteralString(text, "command=sleep infinity")
+	store := t.TempDir()
+	putFile(t, store+"/runner/bin/virtiofsd-run", "#!/bin/bash\n"+strings.ReplaceAll(script.Text, "/nix/store", store)+"\n")
+	putFile(t, strings.Replace(shown[path].Env["out"], "/nix/store", store, 1), config.Text)
+	if programs := nix.ShareServers(store + "/runner"); len(programs) != 1 || !strings.HasSuffix(programs[0], "-virtiofsd-data") {
+		t.Errorf("%q in\n%s\n%s", programs, script.Text, config.Text)
+	}
 }
 
 // The test has no systemd, so it creates the mount namespace of the unit itself.
 func TestMatrixHostUnitServesAShare(t *testing.T) {
 	host := "path:" + writeFleetFlake(t) + "#nixosConfigurations.host.config"
 	var unit struct {
-		User, ProtectSystem, Text string
-		ReadWritePaths, Trusted   []string
+		User, ProtectSystem, Text, Path, Programs    string
+		ReadWritePaths, DeviceAllow, Trusted, Groups []string
 	}
-	if err := json.Unmarshal(runMatrixNix(t, "eval", "--json", host, "--apply",
-		`c: c.systemd.services.blixard.serviceConfig // { Text = c.systemd.units."blixard.service".text; Trusted = c.nix.settings.trusted-users; Group = c.users.users.microvm.group; }`), &unit); err != nil {
+	if err := json.Unmarshal(runMatrixNix(t, "eval", "--json", host, "--apply", `c: c.systemd.services.blixard.serviceConfig // {
+		Text = c.systemd.units."blixard.service".text; Trusted = c.nix.settings.trusted-users; Groups = builtins.attrNames c.users.groups;
+		Path = toString c.systemd.services.blixard.path; Programs = toString (map (p: p.name or "") c.environment.systemPackages); }`), &unit); err != nil {
 		t.Fatal(err)
 	}
-	if unit.User != "" || unit.ProtectSystem != "strict" || slices.Contains(unit.Trusted, "microvm") ||
-		!strings.Contains(unit.Text, "-openssh-") || !strings.Contains(unit.Text, "char-macvtap") || strings.Contains(unit.Text, "CapabilityBoundingSet") {
+	if unit.User != "" || unit.ProtectSystem != "strict" || slices.Contains(unit.Trusted, "microvm") || strings.Contains(unit.Text, "CapabilityBoundingSet") {
 		t.Fatalf("%+v", unit)
 	}
+	for text, words := range map[string][]string{
+		unit.Path:                           {"-openssh-", "-qemu-", "-cloud-hypervisor-", "-firecracker-", "-virtiofsd-"},
+		unit.Programs:                       {"hello-", "qemu-"}, // hello stands for Blixard's package
+		strings.Join(unit.Groups, " "):      {"blixard", "kvm"},
+		strings.Join(unit.DeviceAllow, " "): {"char-macvtap", "block-* rw"},
+	} {
+		for _, word := range words {
+			if !strings.Contains(text, word) {
+				t.Errorf("%s is missing in %s", word, text)
+			}
+		}
+	}
 	const virtiofsd, microvm = "/usr/lib/qemu/virtiofsd", 64123
-	supervisord, err := exec.LookPath("supervisord")
-	if err != nil || os.Geteuid() != 0 || !fileExists(virtiofsd) {
-		t.Skip("the rest needs root, supervisord and " + virtiofsd)
+	if os.Geteuid() != 0 || !fileExists(virtiofsd) {
+		t.Skip("the rest needs root and " + virtiofsd)
 	}
 	dir := t.TempDir()
-	config := supervisordConfig(t, host, virtiofsd+" --socket-path=share.sock --socket-group=kvm -o source=/srv/mail -o sandbox=chroot")
-	t.Log(config)
-	putFile(t, dir+"/supervisord.conf", config)
-	putFile(t, dir+"/virtiofsd-run", "#!/bin/sh\nexec "+supervisord+" --configuration "+dir+"/supervisord.conf\n")
+	putFile(t, dir+"/virtiofsd", "#!/bin/sh\nexec "+virtiofsd+" --socket-path=share.sock --socket-group=kvm -o source=/srv/mail -o sandbox=chroot\n")
 	putFile(t, dir+"/srv/mail/note-of-the-host", "hello")
 	putFile(t, dir+"/passwd", fmt.Sprintf("root:x:0:0::/root:/bin/sh\nmicrovm:x:%[1]d:%[1]d::/:/bin/false\n", microvm))
 	putFile(t, dir+"/group", fmt.Sprintf("root:x:0:\nkvm:x:%d:\n", microvm))
@@ -116,7 +137,7 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 			n.Wrapper = []string{"unshare", "--mount", "--propagation", "private", "/bin/sh", "-c", script, "sh"}
 		}
 	})
-	lines := append(bootingLines(t), `append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd-run", "disk=16", "hostkey=yes")
+	lines := append(bootingLines(t), `append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd", "disk=16", "hostkey=yes")
 	c.Must("--timeout", "180s", "vm", "create", "mail", "--memory", "192", "--flake", c.writeFlake("one", lines...))
 	c.awaitBoots("mail", "mail-one", 1)
 	if console := c.Must("vm", "logs", "mail"); !fileExists(dir+"/srv/mail/note-of-the-guest") || !strings.Contains(console, "host key has the hash") {

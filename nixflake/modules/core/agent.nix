@@ -19,9 +19,11 @@ in
   _class = "nixos";
   key = "blixard-agent"; # a flake may have its own copy of this module
 
+  imports = [ ./runner.nix ];
+
   config = lib.mkMerge [
     (lib.mkIf (qemu || vsock) {
-      microvm.preStart = lib.mkIf enabled ''
+      blixard.runner.preStart = lib.mkIf enabled ''
         # The host attaches ${image} if microvm-run contains this sentence.
       '';
       services.udev.extraRules = lib.mkIf enabled ''
@@ -48,12 +50,13 @@ in
 
     # This part can't depend on `enabled`, because the services of NixOS depend on the volumes.
     (lib.mkIf vsock {
-      microvm = {
-        # After the guest's own volumes, which keep their positions.
-        volumes = lib.mkOrder 8000 [ { inherit image; mountPoint = null; size = 0; autoCreate = false; readOnly = true; } ];
+      blixard.runner = {
+        volumes = [ { inherit image; mountPoint = null; size = 0; autoCreate = false; readOnly = true; } ];
         preStart = ''
           [ -e ${image} ] || ${(microvm.vmHostPackages or pkgs).coreutils}/bin/truncate -s 4096 ${image}
         '';
+      };
+      microvm = {
         # These hypervisors implement vsock themselves, so the address need not be unique. mkDefault has precedence.
         vsock.cid = lib.mkOverride 1400 3;
         kernelParams = [ "blixard.agent=vsock" ];

@@ -1,10 +1,15 @@
 # The VM's permanent SSH host key. Before each start, the host writes it to a read-only
 # disk (vmm/runner/hostkey.go). A guest that configures other keys keeps them.
+# A guest that can't mount the disk boots without the key.
 { config, lib, options, ... }:
 let
   image = ".host-key.img";
+  device = "/dev/disk/by-uuid/626c6978-6172-642d-686f-73742d6b6579";
   mountPoint = "/.host-key";
   key = "${mountPoint}/ssh_host_ed25519_key";
+
+  hasKey = ! lib.elem "erofs" config.boot.blacklistedKernelModules;
+  systemdInitrd = config.boot.initrd.systemd.enable;
 
   # A VM that ran without Blixard has its keys there, and clients have accepted them.
   keepsOwnKeys = ! options ? blixard.vm && (
@@ -14,30 +19,39 @@ let
 in
 {
   _class = "nixos";
+  key = "blixard-host-key"; # a flake may have its own copy of this module
+
+  imports = [ ./runner.nix ];
 
   config = {
-    # The disk is the last one, because microvm.nix finds the others by their position.
-    microvm.volumes = lib.mkOrder 9000 [
-      { inherit image; mountPoint = null; size = 0; autoCreate = false; readOnly = true; }
-    ];
-    # The host writes the disk if microvm-run contains its name.
-    microvm.preStart = ''
-      [ -e ${image} ] || { echo "${image} is missing: start this VM with Blixard" >&2; exit 1; }
-    '';
-
-    boot.initrd.kernelModules = [ "erofs" ];
-    fileSystems.${mountPoint} = {
-      device = "/dev/disk/by-uuid/626c6978-6172-642d-686f-73742d6b6579";
-      fsType = "erofs";
-      options = [ "ro" ];
-      noCheck = true;
-      neededForBoot = true; # secrets are decrypted during activation
+    blixard.runner = {
+      volumes = lib.mkAfter [ { inherit image; mountPoint = null; size = 0; autoCreate = false; readOnly = true; } ];
+      # The host writes the disk if microvm-run contains its name.
+      preStart = ''
+        [ -e ${image} ] || { echo "${image} is missing: start this VM with Blixard" >&2; exit 1; }
+      '';
     };
 
-    services.openssh.hostKeys = lib.mkIf (! keepsOwnKeys) (lib.mkDefault [ { path = key; type = "ed25519"; } ]);
+    # The initrd mounts the disk, because secrets are decrypted during activation.
+    boot.initrd.kernelModules = lib.mkIf hasKey [ "erofs" ];
+    # The file system itself can't depend on hasKey, because the blacklist depends on the file systems.
+    fileSystems.${mountPoint} = {
+      inherit device;
+      fsType = "erofs";
+      options = [ "ro" "nofail" (if hasKey then "x-systemd.before=initrd-fs.target" else "noauto") ];
+      noCheck = true;
+      neededForBoot = systemdInitrd;
+    };
+    # The initrd without systemd ignores nofail.
+    boot.initrd.postMountCommands = lib.mkIf (hasKey && ! systemdInitrd) ''
+      waitDevice ${device} && mkdir -p "$targetRoot${mountPoint}" && mount -t erofs -o ro ${device} "$targetRoot${mountPoint}"
+    '';
+
+    services.openssh.hostKeys = lib.mkIf (hasKey && ! keepsOwnKeys) (lib.mkDefault [ { path = key; type = "ed25519"; } ]);
+    warnings = lib.optional (! hasKey) "VM ${config.networking.hostName}: erofs is blacklisted, so the guest does not get the key of 'blixard vm key'.";
   } // lib.optionalAttrs (options ? sops.age.sshKeyPaths) {
-    sops.age.sshKeyPaths = lib.mkOptionDefault [ key ];
+    sops.age.sshKeyPaths = lib.mkIf hasKey (lib.mkOptionDefault [ key ]);
   } // lib.optionalAttrs (options ? age.identityPaths) {
-    age.identityPaths = lib.mkOptionDefault [ key ];
+    age.identityPaths = lib.mkIf hasKey (lib.mkOptionDefault [ key ]);
   };
 }

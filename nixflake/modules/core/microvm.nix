@@ -1,5 +1,5 @@
 # The VM itself: blixard.vm said in microvm.nix's words.
-{ config, lib, options, pkgs, ... }:
+{ config, lib, pkgs, ... }:
 let
   cfg = config.blixard.vm;
   hostName = config.networking.hostName;
@@ -21,7 +21,7 @@ in
 {
   _class = "nixos";
 
-  imports = [ ./agent.nix ./dhcp.nix ./flush.nix ];
+  imports = [ ./agent.nix ./dhcp.nix ./firecracker.nix ./runner.nix ];
 
   options.blixard.vm = import ./options.nix { inherit lib; };
 
@@ -39,11 +39,6 @@ in
         else if cfg.hypervisor == "qemu" then null
         else cid
       );
-    } // lib.optionalAttrs (options.microvm ? extraArgsScript) {
-      # The daemon starts QEMU with more than was known when it was built: a socket of
-      # its own to ask on, and on the host that a guest moves to, that it waits for it.
-      extraArgsScript = lib.mkIf (cfg.hypervisor == "qemu")
-        (lib.mkDefault ''printf %s "''${BLIXARD_QEMU_ARGS:-}"'');
     };
 
     boot.kernelPackages = lib.mkIf (cfg.kernel.package != null) kernelPackages;
@@ -81,6 +76,7 @@ in
           && config.microvm.hotplugMem == 0;
         message = "VM ${hostName}: a module changes microvm.mem, vcpu, hypervisor or hotplugMem, by which it was placed; say it in the VM's spec.";
       }
-    ];
+    ] ++ lib.optionals cfg.accounted
+      (map (reason: { assertion = false; message = "VM ${hostName}: ${reason}."; }) (import ../unsupported.nix config.microvm));
   };
 }

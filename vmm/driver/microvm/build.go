@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 
 	"github.com/blixard/blixard/nixflake"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -24,17 +22,7 @@ type Builder interface {
 // RequiredArtifacts implements driver.Builder.
 func (d *Driver) RequiredArtifacts(a *logv1.Assignment) ([]*logv1.Artifact, error) {
 	spec := a.GetSpec()
-	for _, v := range spec.GetNixos().GetVolumes() {
-		if p := v.GetData().GetPath(); filepath.IsAbs(p) && !d.Allowed.Allows(p) {
-			return nil, d.Allowed.Refusal("the volume", p)
-		}
-	}
-	for _, s := range spec.GetNixos().GetShares() {
-		if !bootspec.SharesStore(s) && !d.Allowed.Allows(s.Source) {
-			return nil, d.Allowed.Refusal("the share "+s.Tag, s.Source)
-		}
-	}
-	for _, p := range spec.GetFlake().GetConfig().GetHostPaths() {
+	for _, p := range bootspec.HostPaths(spec) {
 		if !d.Allowed.Allows(p) {
 			return nil, d.Allowed.Refusal("a share or volume", p)
 		}
@@ -84,28 +72,6 @@ func (d *Driver) buildRunner(ctx context.Context, o nix.Order) (*logv1.Runner, e
 	if err != nil {
 		return nil, err
 	}
-	return runner, errors.Join(d.checkShares(runner.StorePath), nix.CheckFlushes(runner.StorePath))
-}
-
-// checkShares checks the shares of the built runner against AllowPaths, because a module or flake
-// can add shares to the spec. The Nix store is always allowed.
-func (d *Driver) checkShares(runner string) error {
-	for _, tag := range shareTags(runner) {
-		source, err := nix.Fact(runner, "virtiofs", tag, "source")
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-		if source != "" && source != filepath.Dir(runner) && filepath.IsAbs(source) && !d.Allowed.Allows(source) {
-			return d.Allowed.Refusal("the share "+tag, source)
-		}
-	}
-	return nil
-}
-
-func shareTags(runner string) (tags []string) {
-	list, _ := os.ReadDir(filepath.Join(runner, "share", "microvm", "virtiofs"))
-	for _, e := range list {
-		tags = append(tags, e.Name())
-	}
-	return tags
+	_, err = d.allowedShares(runner.StorePath)
+	return runner, errors.Join(err, nix.CheckFlushes(runner.StorePath))
 }

@@ -2,7 +2,7 @@
 // replace the systemd units of microvm.nix's host module:
 //
 //	tap-up, macvtap-up, pci-setup    as root, if the runner has them
-//	virtiofsd-run                    as root; the start waits for its sockets
+//	the programs of virtiofsd-run    as root; the start waits for its sockets
 //	microvm-run                      as the user microvm, in the working directory
 //	microvm-shutdown                 on Stop, from the booted runner
 //	tap-down, macvtap-down           after the exit: see Teardown

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -89,7 +90,11 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 			"the host starts the VM as soon as the cluster has recorded this")
 	}
 	dir, runner := p.WorkDir(), a.Runner.StorePath
-	if err := errors.Join(nix.CheckFlushes(runner), os.MkdirAll(dir, 0o700)); err != nil { // a recorded runner is not built again
+	shares, err := d.allowedShares(runner) // a recorded runner is not built again
+	if err := errors.Join(err, nix.CheckFlushes(runner), checkBridgeHelper(runner), os.MkdirAll(dir, 0o700)); err != nil {
+		return driver.Command{}, err
+	}
+	if err := d.createDirectories(p, shares, a.Spec); err != nil {
 		return driver.Command{}, err
 	}
 	if d.User != nil {
@@ -102,34 +107,11 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 			return driver.Command{}, err
 		}
 	}
-	script := func(name string) []string {
-		path := filepath.Join(runner, "bin", name)
-		if _, err := os.Stat(path); err != nil {
-			return nil
-		}
-		return []string{path}
-	}
-	steps := &shim.Steps{Stop: script("microvm-shutdown")}
-	for _, name := range []string{"tap-up", "macvtap-up", "pci-setup"} {
-		if argv := script(name); argv != nil {
-			steps.Before = append(steps.Before, argv)
-		}
-	}
-	if argv := script("virtiofsd-run"); argv != nil {
-		steps.Beside = [][]string{argv}
-		for _, tag := range shareTags(runner) {
-			s, err := nix.Fact(runner, "virtiofs", tag, "socket")
-			if err != nil {
-				return driver.Command{}, err
-			}
-			steps.Sockets = append(steps.Sockets, s)
-		}
-	}
 	c := driver.Command{
 		Argv: []string{filepath.Join(runner, "bin", "microvm-run")},
 		// The daemon's environment, especially NOTIFY_SOCKET, must not be inherited.
 		Env: []string{runnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
-		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.HasPIDNamespaces, User: d.User, Steps: steps,
+		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.HasPIDNamespaces, User: d.userWithDevices(a.Spec), Steps: stepsOf(runner, shares),
 		Stdin: p.ConsoleInput(hypervisorOf(runner) == logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR),
 	}
 	if err := linkWorkDir(p); err != nil {
@@ -137,10 +119,40 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 	}
 	agentArgs, agentErr := d.attachAgent(p, runner)
 	portArgs, portErr := addInterfaces(&c, p, runner, b.NICs)
-	if err := errors.Join(agentErr, portErr); err != nil {
+	emulationArgs, emulationErr := d.emulationArgs(p, runner)
+	if err := errors.Join(agentErr, portErr, emulationErr); err != nil {
 		return driver.Command{}, err
 	}
-	return c, d.addQMPSocket(b, &c, runner, append(agentArgs, portArgs...)...)
+	return c, d.addQMPSocket(b, &c, runner, slices.Concat(agentArgs, portArgs, emulationArgs)...)
+}
+
+// stepsOf returns the programs of a runner that run before, beside and after its hypervisor.
+func stepsOf(runner string, shares []nix.Share) *shim.Steps {
+	steps := &shim.Steps{}
+	if path := filepath.Join(runner, "bin", "microvm-shutdown"); hostfs.Exists(path) {
+		steps.Stop = []string{path}
+	}
+	for _, name := range []string{"tap-up", "macvtap-up", "pci-setup"} {
+		if path := filepath.Join(runner, "bin", name); hostfs.Exists(path) {
+			steps.Before = append(steps.Before, []string{path})
+		}
+	}
+	for _, program := range nix.ShareServers(runner) {
+		steps.Beside = append(steps.Beside, []string{program})
+	}
+	for _, s := range shares {
+		if s.Socket != "" {
+			steps.Sockets = append(steps.Sockets, s.Socket)
+		}
+	}
+	return steps
+}
+
+func checkBridgeHelper(runner string) error {
+	if nix.UsesBridgeHelper(runner) && !hostfs.Exists(nix.BridgeHelper) {
+		return errors.New(`an interface of the type "bridge" requires ` + nix.BridgeHelper + ", which only NixOS hosts have: use the type \"tap\"")
+	}
+	return nil
 }
 
 // linkWorkDir creates driver.WorkLink, and removes the links of an earlier start that lead through it.

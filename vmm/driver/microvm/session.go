@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -106,11 +107,11 @@ func (s *socketSession) withControl(ctx context.Context, runner string, do func(
 	}
 	defer dir.Close()
 	kind := hypervisorOf(runner)
-	shares := map[string]bool{}
-	for _, tag := range shareTags(runner) {
-		if s, err := nix.Fact(runner, "virtiofs", tag, "socket"); err == nil {
-			shares[filepath.Base(s)] = true
-		}
+	shares, _ := nix.Shares(runner)
+	named := filepath.Base(nix.APISocket(runner))
+	isAPI := func(name string) bool {
+		isShare := slices.ContainsFunc(shares, func(s nix.Share) bool { return filepath.Base(s.Socket) == name })
+		return name == named || strings.HasSuffix(name, ".sock") && !isShare
 	}
 	list, err := dir.ReadDir(-1)
 	if err != nil {
@@ -118,7 +119,7 @@ func (s *socketSession) withControl(ctx context.Context, runner string, do func(
 	}
 	err = errors.New("the hypervisor has no API socket")
 	for _, e := range list {
-		if e.Type()&os.ModeSocket == 0 || !strings.HasSuffix(e.Name(), ".sock") || shares[e.Name()] {
+		if e.Type()&os.ModeSocket == 0 || !isAPI(e.Name()) {
 			continue
 		}
 		found = true

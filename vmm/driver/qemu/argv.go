@@ -174,11 +174,15 @@ func (m Machine) kernelCmdline(b driver.Boot) (string, error) {
 	if !m.KVM {
 		words = append(words, "nokaslr", "mitigations=off", "cryptomgr.notests", "init_on_alloc=0")
 		if m.TSCKHz > 0 {
-			words = append(words, fmt.Sprintf("tsc_early_khz=%d", m.TSCKHz), "tsc=reliable")
+			words = append(words, TimerArgs(m.TSCKHz))
 		}
 	}
 	return b.CommandLine(words...)
 }
+
+// TimerArgs returns the kernel arguments for an emulated guest, given the TSC frequency of the host in kHz.
+// Without them, the guest may hang while it calibrates its timers.
+func TimerArgs(khz int) string { return fmt.Sprintf("tsc_early_khz=%d tsc=reliable", khz) }
 
 // escapeCommas makes a value safe inside QEMU's comma syntax.
 func escapeCommas(s string) string { return strings.ReplaceAll(s, ",", ",,") }
@@ -186,14 +190,20 @@ func escapeCommas(s string) string { return strings.ReplaceAll(s, ",", ",,") }
 // maxConfigValue keeps a line within the 1024 bytes that -readconfig accepts.
 const maxConfigValue = 1000
 
+// KernelArgsConfig returns a file for -readconfig that replaces -append, and whether its syntax allows the arguments.
+func KernelArgsConfig(args string) (config []byte, ok bool) {
+	return []byte("[machine]\nappend = \"" + args + "\"\n"), len(args) <= maxConfigValue && !strings.ContainsAny(args, "\"\n") // the syntax has no escapes
+}
+
 // moveKernelArgs moves the final -append of QEMU's command to a file, if the file's syntax allows that.
 // Kernel arguments may contain secrets, and each user of a host can read the arguments of processes.
 func moveKernelArgs(c *driver.Command, file string) error {
 	last := len(c.Argv) - 1
-	if len(c.Argv[last]) > maxConfigValue || strings.ContainsAny(c.Argv[last], "\"\n") { // the syntax has no escapes
+	config, ok := KernelArgsConfig(c.Argv[last])
+	if !ok {
 		return nil
 	}
 	c.KernelArgs, c.ConfigFiles = c.Argv[last], []string{file}
 	c.Argv[last-1], c.Argv[last] = "-readconfig", file
-	return durable.WriteFile(file, []byte("[machine]\nappend = \""+c.KernelArgs+"\"\n"), 0o600)
+	return durable.WriteFile(file, config, 0o600)
 }

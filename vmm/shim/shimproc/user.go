@@ -161,7 +161,7 @@ func replaceDevice(u *shim.User, path string) error {
 	if err := coverDir(dir); err != nil {
 		return err
 	}
-	if err := unix.Mknod(path, unix.S_IFCHR|0o600, int(st.Rdev)); err != nil {
+	if err := unix.Mknod(path, st.Mode&unix.S_IFMT|0o600, int(st.Rdev)); err != nil {
 		return os.NewSyscallError("mknod", err)
 	}
 	tree, err := cloneTree(path)

@@ -19,11 +19,21 @@ if [ -n "${share:-}" ]; then
     mkdir -p "$out/share/microvm/virtiofs/data"
     echo share.sock >"$out/share/microvm/virtiofs/data/socket"
     echo "$share" >"$out/share/microvm/virtiofs/data/source"
+    # As the real one, this supervisor hides the output of its program, and outlives it.
+    mkdir "$out/libexec"
+    mv "$out/bin/virtiofsd-run" "$out/libexec/virtiofsd-data"
+    printf '[program:virtiofsd-data]\ncommand=%s\n' "$out/libexec/virtiofsd-data" >"$out/share/supervisord.conf"
+    printf '#!/bin/sh\n%s >/dev/null 2>&1\nexec sleep 1000000\n' "$out/libexec/virtiofsd-data" >"$out/libexec/supervisord"
+    printf '#!/bin/sh\nexec %s --configuration %s "$@"\n' "$out/libexec/supervisord" "$out/share/supervisord.conf" >"$out/bin/virtiofsd-run"
+    chmod +x "$out/libexec/supervisord" "$out/bin/virtiofsd-run"
 else
     rm "$out/bin/virtiofsd-run"
 fi
+[ -z "${cmdline:-}" ] || sed -i "s|-append \".*\"|-append '$cmdline'|" "$out/bin/microvm-run"
 # microvm.nix makes that script where the hypervisor has a socket.
 if [ "${boots:-yes}" = no ]; then
     rm "$out/bin/microvm-shutdown"
-    sed -i 's/\${BLIXARD_QEMU_ARGS:-}//' "$out/bin/microvm-run" # nobody takes it
+    extraargs=no cpu=max
 fi
+[ -z "${cpu:-}" ] || sed -i "s/-enable-kvm -cpu [^ ]*/-cpu $cpu/" "$out/bin/microvm-run"
+[ "${extraargs:-yes}" = yes ] || sed -i 's/\${BLIXARD_QEMU_ARGS:-}//' "$out/bin/microvm-run"

@@ -1,0 +1,45 @@
+# Returns why a host of Blixard can't run a guest, as a list of sentences. The argument is
+# config.microvm. docs/nixos-existing.md lists these cases.
+microvm:
+let
+  inherit (builtins) any attrValues concatLists concatMap elem filter hasContext isString match storeDir;
+  when = condition: reason: if condition then [ reason ] else [ ];
+  matches = pattern: text: match pattern text != null;
+
+  inherit (microvm) hypervisor vcpu;
+  shares = microvm.shares or [ ];
+  paths = map (v: v.image) microvm.volumes or [ ] ++ map (s: s.source) shares;
+  sockets = filter isString ([ microvm.socket or null ] ++ map (s: s.socket or null) shares);
+  machine = microvm.firecracker.extraConfig.machine-config or { };
+  uncounted = {
+    qemu = any (arg: elem arg [ "-m" "--m" ]) microvm.qemu.extraArgs or [ ];
+    cloud-hypervisor = any (matches "--memory.*") microvm.cloud-hypervisor.extraArgs or [ ];
+    firecracker = machine ? mem_size_mib || machine ? vcpu_count;
+  };
+in
+concatLists [
+  (when microvm.graphics.enable or false
+    "microvm.graphics.enable is set, and a host has no display")
+  (when microvm.registerWithMachined or false
+    "microvm.registerWithMachined is set, and Blixard does not register VMs with systemd-machined: remove the option")
+  (when (microvm.user or null != null)
+    "microvm.user is set, and the hypervisor already runs as the user microvm: remove the option")
+  (when uncounted.${hypervisor} or false
+    "the extra settings of microvm.${hypervisor} change the memory or the vCPUs, which the cluster counts: use microvm.mem and microvm.vcpu")
+  (when (hypervisor == "firecracker" && vcpu > 32)
+    "microvm.vcpu is ${toString vcpu}, and Firecracker supports at most 32")
+  (when (hypervisor == "firecracker" && vcpu > 1 && vcpu / 2 * 2 != vcpu && machine.smt or true)
+    "microvm.vcpu is ${toString vcpu}, and Firecracker with SMT requires 1 or an even number")
+  (concatMap
+    (socket: when (! matches "(\\./)?[^/]+" socket)
+      "the socket ${socket} is not in the VM's directory: use a name without a slash")
+    sockets)
+  (concatMap
+    (path: when (matches "([^/].*/)?\\.\\.(/.*)?" path)
+      "the relative path ${path} may leave the VM's directory: use an absolute path")
+    paths)
+  (concatMap
+    (path: when (matches "${storeDir}/+[^/].*" path && ! hasContext path)
+      "${path} is not a dependency of the VM, so hosts would lack it: write \"\${./PATH}\" in place of toString ./PATH")
+    (paths ++ filter isString (attrValues microvm.credentialFiles or { })))
+]

@@ -1,9 +1,17 @@
 {
   description = "Blixard: one machine out of many, for microVMs";
 
-  inputs.nixpkgs.url = "github:NixOS/nixpkgs/nixos-unstable";
+  inputs = {
+    nixpkgs.url = "github:NixOS/nixpkgs/nixos-unstable";
+    # Only the checks use the others.
+    flake-parts.url = "github:hercules-ci/flake-parts";
+    flake-parts.inputs.nixpkgs-lib.follows = "nixpkgs";
+    microvm.url = "github:microvm-nix/microvm.nix";
+    microvm.inputs.nixpkgs.follows = "nixpkgs";
+    microvm.inputs.spectrum.follows = "nixpkgs"; # needed only for graphics
+  };
 
-  outputs = { self, nixpkgs }:
+  outputs = { self, nixpkgs, flake-parts, microvm }:
     let
       inherit (nixpkgs) lib;
       systems = [ "x86_64-linux" "aarch64-linux" ];
@@ -12,7 +20,7 @@
       # The modules are a flake of their own, which needs nothing of this one.
       modules = (import ./nixflake/modules/flake.nix).outputs { };
 
-      blixard = { buildGoModule, stdenv }: buildGoModule {
+      blixard = { buildGoModule, stdenv }: buildGoModule rec {
         pname = "blixard";
         version = self.shortRev or "dirty";
         src = self;
@@ -22,7 +30,11 @@
         subPackages = [ "cmd/blixard" "cmd/blixard-shim" "cmd/blixard-sim" ]
           ++ lib.optional stdenv.hostPlatform.isx86_64 "cmd/blixard-guest";
         env.CGO_ENABLED = 0;
-        ldflags = [ "-s" "-w" ];
+        ldflags = [ "-s" "-w" "-X github.com/blixard/blixard/cmd/blixard/version.linked=${version}" ];
+        # The tests need programs that the sandbox of a build lacks. scripts/test runs them.
+        doCheck = false;
+        doInstallCheck = true;
+        installCheckPhase = "$out/bin/blixard version | grep -F ${version}";
         postInstall = ''
           install -D -m 644 -t $out/lib/systemd/system cmd/blixard/packaging/systemd/*
           substituteInPlace $out/lib/systemd/system/* --replace-fail "=blixard " "=$out/bin/blixard "
@@ -68,23 +80,17 @@
         };
       };
 
-      checks = each (pkgs: {
-        # A host with the daemon, as far as its unit.
-        host =
-          let
-            host = lib.nixosSystem {
-              modules = [
-                self.nixosModules.blixard
-                {
-                  nixpkgs.hostPlatform = pkgs.stdenv.hostPlatform.system;
-                  networking.hostName = "alpha";
-                  system.stateVersion = "25.11";
-                  services.blixard.enable = true;
-                }
-              ];
-            };
-          in
-          pkgs.writeText "blixard.service" host.config.systemd.units."blixard.service".text;
-      });
+      checks = each (pkgs:
+        let
+          inherit (pkgs.stdenv.hostPlatform) system;
+          inputs = { inherit nixpkgs flake-parts microvm; blixard = self; self = template // { inherit inputs; outPath = ./nixflake/templates/vm; }; };
+          template = (import ./nixflake/templates/vm/flake.nix).outputs inputs;
+        in
+        {
+          package = self.packages.${system}.default;
+          template = template.packages.${system}.web;
+        } // lib.optionalAttrs pkgs.stdenv.hostPlatform.isx86_64 { # the agent exists only there
+          two-hosts = pkgs.testers.runNixOSTest (import ./nixflake/checks/two-hosts.nix { inherit self nixpkgs microvm; });
+        });
     };
 }

@@ -11,7 +11,9 @@ let
   pick = names: builtins.intersectAttrs (lib.genAttrs names (_: null));
   mounts = lib.filter (m: m != "/nix/store") (map (v: v.mountPoint) (lib.filter (v: v.mountPoint != null) c.microvm.volumes)
     ++ map (s: s.mountPoint) c.microvm.shares);
+  inherit (import ./inspect.nix nixos) problems;
 in
+assert lib.assertMsg (problems == [ ]) (lib.concatLines problems);
 {
   inherit (c.microvm) vcpu mem hypervisor machineId;
   hostName = c.networking.hostName;

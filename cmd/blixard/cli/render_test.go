@@ -319,7 +319,8 @@ func matrixTemplate(t *testing.T, nix string, input func(string) string) {
 	}
 	text := strings.NewReplacer("github:NixOS/nixpkgs/nixos-unstable", input("nixpkgs"), "github:hercules-ci/flake-parts", input("flake-parts"),
 		"github:microvm-nix/microvm.nix", input("microvm"), `"github:blixard/blixard"`, `"path:`+own+`"`,
-		`    blixard.inputs.nixpkgs.follows = "nixpkgs";`, `    microvm.inputs.spectrum.follows = "nixpkgs";`).Replace(string(b))
+		`    blixard.inputs.nixpkgs.follows = "nixpkgs";`, `    microvm.inputs.spectrum.follows = "nixpkgs";`,
+		"    blixard.inputs.", "    # ").Replace(string(b))
 	if err := daemon.WriteFile(filepath.Join(dir, "flake.nix"), []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}

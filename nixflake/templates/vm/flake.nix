@@ -9,6 +9,8 @@
     microvm.inputs.nixpkgs.follows = "nixpkgs";
     blixard.url = "github:blixard/blixard";
     blixard.inputs.nixpkgs.follows = "nixpkgs";
+    blixard.inputs.flake-parts.follows = "flake-parts";
+    blixard.inputs.microvm.follows = "microvm";
   };
 
   # nix run .#web starts it here; blixard deploy on a cluster.

@@ -42,22 +42,15 @@ func putFile(t *testing.T, path, content string) {
 
 // writeFleetFlake returns a directory with testdata/fleet-flake and the real inputs.
 func writeFleetFlake(t *testing.T) string {
-	work := os.Getenv("BLIXARD_NIX_WORK")
-	if work == "" {
-		t.Skip("scripts/nix-matrix runs this test")
+	flake, err := os.ReadFile(repository + "/testdata/fleet-flake/flake.nix")
+	if err != nil {
+		t.Fatal(err)
 	}
-	read := func(path string) string {
-		b, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return string(b)
-	}
-	text := regexp.MustCompile(`@[a-z-]+@`).ReplaceAllStringFunc(read("../../../../testdata/fleet-flake/flake.nix"), func(name string) string {
+	text := regexp.MustCompile(`@[a-z-]+@`).ReplaceAllStringFunc(string(flake), func(name string) string {
 		if name == "@blixard@" {
-			return "path:" + strings.TrimSpace(string(runMatrixNix(t, "store", "add", "--name", "source", "../../../../nixflake/modules")))
+			return "path:" + strings.TrimSpace(string(runMatrixNix(t, "store", "add", "--name", "source", repository+"/nixflake/modules")))
 		}
-		return "path:" + strings.TrimSpace(read(filepath.Join(work, strings.Trim(name, "@")+".store-path")))
+		return "path:" + matrixInput(t, strings.Trim(name, "@"))
 	})
 	dir := t.TempDir()
 	putFile(t, dir+"/flake.nix", text)

@@ -1,0 +1,126 @@
+package fleet
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/nixflake"
+	"github.com/blixard/blixard/vmm/nix"
+)
+
+const repository = "../../../.."
+
+// matrixInput returns the store path of an input of scripts/nix-matrix.
+func matrixInput(t *testing.T, name string) string {
+	t.Helper()
+	work := os.Getenv("BLIXARD_NIX_WORK")
+	if work == "" {
+		t.Skip("scripts/nix-matrix runs this test")
+	}
+	path, err := os.ReadFile(filepath.Join(work, name+".store-path"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(string(path))
+}
+
+func evaluateJSON(t *testing.T, result any, args ...string) {
+	t.Helper()
+	if err := json.Unmarshal(runMatrixNix(t, append([]string{"eval", "--json"}, args...)...), result); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// The plan and the host read from the guests in testdata/guests.nix what their real runners do.
+func TestMatrixGuests(t *testing.T) {
+	for name, want := range map[string]struct {
+		memoryMiB         uint64
+		asksForKVM        bool
+		socket            string
+		paths, hostShares []string
+	}{
+		"forced-volumes":  {memoryMiB: 512, asksForKVM: true},
+		"odd-firecracker": {memoryMiB: 512, socket: "control.socket"},
+		"no-erofs":        {memoryMiB: 512, asksForKVM: true},
+		"emulated-cpu":    {memoryMiB: 512},
+		"hotplug":         {memoryMiB: 4096},
+		"profiles":        {memoryMiB: 512, asksForKVM: true},
+		"own-arguments": {
+			memoryMiB: 512, asksForKVM: true,
+			paths: []string{"/dev/zvol/tank/demo", "/srv/mail", "/run/secrets/token"}, hostShares: []string{"/srv/mail"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			root, _ := filepath.Abs(repository)
+			var guest struct {
+				Script   string
+				Problems []string
+				Config   *nixflake.Config
+			}
+			evaluateJSON(t, &guest, "--impure", "--expr", fmt.Sprintf(
+				`import %[1]s/testdata/guests.nix { nixpkgs = builtins.storePath %s; microvm = builtins.storePath %s; modules = %[1]s/nixflake/modules; name = %[4]q; }`,
+				root, matrixInput(t, "nixpkgs"), matrixInput(t, "microvm"), name))
+			config, err := guest.Config.Record()
+			if err != nil || len(guest.Problems) > 0 || config.MemoryMib != want.memoryMiB || !slices.Equal(config.HostPaths, want.paths) {
+				t.Errorf("%v, %q: %v", err, guest.Problems, config)
+			}
+
+			store := t.TempDir()
+			runner := filepath.Join(store, "runner")
+			putFile(t, runner+"/bin/microvm-run", strings.ReplaceAll(guest.Script, "/nix/store", store))
+			putFile(t, runner+"/share/microvm/hypervisor", guest.Config.Hypervisor)
+			// Placement puts QEMU on hosts without KVM, so the host must be able to override -enable-kvm.
+			if strings.Contains(guest.Script, " -enable-kvm ") != want.asksForKVM || nix.AsksForKVM(runner) != want.asksForKVM || nix.NeedsKVM(runner) {
+				t.Errorf("asks for KVM: %t, needs it: %t\n%s", nix.AsksForKVM(runner), nix.NeedsKVM(runner), guest.Script)
+			}
+			if args := nix.KernelArgs(runner); guest.Config.Hypervisor == "qemu" && !strings.Contains(args, " init=") {
+				t.Errorf("the kernel arguments are %q", args)
+			}
+			if socket := nix.APISocket(runner); socket != cmp.Or(want.socket, "nixos.sock") || !nix.NeedsHostKey(runner) || !nix.StartsAgent(runner) {
+				t.Errorf("the socket is %q, or a disk is missing:\n%s", socket, guest.Script)
+			}
+			shares, err := nix.Shares(runner)
+			var onHost []string
+			for _, s := range shares {
+				if s.OnHost {
+					onHost = append(onHost, s.Source)
+				}
+			}
+			if err != nil || !slices.Equal(onHost, want.hostShares) {
+				t.Errorf("%+v, %v", shares, err)
+			}
+		})
+	}
+}
+
+// TestMatrixOwnFlake evaluates Blixard's flake.nix.
+func TestMatrixOwnFlake(t *testing.T) {
+	args := []string{"--no-write-lock-file"}
+	for _, name := range []string{"nixpkgs", "microvm", "flake-parts"} {
+		args = append(args, "--override-input", name, "path:"+matrixInput(t, name))
+	}
+	root, _ := filepath.Abs(repository)
+	var checks map[string]string
+	evaluateJSON(t, &checks, append(args, root+"#checks.x86_64-linux", "--apply", "builtins.mapAttrs (_: check: check.drvPath)")...)
+	for check, want := range map[string]string{"package": "-blixard-", "template": "-microvm-qemu-web", "two-hosts": "-vm-test-run-blixard-two-hosts"} {
+		if !strings.Contains(checks[check], want) {
+			t.Errorf("the check %s is %q", check, checks[check])
+		}
+	}
+
+	// The sandbox of a build has only /bin/sh, and no QEMU or Nix.
+	var phases struct {
+		DoCheck, DoInstallCheck bool
+		InstallCheckPhase       string
+	}
+	evaluateJSON(t, &phases, append(args, root+"#packages.x86_64-linux.default", "--apply", "p: { inherit (p) doCheck doInstallCheck installCheckPhase; }")...)
+	if phases.DoCheck || !phases.DoInstallCheck || !strings.Contains(phases.InstallCheckPhase, "blixard version") {
+		t.Errorf("%+v", phases)
+	}
+}

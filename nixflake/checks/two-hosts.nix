@@ -1,0 +1,82 @@
+# A NixOS test of services.blixard. Two hosts form a cluster, and run a NixOS VM.
+{ self, nixpkgs, microvm }:
+{ hostPkgs, ... }:
+let
+  inherit (hostPkgs.stdenv.hostPlatform) system;
+
+  flake = hostPkgs.writeText "flake.nix" ''
+    {
+      inputs.nixpkgs = { url = "path:${nixpkgs}"; flake = false; };
+      inputs.microvm = { url = "path:${microvm}"; flake = false; };
+      outputs = inputs: import ./fleet.nix "${system}" inputs;
+    }
+  '';
+
+  # The hosts have no network, so their stores contain the result of the build.
+  runner = (import ../modules/user-flake.nix (import ./fleet.nix system { inherit nixpkgs microvm; }) system).runner {
+    name = "web";
+    attribute = "web";
+    reserved = { };
+  };
+
+  host = { config, ... }: {
+    imports = [ self.nixosModules.blixard ];
+    services.blixard = {
+      enable = true;
+      openFirewall = true;
+      settings = {
+        listen = "0.0.0.0:7946";
+        advertise = "${config.networking.primaryIPAddress}:7946";
+        nix.allow_inputs = [ builtins.storeDir ];
+      };
+    };
+    nix.settings.substitute = false;
+    virtualisation = {
+      cores = 2;
+      memorySize = 3072;
+      diskSize = 8192;
+      writableStoreUseTmpfs = false;
+      additionalPaths = [ flake runner ];
+    };
+  };
+in
+{
+  name = "blixard-two-hosts";
+  nodes = { alpha = host; beta = host; };
+
+  testScript = ''
+    def await_page(host):
+        host.wait_until_succeeds("curl -sf http://127.0.0.1:8080/page | grep -x hello")
+
+    def boot_id():
+        return alpha.succeed("blixard exec web cat /proc/sys/kernel/random/boot_id")
+
+    start_all()
+    alpha.wait_for_unit("blixard.service")
+    beta.wait_for_unit("blixard.service")
+
+    with subtest("join"):
+        alpha.succeed("blixard cluster init")
+        beta.succeed(alpha.succeed("blixard node invite | grep -o 'blixard cluster join .*'").strip())
+        alpha.succeed("blixard node cordon beta")
+
+    with subtest("deploy"):
+        alpha.succeed("install -D ${flake} infra/flake.nix", "install ${./fleet.nix} infra/fleet.nix")
+        alpha.succeed("blixard deploy ./infra </dev/null")
+
+    with subtest("exec and a port"):
+        alpha.wait_until_succeeds("blixard exec web sh -c 'echo hello >/var/www/page'")
+        await_page(alpha)
+
+    with subtest("a live move"):
+        before = boot_id()
+        alpha.succeed("blixard node uncordon beta", "blixard vm migrate web --to beta")
+        await_page(beta)
+        assert boot_id() == before, "the guest has restarted"
+
+    with subtest("a reboot of the host"):
+        beta.shutdown()
+        beta.start()
+        await_page(beta)
+  '';
+}

@@ -33,8 +33,8 @@ const (
 	modeRootless = logv1.NetworkMode_NETWORK_MODE_ROOTLESS
 )
 
-// openRouter connects to the host's router, which keeps the attachments of the VMs with the given uids.
-func (h *Host) openRouter(uids []string) error {
+// openRouter connects to the host's router.
+func (h *Host) openRouter() error {
 	key, err := tunnel.LoadKey(filepath.Join(h.cfg.StateDir, "wireguard.key"))
 	if err != nil {
 		return err
@@ -50,11 +50,7 @@ func (h *Host) openRouter(uids []string) error {
 		Dir:      h.paths.routerDir(), Cgroup: h.cfg.Spawner.Cgroup, Detail: why, Log: h.cfg.Log,
 		Report: h.reportNetwork,
 	})
-	if err != nil {
-		return err
-	}
-	h.warnIfError("failed to detach old VMs", h.router.Detach(func(uid string) bool { return !slices.Contains(uids, uid) }))
-	return nil
+	return err
 }
 
 // reportNetwork passes the router's report on. The first one is part of the inventory.

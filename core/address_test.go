@@ -35,7 +35,7 @@ type siteNode struct {
 // newSite starts servers at a, b, c and so on. The first one leads.
 func newSite(t *testing.T, servers int) *site {
 	s := &site{t: t, now: 1000 * second, at: map[string]*siteNode{}}
-	s.install("a")(Found(Identity{ClusterID: "c", Generation: 1, Name: "a", Address: "a", Server: true, Key: "a"}, nil, nil, Time{}))
+	s.install("a")(Found(Identity{ClusterID: "c", Generation: 1, Name: "a", Address: "a", Server: true, Key: "a"}, Founding{}, Time{}))
 	for _, name := range strings.Split("bcde"[:servers-1], "") {
 		s.join(name, true)
 	}

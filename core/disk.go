@@ -77,9 +77,24 @@ func putMessage(t Table, key []byte, m proto.Message) Op {
 // the network.
 func encodeMessage(m proto.Message) []byte { return logv1.Encode(m) }
 
+// Founding holds the choices for a new cluster. The zero value stands for the defaults.
+type Founding struct {
+	Settings *logv1.Settings
+	CA       *logv1.Authority
+	// NetworkCIDR is the range of the default network. Empty: one that overlaps none of Routes.
+	NetworkCIDR string
+	// Routes are the destinations of the routes of the node's machine.
+	Routes []string
+}
+
+// Refusal is an error that Apply has returned.
+type Refusal struct{ Cause *logv1.Error }
+
+func (r Refusal) Error() string { return r.Cause.Message + ": " + r.Cause.Advice }
+
 // Found returns the first batch of the first node of a new cluster.
-func Found(id Identity, settings *logv1.Settings, ca *logv1.Authority, now Time) (Batch, error) {
-	settings, err := cluster.CompleteSettings(settings)
+func Found(id Identity, f Founding, now Time) (Batch, error) {
+	settings, err := cluster.CompleteSettings(f.Settings)
 	if err != nil {
 		return Batch{}, err
 	}
@@ -89,11 +104,11 @@ func Found(id Identity, settings *logv1.Settings, ca *logv1.Authority, now Time)
 	id.ID = cluster.FirstID
 	state := cluster.New()
 	resp := state.Apply(1, 1, &logv1.Command{WallTime: now.Wall, Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: id.ClusterID, Generation: id.Generation, Settings: settings, Authority: ca,
-		Node: &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: cluster.Level, Key: id.Key},
+		ClusterId: id.ClusterID, Generation: id.Generation, Settings: settings, Authority: f.CA, NetworkCidr: f.NetworkCIDR,
+		Node: &logv1.AddNodeOp{Name: id.Name, Address: id.Address, Server: true, Host: id.Host, Level: cluster.Level, Key: id.Key, Routes: f.Routes},
 	}}})
 	if resp.Error != nil {
-		return Batch{}, fmt.Errorf("%s: %s", resp.Error.Message, resp.Error.Advice)
+		return Batch{}, Refusal{resp.Error}
 	}
 	state.Reconfigure(2, 1, []uint64{id.ID}, nil)
 	return firstBatch(id, state), nil
@@ -118,7 +133,7 @@ func Restore(id Identity, backup *cluster.State, hostsOff bool, level uint32, no
 		}}},
 	})
 	if resp.Error != nil {
-		return id, Batch{}, fmt.Errorf("%s: %s", resp.Error.Message, resp.Error.Advice)
+		return id, Batch{}, Refusal{resp.Error}
 	}
 	id.Generation = backup.Meta().Generation
 	backup.Reconfigure(index+1, term, []uint64{id.ID}, nil)

@@ -137,14 +137,15 @@ func (l *leader) proposeReport(v *hostView, h *logv1.HostState, m *logv1.Sync) {
 	if !l.state.AwaitsKept(m.NodeId, kept, missing) {
 		kept, missing = 0, nil
 	}
+	network := l.unrecordedNetwork(m)
 	sameShutdown := epoch.NextShutdown(h.Shutdown, m.Shutdown, 0) == h.Shutdown
-	if sameShutdown && len(fresh) == 0 && facts == nil && len(ready) == 0 && kept == 0 && volumes == nil {
+	if sameShutdown && len(fresh) == 0 && facts == nil && len(ready) == 0 && kept == 0 && volumes == nil && network == nil {
 		return
 	}
 	v.reportProposedAt = l.now.Boot
 	if !l.propose(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
 		NodeId: m.NodeId, BootId: m.BootId, Epoch: m.Epoch, Observations: fresh, Facts: facts, Prepared: ready,
-		Volumes: volumes, SnapshotsKept: kept, SnapshotsMissing: missing, Shutdown: m.Shutdown,
+		Volumes: volumes, SnapshotsKept: kept, SnapshotsMissing: missing, Shutdown: m.Shutdown, Network: network,
 	}}}) {
 		return // leave proposedSequence: a later report without these observations would make them stale
 	}
@@ -199,6 +200,7 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		}
 		v.assignmentRevision = g.To
 		g.Disposals, g.Shutdown = l.state.Disposals(m.NodeId, m.Found), h.Shutdown
+		g.Network = l.nextNetworkPage(v, m.NetworkCursor)
 		l.answerSync(m, g)
 	}
 }

@@ -28,6 +28,7 @@ type host struct {
 	*Node
 	hasInventory bool
 	facts        *logv1.HostFacts
+	network      hostNetwork
 
 	epoch              uint64
 	hasAssignments     bool // the full list for this epoch has arrived
@@ -99,6 +100,9 @@ func (h *host) handleObserved(o Observed) {
 	if o.Facts != nil {
 		h.facts = o.Facts
 		h.needsGrant = true
+	}
+	if o.Network != nil {
+		h.network.report, h.needsGrant = o.Network, true
 	}
 	if o.Prepared != nil {
 		h.prepared = o.Prepared
@@ -299,7 +303,7 @@ func (h *host) maybeSync() {
 	}
 	// Facts are repeated, because no answer confirms that the state has them.
 	if !news {
-		s.Facts = h.facts
+		s.Facts, s.Network, s.NetworkCursor = h.facts, h.network.report, h.network.table.Cursor()
 	}
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})
 }
@@ -391,7 +395,10 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	}
 	if g.Nonce == 0 {
 		if g.Epoch == h.epoch && h.epoch != 0 {
-			h.takeAssignments(g)
+			h.takeNetworkPage(g)
+			if g.To != 0 { // a push may have only a page
+				h.takeAssignments(g)
+			}
 			// Ask for the snapshot list and volume orders instead of trusting a push. A push meant for the
 			// previous daemon can arrive after its orders were executed, reverted and forgotten.
 			h.needsGrant = h.needsGrant || g.SnapshotRevision > h.snapshotRevision || g.VolumeRevision > h.volumeRevision
@@ -426,6 +433,7 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 		h.grantedSyncAt, h.grantedTime = sent, cluster.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
 	}
 	h.takeShutdown(g)
+	h.takeNetworkPage(g)
 	h.takeVolumeOrders(g)
 	h.takeAssignments(g)
 	h.takeDisposals(g)

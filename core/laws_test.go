@@ -50,6 +50,8 @@ var layers = []string{
 	"core/bolt core/disktest",
 	"core",
 	"core/cluster",
+	"core/nettable",
+	"core/ipam",
 	"core/vmspec",
 	"core/epoch core/schedule core/text/texttest",
 	"core/text",
@@ -88,7 +90,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/cluster", "core/epoch", "core/schedule", "core/text", "core/vmspec",
+	"core", "core/cluster", "core/epoch", "core/ipam", "core/nettable", "core/schedule", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/netplan", "vmm/shim", "vmm/storage/diskimage",
 }
 

@@ -27,6 +27,8 @@ type leader struct {
 	settleCheckedAt     int64               // last check whether the wait after a restore is over
 	levelProposedAt     map[uint64]int64    // by node id
 	migrationProposedAt map[uint64]int64    // last proposal of a switch or cancellation, by migration id
+	pushedTable         uint64              // Meta.network_revision at the last push of the table
+	nextTablePushAt     int64
 }
 
 // hostView is the leader's volatile state for one host. The times of Syncs and grants start at the
@@ -50,7 +52,8 @@ type hostView struct {
 	reportEpoch        uint64
 	assignmentRevision uint64 // last sent to the host
 	id                 uint64
-	volumeRevision     uint64 // last sent or announced to the host
+	volumeRevision     uint64               // last sent or announced to the host
+	networkCursor      *logv1.NetworkCursor // the end of the last page that was sent, if it was complete
 
 	otherBoots      map[string]int64 // first Sync of each boot that does not own the epoch
 	cloneProposedAt int64

@@ -50,6 +50,8 @@ type Config struct {
 	// KeepEntries is how many applied entries are kept in memory and on disk (default 10,000). Followers
 	// that lag further get a snapshot.
 	KeepEntries uint64
+	// PageRows limits the rows of the network table in one Grant (default nettable.PageRows).
+	PageRows int
 	// Seed makes nonces and start numbers differ between runs of the process, and must be random. The
 	// simulator derives it from its own seed.
 	Seed uint64
@@ -136,6 +138,7 @@ func (n *Node) Step(now Time, in Input) (Output, error) {
 						return n.out, err
 					}
 				}
+				l.pushNetworkTable()
 				l.pushAssignments()
 			}
 		} else if !n.hostWriter.busy && len(n.hostWriter.extraOps) > 0 {
@@ -145,6 +148,9 @@ func (n *Node) Step(now Time, in Input) (Output, error) {
 			n.host.maybeSync()
 		}
 		if len(n.loopback) == 0 {
+			if n.host != nil {
+				n.out.Network = n.host.network.table.Take()
+			}
 			return n.out, nil
 		}
 		e := n.loopback[0]

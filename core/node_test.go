@@ -277,7 +277,7 @@ func (v *testCluster) readVM(id uint64, name string) *logv1.VM {
 func newThreeNodes(t *testing.T) *testCluster {
 	v := newTestCluster(t)
 	id := Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a1", Server: true, Host: true}
-	b, err := Found(id, nil, nil, v.currentTime())
+	b, err := Found(id, Founding{}, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,18 +15,19 @@ import (
 type record struct {
 	Boot, Wall int64
 	Kind       string
-	Message    []byte            `json:",omitempty"` // envelope, facts or command
-	Reports    []vmm.Report      `json:",omitempty"`
-	Done       []vmm.Done        `json:",omitempty"`
-	Pages      []shim.Page       `json:",omitempty"`
-	Prepared   []*logv1.Prepared `json:",omitzero"`
-	Volumes    []byte            `json:",omitempty"` // an inventory
-	Kept       uint64            `json:",omitempty"`
-	Missing    []string          `json:",omitempty"`
-	Sender     Sender            `json:",omitzero"`
-	Request    *Request          `json:",omitempty"`
-	Number     uint64            `json:",omitempty"` // peer, recipient, sequence, lapsed epoch
-	Flag       bool              `json:",omitempty"` // ok, inventory, cancel
+	Message    []byte             `json:",omitempty"` // envelope, facts or command
+	Reports    []vmm.Report       `json:",omitempty"`
+	Done       []vmm.Done         `json:",omitempty"`
+	Pages      []shim.Page        `json:",omitempty"`
+	Prepared   []*logv1.Prepared  `json:",omitzero"`
+	Volumes    []byte             `json:",omitempty"` // an inventory
+	Network    *logv1.HostNetwork `json:",omitempty"`
+	Kept       uint64             `json:",omitempty"`
+	Missing    []string           `json:",omitempty"`
+	Sender     Sender             `json:",omitzero"`
+	Request    *Request           `json:",omitempty"`
+	Number     uint64             `json:",omitempty"` // peer, recipient, sequence, lapsed epoch
+	Flag       bool               `json:",omitempty"` // ok, inventory, cancel
 }
 
 // Encode returns an input and its time as one line of JSON.
@@ -48,7 +49,7 @@ func Encode(at Time, in Input) ([]byte, error) {
 		r.Kind, r.Number = "Wrote", in.Seq
 	case Observed:
 		r.Kind, r.Flag, r.Number, r.Reports, r.Done, r.Prepared = "Observed", in.Inventory, in.Lapsed, in.Reports, in.Done, in.Prepared
-		r.Pages, r.Kept, r.Missing = in.Pages, in.Kept, in.Missing
+		r.Pages, r.Kept, r.Missing, r.Network = in.Pages, in.Kept, in.Missing, in.Network
 		if in.Volumes != nil {
 			r.Volumes = append(encodeMessage(in.Volumes), 0)
 		}
@@ -105,7 +106,7 @@ func (r *record) toInput() (Input, error) {
 	case "Observed":
 		in := Observed{
 			Inventory: r.Flag, Lapsed: r.Number, Reports: r.Reports, Done: r.Done,
-			Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept, Missing: r.Missing,
+			Prepared: r.Prepared, Pages: r.Pages, Kept: r.Kept, Missing: r.Missing, Network: r.Network,
 		}
 		if len(r.Volumes) > 0 {
 			in.Volumes = &logv1.VolumeInventory{}

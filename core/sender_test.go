@@ -29,7 +29,7 @@ func (v *testCluster) invite(key string, server bool) uint64 {
 
 func founded(t *testing.T) *testCluster {
 	v := newTestCluster(t)
-	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Key: "n1"}, nil, nil, v.currentTime())
+	b, err := Found(Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "n1", Server: true, Key: "n1"}, Founding{}, v.currentTime())
 	if err != nil {
 		t.Fatal(err)
 	}

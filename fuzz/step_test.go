@@ -12,7 +12,7 @@ import (
 // newLeader returns the only node of a cluster, which leads and holds a lease.
 func newLeader(t *testing.T) *core.Node {
 	at := core.Time{Boot: 1e12}
-	b, err := core.Found(core.Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a", Server: true, Host: true}, nil, nil, at)
+	b, err := core.Found(core.Identity{ClusterID: "c", Generation: 1, Name: "n1", Address: "a", Server: true, Host: true}, core.Founding{}, at)
 	if err != nil {
 		t.Fatal(err)
 	}

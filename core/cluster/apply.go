@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -53,6 +54,9 @@ func (tx *tx) initCluster(op *logv1.InitOp) *logv1.Response {
 	tx.meta.ClusterId, tx.meta.Generation, tx.meta.Settings = op.ClusterId, op.Generation, op.Settings
 	if op.Authority != nil {
 		tx.putRecord(caKey, op.Authority)
+	}
+	if resp := tx.createNetwork(&logv1.CreateNetworkOp{Name: vmspec.DefaultNetwork, Spec: &logv1.NetworkSpec{Cidr: op.NetworkCidr}}); resp.Error != nil {
+		return resp
 	}
 	return tx.trustFounder(tx.addNode(op.Node))
 }

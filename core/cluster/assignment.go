@@ -3,6 +3,7 @@ package cluster
 import (
 	"encoding/binary"
 
+	"github.com/blixard/blixard/core/ipam"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -46,7 +47,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	}
 	a.Paused = vm.Paused
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
-	a.Interfaces, a.Devices = s.interfaceConfigs(vm), devicesForSpec(vm)
+	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), devicesForSpec(vm)
 	a.Volumes = s.volumeConfigs(vm, node)
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {

@@ -2,11 +2,11 @@ package cluster
 
 import (
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -114,30 +114,14 @@ func TestDerivedMACAvoidsFixedOnes(t *testing.T) {
 	wantEqual(t, derive(), mac)
 }
 
-// Clusters on one LAN do not compare their addresses, so each of the 40 bits must count.
-func TestDerivedMACsAreLocalAndHaveIndependentBits(t *testing.T) {
-	columns := make([]uint64, 40)
-	for i := range 64 {
-		mac, err := net.ParseMAC(New().newMac(fmt.Sprint("7-", i), 0, nil))
-		if err != nil || mac[0] != 2 {
-			t.Fatal(mac, err)
-		}
-		for bit := range columns {
-			columns[bit] |= uint64(mac[1+bit/8]>>(bit%8)&1) << i
-		}
-	}
-	slices.Sort(columns)
-	wantEqual(t, len(slices.Compact(columns)), 40)
-}
-
 func TestLastAttachmentIsAccepted(t *testing.T) {
 	s := newSite(t)
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.createWithInterfaces("web")
-	for i := range maxAttachments {
+	for i := range ipam.MaxAttachments {
 		s.accept(updateCmd("web", imageSpec(fixedInterface(fmt.Sprint("10.1.2.", 10+i), ""))))
 	}
-	s.refuse(updateCmd("web", imageSpec(userInterface())), codePrecondition, text.TooManyAddresses, "web", maxAttachments+1, maxAttachments)
+	s.refuse(updateCmd("web", imageSpec(userInterface())), codePrecondition, text.TooManyAddresses, "web", ipam.MaxAttachments+1, ipam.MaxAttachments)
 }
 
 func TestHostPortsAreSortedAndUnique(t *testing.T) {
@@ -159,5 +143,17 @@ func TestHostsSharePortsWithinTheirPortSpace(t *testing.T) {
 	}{{s.ant, "m", []uint64{cat, s.ant}}, {s.bee, "m", []uint64{cat, s.ant, s.bee}}, {s.ant, "m2", []uint64{cat, s.bee}}, {s.bee, "", []uint64{cat}}, {cat, "", []uint64{cat}}} {
 		s.changeFacts(step.host, func(f *logv1.HostFacts) { f.PortSpace = step.space })
 		wantValues(t, s.nodesSharingPorts(cat), step.want...)
+	}
+}
+
+func TestNewAddressesFillTheLowestGaps(t *testing.T) {
+	s := newSite(t)
+	s.addNetwork("lan", "10.1.2.0/29")
+	s.createWithInterfaces("db", fixedInterface("10.1.2.3", ""))
+	lan := networkInterface("lan")
+	s.refuse(createCmd("web", imageSpec(lan, lan, lan, lan, lan)), codeExhausted, text.NetworkFull, "lan", 5)
+	s.accept(createCmd("web", imageSpec(lan, lan, lan, fixedInterface("10.1.2.4", ""))))
+	for i, want := range []string{"10.1.2.2", "10.1.2.5", "10.1.2.6", "10.1.2.4"} {
+		wantEqual(t, s.addressOf("web", i), want)
 	}
 }

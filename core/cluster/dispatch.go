@@ -164,6 +164,8 @@ func (tx *tx) dispatchClusterOp() (_ *logv1.Response, ok bool) {
 		return tx.setPins(op.SetPins), true
 	case *logv1.Command_CreateNetwork:
 		return tx.createNetwork(op.CreateNetwork), true
+	case *logv1.Command_AllowHostPorts:
+		return tx.allowHostPorts(op.AllowHostPorts), true
 	case *logv1.Command_DeleteNetwork:
 		return tx.deleteNetwork(op.DeleteNetwork), true
 	case *logv1.Command_CreateToken:

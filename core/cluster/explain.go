@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -49,7 +50,7 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 		out.Verdicts = append(out.Verdicts, v)
 		return true
 	})
-	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts))
+	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + ipam.DescribeConflicts(out.Vm.PortConflicts))
 	return out, nil
 }
 

@@ -69,7 +69,18 @@ func (f fixture) addHost(name string, changes ...func(*logv1.HostFacts)) uint64 
 		}
 		f.apply(&logv1.HostBootOp{NodeId: id, BootId: "boot-" + name, Epoch: epoch, Facts: facts})
 	}
+	f.reportNetwork(id, rootNetwork(name))
 	return id
+}
+
+// rootNetwork returns the report of a host with root, whose key is derived from its name.
+func rootNetwork(name string) *logv1.HostNetwork {
+	return &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: fmt.Appendf(nil, "%32s", name), Port: 1}
+}
+
+func (f fixture) reportNetwork(id uint64, report *logv1.HostNetwork) {
+	h := f.Node(id).Host
+	f.apply(&logv1.HostReportOp{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Network: report})
 }
 
 // commandOf wraps an operation, such as a *logv1.PowerOp, in a command. A command is returned as it is.

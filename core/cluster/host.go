@@ -203,8 +203,8 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		tx.addEvent("HostSuspect", "", n.Name, text.HostSuspect.With())
 	} else {
 		tx.addEvent("HostHeard", "", n.Name, text.HostHeard.With())
-		tx.retryPending()
 	}
+	tx.retryPending() // other hosts need not reach a suspect one
 	return nil
 }
 

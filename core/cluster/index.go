@@ -1,17 +1,18 @@
 package cluster
 
 import (
-	"cmp"
-
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/nettable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // Each reindex function updates indexes for one changed record, by replacing the entries of the old
 // version with those of the new one. The old version is nil for a creation, and the new one for a
 // deletion.
-func (s *State) reindexRecord(old, now proto.Message) {
+func (s *State) reindexRecord(key string, old, now proto.Message) {
+	reindexRevision(&s.idx.TableRows, key, nettable.Revision(old), nettable.Revision(now))
+	reindexRevision(&s.idx.ByRevision, key, revisionOf(old), revisionOf(now))
 	kind := now
 	if now == nil {
 		kind = old
@@ -21,33 +22,25 @@ func (s *State) reindexRecord(old, now proto.Message) {
 		o, _ := old.(*logv1.VM)
 		n, _ := now.(*logv1.VM)
 		s.reindexVM(o, n)
-		s.reindexAttachments(o, n)
+		s.addresses.UpdateVM(o, n)
 		s.reindexPorts(o, n)
 		s.reindexHolds(o, n)
 		s.reindexDevices(o, n)
-		s.reindexRevision(vmPrefix+cmp.Or(n.GetName(), o.GetName()), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.Node:
 		o, _ := old.(*logv1.Node)
 		n, _ := now.(*logv1.Node)
 		s.reindexNode(o, n)
+		s.addresses.UpdateNode(o, n)
 		s.reindexPortSpaces(o, n)
-		s.reindexKey(o.GetKey(), n.GetKey(), nodeKey(n.GetId()))
-		s.reindexRevision(nodeKey(cmp.Or(n.GetId(), o.GetId())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
-	case *logv1.ClusterNetwork:
-		o, _ := old.(*logv1.ClusterNetwork)
-		n, _ := now.(*logv1.ClusterNetwork)
-		s.reindexNetwork(o, n)
-		s.reindexRevision(networkKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
+		s.reindexKey(o.GetKey(), n.GetKey(), key)
 	case *logv1.ClusterVolume:
 		o, _ := old.(*logv1.ClusterVolume)
 		n, _ := now.(*logv1.ClusterVolume)
 		s.reindexVolume(o, n)
-		s.reindexRevision(volumeKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.VMSnapshot:
 		o, _ := old.(*logv1.VMSnapshot)
 		n, _ := now.(*logv1.VMSnapshot)
 		s.reindexSnapshot(o, n)
-		s.reindexRevision(snapshotKey(cmp.Or(n.GetName(), o.GetName())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.User:
 		o, _ := old.(*logv1.User)
 		n, _ := now.(*logv1.User)
@@ -66,7 +59,6 @@ func (s *State) reindexRecord(old, now proto.Message) {
 		if isUnused(n) {
 			s.idx.UnusedArtifacts.Set(sortKey(n.UnusedSince)+n.Digest, n.Digest)
 		}
-		s.reindexRevision(artifactKey(cmp.Or(n.GetDigest(), o.GetDigest())), o != nil, n != nil, o.GetRevision(), n.GetRevision())
 	case *logv1.Removed:
 		if old != nil {
 			s.tombstoneCount--
@@ -84,18 +76,22 @@ func (s *State) reindexRecord(old, now proto.Message) {
 	}
 }
 
-// reindexRevision moves key to its new revision in keysByRevision. was and is tell whether the
-// record exists before and after the change.
-func (s *State) reindexRevision(key string, was, is bool, from, to uint64) {
-	if was && is && from == to {
-		return
+// reindexRevision moves key to its new revision in an index. A revision of 0 stands for no entry.
+func reindexRevision(index *sortedIndex[string, string], key string, from, to uint64) {
+	if from != to && from != 0 {
+		index.Delete(sortKey(from) + key)
 	}
-	if was {
-		s.idx.ByRevision.Delete(sortKey(from) + key)
+	if from != to && to != 0 {
+		index.Set(sortKey(to)+key, key)
 	}
-	if is {
-		s.idx.ByRevision.Set(sortKey(to)+key, key)
+}
+
+// revisionOf returns the revision of a resource, or 0 for another record.
+func revisionOf(record proto.Message) uint64 {
+	if r, ok := record.(Resource); ok {
+		return r.GetRevision()
 	}
+	return 0
 }
 
 // side is one of the placements of a VM, and when its host's assignment last changed.

@@ -13,7 +13,7 @@ import (
 )
 
 // wantIndexesFollow stores each version of a record after each other one. The indexes must
-// equal those of a state that only ever had the second. A nil version is a deletion.
+// equal those of a state that is loaded with the second. A nil version is a deletion.
 func wantIndexesFollow[M proto.Message](t *testing.T, key string, check func(before, after *State), versions ...M) {
 	t.Helper()
 	store := func(s *State, index uint64, m M) *State {
@@ -28,7 +28,7 @@ func wantIndexesFollow[M proto.Message](t *testing.T, key string, check func(bef
 		for _, to := range versions {
 			s := store(New(), 20, from)
 			check(s.Freeze(), store(s, 30, to))
-			wantValues(t, s.dumpIndexes(), store(New(), 30, to).dumpIndexes()...)
+			wantValues(t, s.dumpIndexes(), loadRecords(t, s.Encode().Records).dumpIndexes()...)
 		}
 	}
 }

@@ -30,13 +30,11 @@ type indexes struct {
 	AnswerCounts    sortedIndex[string, int]    // user -> number of stored answers; see answerBytes
 	UnusedArtifacts sortedIndex[string, string] // unused since, digest -> digest
 	ByRevision      sortedIndex[string, string] // revision, record key -> record key of a resource
+	TableRows       sortedIndex[string, string] // nettable.Revision, record key -> record key
 
-	FreeRanges    sortedIndex[string, uint32] // network, first free address -> last address of the range
-	AddressOwners sortedIndex[string, string] // network, address -> VM uid
-	MACOwners     sortedIndex[string, string] // MAC address -> VM uid
-	PortOwners    sortedIndex[string, string] // node, port -> VM uid
-	PortSpaces    sortedIndex[string, uint64] // port space, node -> node
-	DeviceOwners  sortedIndex[string, string] // node, PCI address -> VM uid
+	PortOwners   sortedIndex[string, string] // node, port -> VM uid
+	PortSpaces   sortedIndex[string, uint64] // port space, node -> node
+	DeviceOwners sortedIndex[string, string] // node, PCI address -> VM uid
 
 	VolumeByUID     sortedIndex[string, string] // volume uid -> name
 	VolumeOrders    sortedIndex[string, string] // node, order revision, volume uid -> name

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -54,7 +55,11 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 		}
 	}
 	if op.Host {
-		n.Host = &logv1.HostState{}
+		address, err := tx.addresses.HostAddress(tx.Network(vmspec.DefaultNetwork))
+		if err = cmp.Or(ipam.CheckRoutes(name, op.Routes, tx.Networks), err); err != nil {
+			return &logv1.Response{Error: err}
+		}
+		n.Host = &logv1.HostState{TunnelAddress: address}
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.addEvent("NodeAdded", "", n.Name, text.At.With(n.Address))

@@ -1,16 +1,21 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
-	"net/netip"
+	"iter"
+	"slices"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/nettable"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The spec of a network never changes. The addresses in use are in the VMs' records (attach.go), and
-// the free ones are derived from both (address.go).
+// Package ipam decides on ranges, addresses and published ports. Package nettable carries them to the hosts.
 
 // Network returns a network by its name, or nil.
 func (s *State) Network(name string) *logv1.ClusterNetwork {
@@ -19,6 +24,9 @@ func (s *State) Network(name string) *logv1.ClusterNetwork {
 
 // Networks calls f for every network by name until f returns false.
 func (s *State) Networks(f func(*logv1.ClusterNetwork) bool) { ascendRecords(s, networkPrefix, "", f) }
+
+// Addresses returns the owners of addresses and published ports. The caller must not update the index.
+func (s *State) Addresses() *ipam.Index { return &s.addresses }
 
 func networkKey(name string) string { return networkPrefix + name }
 
@@ -31,69 +39,52 @@ func networkResponse(n *logv1.ClusterNetwork) *logv1.Response {
 }
 
 func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
-	if err := vmspec.ValidateNetwork(op.Name, op.Spec); err != nil {
-		return &logv1.Response{Error: err}
-	}
 	if tx.Network(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NetworkExists, op.Name)
 	}
-	spec := clone(op.Spec)
-	p := vmspec.PoolOf(spec)
-	if spec.Gateway == "" {
-		spec.Gateway = addressText(p.Gateway)
+	routes := func(yield func(string, []string) bool) {
+		if founder := tx.cmd.GetInit().GetNode(); founder != nil && !yield(founder.Name, founder.Routes) {
+			return
+		}
+		tx.Nodes(func(n *logv1.Node) bool {
+			return n.Lost || yield(n.Name, slices.Concat(n.Host.GetFacts().GetSubnets(), n.Host.GetNetwork().GetRoutes()))
+		})
 	}
-	if spec.Bridge == "" {
-		spec.Bridge = bridgeName(tx.meta.ClusterId, op.Name)
-	}
-	if resp := tx.checkOverlap(spec, p, op.Spec.Bridge != ""); resp != nil {
-		return resp
+	spec, err := ipam.NewNetwork(op.Name, op.Spec, ipam.Site{ClusterID: tx.meta.ClusterId, Networks: tx.Networks, Routes: routes})
+	if err != nil {
+		return &logv1.Response{Error: err}
 	}
 	n := &logv1.ClusterNetwork{Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Spec: spec, CreateTime: tx.wallTime()}
 	tx.putRecord(networkKey(n.Name), n)
-	tx.addEvent("NetworkCreated", "", "", text.NetworkCreated.With(n.Name, spec.Cidr))
+	tx.addEvent("NetworkCreated", "", "", text.NetworkCreated.With(n.Name, cmp.Or(spec.Cidr, spec.Bridge)))
 	return networkResponse(n)
 }
 
-// checkOverlap refuses an address range that overlaps another network, on any bridge, because a host
-// has one route per address. Overlap with a host's own subnets is refused too, unless the operator
-// named the bridge, which may be attached to that subnet.
-func (s *State) checkOverlap(spec *logv1.NetworkSpec, p vmspec.Pool, named bool) *logv1.Response {
-	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	var refusal *logv1.Response
-	s.Networks(func(n *logv1.ClusterNetwork) bool {
-		if vmspec.PoolOf(n.Spec).Overlaps(p) {
-			refusal = refuse(code, text.NetworkOverlaps, spec.Cidr, n.Name, n.Spec.Cidr, n.Spec.Bridge)
-		}
-		return refusal == nil
-	})
-	if refusal == nil && !named {
-		s.Nodes(func(n *logv1.Node) bool {
-			for _, subnet := range n.GetHost().GetFacts().GetSubnets() {
-				own, err := netip.ParsePrefix(subnet)
-				if mine := netip.MustParsePrefix(spec.Cidr); err == nil && own.Overlaps(mine) {
-					refusal = refuse(code, text.HostRangeOverlaps, spec.Cidr, own.Masked(), n.Name)
-				}
-			}
-			return refusal == nil
-		})
+func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
+	old := tx.Network(op.Name)
+	if old == nil {
+		return noNetwork(op.Name)
 	}
-	return refusal
+	n, err := ipam.AllowHostPorts(old, op)
+	if err != nil {
+		return &logv1.Response{Error: err}
+	}
+	tx.putRecord(networkKey(n.Name), n)
+	sentence := map[bool]*text.Template{false: text.HostPortsAllowed, true: text.HostPortsClosed}[op.Remove]
+	tx.addEvent(sentence.Name, "", "", sentence.With(n.Name, vmspec.FormatPorts(op.Ports...)))
+	return networkResponse(n)
 }
 
 func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	n := tx.Network(op.Name)
-	if n == nil {
+	switch vm, count := tx.addresses.Users(op.Name); {
+	case n == nil:
 		return noNetwork(op.Name)
-	}
-	holder, count := "", 0
-	tx.Addresses(op.Name, func(address, vm string) bool {
-		if count++; holder == "" {
-			holder = text.VMHas.With(vm, address)
-		}
-		return true
-	})
-	if count > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NetworkInUse, count, op.Name, holder)
+	case n.Name == vmspec.DefaultNetwork:
+		return refuse(code, text.DefaultNetworkKept)
+	case count > 0:
+		return refuse(code, text.NetworkInUse, count, op.Name, vm)
 	}
 	tx.deleteRecord(networkKey(op.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_NETWORK, Uid: n.Uid, Name: n.Name})
@@ -101,45 +92,48 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 	return networkResponse(n)
 }
 
-// Addresses calls f for every address of a network that a VM has, in their order,
-// until f returns false.
-func (s *State) Addresses(network string, f func(address, vm string) bool) {
-	prefix := network + "\x00"
-	s.idx.AddressOwners.Ascend(prefix, func(k, uid string) bool {
-		if len(k) != len(prefix)+4 || k[:len(prefix)] != prefix {
-			return false
+// attachInterfaces gives the interfaces in the VM's spec their addresses, and checks its published ports. The caller
+// must store the modified vm.
+func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
+	rules := ipam.PortRules{Networks: s.Network, Nodes: s.Nodes, IsFloating: func(address string) bool {
+		return getRecord[*logv1.FloatingAddress](s, floatingPrefix+address) != nil
+	}}
+	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
+		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()
+	}
+	var err *logv1.Error
+	if vm.Attachments, err = s.addresses.Attach(vm, s.Network); err == nil {
+		err = s.addresses.CheckPorts(vm, s.VM(vm.Name), rules)
+	}
+	if err != nil {
+		return &logv1.Response{Error: err}
+	}
+	return nil
+}
+
+// NetworkTable returns the source of the table that all hosts get.
+func NetworkTable(s *State) nettable.Source {
+	return nettable.Source{
+		Meta: s.meta, DefaultNetwork: s.Network(vmspec.DefaultNetwork).GetSpec(),
+		Records: func(after uint64) iter.Seq[proto.Message] {
+			return func(yield func(proto.Message) bool) {
+				s.idx.TableRows.Ascend(sortKey(after+1), func(_, key string) bool { return yield(getRecord[proto.Message](s, key)) })
+			}
+		},
+		Removals: func(after uint64) iter.Seq[*logv1.Removed] {
+			return func(yield func(*logv1.Removed) bool) { ascendRecords(s, removedPrefix, sortKey(after+1), yield) }
+		},
+	}
+}
+
+// recordHostNetwork stores a host's report in n, which the caller stores.
+func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
+	old := n.Host.Network
+	n.Host.Network = nettable.CleanReport(n, report, tx.Nodes)
+	for _, uid := range nettable.ChangedConflicts(old, n.Host.Network) {
+		if vm := tx.VMByUID(uid); vm != nil { // watchers must see it, although the record has no conflicts
+			tx.putRecord(vmKey(vm.Name), copyVM(vm))
 		}
-		return f(addressText(vmspec.NumberOf(k[len(prefix):])), s.VMByUID(uid).GetName())
-	})
-}
-
-// bridgeName returns the default bridge name of a network. The 13 characters differ between networks
-// and clusters, and from the names of Blixard's other interfaces.
-func bridgeName(cluster, network string) string {
-	const digits = "abcdefghijklmnopqrstuvwxyz234567"
-	h := recordHash(cluster+" "+network, []byte("bridge"))
-	b := []byte("bb-----------")
-	for i := len(b) - 1; i > 1; i-- {
-		b[i], h = digits[h&31], h>>5
 	}
-	return string(b)
-}
-
-func addressText(n uint32) string {
-	return netip.AddrFrom4([4]byte{byte(n >> 24), byte(n >> 16), byte(n >> 8), byte(n)}).String()
-}
-
-// NetworkUse returns how many addresses a network has for VMs, and how many of them are in use.
-func (s *State) NetworkUse(name string) (size, used uint32) {
-	n := s.Network(name)
-	if n == nil {
-		return 0, 0
-	}
-	p := vmspec.PoolOf(n.Spec)
-	free := uint32(0)
-	s.eachFreeRun(name, func(first, last uint32) bool {
-		free += last - first + 1
-		return true
-	})
-	return p.Size(), p.Size() - free
+	tx.retryPending()
 }

@@ -3,13 +3,13 @@ package cluster
 import (
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
 
+	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -25,6 +25,7 @@ func newNetworkCluster(cidr string) *driver {
 	f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU})
 	d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f}}})
 	d.sendRequest(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1}}})
+	d.applyNext(commandOf(&logv1.HostReportOp{NodeId: 1, BootId: "b", Epoch: d.Node(1).Host.Epoch, Network: rootNetwork("n1")}))
 	d.requestNetwork("lan", &logv1.NetworkSpec{Cidr: cidr})
 	return d
 }
@@ -72,10 +73,11 @@ func (d *driver) addressOf(vm string, i int) string {
 	return list[i].Address
 }
 
-// Address allocation matches a simple model, and a reloaded state has the same free runs.
+// Address allocation matches a simple model, and a reloaded state has the same index.
 func TestAddressesAreGivenOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := newNetworkCluster("10.0.0.0/28") // 13 addresses for VMs
+		empty := d.addresses.String()
 		model := map[string][]string{}
 		name := rapid.SampledFrom([]string{"a", "b", "c", "d", "e", "f", "g", "h"})
 		steps := rapid.IntRange(1, 40).Draw(t, "steps")
@@ -132,10 +134,9 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 				delete(model, vm)
 			}
 			held := map[string][]string{}
-			d.Addresses("lan", func(a, vm string) bool {
-				held[vm] = append(held[vm], a)
-				return true
-			})
+			for a, owner := range d.addresses.Owners(d.Network("lan").Spec) {
+				held[owner.VM] = append(held[owner.VM], a)
+			}
 			for vm, list := range model {
 				if got := slices.Sorted(slices.Values(held[vm])); !slices.Equal(got, slices.Sorted(slices.Values(list))) {
 					t.Fatalf("%s has %v, want %v", vm, got, list)
@@ -146,13 +147,13 @@ func TestAddressesAreGivenOnce(t *testing.T) {
 			}
 		}
 		loaded := reloadState(t, d.State)
-		if a, b := runsOf(d.State), runsOf(loaded); !slices.Equal(a, b) {
+		if a, b := d.addresses.String(), loaded.addresses.String(); a != b {
 			t.Fatalf("free %v, loaded %v", a, b)
 		}
 		for vm := range maps.Clone(model) {
 			d.deleteAndAck(vm)
 		}
-		if got := runsOf(d.State); !slices.Equal(got, []string{"10.0.0.2-10.0.0.14"}) {
+		if got := d.addresses.String(); got != empty {
 			t.Fatalf("leaked: %v", got)
 		}
 	})
@@ -174,14 +175,6 @@ func reloadState(t *rapid.T, s *State) *State {
 	return loaded
 }
 
-func runsOf(s *State) (list []string) {
-	s.eachFreeRun("lan", func(first, last uint32) bool {
-		list = append(list, addressText(first)+"-"+addressText(last))
-		return true
-	})
-	return list
-}
-
 // A gateway in the middle of the range is skipped too.
 func TestGatewayIsNeverAllocated(t *testing.T) {
 	d := newNetworkCluster("10.9.0.0/24")
@@ -195,7 +188,7 @@ func TestGatewayIsNeverAllocated(t *testing.T) {
 	if err := d.createWithInterfaces("more", networkInterface("mid")).GetError(); err.GetCode() != logv1.ErrorCode_ERROR_CODE_EXHAUSTED {
 		t.Error(err)
 	}
-	if size, used := d.NetworkUse("mid"); size != 5 || used != 5 {
+	if size, used := d.addresses.Use(d.Network("mid").Spec); size != 5 || used != 5 {
 		t.Errorf("%d of %d", used, size)
 	}
 }
@@ -238,14 +231,14 @@ func TestVMKeepsAddressUntilDeleted(t *testing.T) {
 			t.Errorf("%v", a.Interfaces)
 		}
 	}
-	if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: "lan"}}}).GetError(); err == nil || !strings.Contains(err.Message, "4 addresses") {
+	if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: "lan"}}}).GetError(); err == nil || !strings.Contains(err.Message, "4 interfaces") {
 		t.Error(err)
 	}
 	for _, vm := range []string{"a", "b", "c"} {
 		d.deleteAndAck(vm)
 	}
-	if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: "lan"}}}).GetError(); err != nil || d.idx.FreeRanges.Len() != 0 || d.idx.AddressOwners.Len() != 0 || d.idx.MACOwners.Len() != 0 {
-		t.Error(err, d.idx.FreeRanges.Len(), d.idx.AddressOwners.Len(), d.idx.MACOwners.Len())
+	if err := d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteNetwork{DeleteNetwork: &logv1.DeleteNetworkOp{Name: "lan"}}}).GetError(); err != nil {
+		t.Error(err)
 	}
 }
 
@@ -256,7 +249,7 @@ func TestAttachmentsPerVMAreLimited(t *testing.T) {
 		w := networkInterface("lan")
 		w.Address = fmt.Sprintf("10.1.0.%d", i+10)
 		err := d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "a", Spec: imageSpec(w)}}}).GetError()
-		if i < maxAttachments && err != nil || i >= maxAttachments && (err == nil || !strings.Contains(err.Message, "the limit is 32")) {
+		if i < ipam.MaxAttachments && err != nil || i >= ipam.MaxAttachments && (err == nil || !strings.Contains(err.Message, "the limit is 32")) {
 			t.Fatal(i, err)
 		}
 	}
@@ -271,13 +264,6 @@ func TestMACsAreUniqueInCluster(t *testing.T) {
 	}
 	if err := d.createWithInterfaces("b", w).GetError(); err == nil || !strings.Contains(err.Message, "used by the VM a") {
 		t.Error(err)
-	}
-	// A generated MAC address avoids those in use.
-	free := d.newMac("1-77", 0, nil)
-	w.Mac = free
-	d.createWithInterfaces("b", w)
-	if again := d.newMac("1-77", 0, nil); again == free {
-		t.Error("given twice")
 	}
 }
 
@@ -405,8 +391,9 @@ func TestNetworkRequiresHostWithBridges(t *testing.T) {
 	f.Capacity, f.Hypervisors = &logv1.Resources{Vcpus: 8, MemoryMib: 4096, DiskMib: 1000}, []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}}
 	n := d.Node(1)
 	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
-	d.createWithInterfaces("a", networkInterface("lan"))
-	if x, _ := d.Explain("a"); len(x.Verdicts[0].Reasons) != 1 || !strings.Contains(x.Verdicts[0].Reasons[0], "can't attach VMs to networks") {
+	d.requestNetwork("wan", &logv1.NetworkSpec{Bridge: "br0"})
+	d.createWithInterfaces("a", networkInterface("wan"))
+	if x, _ := d.Explain("a"); len(x.Verdicts[0].Reasons) != 1 || !strings.Contains(x.Verdicts[0].Reasons[0], "can't attach VMs to bridges") {
 		t.Error(x.Verdicts[0].Reasons)
 	}
 	if d.createWithInterfaces("b", userInterface()); d.VM("b").Placement == nil {
@@ -422,7 +409,7 @@ func TestInvalidNetworksAreRefused(t *testing.T) {
 		"RangeReserved":     {Cidr: "127.0.0.0/8"},
 		"GatewayOutside":    {Cidr: "10.1.0.0/24", Gateway: "10.1.0.255"},
 		"BridgeNameInvalid": {Cidr: "10.1.0.0/24", Bridge: "a/b"},
-		"AddressInvalid":    {Cidr: "10.1.0.0/24", Dns: []string{"x"}},
+		"AddressInvalid":    {Cidr: "10.1.0.0/24", Bridge: "br0", Dns: []string{"x"}},
 	} {
 		if err := vmspec.ValidateNetwork("lan", spec); err.GetReason() != want {
 			t.Errorf("%s: %v", want, err)
@@ -430,17 +417,14 @@ func TestInvalidNetworksAreRefused(t *testing.T) {
 	}
 	pinned := userInterface()
 	pinned.Address = "10.0.2.15"
-	forwarded := networkInterface("lan")
-	forwarded.Ports = userInterface(80).Ports
 	for want, list := range map[string][]*logv1.Interface{
-		"InterfaceUnattached":  {{}},
-		"UserNetworkAddress":   {pinned},
-		"PortsNeedUserNetwork": {forwarded},
-		"PortForwardedTwice":   {userInterface(80, 80)},
-		"OutOfRange":           {userInterface(0)},
-		"MACInvalid":           {{Kind: userInterface().Kind, Mac: "01:00:00:00:00:01"}},
-		"TooMany":              slices.Repeat([]*logv1.Interface{userInterface()}, 9),
-		"SecondUserNetwork":    {userInterface(), userInterface()},
+		"InterfaceUnattached": {{}},
+		"UserNetworkAddress":  {pinned},
+		"PortForwardedTwice":  {userInterface(80, 80)},
+		"OutOfRange":          {userInterface(0)},
+		"MACInvalid":          {{Kind: userInterface().Kind, Mac: "01:00:00:00:00:01"}},
+		"TooMany":             slices.Repeat([]*logv1.Interface{userInterface()}, 9),
+		"SecondUserNetwork":   {userInterface(), userInterface()},
 	} {
 		if err := vmspec.ValidateVM("a", imageSpec(list...)); err.GetReason() != want {
 			t.Errorf("%s: %v", want, err)
@@ -471,8 +455,8 @@ func TestOverlappingNetworksAreRefused(t *testing.T) {
 		cidr, bridge, why string
 	}{
 		{"10.1.0.128/25", "", "overlaps the network lan (10.1.0.0/24"},
-		{"10.0.0.0/8", "br9", "overlaps the network lan (10.1.0.0/24"},
-		{"192.168.7.0/24", "", "overlaps 192.168.7.0/24, in which the host n1 has an address"},
+		{"10.0.0.0/12", "br9", "overlaps the network lan (10.1.0.0/24"},
+		{"192.168.7.0/24", "", "overlaps 192.168.7.0/24, to which the host n1 has a route"},
 		{"192.168.0.0/16", "", "overlaps 192.168.7.0/24"},
 		{"192.168.7.64/26", "br0", ""}, // the operator's bridge may be attached to that subnet
 		{"10.2.0.0/24", "", ""},
@@ -480,18 +464,6 @@ func TestOverlappingNetworksAreRefused(t *testing.T) {
 		e := d.requestNetwork(fmt.Sprint("other", i), &logv1.NetworkSpec{Cidr: c.cidr, Bridge: c.bridge}).GetError()
 		if (e == nil) != (c.why == "") || e != nil && (!strings.Contains(e.Message, c.why) || e.Advice == "") {
 			t.Errorf("%s on %q: %v", c.cidr, c.bridge, e)
-		}
-	}
-}
-
-func TestProgramsAndFlakesHaveNoNetworks(t *testing.T) {
-	for want, spec := range map[string]*logv1.VMSpec{
-		"NetworksOfProcess": {Source: &logv1.VMSpec_Process{Process: &logv1.Process{Argv: []string{"/bin/true"}}}},
-		"NetworksOfFlake":   {Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:a/b"}}}},
-	} {
-		spec.Networks = []*logv1.Interface{networkInterface("lan")}
-		if e := vmspec.CheckInterfaces(spec); e.GetReason() != want {
-			t.Errorf("%q: %v", want, e)
 		}
 	}
 }
@@ -512,45 +484,33 @@ func TestNetworkIsDeletedOnceItIsUnused(t *testing.T) {
 	n := s.addNetwork("lan", "10.129.2.0/24")
 	wantProto(t, n, &logv1.ClusterNetwork{
 		Name: "lan", Uid: s.newUID(), CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
-		Spec: &logv1.NetworkSpec{Cidr: "10.129.2.0/24", Gateway: "10.129.2.1", Bridge: bridgeName("c", "lan")},
+		Spec: &logv1.NetworkSpec{Cidr: "10.129.2.0/24", Gateway: "10.129.2.1", Cidr6: n.Spec.Cidr6},
 	})
 	s.wantEvents(event{"NetworkCreated", "", "", text.NetworkCreated.With("lan", "10.129.2.0/24")})
 	s.refuse(networkOp("lan", "10.9.0.0/24"), codeExists, text.NetworkExists, "lan")
 	s.refuseInvalid(networkOp("-", "10.9.0.0/24"), "name")
 	s.createWithInterfaces("web", networkInterface("lan"))
 	s.createWithInterfaces("db", fixedInterface("10.129.2.9", ""))
-	s.refuse(remove, codePrecondition, text.NetworkInUse, 2, "lan", text.VMHas.With("web", "10.129.2.2"))
+	s.refuse(remove, codePrecondition, text.NetworkInUse, 2, "lan", "db")
 	s.deleteAndAck("web")
-	s.refuse(remove, codePrecondition, text.NetworkInUse, 1, "lan", text.VMHas.With("db", "10.129.2.9"))
+	s.refuse(remove, codePrecondition, text.NetworkInUse, 1, "lan", "db")
 	s.deleteAndAck("db")
 	wantProto(t, s.accept(remove).GetNetwork(), n)
 	s.wantRemoved(logv1.Kind_KIND_NETWORK, "lan", n.Uid)
 	s.wantEvents(event{"NetworkDeleted", "", "", text.NetworkDeleted.With("lan")})
-	wantEqual(t, fmt.Sprint(s.NetworkUse("lan")), "0 0")
 }
 
 func TestOverlapNamesTheFirstNetworkOrHost(t *testing.T) {
 	s := newSite(t)
 	s.addNetwork("dmz", "10.9.0.0/24")
-	lan := s.addNetwork("lan", "10.1.2.0/24")
+	s.addNetwork("lan", "10.1.2.0/24")
 	s.addNetwork("wan", "10.1.3.0/24")
 	for _, host := range []uint64{s.ant, s.bee} {
 		s.changeFacts(host, func(f *logv1.HostFacts) { f.Subnets = []string{"invalid", "10.1.4.7/24", "192.168.0.7/24"} })
 	}
-	s.refuse(networkOp("new", "10.1.0.0/16"), codePrecondition, text.NetworkOverlaps, "10.1.0.0/16", "lan", "10.1.2.0/24", lan.Spec.Bridge)
+	s.refuse(networkOp("new", "10.1.0.0/16"), codePrecondition, text.NetworkOverlaps, "10.1.0.0/16", "lan", "10.1.2.0/24")
 	op := networkOp("new", "10.1.4.0/25")
 	s.refuse(op, codePrecondition, text.HostRangeOverlaps, "10.1.4.0/25", "10.1.4.0/24", "ant")
 	op.Spec.Bridge = "br0"
 	wantEqual(t, s.accept(op).GetNetwork().Spec.Bridge, "br0")
-}
-
-func TestBridgeNamesDifferBetweenNetworksAndClusters(t *testing.T) {
-	valid, names := regexp.MustCompile(`^bb[a-z2-7]{11}$`), map[string]bool{}
-	for i := range 900 {
-		name := bridgeName(fmt.Sprint(i/30), fmt.Sprint(i%30))
-		if names[name] || !valid.MatchString(name) {
-			t.Fatalf("the name %q is repeated or invalid", name)
-		}
-		names[name] = true
-	}
 }

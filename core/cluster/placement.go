@@ -28,6 +28,7 @@ func scheduleHost(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
 	}
 	host.Bridges, host.Shares, host.SharesWhy, host.Directories = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
+	host.Networking = schedule.Networking(h.GetNetwork().GetMode())
 	for _, hv := range f.GetHypervisors() {
 		host.Hypervisors = append(host.Hypervisors, schedule.Hypervisor{ID: int32(hv.Hypervisor), Can: uint64(capabilitiesOf(hv))})
 	}
@@ -95,7 +96,11 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 		n.Ports = append(n.Ports, schedulePort(p))
 	}
 	for _, w := range spec.GetNetworks() {
-		n.Bridges = n.Bridges || w.GetNetwork() != ""
+		if network := s.Network(w.GetNetwork()); network.GetSpec().GetBridge() != "" {
+			n.Bridges = true
+		} else if network != nil {
+			n.Networks, n.Limits = append(n.Networks, network.Name), n.Limits || w.Send != nil || w.Receive != nil
+		}
 	}
 	n.Shares, n.Directories = len(spec.GetShares()) > 0, bootspec.HostPaths(spec)
 	wants := vmspec.Wanted(spec)
@@ -114,6 +119,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 func hypervisorChoice(k *hypervisor.Kind) schedule.Choice {
 	return schedule.Choice{
 		ID: int32(k.Hypervisor), Name: k.Name, KVM: k.Answer(logv1.Capability_CAPABILITY_EMULATION) != hypervisor.Yes,
+		Taps: k.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU,
 	}
 }
 
@@ -155,11 +161,14 @@ func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
 	}
 }
 
-// fillPortsAndDevices records in h which ports and devices of n are available to the VM uid.
+// fillPortsAndDevices records in h which ports and devices of n are available to the VM uid, and which networks are not.
 func (s *State) fillPortsAndDevices(h *schedule.Host, n schedule.Need, uid string) {
 	s.fillTakenPorts(h, n, uid)
 	s.countDevices(h, n, uid)
 	s.findTakenInterfaces(h, n, uid)
+	h.CutOff = slices.DeleteFunc(slices.Clone(n.Networks), func(network string) bool {
+		return !s.addresses.IsCutOff(network, h.ID, s.VMByUID(uid), s.Node, isUnresponsive)
+	})
 }
 
 // findTakenInterfaces notes which other VMs of a host have interfaces with the names that a VM needs.

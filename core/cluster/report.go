@@ -19,6 +19,9 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 		n.Host.Facts = op.Facts
 		tx.retryPending()
 	}
+	if op.Network != nil {
+		tx.recordHostNetwork(n, op.Network)
+	}
 	tx.recordPrepared(op.NodeId, op.Prepared)
 	tx.applyVolumeNews(n, op.Volumes)
 	tx.applyKeepReport(n, op.SnapshotsKept, op.SnapshotsMissing)

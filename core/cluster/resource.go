@@ -102,6 +102,8 @@ func subjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_VOLUME, op.GrowVolume.GetName()
 	case *logv1.Command_DeleteVolume:
 		return logv1.Kind_KIND_VOLUME, op.DeleteVolume.GetName()
+	case *logv1.Command_AllowHostPorts:
+		return logv1.Kind_KIND_NETWORK, op.AllowHostPorts.GetName()
 	case *logv1.Command_DeleteNetwork:
 		return logv1.Kind_KIND_NETWORK, op.DeleteNetwork.GetName()
 	case *logv1.Command_DeleteSnapshot:
@@ -298,14 +300,14 @@ func LabelsOf(n *logv1.Node) map[string]string {
 }
 
 // mergeUpdate converts an update of some fields into an update of the whole spec.
-func (tx *tx) mergeUpdate(op *logv1.UpdateVMOp) (*logv1.UpdateVMOp, *logv1.Response) {
-	vm := tx.VM(op.Name)
+func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.UpdateVMOp, *logv1.Response) {
+	vm := s.VM(op.Name)
 	if vm == nil {
 		return nil, noVM(op.Name)
 	}
 	old := WrittenSpec(vm)
 	spec, replaces, err := vmspec.Merge(old, op.Spec, op.Fields)
-	if err == nil && replaces && tx.cmd.GetIfRevision() == 0 {
+	if err == nil && replaces && ifRevision == 0 {
 		err = invalidField("revision", text.RevisionMissing)
 	}
 	if err != nil {
@@ -327,13 +329,13 @@ func WrittenSpec(vm *logv1.VM) *logv1.VMSpec {
 
 // syncSpecLabels applies the difference between old and the labels in the VM's spec to the VM's
 // tags.
-func (tx *tx) syncSpecLabels(vm *logv1.VM, old map[string]string) {
+func syncSpecLabels(vm *logv1.VM, old map[string]string, index uint64) {
 	labels := vm.Spec.GetLabels()
 	if maps.Equal(old, labels) {
 		return
 	}
 	c := &logv1.TagChange{RemoveLabels: slices.Sorted(maps.Keys(old)), Labels: labels}
-	vm.Tags = applyTagChange(vm.Tags, c, tx.index)
+	vm.Tags = applyTagChange(vm.Tags, c, index)
 }
 
 // generateName returns an unused VM name that starts with prefix.

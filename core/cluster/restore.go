@@ -11,7 +11,7 @@ import (
 // A restore starts the cluster's next generation from a backup. All changes after the backup are
 // unknown, so any VM may still run on any old host, under a lease from the old leader. Old VMs are
 // therefore not placed or restarted until the cluster has settled (settle.go). New VMs start
-// immediately, unless they have a network address, which an unknown VM may hold.
+// immediately, unless they have an address on a bridge, which an unknown VM may hold.
 //
 // The old servers lose their role. The old hosts remain as unresponsive nodes with their placements.
 // They are fenced as usual, and return through a ReadmitOp.
@@ -42,8 +42,8 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	tx.meta.OldOff, tx.meta.SettlesAbout = false, 0
 	tx.recordOldLeases()
 	tx.meta.Voters, tx.meta.Learners = nil, nil
-	// Watchers may have seen changes that are now lost, so they must start over.
-	tx.meta.RemovedFloor, tx.meta.EventFloor = tx.index, tx.index
+	// Watchers and hosts may have seen changes that are now lost, so they must start over.
+	tx.meta.RemovedFloor, tx.meta.EventFloor, tx.meta.NetworkRevision = tx.index, tx.index, tx.index
 	// An invitation may have been spent since the backup.
 	tx.deleteTokens(func(t *logv1.Token) bool { return t.Kind != logv1.TokenKind_TOKEN_KIND_API })
 	for _, n := range slices.Collect(tx.Nodes) {

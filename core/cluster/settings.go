@@ -14,7 +14,7 @@ const maxKillMs, maxDriftPpm = 60_000, 200_000
 func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
 		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, MaxVmLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
-		VcpuOvercommitMilli: 4_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level,
+		VcpuOvercommitMilli: 4_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
 	}
 }
 
@@ -61,6 +61,7 @@ func settingsOf(s *logv1.Settings) []setting {
 	times := func(by float64, unit string) func(uint32) string {
 		return func(n uint32) string { return fmt.Sprintf("%.4g%s", float64(n)/by, unit) }
 	}
+	plain := func(n uint32) string { return fmt.Sprint(n) }
 	list := []setting{
 		{"renew", func(s *logv1.Settings) *uint32 { return &s.RenewMs }, nil, 100, 60_000, msText},
 		{"lease", func(s *logv1.Settings) *uint32 { return &s.LeaseMs }, nil, 1_000, 3_600_000, msText},
@@ -71,7 +72,8 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"overcommit", func(s *logv1.Settings) *uint32 { return &s.VcpuOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
 		{"layer overcommit", func(s *logv1.Settings) *uint32 { return &s.LayerOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
 		{"request memory", func(s *logv1.Settings) *uint32 { return &s.DedupeWindowMs }, nil, 60_000, 86_400_000, msText},
-		{"level", func(s *logv1.Settings) *uint32 { return &s.Level }, nil, 1, Level, times(1, "")},
+		{"unprivileged port start", func(s *logv1.Settings) *uint32 { return &s.UnprivilegedPortStart }, nil, 1, 65_535, plain},
+		{"level", func(s *logv1.Settings) *uint32 { return &s.Level }, nil, 1, Level, plain},
 	}
 	for i := range list {
 		list[i].value = list[i].of(s)

@@ -18,13 +18,15 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	if err != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.SettingsInvalid, string(err.(invalidSettings)))
 	}
-	if proto.Equal(old, next) {
+	if changedSettings(old, next) == "" {
 		return settingsResponse(old)
 	}
 	if resp := tx.checkSettings(next); resp != nil {
 		return resp
 	}
-	tx.meta.Settings = next
+	if tx.meta.Settings = next; next.GetBlockLan() != old.GetBlockLan() {
+		tx.meta.NetworkRevision = tx.index
+	}
 	if next.VcpuOvercommitMilli != old.VcpuOvercommitMilli {
 		tx.rekeyHosts(old)
 		tx.retryPending()
@@ -103,6 +105,9 @@ func changedSettings(old, next *logv1.Settings) string {
 		if was := *f.of(old); was != *f.value {
 			list = append(list, text.SettingChanged.With(f.name, f.text(*f.value), f.text(was)))
 		}
+	}
+	if old.GetBlockLan() != next.GetBlockLan() {
+		list = append(list, text.SettingChanged.With("block LAN", next.GetBlockLan(), old.GetBlockLan()))
 	}
 	return strings.Join(list, "; ")
 }

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -23,13 +24,14 @@ import (
 // is placed continues there, and no other host starts it.
 
 // Unsettled reports whether a VM may still be alive on an unknown machine, or whether an
-// unknown VM may have its address.
+// unknown VM may have its address on a bridge. In a routed network, the hosts that get a lease accept
+// no packet of an unknown VM.
 func (s *State) Unsettled(vm *logv1.VM) bool {
 	if !s.meta.GetUnsettled() {
 		return false
 	}
 	return !strings.HasPrefix(vm.Uid, strconv.FormatUint(s.meta.Generation, 10)+"-") ||
-		slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return a.Network != "" })
+		slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return a.Network != "" && !ipam.IsRouted(a) })
 }
 
 // Earlier reports whether the cluster is unsettled and a host is of the generation before.

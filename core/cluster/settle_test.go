@@ -134,12 +134,12 @@ func TestSettlingLoosensLeasesOfHostThatStoppedResponding(t *testing.T) {
 	s.wantVM("web", fields{"Placement.Lease": leaseNone})
 }
 
-func TestPlacedVMJoinsNoNetworkUntilClusterSettles(t *testing.T) {
+func TestPlacedVMJoinsNoBridgeUntilClusterSettles(t *testing.T) {
 	old := webScene(t, statelessSpec())
-	old.accept(networkOp("lan", "10.1.2.0/24"))
+	old.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "10.1.2.0/24", Bridge: "br0"})
 	s := old.restored()
 	s.addHost("cat", func(f *logv1.HostFacts) { f.Bridges = true })
-	s.addVM("new", statelessSpec())
+	s.addVM("new", statelessSpec(fields{"Networks": []*logv1.Interface{networkInterface("default")}}))
 	s.wantHost("new", "cat")
 	join := &logv1.UpdateVMOp{Name: "new", Spec: statelessSpec(fields{"Networks": []*logv1.Interface{networkInterface("lan")}})}
 	s.refuse(join, codePrecondition, text.NetworkBeforeSettled, "new")

@@ -66,6 +66,8 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 		m = &logv1.DedupeRecord{}
 	case eventPrefix:
 		m = &logv1.Event{}
+	case floatingPrefix:
+		m = &logv1.FloatingAddress{}
 	case floorPrefix:
 		m = &logv1.DedupeFloor{}
 	case historyPrefix:

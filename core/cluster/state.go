@@ -8,6 +8,7 @@ import (
 	"github.com/tidwall/btree"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/ipam"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -25,6 +26,7 @@ type State struct {
 	// key in parentheses concatenates its parts, with numbers in big-endian order, so a prefix selects a
 	// sorted range.
 	idx            indexes
+	addresses      ipam.Index
 	hostCount      int
 	eventBytes     int
 	resourceBytes  int // the sum of record.bytes
@@ -102,6 +104,7 @@ func (s *State) Freeze() *State {
 	c := *s
 	c.records = s.records.Copy()
 	s.idx.copyTo(&c.idx)
+	c.addresses = s.addresses.Copy()
 	c.dirty, c.trackChanges = nil, false
 	return &c
 }
@@ -110,6 +113,7 @@ const (
 	artifactPrefix = "a/"
 	dedupePrefix   = "d/"
 	eventPrefix    = "e/"
+	floatingPrefix = "g/"
 	floorPrefix    = "f/"
 	historyPrefix  = "h/"
 	hostKeyPrefix  = "i/"
@@ -166,7 +170,7 @@ func (s *State) insertRecord(key string, r record) {
 	old, _ := s.records.Set(key, r)
 	s.resourceBytes += r.bytes - old.bytes
 	s.hash += r.hash - old.hash
-	s.reindexRecord(old.msg, r.msg)
+	s.reindexRecord(key, old.msg, r.msg)
 }
 
 // Hash returns a checksum for comparing states. The first call encodes every record. From then on

@@ -4,6 +4,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/nettable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -41,10 +42,11 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 		m.Revision = tx.meta.GetApplied()
 	case *logv1.ClusterVolume:
 		m.Revision = tx.meta.GetApplied()
-	case *logv1.ClusterNetwork:
-		m.Revision = tx.meta.GetApplied()
 	case *logv1.VMSnapshot:
 		m.Revision = tx.meta.GetApplied()
+	}
+	if nettable.Stamp(getRecord[proto.Message](tx.State, key), m, tx.meta.GetApplied()); nettable.Revision(m) > tx.meta.NetworkRevision {
+		tx.meta.NetworkRevision = tx.meta.Applied
 	}
 	c := Change{Index: tx.meta.GetApplied(), Key: key, Record: m}
 	r := record{msg: m}
@@ -65,7 +67,10 @@ func (tx *tx) deleteRecord(key string) {
 	}
 	tx.hash -= old.hash
 	tx.resourceBytes -= old.bytes
-	tx.reindexRecord(old.msg, nil)
+	tx.reindexRecord(key, old.msg, nil)
+	if nettable.Revision(old.msg) != 0 {
+		tx.meta.NetworkRevision = tx.meta.Applied
+	}
 	if tx.trackChanges {
 		tx.dirty = append(tx.dirty, Change{Index: tx.meta.GetApplied(), Key: key})
 	}

@@ -21,7 +21,7 @@ const keptGenerations = 5
 
 func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 	if op.Merge {
-		whole, resp := tx.mergeUpdate(op)
+		whole, resp := tx.mergeUpdate(op, tx.cmd.IfRevision)
 		if resp != nil {
 			return resp
 		}
@@ -197,8 +197,8 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		r == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED {
 		vm.FinishedRun = 0
 	}
-	tx.syncSpecLabels(vm, old.Spec.GetLabels())
-	if resp := tx.attachInterfaces(vm); resp != nil {
+	syncSpecLabels(vm, old.Spec.GetLabels(), tx.index)
+	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
 	if node != nil && tx.Unsettled(vm) && !tx.Unsettled(old) {
@@ -270,6 +270,7 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 	n := s.specNeed(spec)
 	s.addVolumeNeeds(&n, spec)
 	s.fillPortsAndDevices(h, n, vm.Uid)
+	h.CutOff = slices.DeleteFunc(h.CutOff, func(name string) bool { return slices.Contains(s.specNeed(vm.Spec).Networks, name) })
 	for _, o := range schedule.Obstacles(nil, h, n) {
 		why = append(why, o.Text())
 	}

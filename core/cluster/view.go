@@ -26,6 +26,10 @@ func (s *State) VM(name string) *logv1.VM { return getRecord[*logv1.VM](s, vmKey
 // Shown returns a VM as clients should see it. If the host does not respond, the last status may be
 // outdated, so an active VM is shown as unreachable.
 func (s *State) Shown(vm *logv1.VM) *logv1.VM {
+	if conflicts := s.addresses.Conflicts(vm); len(conflicts) > 0 {
+		vm = copyVM(vm)
+		vm.PortConflicts = conflicts
+	}
 	n := s.Node(vm.GetPlacement().GetNodeId())
 	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Shutdown.GetComplete() && s.Refused(n) == "" {
 		return vm

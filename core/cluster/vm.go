@@ -42,7 +42,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: true, RunGeneration: 1,
 		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from,
 	}
-	if resp := tx.attachInterfaces(vm); resp != nil {
+	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
 	if resp := tx.holdVolumes(vm); resp != nil {
@@ -53,7 +53,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp != nil {
 		return resp
 	}
-	tx.syncSpecLabels(vm, nil)
+	syncSpecLabels(vm, nil, tx.index)
 	tx.recordDisks(vm)
 	if resp := tx.recordTakeOver(vm, op.TakeOver); resp != nil {
 		return resp
@@ -99,6 +99,9 @@ func (s *State) withDefaults(spec *logv1.VMSpec) *logv1.VMSpec {
 		if d.SizeMib == 0 && d.Source != nil {
 			d.SizeMib = s.sourceDiskMiB(d)
 		}
+	}
+	if vmspec.HasNoNetwork(spec) {
+		spec.Networks = nil
 	}
 	for _, n := range spec.GetNetworks() {
 		for _, p := range n.Ports {

@@ -478,8 +478,8 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	return vmResponse(vm)
 }
 
-// cloneSnapshot creates a VM from a snapshot. Forwarded ports are omitted, because the original VM
-// may use them on the same host.
+// cloneSnapshot creates a VM from a snapshot. Ports and aliases are omitted, because the original VM
+// may use them.
 func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	p := tx.Snapshot(op.Name)
 	if p == nil {
@@ -490,7 +490,7 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	}
 	spec := clone(p.Spec)
 	for _, n := range spec.Networks {
-		n.Address, n.Mac, n.Ports = "", "", nil
+		n.Address, n.Mac, n.Ports, n.Aliases = "", "", nil, nil
 		if op.Memory && n.GetNetwork() != "" {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CloneSharesAddresses, p.Name, n.GetNetwork())
 		}

@@ -36,6 +36,10 @@ const (
 	Full
 	Interface
 	ShuttingDown
+	NetworkUnknown
+	NoNetworking
+	Rootless
+	CutOff
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -58,6 +62,8 @@ type Obstacle struct {
 	//	Hypervisors                   the accepted hypervisors
 	//	KVM                           the hypervisor
 	//	Lacks        the capability   the hypervisor
+	//	Rootless     what needs root
+	//	CutOff       the network
 	Label, Want, Have, Where string
 }
 
@@ -93,6 +99,14 @@ func (o Obstacle) Text() string {
 		return text.HostHasOtherLabel.With(o.Label, o.Have, o.Want)
 	case Bridges:
 		return text.HostHasNoNetworks.With()
+	case NetworkUnknown:
+		return text.HostNetworkUnknown.With()
+	case NoNetworking:
+		return text.HostWithoutNetworking.With()
+	case Rootless:
+		return text.HostWithoutRoot.With(o.Want)
+	case CutOff:
+		return text.HostIsCutOff.With(o.Want)
 	case Shares:
 		if o.Have == "" {
 			return text.HostHasNoShares.With()
@@ -179,6 +193,9 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if need.Bridges && !h.Bridges {
 		to = append(to, Obstacle{Kind: Bridges})
 	}
+	if len(need.Networks) > 0 {
+		to = appendNetworkObstacles(to, h, need)
+	}
 	if need.Shares && !h.Shares {
 		to = append(to, Obstacle{Kind: Shares, Have: h.SharesWhy})
 	}
@@ -214,7 +231,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 // another VM has to release a port.
 func (o Obstacle) Forever() bool {
 	switch o.Kind {
-	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface:
+	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface, NoNetworking, Rootless:
 		return true
 	case CPU, Memory, Disk, Device:
 		return o.All
@@ -234,6 +251,8 @@ func appendHypervisorObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 		case i < 0 && !need.Nix:
 		case k.KVM && h.NoKVM:
 			to = append(to, Obstacle{Kind: KVM, Have: k.Name})
+		case lacksTaps(h, need, k):
+			to = append(to, Obstacle{Kind: Rootless, Want: k.Name})
 		default:
 			has := h.Hypervisors[i]
 			to = append(to, Obstacle{Kind: Lacks, Have: k.Name, Want: need.Wants[firstUnsupported(has, need.Wants)].Name})
@@ -241,6 +260,21 @@ func appendHypervisorObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	}
 	if len(to) == n {
 		to = append(to, Obstacle{Kind: Hypervisors, Have: joinOr(names)})
+	}
+	return to
+}
+
+func appendNetworkObstacles(to []Obstacle, h *Host, need Need) []Obstacle {
+	switch {
+	case h.Networking == NetworkingUnknown:
+		return append(to, Obstacle{Kind: NetworkUnknown})
+	case h.Networking == NetworkingNone:
+		return append(to, Obstacle{Kind: NoNetworking})
+	case h.Networking == NetworkingRootless && need.Limits:
+		to = append(to, Obstacle{Kind: Rootless, Want: text.ABandwidthLimit.With()})
+	}
+	if len(h.CutOff) > 0 {
+		to = append(to, Obstacle{Kind: CutOff, Want: h.CutOff[0]})
 	}
 	return to
 }

@@ -41,7 +41,7 @@ func TestEachMismatchIsOneObstacle(t *testing.T) {
 		{func(h *Host, n *Need) { h.Hypervisors[0].Can = 3 }, "has qemu, but without support for pause", true},
 		{func(h *Host, n *Need) { n.Nix = true }, "can't build NixOS systems", true},
 		{func(h *Host, n *Need) { h.Labels = nil }, "does not have the label zone=a", true},
-		{func(h *Host, n *Need) { h.Bridges = false }, "can't attach VMs to networks", true},
+		{func(h *Host, n *Need) { h.Bridges = false }, "can't attach VMs to bridges", true},
 		{func(h *Host, n *Need) { h.Bridges, n.Bridges = false, false }, "", false},
 		{func(h *Host, n *Need) { h.Shares = false }, "'blixard node get' shows the reason", true},
 		{func(h *Host, n *Need) { h.Shares, h.SharesWhy = false, "no virtiofsd" }, "with VMs: no virtiofsd", true},

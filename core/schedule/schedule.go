@@ -33,8 +33,12 @@ type Host struct {
 	NoKVM bool
 	// Nix is set if the host can build NixOS systems.
 	Nix bool
-	// Bridges is set if the host can attach VMs to networks.
+	// Bridges is set if the host can attach VMs to bridges.
 	Bridges bool
+	// Networking is how the host connects VMs to routed networks.
+	Networking Networking
+	// CutOff lists the needed networks whose other VMs the host can't reach.
+	CutOff []string
 	// Shares is set if the host can share directories with VMs.
 	Shares bool
 	// SharesWhy is the reason why Shares is false, if reported.
@@ -60,6 +64,17 @@ type Host struct {
 	// Full is set if the disk is nearly full. The host then takes only VMs whose data it has.
 	Full *Shortage
 }
+
+// Networking is the way in which a host connects VMs to routed networks. The values are those of logv1.NetworkMode.
+type Networking int32
+
+// The ways of networking.
+const (
+	NetworkingUnknown Networking = iota
+	NetworkingNone
+	NetworkingRootless
+	NetworkingRoot
+)
 
 // Shortage is a nearly full disk.
 type Shortage struct{ FreeMiB, NeededMiB uint64 }
@@ -91,6 +106,8 @@ type Choice struct {
 	Name string
 	// KVM is set if the hypervisor requires hardware virtualisation.
 	KVM bool
+	// Taps is set if the hypervisor requires taps for routed networks, which only root can create.
+	Taps bool
 }
 
 // Hypervisor is a hypervisor installed on a host.
@@ -115,8 +132,12 @@ type Need struct {
 	Wants []Want
 	// Nix is set if Nix builds the VM. The build includes the hypervisor, so the host need not have it.
 	Nix bool
-	// Bridges is set if the VM is attached to a network.
+	// Bridges is set if the VM is attached to a bridge.
 	Bridges bool
+	// Networks lists the routed networks that the VM is attached to.
+	Networks []string
+	// Limits is set if an interface on one of them has a bandwidth limit.
+	Limits bool
 	// Shares is set if the host must serve shared directories.
 	Shares bool
 	// Directories lists the host paths that the VM uses.
@@ -157,7 +178,7 @@ func (n *Need) AtLeast(m *Need) bool {
 		!slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.deviceCount(d.Kind) < d.Count }) &&
 		!slices.ContainsFunc(m.Directories, func(f string) bool { return !slices.Contains(n.Directories, f) }) &&
 		slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
-		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces)
+		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces) && slices.Equal(n.Networks, m.Networks) && n.Limits == m.Limits
 }
 
 // deviceCount returns the number of needed devices of a kind.
@@ -212,7 +233,7 @@ func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok b
 // chooseHypervisor returns the first accepted hypervisor that can run the VM on h.
 func chooseHypervisor(h *Host, need Need) (kind int32, ok bool) {
 	for _, k := range need.Accept {
-		if k.KVM && h.NoKVM {
+		if k.KVM && h.NoKVM || lacksTaps(h, need, k) {
 			continue
 		}
 		if need.Nix {
@@ -225,6 +246,10 @@ func chooseHypervisor(h *Host, need Need) (kind int32, ok bool) {
 		}
 	}
 	return 0, false
+}
+
+func lacksTaps(h *Host, need Need, k Choice) bool {
+	return k.Taps && len(need.Networks) > 0 && h.Networking == NetworkingRootless
 }
 
 // firstUnsupported returns the index of the first capability in wants that h lacks, or -1.

@@ -51,8 +51,8 @@ var (
 		"pull or import an image: the server then stores its kernel")
 	GuestKernelNotFound = define("GuestKernelNotFound", "the cluster has no kernel %[1]s", "'blixard kernel list' shows the existing ones")
 	HostRangeOverlaps   = define("HostRangeOverlaps",
-		"%[1]s overlaps %[2]s, in which the host %[3]s has an address",
-		"use another range, or the existing bridge of the host that has these addresses (--bridge)")
+		"%[1]s overlaps %[2]s, to which the host %[3]s has a route",
+		"use another range, or name none and let Blixard choose; to join that network, use --bridge")
 	HostReturned     = define("HostReturned", "%[1]s has returned in the meantime", "'blixard node get %[1]s' shows its state")
 	HostUnfitForMove = define("HostUnfitForMove", "%[1]s can't run the VM %[2]s: it %[3]s", "%[4]s")
 	ImageInUse       = define("ImageInUse", "the image %[1]s is used by %[2]s", "delete these VMs first")
@@ -93,7 +93,7 @@ var (
 		"the VM %[1]s is already leaving %[2]s",
 		"the VM starts elsewhere in a moment; 'blixard vm migrate --offline --to %[2]s %[1]s' moves it back")
 	NetworkBeforeSettled = define("NetworkBeforeSettled",
-		"the VM %[1]s can't join a network yet: the cluster was restored from a backup, and an old VM may still use any address",
+		"the VM %[1]s can't join a bridge yet: the cluster was restored from a backup, and an old VM may still use any address",
 		"repeat the command when the old leases have expired; 'blixard cluster status' shows the time")
 	NetworkExists = define("NetworkExists",
 		"a network named %[1]s exists",
@@ -102,11 +102,11 @@ var (
 		"the network %[1]s has no free address: all %[2]s are in use",
 		"delete VMs, or create a larger network; 'blixard network get %[1]s' shows the addresses in use")
 	NetworkInUse = define("NetworkInUse",
-		"%[1]s addresses of the network %[2]s are in use: %[3]s",
+		"the network %[2]s is in use by %[1]s interfaces, such as one of the VM %[3]s",
 		"delete the VMs first; a VM keeps its address until it is completely deleted")
 	NetworkNotFound = define("NetworkNotFound", "found no network named %[1]q", "'blixard network list' shows the networks")
 	NetworkOverlaps = define("NetworkOverlaps",
-		"%[1]s overlaps the network %[2]s (%[3]s, bridge %[4]s)",
+		"%[1]s overlaps the network %[2]s (%[3]s)",
 		"use another range; 'blixard network list' shows the ranges in use")
 	NeverRanVMs      = define("NeverRanVMs", "%[1]s has not run any VM", "")
 	NixVolumeChanged = define("NixVolumeChanged",

@@ -19,7 +19,7 @@
 //
 // The message says what is wrong, with the value. The advice says what to do next. Both are
 // clauses without a full stop. All templates are in this package, where a test reads them as a whole:
-// validation.go (specs), refusals.go (other requests), events.go and reasons.go.
+// validation.go (specs), refusals.go (other requests), events.go, reasons.go, and a file for each larger feature.
 package text
 
 import (

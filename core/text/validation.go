@@ -72,7 +72,7 @@ var (
 		"use 1 to 63 lower-case letters, digits and '-', with a letter or digit at both ends")
 	NetworkKindMissing = define("NetworkKindMissing", "the network is neither a tap nor a user network", "write tap: {} or user: {}")
 	NetworksNeedImage  = define("NetworksNeedImage", "only VMs with image, boot or nixos can have interfaces", "remove them")
-	NetworksOfFlake    = define("NetworksOfFlake", "the flake defines the interfaces of its VM", "use microvm.interfaces there")
+	NetworksOfFlake    = define("NetworksOfFlake", "the flake defines the user interfaces of its VM", "use a network, or microvm.interfaces there")
 	NetworksOfNixOS    = define("NetworksOfNixOS", "a NixOS VM can have only one interface with ports", "put all ports into one user interface")
 	NetworksOfProcess  = define("NetworksOfProcess",
 		"a program uses the network of its host",
@@ -83,10 +83,7 @@ var (
 	PathInvalid = define("PathInvalid",
 		"%[1]q is not a plain absolute path",
 		"begin it with '/', without '.', '..' or '//', and use A-Z a-z 0-9 . _ / + @ -")
-	PortForwardedTwice   = define("PortForwardedTwice", "port %[1]s of the host is published twice", "use another port of the host")
-	PortsNeedUserNetwork = define("PortsNeedUserNetwork",
-		"ports can be published only on the user network",
-		"use the VM's own address, or add an interface: user: {}")
+	PortForwardedTwice    = define("PortForwardedTwice", "port %[1]s of the host is published twice", "use another port of the host")
 	PrebuildNeedsNix      = define("PrebuildNeedsNix", "only VMs that Nix builds can be prepared on other hosts", "remove it")
 	PrefixOutOfRange      = define("PrefixOutOfRange", "/%[1]s is out of range", "use /8 to /30")
 	ProbePortNotForwarded = define("ProbePortNotForwarded",

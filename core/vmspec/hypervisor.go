@@ -68,7 +68,9 @@ func requiredCapabilities(s *logv1.VMSpec) (list []want) {
 	for i, n := range s.GetNetworks() {
 		switch n.GetKind().(type) {
 		case *logv1.Interface_Network:
-			add(logv1.Capability_CAPABILITY_NETWORKS, fmt.Sprintf("spec.networks[%d].network", i))
+			if !HasNoNetwork(s) {
+				add(logv1.Capability_CAPABILITY_NETWORKS, fmt.Sprintf("spec.networks[%d].network", i))
+			}
 		case *logv1.Interface_User:
 			add(logv1.Capability_CAPABILITY_USER_NETWORK, fmt.Sprintf("spec.networks[%d].user", i))
 		}

@@ -1,8 +1,10 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -11,7 +13,17 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
+// The names of networks that have a meaning.
 const (
+	// DefaultNetwork exists in each cluster.
+	DefaultNetwork = "default"
+	// NoNetwork, as the network of a VM's only interface, stands for no interface.
+	NoNetwork = "none"
+)
+
+const (
+	maxAliases    = 16 // per interface
+	maxHostPorts  = 64
 	maxInterfaces = 8
 	maxForwards   = 32 // per interface
 	maxNameserver = 3
@@ -24,26 +36,26 @@ func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 	if err := ValidateName(name); err != nil {
 		return err
 	}
-	prefix, err := netip.ParsePrefix(spec.GetCidr())
-	switch {
-	case err != nil || !prefix.Addr().Is4():
-		return invalidField("spec.cidr", text.RangeInvalid, spec.GetCidr())
-	case prefix.Bits() < 8 || prefix.Bits() > 30:
-		return invalidField("spec.cidr", text.PrefixOutOfRange, prefix.Bits())
-	case prefix != prefix.Masked():
-		return invalidField("spec.cidr", text.RangeStart, prefix.Addr(), prefix.Masked().String())
-	case prefix.Addr().IsLoopback() || prefix.Addr().IsMulticast() || prefix.Addr().IsUnspecified() || prefix.Addr().IsLinkLocalUnicast():
-		return invalidField("spec.cidr", text.RangeReserved, prefix.String())
+	switch bridged := spec.GetBridge() != ""; {
+	case name == NoNetwork:
+		return invalidField("name", text.NetworkNameReserved)
+	case spec.GetCidr6() != "":
+		return invalidField("spec.cidr6", text.Range6IsChosen)
+	case bridged && spec.Internal:
+		return invalidField("spec.internal", text.RoutedNetworkOnly)
+	case bridged && len(spec.HostPorts) > 0:
+		return invalidField("spec.host_ports", text.RoutedNetworkOnly)
+	case spec.GetInternal() && len(spec.HostPorts) > 0:
+		return invalidField("spec.host_ports", text.InternalHasNoHostPorts)
+	case !bridged && len(spec.GetDns()) > 0:
+		return invalidField("spec.dns", text.BridgeNetworkOnly)
+	case spec.GetCidr() == "" && spec.GetGateway() != "":
+		return invalidField("spec.gateway", text.GatewayNeedsRange)
+	case spec.GetCidr() == "" && len(spec.GetDns()) > 0:
+		return invalidField("spec.dns", text.GatewayNeedsRange)
 	}
-	if g := spec.GetGateway(); g != "" {
-		a, err := parseIPv4("spec.gateway", g)
-		if err != nil {
-			return err
-		}
-		p := PoolOf(&logv1.NetworkSpec{Cidr: spec.Cidr})
-		if n := AddressNumber(a); n < p.First || n > p.Last {
-			return invalidField("spec.gateway", text.GatewayOutside, g, spec.Cidr)
-		}
+	if err := cmp.Or(checkCIDR(spec), ValidateHostPorts("spec.host_ports", spec.GetHostPorts())); err != nil {
+		return err
 	}
 	if b := spec.GetBridge(); b != "" {
 		bad := !consistsOf(b, func(r rune) bool {
@@ -64,6 +76,33 @@ func ValidateNetwork(name string, spec *logv1.NetworkSpec) *logv1.Error {
 	return nil
 }
 
+// reservedRanges can't be the range of a network.
+var reservedRanges = []string{"0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3"}
+
+// checkCIDR checks the range and the gateway of a network, if it has a range.
+func checkCIDR(spec *logv1.NetworkSpec) *logv1.Error {
+	prefix, err := netip.ParsePrefix(spec.GetCidr())
+	switch {
+	case spec.GetCidr() == "":
+		return nil
+	case err != nil || !prefix.Addr().Is4():
+		return invalidField("spec.cidr", text.RangeInvalid, spec.Cidr)
+	case prefix.Bits() < 8 || prefix.Bits() > 30:
+		return invalidField("spec.cidr", text.PrefixOutOfRange, prefix.Bits())
+	case prefix != prefix.Masked():
+		return invalidField("spec.cidr", text.RangeStart, prefix.Addr(), prefix.Masked().String())
+	case slices.ContainsFunc(reservedRanges, func(r string) bool { return netip.MustParsePrefix(r).Overlaps(prefix) }):
+		return invalidField("spec.cidr", text.RangeReserved, prefix.String())
+	case spec.Gateway == "":
+		return nil
+	}
+	a, refusal := parseIPv4("spec.gateway", spec.Gateway)
+	if refusal == nil && (!prefix.Contains(a.Prev()) || !prefix.Contains(a.Next())) { // also the first and the last address
+		return invalidField("spec.gateway", text.GatewayOutside, spec.Gateway, spec.Cidr)
+	}
+	return refusal
+}
+
 // parseIPv4 parses an IPv4 address, which must be in canonical form.
 func parseIPv4(field, addr string) (netip.Addr, *logv1.Error) {
 	a, err := netip.ParseAddr(addr)
@@ -79,21 +118,27 @@ func OnlyPorts(i *logv1.Interface) bool {
 	return len(i.GetPorts()) > 0 && proto.Equal(i, &logv1.Interface{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: i.Ports})
 }
 
+// HasNoNetwork reports whether a spec asks for no interface, with the network none.
+func HasNoNetwork(s *logv1.VMSpec) bool {
+	return len(s.GetNetworks()) == 1 && proto.Equal(s.Networks[0], &logv1.Interface{Kind: &logv1.Interface_Network{Network: NoNetwork}})
+}
+
 // CheckInterfaces checks spec.networks.
 func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 	list := s.GetNetworks()
-	if len(list) == 0 {
+	if len(list) == 0 || HasNoNetwork(s) {
 		return nil
 	}
+	// The configuration of a VM that Nix builds has its own taps and user interfaces.
+	configured := slices.ContainsFunc(list, func(w *logv1.Interface) bool { return w.GetNetwork() == "" && !OnlyPorts(w) })
 	switch {
-	case NixBuilt(s) && len(list) == 1 && OnlyPorts(list[0]):
-	case s.GetNixos() != nil:
+	case s.GetNixos() != nil && configured:
 		return invalidField("spec.networks", text.NetworksOfNixOS)
 	case s.GetProcess() != nil:
 		return invalidField("spec.networks", text.NetworksOfProcess)
-	case s.GetFlake() != nil:
+	case s.GetFlake() != nil && configured:
 		return invalidField("spec.networks", text.NetworksOfFlake)
-	case s.GetImage() == nil:
+	case s.GetImage() == nil && !NixBuilt(s):
 		return invalidField("spec.networks", text.NetworksNeedImage)
 	case len(list) > maxInterfaces:
 		return invalidField("spec.networks", text.TooMany, len(list), maxInterfaces)
@@ -102,7 +147,8 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 		return invalidField("spec.image.cmdline", text.CmdlineWithInterfaces, len(s.GetImage().GetCmdline()), len(list), most)
 	}
 	users := 0
-	ports, macs, addresses := map[uint32]bool{}, map[string]bool{}, map[string]bool{}
+	var ports []*logv1.PortForward
+	macs, addresses := map[string]bool{}, map[string]bool{}
 	for i, w := range list {
 		field := fmt.Sprintf("spec.networks[%d]", i)
 		if err := checkAttached(field, w); err != nil {
@@ -115,11 +161,10 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 			return invalidField(field+".user", text.SecondUserNetwork)
 		}
 		for j, p := range w.Ports {
-			n := PortNumber(&logv1.HostPort{Port: p.HostPort, Protocol: ProtocolOf(p)})
-			if ports[n] {
-				return invalidField(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, p.HostPort)
+			if i := slices.IndexFunc(ports, func(o *logv1.PortForward) bool { return ForwardsOverlap(o, p) }); i >= 0 {
+				return invalidField(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, max(p.HostPort, ports[i].HostPort))
 			}
-			ports[n] = true
+			ports = append(ports, p)
 		}
 		mac, address := strings.ToLower(w.Mac), w.GetNetwork()+" "+w.Address
 		if mac != "" && macs[mac] {
@@ -139,13 +184,25 @@ func checkAttached(field string, w *logv1.Interface) *logv1.Error {
 		if w.Address != "" {
 			return invalidField(field+".address", text.UserNetworkAddress)
 		}
+		if len(w.Aliases) > 0 {
+			return invalidField(field+".aliases", text.AliasesNeedNetwork)
+		}
 	case *logv1.Interface_Network:
 		if err := ValidateName(w.GetNetwork()); err != nil {
 			err.Field = field + ".network"
 			return err
 		}
-		if len(w.Ports) > 0 {
-			return invalidField(field+".ports", text.PortsNeedUserNetwork)
+		if w.GetNetwork() == NoNetwork {
+			return invalidField(field, text.NoneIsAlone)
+		}
+		if len(w.Aliases) > maxAliases {
+			return invalidField(field+".aliases", text.TooMany, len(w.Aliases), maxAliases)
+		}
+		for i, alias := range w.Aliases {
+			if err := ValidateName(alias); err != nil {
+				err.Field = fmt.Sprintf("%s.aliases[%d]", field, i)
+				return err
+			}
 		}
 		if w.Address != "" {
 			if _, err := parseIPv4(field+".address", w.Address); err != nil {
@@ -165,27 +222,7 @@ func checkAttached(field string, w *logv1.Interface) *logv1.Error {
 		return invalidField(field+".ports", text.TooMany, n, maxForwards)
 	}
 	for i, p := range w.Ports {
-		if err := checkPort(fmt.Sprintf("%s.ports[%d]", field, i), p); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func checkPort(field string, p *logv1.PortForward) *logv1.Error {
-	for _, n := range []struct {
-		name string
-		port uint32
-	}{{"host_port", p.GetHostPort()}, {"guest_port", p.GetGuestPort()}} {
-		if n.port < 1 || n.port > 65535 {
-			return invalidField(field+"."+n.name, text.OutOfRange, n.port, 1, 65535)
-		}
-	}
-	if _, known := logv1.Protocol_name[int32(p.Protocol)]; !known {
-		return invalidField(field+".protocol", text.Unknown, p.Protocol, "PROTOCOL_TCP or PROTOCOL_UDP")
-	}
-	if p.Address != "" {
-		if _, err := parseIPv4(field+".address", p.Address); err != nil {
+		if err := checkPort(fmt.Sprintf("%s.ports[%d]", field, i), w, p); err != nil {
 			return err
 		}
 	}

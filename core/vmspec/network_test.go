@@ -10,9 +10,9 @@ import (
 func TestNetworkNeedsUsableRange(t *testing.T) {
 	f := newForm(t, "spec", func(s *logv1.NetworkSpec) *logv1.Error { return ValidateNetwork("lan", s) })
 	cidr := f.subForm(".cidr", "cidr: %q")
-	cidr.wantValid("10.0.0.0/8", "10.1.0.4/30")
-	cidr.wantInvalid(text.RangeInvalid, "", "10.1.0.0", "fd00::/16", "10.01.0.0/24", "10.0.0.0/08", "10.0.0.0/+8")
-	cidr.wantInvalid(text.RangeReserved, "127.0.0.0/24", "224.0.0.0/24", "0.0.0.0/24", "169.254.0.0/24")
+	cidr.wantValid("", "10.0.0.0/8", "10.1.0.4/30")
+	cidr.wantInvalid(text.RangeInvalid, "10.1.0.0", "fd00::/16", "10.01.0.0/24", "10.0.0.0/08", "10.0.0.0/+8")
+	cidr.wantInvalid(text.RangeReserved, "127.0.0.0/24", "224.0.0.0/24", "0.0.0.0/24", "169.254.0.0/24", "169.0.0.0/8", "0.1.0.0/24", "240.0.0.0/24")
 	cidr.wantError("10.0.0.0/7", text.PrefixOutOfRange, 7)
 	cidr.wantError("10.0.0.0/31", text.PrefixOutOfRange, 31)
 	cidr.wantError("10.1.0.5/24", text.RangeStart, "10.1.0.5", "10.1.0.0/24")
@@ -27,6 +27,15 @@ func TestNetworkNeedsUsableRange(t *testing.T) {
 	bridge := f.subForm(".bridge", "bridge: %q")
 	bridge.wantSyntax(text.BridgeNameInvalid, `([\w.][\w.-]*)?`, 15, "br0")
 	bridge.wantInvalid(text.BridgeNameInvalid, ".", "..")
+	f.atField(".dns").wantError(`dns: "10.0.0.1"`, text.BridgeNetworkOnly)
+	f.atField(".cidr6").wantError(`cidr6: "fd00::/64"`, text.Range6IsChosen)
+	f.atField(".host_ports").wantError(`internal: true host_ports {port: 80}`, text.InternalHasNoHostPorts)
+	f.atField(".host_ports").wantAtMost(64, `host_ports {port: #}`)
+	f.atField(".host_ports[0].count").wantError(`host_ports {port: 65535 count: 2}`, text.OutOfRange, 2, 1, 1)
+
+	f = f.subForm("", `bridge: "br0" %s`)
+	f.atField(".internal").wantError(`internal: true`, text.RoutedNetworkOnly)
+	f.atField(".host_ports").wantError(`host_ports {port: 80}`, text.RoutedNetworkOnly)
 	f.atField(".dns").wantAtMost(3, `dns: "10.0.0.#"`)
 	f.atField(".dns[1]").wantError(`dns: ["10.0.0.1", "ns"]`, text.AddressInvalid, "ns")
 }
@@ -35,9 +44,15 @@ func TestOnlyImagesHaveArbitraryInterfaces(t *testing.T) {
 	const ports = "networks {user {} ports {host_port: 8080 guest_port: 80}} "
 	f := vmForm(t, ".networks", qemu+"%s")
 	f.wantValid(image+ports, nixos+ports, flake+ports)
+	const lan, none = `networks {network: "lan" ports {host_port: 80 guest_port: 80}} `, `networks {network: "none"} `
+	f.wantValid(nixos+lan, flake+lan+ports, image+none, flake+none)
+	f.atField("[0]").wantError(image+none+lan, text.NoneIsAlone)
+	f.atField("[0]").wantError(image+`networks {network: "none" aliases: "db"}`, text.NoneIsAlone)
+	f.atField("[0].aliases").wantError(image+`networks {user {} aliases: "db"}`, text.AliasesNeedNetwork)
+	f.atField("[0].aliases[0]").wantError(image+`networks {network: "lan" aliases: "d.b"}`, text.NameInvalid, "d.b")
 	f.wantError(process+ports, text.NetworksOfProcess)
 	f.wantError(ports, text.NetworksNeedImage)
-	for _, other := range []string{ports + ports, "networks {user {}}", "networks {user {restrict: true} ports {}}"} {
+	for _, other := range []string{"networks {user {}}", "networks {user {restrict: true} ports {}}"} {
 		f.wantError(nixos+other, text.NetworksOfNixOS)
 		f.wantError(flake+other, text.NetworksOfFlake)
 	}
@@ -60,7 +75,6 @@ func TestInterfacesHaveUniqueAddresses(t *testing.T) {
 	f.atField(".network").wantError(`network: "LAN"`, text.NameInvalid, "LAN")
 
 	f = f.subForm("", `network: "lan" %s`)
-	f.atField(".ports").wantError("ports {}", text.PortsNeedUserNetwork)
 	f.atField(".address").wantError(`address: "web"`, text.AddressInvalid, "web")
 	f.atField(".address").wantError(`address: "10.1.0.5"`, text.InterfaceValueTaken)
 	vmForm(t, ".networks[1].address", image+"%s").wantError(repeatItem(2, `networks {network: "lan" address: "10.1.0.5"}`), text.InterfaceValueTaken)
@@ -80,5 +94,18 @@ func TestHostPortIsForwardedOncePerProtocol(t *testing.T) {
 	f.wantValid(`protocol: PROTOCOL_UDP address: "127.0.0.1"`)
 	f.wantError("protocol: PROTOCOL_TCP", text.PortForwardedTwice, 8080)
 	f.atField(".protocol").wantError("protocol: 3", text.Unknown, 3, "PROTOCOL_TCP or PROTOCOL_UDP")
-	f.atField(".address").wantError(`address: "::1"`, text.AddressInvalid, "::1")
+	f.wantError(`address: "::1"`, text.UserNetworkPorts)
+	f.wantError(`count: 2`, text.UserNetworkPorts)
+}
+
+func TestPublishedPortsOfOneVMDoNotOverlap(t *testing.T) {
+	f := vmForm(t, ".networks[0].ports[1]", image+`networks {network: "lan"
+		ports {address: "10.0.0.1" host_port: 100 guest_port: 1 count: 10} ports {guest_port: 65000 %s}}`)
+	f.wantValid("host_port: 110", "host_port: 90 count: 10", "host_port: 100 protocol: PROTOCOL_UDP",
+		`host_port: 100 address: "10.0.0.2"`, `host_port: 100 address: "::"`)
+	f.wantError("host_port: 109", text.PortForwardedTwice, 109)
+	f.wantError("host_port: 90 count: 11", text.PortForwardedTwice, 100)
+	f.wantError(`host_port: 100 address: "0.0.0.0"`, text.PortForwardedTwice, 100)
+	f.atField(".count").wantError("host_port: 1000 count: 537", text.OutOfRange, 537, 1, 536)
+	f.subForm(".address", "host_port: 1 address: %q").wantInvalid(text.PortAddressInvalid, "web", "::0001", "::ffff:10.0.0.1", "fe80::1%eth0")
 }

@@ -1,8 +1,14 @@
 package vmspec
 
 import (
+	"cmp"
+	"fmt"
+	"math"
+	"net/netip"
 	"slices"
+	"strings"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -21,4 +27,83 @@ func ForwardsToGuestPort(s *logv1.VMSpec, port uint32) bool {
 			return p.GuestPort == port && p.Protocol != logv1.Protocol_PROTOCOL_UDP
 		})
 	})
+}
+
+// HostPorts returns the ports of the hosts that p forwards, with the defaults filled in.
+func HostPorts(p *logv1.PortForward) *logv1.PortRange {
+	return &logv1.PortRange{Port: p.HostPort, Count: max(p.Count, 1), Protocol: ProtocolOf(p)}
+}
+
+// LastPort returns the highest port of a valid range.
+func LastPort(r *logv1.PortRange) uint32 { return r.Port + max(r.Count, 1) - 1 }
+
+// FormatPorts returns ranges as "80/tcp, 5000-5010/udp".
+func FormatPorts(ranges ...*logv1.PortRange) string {
+	var list []string
+	for _, r := range ranges {
+		ports, protocol := fmt.Sprint(r.Port), "tcp"
+		if r.Count > 1 {
+			ports += fmt.Sprint("-", LastPort(r))
+		}
+		if r.Protocol == logv1.Protocol_PROTOCOL_UDP {
+			protocol = "udp"
+		}
+		list = append(list, ports+"/"+protocol)
+	}
+	return strings.Join(list, ", ")
+}
+
+// ForwardsOverlap reports whether a packet can match both of two valid forwards.
+func ForwardsOverlap(a, b *logv1.PortForward) bool {
+	if ProtocolOf(a) != ProtocolOf(b) || a.HostPort > LastPort(HostPorts(b)) || b.HostPort > LastPort(HostPorts(a)) {
+		return false
+	}
+	x, _ := netip.ParseAddr(a.Address)
+	y, _ := netip.ParseAddr(b.Address)
+	return !x.IsValid() || !y.IsValid() || x == y || x.Is4() == y.Is4() && (x.IsUnspecified() || y.IsUnspecified())
+}
+
+// ValidateHostPorts checks the ports of the hosts that a network may connect to.
+func ValidateHostPorts(field string, list []*logv1.PortRange) *logv1.Error {
+	if len(list) > maxHostPorts {
+		return invalidField(field, text.TooMany, len(list), maxHostPorts)
+	}
+	for i, r := range list {
+		if err := checkRange(fmt.Sprintf("%s[%d]", field, i), "port", r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkRange checks ports. The first one is in the field with a name, below field.
+func checkRange(field, name string, r *logv1.PortRange) *logv1.Error {
+	if r.GetPort() < 1 || r.Port > math.MaxUint16 {
+		return invalidField(field+"."+name, text.OutOfRange, r.GetPort(), 1, math.MaxUint16)
+	}
+	if most := math.MaxUint16 - r.Port + 1; r.Count > most {
+		return invalidField(field+".count", text.OutOfRange, r.Count, 1, most)
+	}
+	if _, known := logv1.Protocol_name[int32(r.Protocol)]; !known {
+		return invalidField(field+".protocol", text.Unknown, r.Protocol, "PROTOCOL_TCP or PROTOCOL_UDP")
+	}
+	return nil
+}
+
+// checkPort checks a forward of the interface w.
+func checkPort(field string, w *logv1.Interface, p *logv1.PortForward) *logv1.Error {
+	if err := cmp.Or(
+		checkRange(field, "host_port", &logv1.PortRange{Port: p.GetHostPort(), Count: p.GetCount(), Protocol: p.GetProtocol()}),
+		checkRange(field, "guest_port", &logv1.PortRange{Port: p.GetGuestPort(), Count: p.GetCount()}),
+	); err != nil {
+		return err
+	}
+	a, err := netip.ParseAddr(p.Address)
+	switch {
+	case p.Address != "" && (err != nil || a.Unmap().WithZone("").String() != p.Address):
+		return invalidField(field+".address", text.PortAddressInvalid, p.Address)
+	case w.GetUser() != nil && (a.Is6() || p.Count > 1):
+		return invalidField(field, text.UserNetworkPorts)
+	}
+	return nil
 }

@@ -64,11 +64,11 @@ func (s editor) changeNode(ctx context.Context, req namedRequest, cmd *logv1.Com
 		return nil, err
 	}
 	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Node {
-		message := ""
-		if view, err := s.store.State(ctx, true); err == nil {
-			message = view.Unready(resp.GetNode())
+		view, err := s.store.State(ctx, true)
+		if err != nil { // the change has succeeded, so the answer lacks only what other records add
+			view = cluster.New()
 		}
-		return resource.Node(resp.GetNode(), message)
+		return resource.Node(view, resp.GetNode())
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -31,7 +32,7 @@ import (
 // Membership changes which cluster a node belongs to. All methods are safe for concurrent use.
 type Membership interface {
 	// Init creates a cluster with this node as its only member.
-	Init(ctx context.Context, settings *logv1.Settings, ca *logv1.Authority) error
+	Init(ctx context.Context, founding core.Founding) error
 	// Join makes this node a member of the cluster that has issued an invitation.
 	Join(ctx context.Context, invitation *mtls.Token, advertise string) error
 	// OpenPort makes a server reachable from other machines, unless it has a port.
@@ -109,12 +110,12 @@ func (s clusterService) describeCluster() *blixardv1.Cluster {
 	st := s.store.Status()
 	status := &blixardv1.ClusterStatus{Node: st.Identity.Name, Quorum: st.Quorum, Version: s.version}
 	out := &blixardv1.Cluster{Id: st.Identity.ClusterID, Generation: st.Identity.Generation, Status: status}
-	nodes, unready, unsettled := st.Servers, func(*logv1.Node) string { return "" }, ""
+	nodes, state, unsettled := st.Servers, cluster.New(), ""
 	if st.Identity.Server && out.Id != "" {
 		out.Revision, status.CommittedRevision = st.Applied, st.Committed
 		// A node that is stopping has no state to show.
 		if view, err := s.store.Read(context.Background(), true); err == nil && view != nil {
-			nodes, unready, unsettled = nodesOf(view), view.Unready, view.UnsettledUntil()
+			nodes, state, unsettled = nodesOf(view), view, view.UnsettledUntil()
 			out.Revision, status.StateHash = view.Revision(), fmt.Sprintf("%016x", view.Hash())
 		}
 	}
@@ -126,7 +127,7 @@ func (s clusterService) describeCluster() *blixardv1.Cluster {
 		status.Message += " The cluster was restored from a backup: " + unsettled + "."
 	}
 	for _, n := range nodes {
-		status.Nodes = append(status.Nodes, resource.Node(n, unready(n)))
+		status.Nodes = append(status.Nodes, resource.Node(state, n))
 		if n.Id == st.Leader {
 			status.Leader = n.Name
 		}
@@ -146,12 +147,16 @@ func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.Create
 	if _, err := cluster.CompleteSettings(settings); err != nil {
 		return nil, apierr.Invalid("settings", err.Error(), "leave a field empty for its default")
 	}
+	if refusal := vmspec.ValidateNetwork(vmspec.DefaultNetwork, &logv1.NetworkSpec{Cidr: req.NetworkCidr}); refusal != nil {
+		refusal.Field = "network_cidr"
+		return nil, apierr.From(refusal)
+	}
 	ca, err := gate.NewAuthority(req.Ca)
 	if err == nil && req.Advertise != "" {
 		err = s.membership.OpenPort(ctx, req.Advertise)
 	}
 	if err == nil {
-		err = s.membership.Init(ctx, settings, ca)
+		err = s.membership.Init(ctx, core.Founding{Settings: settings, CA: ca, NetworkCIDR: req.NetworkCidr})
 	}
 	return s.describeCluster(), err
 }
@@ -225,7 +230,7 @@ func (s clusterService) ConfirmClusterOff(ctx context.Context, req *blixardv1.Co
 			"run 'blixard cluster rejoin' there, or switch the machine off; then repeat the command")
 	}
 	off, responding := view.OldHosts()
-	node := func(n *logv1.Node) *blixardv1.Node { return resource.Node(n, view.Unready(n)) }
+	node := func(n *logv1.Node) *blixardv1.Node { return resource.Node(view, n) }
 	out := &blixardv1.ConfirmClusterOffResponse{Off: resource.Each(off, node), Responding: resource.Each(responding, node)}
 	if req.ValidateOnly {
 		return out, nil

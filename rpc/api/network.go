@@ -42,7 +42,7 @@ func (s networkService) networkOf(ctx context.Context) func(*logv1.Response) *bl
 }
 
 func networkIn(view *cluster.State, n *logv1.ClusterNetwork) *blixardv1.Network {
-	size, used := view.NetworkUse(n.Name)
+	size, used := view.Addresses().Use(n.Spec)
 	return resource.Network(n, size, used)
 }
 
@@ -52,10 +52,12 @@ func (s networkService) GetNetwork(ctx context.Context, req *blixardv1.GetNetwor
 		return nil, err
 	}
 	n := networkIn(view, record)
-	view.Addresses(n.Name, func(address, vm string) bool {
-		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{Address: address, Vm: vm})
-		return len(n.Status.Addresses) < maxPage
-	})
+	for address, owner := range view.Addresses().Owners(record.Spec) {
+		if len(n.Status.Addresses) == maxPage {
+			break
+		}
+		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{Address: address, Vm: owner.VM, Node: view.Node(owner.Node).GetName()})
+	}
 	return n, nil
 }
 

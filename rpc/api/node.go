@@ -31,8 +31,8 @@ func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest)
 	if err != nil {
 		return nil, err
 	}
-	n := resource.Node(record, view.Unready(record))
-	n.Status.Details = resource.NodeDetails(record.GetHost().GetFacts())
+	n := resource.Node(view, record)
+	n.Status.Details = append(resource.NodeDetails(record.GetHost().GetFacts()), resource.NetworkDetails(view, record)...)
 	if n.Status.Drain != nil {
 		n.Status.Drain.Moves = resource.Each(view.DrainMoves(false, record), resource.DrainMove)
 	}
@@ -44,7 +44,7 @@ func (s nodeService) ListNodes(ctx context.Context, req *blixardv1.ListNodesRequ
 		all := nodesOf(view)
 		slices.SortFunc(all, func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) })
 		for _, n := range all {
-			if n.Name > after && matchesLabels(cluster.LabelsOf(n), req.Labels) && !add(n.Name, resource.Node(n, view.Unready(n))) {
+			if n.Name > after && matchesLabels(cluster.LabelsOf(n), req.Labels) && !add(n.Name, resource.Node(view, n)) {
 				return
 			}
 		}

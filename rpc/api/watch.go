@@ -79,7 +79,7 @@ func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
 		return itemAdder(w, resource.VM(vm, nameIn(view)), func(to *blixardv1.WatchResponse) *[]*blixardv1.VM { return &to.Vms })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_NODE, changes.Nodes, func(n *logv1.Node) func() {
-		return itemAdder(w, resource.Node(n, view.Unready(n)), func(to *blixardv1.WatchResponse) *[]*blixardv1.Node { return &to.Nodes })
+		return itemAdder(w, resource.Node(view, n), func(to *blixardv1.WatchResponse) *[]*blixardv1.Node { return &to.Nodes })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_VOLUME, changes.Volumes, func(v *logv1.ClusterVolume) func() {
 		return itemAdder(w, resource.Volume(v, view.VolumeUses), func(to *blixardv1.WatchResponse) *[]*blixardv1.Volume { return &to.Volumes })

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/nettable"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
@@ -35,7 +36,8 @@ func (s memberService) AddMember(ctx context.Context, req *logv1.AddMemberReques
 		return nil, err
 	}
 	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
-		Name: req.Name, Address: req.Address, Server: req.Server, Host: req.Host, Level: req.Level, AnyName: req.AnyName}}})
+		Name: req.Name, Address: req.Address, Server: req.Server, Host: req.Host, Level: req.Level, AnyName: req.AnyName,
+		Routes: nettable.CleanRoutes(req.Routes)}}})
 	if err != nil {
 		return nil, err
 	}

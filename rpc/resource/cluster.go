@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -35,14 +36,17 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		LongLease: optionalDuration(s.GetLongLeaseMs()), KillTime: optionalDuration(s.GetKillMs()),
 		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000,
 		LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
-		MaxVmLease: optionalDuration(s.GetMaxVmLeaseMs()),
-		Level:      s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
+		MaxVmLease: optionalDuration(s.GetMaxVmLeaseMs()), BlockLan: proto.Bool(s.GetBlockLan()), UnprivilegedPortStart: s.GetUnprivilegedPortStart(),
+		Level: s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
 	}
 }
 
 // SettingsRecord converts the settings in a request.
 func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
-	out := &logv1.Settings{Level: s.GetLevel()}
+	out := &logv1.Settings{Level: s.GetLevel(), UnprivilegedPortStart: s.GetUnprivilegedPortStart()}
+	if s != nil {
+		out.BlockLan = s.BlockLan
+	}
 	for _, f := range []struct {
 		name  string
 		given *durationpb.Duration

@@ -25,7 +25,7 @@ func NodeDetails(f *logv1.HostFacts) (notes []string) {
 		notes = append(notes, fmt.Sprintf("device %s: %s", d.GetKind(), d.GetAddress()))
 	}
 	if !f.GetBridges() {
-		notes = append(notes, "VMs can't be attached to networks: the daemon is not allowed to create bridges and taps (CAP_NET_ADMIN, /dev/net/tun), "+
+		notes = append(notes, "VMs can't be attached to bridges: the daemon is not allowed to create bridges and taps (CAP_NET_ADMIN, /dev/net/tun), "+
 			"or the users of VMs can't open /dev/net/tun; the log of the daemon has the reason")
 	}
 	if why := f.GetSharesWhy(); why != "" {

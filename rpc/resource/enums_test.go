@@ -29,6 +29,7 @@ func TestEnumsHaveSameNumbers(t *testing.T) {
 		{record: logv1.OnHostLoss(0), public: blixardv1.OnHostLoss(0)},
 		{record: logv1.OnUpdate(0), public: blixardv1.OnUpdate(0)},
 		{record: logv1.DrainStep(0), public: blixardv1.DrainStep(0)},
+		{record: logv1.NetworkMode(0), public: blixardv1.NetworkMode(0)},
 		{record: logv1.Protocol(0), public: blixardv1.Protocol(0)},
 	} {
 		values := test.record.Descriptor().Values()

@@ -1,6 +1,12 @@
 package resource
 
 import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/ipam"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -34,4 +40,45 @@ func portRange(r *logv1.PortRange) *blixardv1.PortRange {
 // PortRangeRecord converts a range of ports in a request.
 func PortRangeRecord(r *blixardv1.PortRange) *logv1.PortRange {
 	return &logv1.PortRange{Port: r.GetPort(), Count: r.GetCount(), Protocol: logv1.Protocol(r.GetProtocol())}
+}
+
+func portConflict(c *logv1.PortConflict) *blixardv1.PortConflict {
+	return &blixardv1.PortConflict{Node: c.Node, Port: c.Port, Protocol: blixardv1.Protocol(c.Protocol), Program: c.Program}
+}
+
+// unreachablePeers returns the names of the hosts that n can't reach, although both respond to the cluster.
+func unreachablePeers(view *cluster.State, n *logv1.Node) (names []string) {
+	isReady := func(n *logv1.Node) bool {
+		return n.GetHost() != nil && nodePhase(n) == blixardv1.NodePhase_NODE_PHASE_READY
+	}
+	for _, id := range n.Host.Network.GetUnreachablePeers() {
+		if peer := view.Node(id); isReady(n) && isReady(peer) {
+			names = append(names, peer.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// NetworkDetails returns sentences for people about the networking of a node.
+func NetworkDetails(view *cluster.State, n *logv1.Node) (notes []string) {
+	report := n.Host.GetNetwork()
+	if report == nil {
+		return nil
+	}
+	note := map[logv1.NetworkMode]string{
+		logv1.NetworkMode_NETWORK_MODE_ROOT:     "the kernel routes the packets of VMs",
+		logv1.NetworkMode_NETWORK_MODE_ROOTLESS: "a switch in user space connects VMs, only under QEMU",
+	}[report.Mode]
+	if note = cmp.Or(note, "VMs can't be connected to networks"); report.Detail != "" {
+		note += ": " + report.Detail
+	}
+	notes = append(notes, note)
+	if len(report.Addresses) > 0 {
+		notes = append(notes, "addresses: "+strings.Join(report.Addresses, ", "))
+	}
+	if err := ipam.CheckRoutes(n.Name, report.Routes, view.Networks); err != nil { // the route was added after the host had joined
+		notes = append(notes, err.Message)
+	}
+	return notes
 }

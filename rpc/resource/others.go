@@ -11,13 +11,13 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-// Node converts a node. message is the reason why the node gets no new VMs, if any.
-func Node(n *logv1.Node, message string) *blixardv1.Node {
+// Node converts a node of a state.
+func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 	out := &blixardv1.Node{
 		Name: n.Name, Uid: cluster.UIDOf(n), Labels: cluster.LabelsOf(n), Annotations: n.GetTags().GetAnnotations(),
 		Revision: n.Revision, CreateTime: n.CreateTime, Spec: &blixardv1.NodeSpec{Cordoned: n.Cordoned},
 		Status: &blixardv1.NodeStatus{Phase: nodePhase(n), Address: n.Address, Server: n.Server != 0, Voter: n.Server == logv1.ServerState_SERVER_STATE_VOTER,
-			Host: n.Host != nil, Message: text.Sentence(message), Reason: nodeReason(n)},
+			Host: n.Host != nil, Message: text.Sentence(view.Unready(n)), Reason: nodeReason(n)},
 	}
 	if d := n.Drain; d != nil {
 		out.Spec.Drain = &blixardv1.NodeDrain{Parallel: d.Parallel, StopLocal: d.StopLocal}
@@ -29,6 +29,8 @@ func Node(n *logv1.Node, message string) *blixardv1.Node {
 	}
 	st, f := out.Status, h.GetFacts()
 	st.Version, st.VmCount, st.Devices = f.GetVersion(), h.Instances, convertDevices(f.GetDevices())
+	st.NetworkMode, st.TunnelPort = blixardv1.NetworkMode(h.Network.GetMode()), h.Network.GetPort()
+	st.UnreachablePeers = unreachablePeers(view, n)
 	if st.Capacity = convertResources(f.GetCapacity()); st.Capacity != nil {
 		if st.Allocated = convertResources(h.Allocated); st.Allocated == nil {
 			st.Allocated = &blixardv1.NodeResources{}

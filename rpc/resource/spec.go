@@ -115,7 +115,7 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 	networks := out.Networks
 	n.Shares, out.Shares, out.Networks = out.Shares, nil, nil
 	for i, p := range s.Interfaces {
-		if vmspec.OnlyPorts(networks[i]) {
+		if _, onNetwork := p.Kind.(*blixardv1.Interface_Network); onNetwork || vmspec.OnlyPorts(networks[i]) {
 			out.Networks = append(out.Networks, networks[i])
 			continue
 		}
@@ -128,7 +128,7 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 		}
 		if !proto.Equal(nixosInterface(network), p) {
 			return vmspec.Invalid(fmt.Sprintf("spec.interfaces[%d]", i),
-				"an interface of a NixOS VM is a tap or user interface with only a mac, or a user interface with only ports", "remove the other fields")
+				"a tap or user interface of a NixOS VM has only a mac, or only ports", "remove the other fields, or use a network")
 		}
 		n.Networks = append(n.Networks, network)
 	}

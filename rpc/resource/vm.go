@@ -86,9 +86,10 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	}
 	for i, a := range vm.Attachments {
 		if i < len(vm.GetSpec().GetNetworks()) { // the others were of earlier specs
-			out.Interfaces = append(out.Interfaces, &blixardv1.VMInterface{Network: a.Network, Address: a.Address, Mac: a.Mac})
+			out.Interfaces = append(out.Interfaces, &blixardv1.VMInterface{Network: a.Network, Address: a.Address, Address6: a.Address6, Mac: a.Mac})
 		}
 	}
+	out.PortConflicts = Each(vm.PortConflicts, portConflict)
 	for _, v := range vm.Volumes {
 		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{Volume: v.Volume, Uid: v.Uid, ReadOnly: v.ReadOnly, Detaching: v.Leaving})
 	}

@@ -128,7 +128,7 @@ func (n *Node) Status() core.Status {
 }
 
 // Init and the next five methods implement api.Membership.
-func (n *Node) Init(context.Context, *logv1.Settings, *logv1.Authority) error {
+func (n *Node) Init(context.Context, core.Founding) error {
 	n.Outside = false
 	return nil
 }

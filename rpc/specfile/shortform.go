@@ -3,7 +3,6 @@ package specfile
 import (
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -40,45 +39,6 @@ func shorten(m protoreflect.Message) (string, bool) {
 	text := form.format(m.Interface())
 	parsed, err := form.parse(text)
 	return text, err == nil && proto.Equal(parsed, m.Interface())
-}
-
-const portSyntax = "[ADDRESS:]HOST:GUEST[/udp]"
-
-// ParsePort parses [ADDRESS:]HOST:GUEST[/tcp|/udp].
-func ParsePort(text string) (*blixardv1.PortForward, error) {
-	p := &blixardv1.PortForward{}
-	rest, protocol, hasProtocol := strings.Cut(text, "/")
-	switch {
-	case protocol == "udp":
-		p.Protocol = blixardv1.Protocol_PROTOCOL_UDP
-	case protocol == "tcp":
-		p.Protocol = blixardv1.Protocol_PROTOCOL_TCP
-	case hasProtocol:
-		return nil, fmt.Errorf("%.40q is neither tcp nor udp", protocol)
-	}
-	parts := strings.Split(rest, ":")
-	if len(parts) == 3 {
-		p.Address, parts = parts[0], parts[1:]
-	}
-	if len(parts) != 2 {
-		return nil, fmt.Errorf("%.40q is not a pair of ports such as 8080:80", rest)
-	}
-	for i, port := range []*uint32{&p.HostPort, &p.GuestPort} {
-		n, err := strconv.ParseUint(parts[i], 10, 16)
-		if err != nil || n == 0 {
-			return nil, fmt.Errorf("%.40q is not a port", parts[i])
-		}
-		*port = uint32(n)
-	}
-	return p, nil
-}
-
-func formatPort(p *blixardv1.PortForward) string {
-	text := join(":", p.Address, fmt.Sprintf("%d:%d", p.HostPort, p.GuestPort))
-	if p.Protocol != blixardv1.Protocol_PROTOCOL_UNSPECIFIED {
-		text += "/" + strings.ToLower(strings.TrimPrefix(p.Protocol.String(), "PROTOCOL_"))
-	}
-	return text
 }
 
 // ParseMount parses NAME[:ro|:rw].

@@ -18,7 +18,7 @@ import (
 //
 // The checker derives its own accounting from the VM records.
 type addressesChecker struct {
-	owner     map[string]string   // "lan 10.0.0.2", "02:...", "node 3 port 8080/1" -> uid
+	owner     map[string]string   // "10.0.0.2", "02:...", "node 3 port 8080/1" -> uid
 	byVM      map[string][]string // the same, by uid
 	usedCount uint32              // addresses of NetworkName that VMs have in the newest state
 	// backupSpecs has the spec generations in the backup, by uid. A restore raises them.
@@ -50,8 +50,10 @@ func (ck *addressesChecker) subscribe(w *env) {
 func (w *env) heldBy(vm *logv1.VM) (list []string) {
 	for _, a := range vm.GetAttachments() {
 		list = append(list, a.Mac)
-		if a.Network != "" {
-			list = append(list, a.Network+" "+a.Address)
+		for _, address := range []string{a.Address, a.Address6} {
+			if address != "" {
+				list = append(list, address)
+			}
 		}
 	}
 	return append(list, w.portsOf(vm)...)
@@ -171,7 +173,7 @@ func (ck *addressesChecker) checkUsage(w *env, v *cluster.State) {
 			return true
 		})
 	}
-	if _, used := v.NetworkUse(client.NetworkName); used != have {
+	if _, used := v.Addresses().Use(v.Network(client.NetworkName).GetSpec()); used != have {
 		w.FailRun(inUse, "index %d: %d addresses of %s are in use, and VMs have %d", v.Revision(), used, client.NetworkName, have)
 	}
 }
@@ -191,12 +193,10 @@ func (ck *addressesChecker) checkGuest(w *env, g *world.Guest) {
 		if by := ck.owner[i.Mac]; by != g.Instance.UID {
 			w.FailRun(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.Index, g.Instance, g.Machine.Name, i.Mac, by)
 		}
-		if i.Network == "" {
-			continue
-		}
-		address, _, _ := strings.Cut(i.Address, "/")
-		if by := ck.owner[i.Network+" "+address]; by != g.Instance.UID {
-			w.FailRun(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.Index, g.Instance, g.Machine.Name, address, by)
+		for _, prefix := range []string{i.Address, i.Address6} {
+			if address, _, _ := strings.Cut(prefix, "/"); address != "" && ck.owner[address] != g.Instance.UID {
+				w.FailRun(stillHas, "index %d: %s lives on %s with %s, which is %q's", n.Index, g.Instance, g.Machine.Name, address, ck.owner[address])
+			}
 		}
 	}
 }

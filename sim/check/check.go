@@ -42,7 +42,7 @@ var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "capacity", "conditions", "contract", "convergence", "copies",
 	"delays", "devices", "disks", "drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
-	"quorum", "requests", "roots", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
+	"quorum", "requests", "roots", "routes", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
 	"texts", "undisturbed", "updates", "volumes", "warmstarts", "watch", "witness",
 }
 
@@ -57,7 +57,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
 		&e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
-		&addressesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
+		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 	} {
 		c.subscribe(e)

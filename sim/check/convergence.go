@@ -197,6 +197,7 @@ func (w *env) listMismatches() (why []string) {
 			why = append(why, m.Name+" has an outdated list of servers")
 		}
 		why = append(why, w.unusedPages(v, m)...)
+		why = append(why, w.tableMismatches(v, m)...)
 		why = append(why, w.nixLeaks(v, m)...)
 		why = append(why, w.snapshotMismatches(v, m)...)
 		m.Dirs.Scan(func(uid string, d *world.Dir) bool {

@@ -174,7 +174,10 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	case *logv1.GrowVolumeOp:
 		return volume.Spec.SizeMib == op.SizeMib
 	case *logv1.CreateNetworkOp:
-		return resp.GetNetwork().Name == op.Name && resp.GetNetwork().Spec.Cidr == op.Spec.GetCidr()
+		return resp.GetNetwork().Name == op.Name && resp.GetNetwork().Spec.Cidr == cmp.Or(op.Spec.GetCidr(), resp.GetNetwork().Spec.Cidr) &&
+			resp.GetNetwork().Spec.Bridge == op.Spec.GetBridge() && resp.GetNetwork().Spec.Internal == op.Spec.GetInternal()
+	case *logv1.AllowHostPortsOp:
+		return op.Remove || slices.ContainsFunc(resp.GetNetwork().Spec.HostPorts, func(r *logv1.PortRange) bool { return r.Port == op.Ports[0].Port })
 	case *logv1.CreateSnapshotOp:
 		return resp.GetSnapshot().Vm == op.Vm
 	case *logv1.TagOp:

@@ -12,8 +12,7 @@ import (
 // fitsNowhere reports whether no usable host has enough free resources for a VM, by a simple sum. If
 // now is set, a host also needs an active epoch.
 func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
-	onNetwork := slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return a.Network != "" })
-	if now && v.Meta().Unsettled && (onNetwork || w.Backup.VMByUID(vm.Uid) != nil) {
+	if now && v.Meta().Unsettled && (slices.ContainsFunc(vm.Attachments, isBridged) || w.Backup.VMByUID(vm.Uid) != nil) {
 		return true
 	}
 	if staysOnHost(vm) && w.disks.lacksDisk(w, vm) && vm.GetStatus().GetReason() == "DiskMissing" {
@@ -53,7 +52,7 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 		}
 		fits := hasFree(n, v.Settings(), vcpus, memory) && a.GetDiskMib()+disk <= c.GetDiskMib() &&
 			!slices.ContainsFunc(only, func(id uint64) bool { return id != n.Id }) && hasFreePortsAndDevices(v, n, vm) &&
-			hasLabels(n, vm) && hasFeatures(n, vm) && (len(vm.Spec.Shares) == 0 || w.ByID(n.Id).CanServeShares(vm.Spec.Shares))
+			hasLabels(n, vm) && hasFeatures(n, vm) && !mayBeCutOff(n, vm, v.Node) && (len(vm.Spec.Shares) == 0 || w.ByID(n.Id).CanServeShares(vm.Spec.Shares))
 		ok = ok && !fits
 		return true
 	})
@@ -79,8 +78,11 @@ func hasLabels(n *logv1.Node, vm *logv1.VM) bool {
 // hasFeatures reports whether a host has the Nix, bridges, KVM and hypervisor that a VM needs.
 func hasFeatures(n *logv1.Node, vm *logv1.VM) bool {
 	f, s := n.GetHost().GetFacts(), vm.Spec
-	if !f.GetBridges() && slices.ContainsFunc(s.Networks, func(i *logv1.Interface) bool { return i.GetNetwork() != "" }) {
-		return false
+	for i, w := range s.Networks {
+		needsRoot := w.Send != nil || w.Receive != nil || cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) != logv1.Hypervisor_HYPERVISOR_QEMU
+		if a := vm.Attachments[i]; isBridged(a) && !f.GetBridges() || isRouted(a) && !canRoute(n, needsRoot) {
+			return false
+		}
 	}
 	if s.GetNixos() == nil && s.GetFlake() == nil {
 		return slices.ContainsFunc(f.GetHypervisors(), func(h *logv1.HypervisorFact) bool {
@@ -89,6 +91,27 @@ func hasFeatures(n *logv1.Node, vm *logv1.VM) bool {
 	}
 	// Nix brings the hypervisor, and only QEMU runs without KVM.
 	return f.GetNix() && (f.GetKvm().GetUsable() || cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) == logv1.Hypervisor_HYPERVISOR_QEMU)
+}
+
+func isRouted(a *logv1.Attachment) bool { return a.Address6 != "" }
+
+func isBridged(a *logv1.Attachment) bool { return a.Network != "" && !isRouted(a) }
+
+func canRoute(n *logv1.Node, needsRoot bool) bool {
+	mode := n.GetHost().GetNetwork().GetMode()
+	return mode == logv1.NetworkMode_NETWORK_MODE_ROOT || mode == logv1.NetworkMode_NETWORK_MODE_ROOTLESS && !needsRoot
+}
+
+// mayBeCutOff reports whether a VM is on a routed network, and a host can't reach another one that responds and has VMs.
+func mayBeCutOff(n *logv1.Node, vm *logv1.VM, nodes func(uint64) *logv1.Node) bool {
+	return slices.ContainsFunc(vm.Attachments[:len(vm.Spec.Networks)], isRouted) &&
+		slices.ContainsFunc(n.GetHost().GetNetwork().GetUnreachablePeers(), func(id uint64) bool {
+			return responds(nodes(id)) && nodes(id).Host.Instances > 0
+		})
+}
+
+func responds(n *logv1.Node) bool {
+	return n.GetHost().GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Host.Suspect
 }
 
 // hasFreePortsAndDevices reports whether the VMs on a host leave the ports, interfaces and devices that vm
@@ -105,7 +128,9 @@ func hasFreePortsAndDevices(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool 
 	}
 	for _, w := range vm.Spec.Networks {
 		for _, p := range w.Ports {
-			ports = append(ports, p.HostPort)
+			if w.GetUser() != nil {
+				ports = append(ports, p.HostPort)
+			}
 		}
 	}
 	ok := true

@@ -42,7 +42,7 @@ func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
 	}
 	const rounding = 2e-6
 	for _, o := range world.SortedValues(n.Nodes) {
-		if o != chosen && takesVMs(o) && hasLabels(o, vm) && hasFeatures(o, vm) &&
+		if o != chosen && takesVMs(o) && hasLabels(o, vm) && hasFeatures(o, vm) && !mayBeCutOff(o, vm, func(id uint64) *logv1.Node { return n.Nodes[id] }) &&
 			hasFree(o, n.Meta.Settings, p.Vcpus, p.MemoryMib) && rank(o, nil) < rank(chosen, p)-rounding {
 			w.FailRun("a VM goes to the emptiest host", "index %d: %s is placed on %s (%v), and not on %s (%v); the nodes %v have its build",
 				n.Index, vm.Name, chosen.Name, chosen.Host.Allocated, o.Name, o.Host.Allocated, vm.Runner.GetNodes())

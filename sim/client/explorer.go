@@ -63,6 +63,9 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.NetworkSpec.bridge":    {"br0", "br1"},
 	"blixard.log.v1.NetworkSpec.dns":       {"10.0.0.1", "9.9.9.9"},
 	"blixard.log.v1.Interface.address":     {"10.0.0.77", "10.0.0.78"},
+	"blixard.log.v1.PortForward.address":   {"127.0.0.1", "192.168.7.1", "0.0.0.0", "::", "10.0.0.1"},
+	"blixard.log.v1.Interface.network":     {"dmz", "dmz-1", vmspec.DefaultNetwork},
+	"blixard.log.v1.AllowHostPortsOp.name": {"dmz", "dmz-1", vmspec.DefaultNetwork},
 	"address":                              {"127.0.0.1", "10.0.0.1"},
 	"name_prefix":                          {generatedPrefix},
 	"store_path":                           {"/nix/store/a", "/nix/store/b"},
@@ -213,6 +216,9 @@ func (d fieldDrawer) fillMessage(m protoreflect.Message) {
 		if f.Name() == "take_over" && nameOf(m) != "web-2" { // which is the flake: other VMs would be refused
 			continue
 		}
+		if f.Name() == "cidr6" || m.Descriptor().Name() == "NetworkSpec" && d.IntN(2) == 0 { // most combinations are refused
+			continue
+		}
 		if o := f.ContainingOneof(); o != nil && m.WhichOneof(o) != nil {
 			continue
 		}
@@ -259,7 +265,10 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 	if len(s.Volumes) > 0 {
 		s.Volumes[0].Volume = chance.Pick(d.Rand, explored["volume"]...)
 	}
-	if len(s.Networks) > 0 && s.Networks[0].GetNetwork() != "" && d.IntN(2) == 0 {
+	if n := len(s.Networks); n > 0 && s.Networks[n-1].GetNetwork() == vmspec.DefaultNetwork && d.IntN(2) == 0 {
+		d.contendForPorts(s)
+	}
+	if len(s.Networks) > 0 && s.Networks[0].GetNetwork() == NetworkName && d.IntN(2) == 0 {
 		s.Networks[0].Address = chance.Pick(d.Rand, vocabulary["blixard.log.v1.Interface.address"]...)
 	}
 	if n := s.GetNixos(); n != nil && name == "web-2" {
@@ -295,6 +304,18 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 		}
 	}
 	return s
+}
+
+// contendForPorts gives the last interface, which is routed, ports that other VMs and programs also want.
+func (d fieldDrawer) contendForPorts(s *logv1.VMSpec) {
+	for _, w := range s.Networks {
+		w.Ports = nil
+	}
+	w := s.Networks[len(s.Networks)-1]
+	w.Ports = []*logv1.PortForward{{HostPort: uint32(7999 + d.IntN(3)), GuestPort: 80, Count: uint32(d.IntN(3)), Address: chance.Pick(d.Rand, "", "", "::", "127.0.0.1")}}
+	if d.IntN(4) == 0 {
+		w.Kind = &logv1.Interface_Network{Network: chance.Pick(d.Rand, explored["network"]...)}
+	}
 }
 
 // drawContainerSpec makes s run a container image, given by reference or already resolved.

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/world"
@@ -32,7 +33,7 @@ func MakeNixMigratable(s *logv1.VMSpec, name string) {
 	}
 }
 
-// NetworkName is the network that image VMs use, in worlds with files.
+// NetworkName is the bridge that image VMs use, in worlds with files.
 const NetworkName = "lan"
 
 // drawImage makes s boot the first file, with random interfaces, host ports and devices that other
@@ -121,6 +122,7 @@ func DrawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Workload
 	drawShares(s, mark, mix.Shares)
 	drawWarm(s, name, mark, mix)
 	drawDisks(s, mark)
+	drawRouted(s, name, mark)
 	switch r.IntN(10) {
 	case 0, 1:
 		s.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
@@ -196,6 +198,23 @@ func drawWarm(s *logv1.VMSpec, name string, mark uint64, mx *Workload) {
 	s.Source = &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: File(FileName(0))}}
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
 	s.Warm = float64(chance.Scramble(mark^0xa5a5)>>11)/(1<<53) < mx.WarmStarts
+}
+
+// drawRouted puts most VMs that can have interfaces on the default network, some with an alias and published
+// ports. Each name has ports of its own, so no request is refused. The choices derive from mark.
+func drawRouted(s *logv1.VMSpec, name string, mark uint64) {
+	lot := chance.Scramble(mark ^ 0x3c3c)
+	if s.GetProcess() != nil || lot%3 == 0 {
+		return
+	}
+	w := &logv1.Interface{Kind: &logv1.Interface_Network{Network: vmspec.DefaultNetwork}}
+	if lot>>8&1 == 0 {
+		w.Aliases = []string{"service"}
+	}
+	if n, err := strconv.ParseUint(strings.TrimPrefix(name, "vm"), 10, 12); err == nil && lot>>9&1 == 0 {
+		w.Ports = []*logv1.PortForward{{HostPort: 20_000 + 4*uint32(n), GuestPort: 80, Count: uint32(lot >> 10 % 4)}}
+	}
+	s.Networks = append(s.Networks, w)
 }
 
 // LabelLossUnset is the label of specs whose author has not set on_host_loss.

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/check"
@@ -413,12 +414,14 @@ func drillTeardown(w *env, _ *rand.Rand) {
 	}
 	node := w.Leader().Daemon.Node
 	node.View().Networks(func(o *logv1.ClusterNetwork) bool {
-		w.mustDelete(&logv1.DeleteNetworkOp{Name: o.Name})
+		if o.Name != vmspec.DefaultNetwork {
+			w.mustDelete(&logv1.DeleteNetworkOp{Name: o.Name})
+		}
 		return true
 	})
 	w.checkers.AwaitConvergence(noLeftovers, "the deletion of all resources")
 	node.View().Records(func(key string, _ []byte) {
-		if kind, _, _ := strings.Cut(key, "/"); !slices.Contains(lastingRecords, kind) {
+		if kind, _, _ := strings.Cut(key, "/"); !slices.Contains(lastingRecords, kind) && key != "w/"+vmspec.DefaultNetwork {
 			w.FailRun(noLeftovers, "the state still has the record %q", key)
 		}
 	})

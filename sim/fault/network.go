@@ -146,3 +146,25 @@ func (f Capacity) inject(w *target) bool {
 	w.undoAfter(f, f.For, func() { delete(w.Net.Throttled, int(f.Node)) })
 	return true
 }
+
+// BlockTunnel drops the WireGuard packets of a machine. Its daemon still reaches the cluster.
+type BlockTunnel struct {
+	Node world.Number
+	For  time.Duration
+}
+
+func (BlockTunnel) draw(d drawer) Fault { return BlockTunnel{d.drawNode(), d.drawDuration()} }
+
+func (f BlockTunnel) inject(w *target) bool {
+	m := w.MachineAt(f.Node)
+	if m == nil || m.TunnelBlocked {
+		return false
+	}
+	m.TunnelBlocked = true
+	w.ProbePeers()
+	w.undoAfter(f, f.For, func() {
+		m.TunnelBlocked = false
+		w.ProbePeers()
+	})
+	return true
+}

@@ -53,6 +53,7 @@ func (f Settle) inject(w *target) bool {
 		MaxVmLeaseMs: uint32(f.MaxVM.Milliseconds()),
 		LeaseMs:      uint32(f.Lease.Milliseconds()), RenewMs: uint32(f.Renew.Milliseconds()), LongLeaseMs: uint32(f.Long.Milliseconds()),
 		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), LayerOvercommitMilli: uint32(f.Layers),
+		BlockLan: proto.Bool(f.Lease/time.Second%2 == 0), UnprivilegedPortStart: uint32(f.Layers / 10), // any values that vary
 	}
 	next, err := cluster.MergeSettings(w.Settings, given)
 	if err != nil {

@@ -33,6 +33,8 @@ const (
 	hasAddress  = "what lives has its address"
 	inUse       = "addresses in use are those that VMs have"
 	ports       = "a port leads to one VM"
+	cutOff      = "no packet of an ended instance is accepted"
+	together    = "the VMs of a network are not separated"
 	device      = "a device is one VM's"
 	volumes     = "a VM that waits is not taken from its host"
 	oneWriter   = "no volume is open twice"
@@ -107,7 +109,7 @@ const (
 )
 
 // All lists the planted bugs, grouped by subject.
-var All = slices.Concat(consensusBugs, hostBugs, shutdownBugs, vmBugs)
+var All = slices.Concat(consensusBugs, hostBugs, networkBugs, shutdownBugs, vmBugs)
 
 // drilled returns a change of worlds that ends each run with the named drill.
 func drilled(name string) func(*sim.Config) {

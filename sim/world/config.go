@@ -43,7 +43,7 @@ type Config struct {
 type Hardware struct {
 	// Small makes the machines so small that not all VMs fit.
 	Small bool
-	// MixedFeatures makes most machines lack one of Nix, bridges, KVM and QEMU.
+	// MixedFeatures makes most machines lack one of Nix, root (for bridges and taps), KVM and QEMU.
 	MixedFeatures bool
 	// Uncontained makes every other machine unable to contain the children of a process VM.
 	Uncontained bool

@@ -39,6 +39,7 @@ type Daemon struct {
 	bootSaves      map[string]*bootSave     // the boots that are being saved, by the VM's uid
 	keepList       *vmm.KeepList            // the newest list of snapshots to keep
 	image          *logv1.SnapshotImage     // for the answer to a Snapshot
+	network        *logv1.HostNetwork       // the last report
 	missing        []string                 // for the answer to a Start
 	// preparing is the newest list of runners to hold ready.
 	preparing  vmm.Action
@@ -72,7 +73,7 @@ func (m *Machine) StartDaemon() {
 	}
 	cfg := core.Config{
 		Tick: int64(w.Config.Tick), Seed: mutateSeed(m.entropy.Uint64()), KeepEntries: w.Config.KeepEntries, BootID: m.BootID,
-		Level: m.Level, Address: m.movedTo, Moved: m.ConfirmedMove, ServerAddresses: m.serverAddresses,
+		Level: m.Level, Address: m.movedTo, Moved: m.ConfirmedMove, ServerAddresses: m.serverAddresses, PageRows: tablePageRows,
 	}
 	w.stepping = m
 	node, err := core.Open(cfg, m.Disk.Image(), m.coreTime())
@@ -198,6 +199,9 @@ func (d *Daemon) stepNode(in core.Input) {
 			return
 		}
 	}
+	if out.Network != nil {
+		d.applyTable(out.Network)
+	}
 	for _, a := range out.Actions {
 		if m.crashesAt(crashpoint.Order.Before) {
 			return
@@ -315,6 +319,7 @@ func (m *Machine) startAsMember(id core.Identity, b core.Batch) {
 	m.w.Members = append(m.w.Members, Member{id, m.Sender})
 	m.w.TraceText(m, fmt.Sprintf("is member %d", id.ID))
 	m.StartDaemon()
+	m.w.ProbePeers()
 }
 
 // runLater schedules f after a delay in nanoseconds. A pause of the daemon defers f, and a crash drops it.

@@ -49,6 +49,7 @@ type Machine struct {
 	lastPID uint64  // the last id of a daemon, shim or guest
 
 	vmFiles
+	router
 	Guests []*Guest              // the process table that checkers check
 	Pages  map[string]*shim.Page // by path; in memory
 
@@ -124,6 +125,7 @@ func (m *Machine) PowerOn() {
 		return
 	}
 	m.On = true
+	m.w.ProbePeers()
 	m.Boots++
 	m.BootID = fmt.Sprintf("%08x-0000-4000-8000-%012x", m.Index, m.Boots)
 	r := float64(m.w.Settings.GetDriftPpm()) / 1e6
@@ -162,7 +164,8 @@ func (m *Machine) PowerOff() {
 	}
 	clear(m.Pages)
 	clear(m.SavedBoots)
-	m.On, m.ShuttingDown, m.AsleepUntil = false, false, 0
+	m.On, m.ShuttingDown, m.AsleepUntil, m.Table = false, false, 0, nil
+	m.w.ProbePeers()
 }
 
 // BootTime returns the machine's CLOCK_BOOTTIME.
@@ -185,7 +188,7 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 			{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS, Version: "sim"},
 		},
 		Labels: m.Labels, Version: "sim", MachineIds: m.hardwareIDs(), HoldsForks: m.HoldsForks(),
-		Nix: true, Subnets: []string{"192.168.7.0/24"}, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(),
+		Nix: true, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(),
 		AllowPaths: m.AllowedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
 		DiskShortage: m.diskShortage(),
 	})

@@ -57,6 +57,8 @@ func (d *Daemon) observeVM(dir *Dir) {
 func (d *Daemon) sendInventory() {
 	d.Machine.removeIncompleteSnapshots()
 	in := core.Observed{Inventory: true, Facts: d.Machine.w.mutateFacts(d.Machine.hostFacts())}
+	d.network = d.Machine.HostNetwork()
+	in.Network = d.network
 	d.Machine.Dirs.Scan(func(_ string, dir *Dir) bool {
 		dir.adoptVM()
 		d.adoptWarmStart(dir)

@@ -29,6 +29,7 @@ func (m *Machine) openPorts(spec *logv1.VMSpec) string {
 	for _, port := range forwardedPorts(spec) {
 		if _, taken := m.w.DrawFailpoint("PortTaken", m.Place(), m.w.Rates.PortTaken, 0, 0); taken {
 			m.takenPorts = append(m.takenPorts, port)
+			m.reportNetwork()
 		}
 		if _, busy := m.w.DrawFailpoint("PortBusy", m.Place(), m.w.Rates.PortTaken, 0, 0); busy || slices.Contains(m.takenPorts, port) {
 			return fmt.Sprintf("port %d of its host is in use by another program", port)

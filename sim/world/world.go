@@ -248,7 +248,7 @@ func (w *World) removeRunning(g *Guest) {
 func (w *World) Bootstrap() error {
 	m := w.Machines[0]
 	id := core.Identity{ClusterID: ClusterID, Generation: 1, ID: 1, Name: m.Name, Address: m.Address(), Server: true, Host: m.Host, Key: m.NewKey()}
-	b, err := core.Found(id, proto.CloneOf(w.Settings), nil, m.coreTime())
+	b, err := core.Found(id, core.Founding{Settings: proto.CloneOf(w.Settings)}, m.coreTime())
 	if err == nil {
 		m.startAsMember(id, b)
 	}

@@ -19,11 +19,12 @@ import (
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/network/links"
 )
 
 // The daemon implements api.Membership, here and in restore.go and port.go.
 
-func (d *daemon) Init(ctx context.Context, settings *logv1.Settings, ca *logv1.Authority) error {
+func (d *daemon) Init(ctx context.Context, founding core.Founding) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
 	if err := d.checkNotMember(); err != nil {
@@ -37,8 +38,14 @@ func (d *daemon) Init(ctx context.Context, settings *logv1.Settings, ca *logv1.A
 	}
 	id := d.self
 	id.ClusterID, id.Generation, id.ID = newClusterID(), 1, cluster.FirstID
-	batch, err := core.Found(id, settings, ca, readTime(bootClock{}))
-	if err != nil {
+	var err error
+	if founding.Routes, err = hostRoutes(); err != nil {
+		return err
+	}
+	batch, err := core.Found(id, founding, readTime(bootClock{}))
+	if refusal := (core.Refusal{}); errors.As(err, &refusal) {
+		return &apierr.Refusal{Detail: refusal.Cause}
+	} else if err != nil {
 		return &apierr.Refusal{Detail: &logv1.Error{Code: logv1.ErrorCode_ERROR_CODE_INVALID,
 			Message: err.Error(), Advice: "correct the settings", Field: "settings"}}
 	}
@@ -56,7 +63,16 @@ func (d *daemon) initAlone() error {
 	if err != nil {
 		return err
 	}
-	return d.Init(ctx, &logv1.Settings{VcpuOvercommitMilli: 4000}, ca)
+	return d.Init(ctx, core.Founding{Settings: &logv1.Settings{VcpuOvercommitMilli: 4000}, CA: ca})
+}
+
+// hostRoutes returns the routes of this machine, which the networks of its cluster must not overlap.
+func hostRoutes() ([]string, error) {
+	routes, err := links.Routes()
+	if err != nil {
+		return nil, fmt.Errorf("list the routes of this machine: %w", err)
+	}
+	return routes, nil
 }
 
 func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise string) error {
@@ -74,11 +90,15 @@ func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise str
 	if err := durable.WriteFile(d.joinIDFile(), nil, 0o600); err != nil {
 		return err
 	}
+	routes, err := hostRoutes()
+	if err != nil {
+		return err
+	}
 	c := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))
 	defer c.Close()
 	r, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, &logv1.AddMemberRequest{
 		Name: d.self.Name, AnyName: d.cfg.AnyName, Address: d.self.Address,
-		Server: d.self.Server, Host: d.self.Host, Level: cluster.Level})
+		Server: d.self.Server, Host: d.self.Host, Level: cluster.Level, Routes: routes})
 	if err != nil {
 		return notAdmitted(strings.Join(invitation.Addresses, ", "), err)
 	}

@@ -51,7 +51,7 @@ func TestNothingIsLeft(t *testing.T) {
 	l := &leaks{Cluster: c, mark: fmt.Sprintf("leak-%d-%d", os.Getpid(), seed), qemu: canRunGuests(t)}
 	if l.qemu {
 		pushGuest(c)
-		c.Must("network", "create", "lan", "10.253.9.0/24")
+		c.Must("network", "create", "lan", "10.253.9.0/24", "--bridge", "bb-leak")
 	}
 	l.checkDetection()
 	// Warm up first, so that the baseline includes resources that are created only once.

@@ -257,7 +257,7 @@ func TestLiveMigration(t *testing.T) {
 	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 1000} })
 	create := pushGuest(c)
 	subnet := freeSubnet(t, "10.215")
-	c.Must("network", "create", "lan", subnet+".0/24")
+	c.Must("network", "create", "lan", subnet+".0/24", "--bridge", "bb"+subnet)
 	if out := c.Must("node", "get", "n1"); strings.Contains(out, "can't attach VMs") {
 		t.Skip("no taps and bridges can be made here: " + out)
 	}

@@ -44,13 +44,14 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	c := startCluster(t, 1)
 	create := pushGuest(c)
 	subnet := freeSubnet(t, "10.214")
-	bridge := strings.Fields(strings.Split(c.Must("network", "create", "lan", subnet+".0/24"), "\n")[1])[3]
+	bridge := "bb" + subnet
+	c.Must("network", "create", "lan", subnet+".0/24", "--bridge", bridge)
 	if out := c.Must("node", "get", "n1"); strings.Contains(out, "can't attach VMs") {
 		t.Skip("no taps and bridges can be made here: " + out)
 	}
 	port := freePort(t)
 	c.Must(create("a", "--network", "lan")...)
-	c.Must(create("b", "--network", "lan", "-p", fmt.Sprintf("127.0.0.1:%d:7", port), "--cmdline", "blixard.tick=1s blixard.dial="+subnet+".2:7")...)
+	c.Must(create("b", "--network", "user", "--network", "lan", "-p", fmt.Sprintf("127.0.0.1:%d:7", port), "--cmdline", "blixard.tick=1s blixard.dial="+subnet+".2:7")...)
 	reached := func() int { return strings.Count(c.Run("vm", "logs", "b").out, "reached "+subnet+".2:7") }
 	c.Eventually(90*time.Second, "b reaches a", func() error {
 		if reached() == 0 {
@@ -63,13 +64,13 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 			t.Errorf("%s: %v", address, err)
 		}
 	}
-	if out := c.Must("vm", "get", "b"); !strings.Contains(out, subnet+".3 on network lan") || !strings.Contains(out, fmt.Sprintf("host port %d is forwarded to guest port 7", port)) {
+	if out := c.Must("vm", "get", "b"); !strings.Contains(out, subnet+".3 on network lan") || !strings.Contains(out, fmt.Sprintf("host port 127.0.0.1:%d is forwarded to guest port 7", port)) {
 		t.Errorf("vm get says\n%s", out)
 	}
 	if out := c.Must("network", "get", "lan"); !strings.Contains(out, subnet+".3 b") || !strings.Contains(out, "2 of 253 addresses") {
 		t.Errorf("network get says\n%s", out)
 	}
-	if r := c.Run("network", "delete", "lan"); r.code == 0 || !strings.Contains(r.err, "2 addresses of the network lan are in use") {
+	if r := c.Run("network", "delete", "lan"); r.code == 0 || !strings.Contains(r.err, "lan is in use by 2 interfaces") {
 		t.Errorf("network delete: %v", r)
 	}
 	// The port and the address of b are in use.

@@ -25,7 +25,7 @@ type Cmd struct {
 	Off     confirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm after a restore that the old machines are off, so that VMs start at once."`
 	Rejoin  rejoinCmd     `cmd:"" help:"Add a surviving node to the restored cluster."`
 
-	Settings settingsCmd `cmd:"" help:"Show or change leases and CPU overcommit."`
+	Settings settingsCmd `cmd:"" help:"Show or change leases, overcommit and network rules."`
 }
 
 // AdvertiseFlag is for commands that make the local cluster open a port.
@@ -45,7 +45,8 @@ func (f *NodeFlags) demand() local.Demand {
 }
 
 type initCmd struct {
-	CA string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
+	CA          string `name:"ca" placeholder:"FILE" help:"PEM file with the certificate and the key of your own CA (default: a new CA)." predictor:"file"`
+	NetworkCIDR string `name:"network-cidr" placeholder:"CIDR" help:"IPv4 range of the default network (default: a /16 that overlaps no route)."`
 	AdvertiseFlag
 	NodeFlags
 	SettingsFlags
@@ -62,7 +63,9 @@ func (c *initCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.Cluster.CreateCluster(s.Context(), &blixardv1.CreateClusterRequest{Settings: settings, Ca: ca, Advertise: c.Advertise})
+	r, err := s.API.Cluster.CreateCluster(s.Context(), &blixardv1.CreateClusterRequest{
+		Settings: settings, Ca: ca, Advertise: c.Advertise, NetworkCidr: c.NetworkCIDR,
+	})
 	if err != nil {
 		return err
 	}

@@ -1,34 +1,40 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // NetworkCmd is 'blixard network'.
 type NetworkCmd struct {
-	Create networkCreateCmd `cmd:"" help:"Create a network: a bridge on each host and a pool of addresses."`
+	Create networkCreateCmd `cmd:"" help:"Create a network. Its VMs reach each other, and no other network."`
 	Get    networkGetCmd    `cmd:"" help:"Show a network and the addresses of its VMs."`
 	List   networkListCmd   `cmd:"" aliases:"ls" help:"List networks."`
+	Allow  networkAllowCmd  `cmd:"" help:"Let the VMs of a network connect to ports of the hosts."`
 	Delete networkDeleteCmd `cmd:"" aliases:"rm" help:"Delete networks that no VM uses."`
 }
 
 type networkCreateCmd struct {
-	Name    string   `arg:"" help:"Name of the network."`
-	CIDR    string   `arg:"" name:"cidr" help:"IPv4 range, such as 10.1.0.0/24."`
-	Gateway string   `placeholder:"ADDRESS" help:"Address of the hosts in the network (default: the first)."`
-	Bridge  string   `placeholder:"NAME" help:"Name of the bridge on each host. An existing bridge is used unchanged."`
-	DNS     []string `name:"dns" placeholder:"ADDRESS" help:"Name server for guests. Repeatable."`
+	Name     string   `arg:"" help:"Name of the network."`
+	CIDR     string   `arg:"" name:"cidr" optional:"" help:"IPv4 range, such as 10.1.0.0/24 (default: a free /22; with --bridge, none)."`
+	Internal bool     `help:"Give the VMs no way out, and no outside names."`
+	Gateway  string   `placeholder:"ADDRESS" help:"Address of the guests' router (default: the first)."`
+	Bridge   string   `placeholder:"NAME" help:"Bridge on each host to attach the VMs to. Without a range, guests use its DHCP server."`
+	DNS      []string `name:"dns" placeholder:"ADDRESS" help:"With --bridge: name server for guests. Repeatable."`
 }
 
 func (c *networkCreateCmd) Run(s *session.Session) error {
 	return s.RunChange(func(id string) error {
 		r, err := s.API.Network.CreateNetwork(s.Context(), &blixardv1.CreateNetworkRequest{
-			RequestId: id, Name: c.Name, Spec: &blixardv1.NetworkSpec{Cidr: c.CIDR, Gateway: c.Gateway, Bridge: c.Bridge, Dns: c.DNS},
+			RequestId: id, Name: c.Name,
+			Spec: &blixardv1.NetworkSpec{Cidr: c.CIDR, Internal: c.Internal, Gateway: c.Gateway, Bridge: c.Bridge, Dns: c.DNS},
 		})
 		if err != nil {
 			return err
@@ -42,14 +48,47 @@ func showNetwork(s *session.Session, n *blixardv1.Network) error {
 }
 
 func networkTable(list ...*blixardv1.Network) output.Table {
-	t := output.Table{Head: []string{"NAME", "CIDR", "GATEWAY", "BRIDGE", "DNS", "AGE"}}
+	t := output.Table{Head: []string{"NAME", "KIND", "CIDR", "GATEWAY", "HOST PORTS", "AGE"}, Wide: []string{"IPV6", "DNS"}}
 	for _, n := range list {
-		t.AddRow(n.GetName(),
-			n.GetName(), n.GetSpec().GetCidr(), n.GetSpec().GetGateway(), n.GetSpec().GetBridge(), strings.Join(n.GetSpec().GetDns(), " "),
-			output.Age(n.GetCreateTime()),
-		)
+		spec, kind := n.GetSpec(), "routed"
+		if spec.GetInternal() {
+			kind = "internal"
+		} else if spec.GetBridge() != "" {
+			kind = "bridge " + spec.Bridge
+		}
+		var ports []string
+		for _, r := range spec.GetHostPorts() {
+			ports = append(ports, specfile.FormatPorts(r.Port, r.Count)+"/"+specfile.ProtocolName(r.Protocol))
+		}
+		t.AddRow(n.GetName(), n.GetName(), kind, spec.GetCidr(), spec.GetGateway(), strings.Join(ports, " "), output.Age(n.GetCreateTime()),
+			n.GetStatus().GetCidr6(), strings.Join(spec.GetDns(), " "))
 	}
 	return t
+}
+
+type networkAllowCmd struct {
+	Name   string   `arg:"" help:"Name of the network." predictor:"network"`
+	Ports  []string `arg:"" name:"port" help:"Ports of the hosts, such as 5432, 53/udp or 9000-9010."`
+	Remove bool     `help:"Close the ports again."`
+}
+
+func (c *networkAllowCmd) Run(s *session.Session) error {
+	req := &blixardv1.AllowHostPortsRequest{Name: c.Name, Remove: c.Remove}
+	for _, text := range c.Ports {
+		r, err := specfile.ParsePortRange(text)
+		if err != nil {
+			return failure.Usagef("%v: want PORT, PORT/udp or FIRST-LAST", err)
+		}
+		req.Ports = append(req.Ports, r)
+	}
+	return s.RunChange(func(id string) error {
+		req.RequestId = id
+		r, err := s.API.Network.AllowHostPorts(s.Context(), req)
+		if err != nil {
+			return err
+		}
+		return showNetwork(s, r)
+	})
 }
 
 type networkListCmd struct {
@@ -75,9 +114,11 @@ func (c *networkGetCmd) Run(s *session.Session) error {
 		return err
 	}
 	tab, st := networkTable(r), r.GetStatus()
-	tab.Notes = append(tab.Notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
+	if r.GetSpec().GetCidr() != "" {
+		tab.Notes = append(tab.Notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
+	}
 	for _, a := range st.GetAddresses() {
-		tab.Notes = append(tab.Notes, a.GetAddress()+" "+a.GetVm())
+		tab.Notes = append(tab.Notes, a.GetAddress()+" "+cmp.Or(a.GetVm(), "host "+a.GetNode()))
 	}
 	if more := int(st.GetUsedAddresses()) - len(st.GetAddresses()); more > 0 {
 		tab.Notes = append(tab.Notes, fmt.Sprintf("and %d more", more))

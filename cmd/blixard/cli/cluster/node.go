@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -37,7 +38,25 @@ func (c *nodeListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return s.Print(all, nodeTable(all.GetNodes()...))
+	tab := nodeTable(all.GetNodes()...)
+	tab.Notes = append(tab.Notes, unreachablePairs(all.GetNodes()...)...)
+	return s.Print(all, tab)
+}
+
+// unreachablePairs returns lines that name each pair of hosts whose VMs can't reach each other, once.
+func unreachablePairs(nodes ...*blixardv1.Node) (notes []string) {
+	named := map[[2]string]bool{}
+	for _, n := range nodes {
+		peers := slices.DeleteFunc(slices.Clone(n.GetStatus().GetUnreachablePeers()), func(peer string) bool { return named[[2]string{peer, n.Name}] })
+		for _, peer := range peers {
+			named[[2]string{n.Name, peer}] = true
+		}
+		if len(peers) > 0 {
+			notes = append(notes, fmt.Sprintf("%s can't reach %s: allow UDP between them (port %d on %[1]s), so that their VMs reach each other",
+				n.Name, strings.Join(peers, ", "), n.Status.TunnelPort))
+		}
+	}
+	return notes
 }
 
 func getNode(s *session.Session, name string) (*blixardv1.Node, error) {
@@ -69,7 +88,7 @@ func (c *nodeGetCmd) Run(s *session.Session) error {
 	if labels := output.Labels(n.GetLabels()); labels != "" {
 		tab.Notes = append(tab.Notes, "labels: "+labels)
 	}
-	tab.Notes = append(append(tab.Notes, drainNotes(n)...), n.GetStatus().GetDetails()...)
+	tab.Notes = slices.Concat(tab.Notes, drainNotes(n), unreachablePairs(n), n.GetStatus().GetDetails())
 	err = s.Print(n, tab)
 	if err != nil || !s.Format.IsTable() || n.GetStatus().GetVmCount() == 0 {
 		return err

@@ -26,12 +26,18 @@ type SettingsFlags struct {
 	MaxVMLease      *time.Duration `name:"max-vm-lease" placeholder:"1h" help:"Longest lease that a VM may set. A restore waits for it (default 1h)."`
 	Overcommit      *float64       `placeholder:"4" help:"vCPUs allowed per physical CPU (default 4)."`
 	LayerOvercommit *float64       `placeholder:"10" help:"GiB of writable layers allowed per GiB of disk (default 10)."`
+
+	BlockLAN              *bool   `name:"block-lan" negatable:"" help:"Keep guests from reaching private addresses and the subnets of the hosts."`
+	UnprivilegedPortStart *uint16 `placeholder:"1024" help:"Lowest port that users other than admins may publish (default 1024)."`
 }
 
 // toSettings returns the settings in the flags, which will override those in current. If the lease is
 // too short, the error suggests a valid command.
 func (f *SettingsFlags) toSettings(command string, current *blixardv1.Settings) (*blixardv1.Settings, error) {
-	s := &blixardv1.Settings{}
+	s := &blixardv1.Settings{BlockLan: f.BlockLAN}
+	if f.UnprivilegedPortStart != nil {
+		s.UnprivilegedPortStart = uint32(max(*f.UnprivilegedPortStart, 1)) // 0 allows all ports, as in Linux
+	}
 	for _, given := range []struct {
 		flag   string
 		value  *time.Duration
@@ -133,6 +139,8 @@ func showSettings(s *session.Session, m *blixardv1.Settings) error {
 	row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
 	row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")
 	row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of writable layers for each GiB of disk")
+	row("block-lan", fmt.Sprint(m.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts")
+	row("unprivileged-port-start", fmt.Sprint(m.GetUnprivilegedPortStart()), "the lowest port that users other than admins may publish")
 	row("request memory", text(m.GetRequestMemory()), "how long a repeated request gets the first answer")
 	row("level", fmt.Sprint(m.GetLevel()), "the features that all members support")
 	return s.Print(m, t)

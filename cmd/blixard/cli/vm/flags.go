@@ -31,8 +31,9 @@ type SpecFlags struct {
 	Initrd     string            `placeholder:"WHAT" help:"Initial ramdisk: a file, sha256:DIGEST or an image name." predictor:"image"`
 	Cmdline    *string           `placeholder:"TEXT" help:"Additional kernel arguments."`
 	Disk       []string          `sep:"none" placeholder:"name=N,size=SIZE" help:"Disk of the VM: name=N[,source=IMAGE][,size=SIZE][,ro]. Repeatable."`
-	Network    []string          `sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network to attach, or user for the hypervisor's NAT. Repeatable."`
-	Port       []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Forward a host port to a guest port. Repeatable."`
+	Network    []string          `sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network to attach, none, or user for the hypervisor's NAT. Repeatable."`
+	Alias      []string          `name:"network-alias" placeholder:"NAME" help:"Additional name of the VM in its networks; none removes them. Repeatable."`
+	Port       []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Ports to publish; none removes them. Repeatable."`
 	Volume     []string          `sep:"none" placeholder:"NAME[:ro]" help:"Volume to attach as a disk. Repeatable."`
 	Device     []string          `placeholder:"KIND[=COUNT]" help:"PCI devices of the host to pass through; none removes them. Repeatable."`
 	Share      []string          `sep:"none" placeholder:"TAG=/DIR[:ro]" help:"${spec_share_help}"`
@@ -269,47 +270,6 @@ func (c *SpecFlags) applyBootImage(d *draft.VM) error {
 	}
 	return nil
 }
-
-// applyNetworks applies --network and --port. Ports belong to the user interface, which is added if
-// it is missing.
-func (c *SpecFlags) applyNetworks(s *blixardv1.VMSpec) error {
-	if len(c.Network) == 0 && len(c.Port) == 0 {
-		return nil
-	}
-	if len(c.Network) > 0 {
-		s.Interfaces = nil
-	}
-	for _, text := range c.Network {
-		name, address, _ := strings.Cut(text, ",")
-		n := &blixardv1.Interface{Kind: &blixardv1.Interface_Network{Network: name}, Address: address}
-		if name == userNetwork {
-			n.Kind = &blixardv1.Interface_User{User: &blixardv1.UserInterface{}}
-		}
-		s.Interfaces = append(s.Interfaces, n)
-	}
-	if len(c.Port) == 0 {
-		return nil
-	}
-	i := slices.IndexFunc(s.Interfaces, func(n *blixardv1.Interface) bool {
-		return n.GetUser() != nil && (s.GetNixos() == nil || len(n.Ports) > 0) // a NixOS VM has a separate interface for ports
-	})
-	if i < 0 {
-		i = len(s.Interfaces)
-		s.Interfaces = append(s.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_User{User: &blixardv1.UserInterface{}}})
-	}
-	s.Interfaces[i].Ports = nil
-	for _, text := range c.Port {
-		p, err := specfile.ParsePort(text)
-		if err != nil {
-			return failure.Usagef("-p %s: %v", text, err)
-		}
-		s.Interfaces[i].Ports = append(s.Interfaces[i].Ports, p)
-	}
-	return nil
-}
-
-// userNetwork is the value of --network that selects the hypervisor's NAT.
-const userNetwork = "user"
 
 // parseDisk parses name=N[,source=WHAT][,size=SIZE][,ro].
 func parseDisk(d *draft.VM, text string) (*blixardv1.Disk, error) {

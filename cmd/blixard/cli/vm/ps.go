@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // PsCmd is 'blixard ps'.
@@ -38,6 +38,9 @@ func (c *PsCmd) Run(s *session.Session) error {
 		}
 		t.AddRow(vm.GetName(), vm.GetName(), vm.GetSpec().GetImage().GetReference(), output.OneLine(command),
 			programStatus(vm), publishedPorts(spec), vm.GetStatus().GetNode(), output.Age(vm.GetCreateTime()))
+		for _, note := range vmview.PortConflicts(vm) {
+			t.Notes = append(t.Notes, vm.GetName()+": "+note)
+		}
 	}
 	return s.Print(list, t)
 }
@@ -65,8 +68,11 @@ func publishedPorts(spec *blixardv1.VMSpec) string {
 	var ports []string
 	for _, i := range spec.GetInterfaces() {
 		for _, p := range i.GetPorts() {
-			protocol := output.KebabCase(cmp.Or(p.Protocol, blixardv1.Protocol_PROTOCOL_TCP).String(), "PROTOCOL_")
-			ports = append(ports, fmt.Sprintf("%s:%d->%d/%s", cmp.Or(p.Address, "0.0.0.0"), p.HostPort, p.GuestPort, protocol))
+			host := specfile.FormatHostPorts(p)
+			if p.Address == "" {
+				host = "0.0.0.0:" + host
+			}
+			ports = append(ports, fmt.Sprintf("%s->%s/%s", host, specfile.FormatPorts(p.GuestPort, p.Count), specfile.ProtocolName(p.Protocol)))
 		}
 	}
 	return strings.Join(ports, ", ")

@@ -34,7 +34,7 @@ type RunCmd struct {
 	Rm     bool   `help:"Delete the VM when its program ends."`
 	ProgramFlags
 	Entrypoint *string           `placeholder:"PROGRAM" help:"Program that replaces the entry point and the command of the image."`
-	Publish    []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Forward a port of the host to the VM. Repeatable."`
+	Publish    []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Port or range to publish on the hosts. Repeatable."`
 	Volume     []string          `short:"v" sep:"none" placeholder:"NAME:/PATH[:ro]" help:"Mount a volume, which is created if necessary. Repeatable."`
 	Memory     specfile.Size     `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2g (default 512m)."`
 	Cpus       float64           `placeholder:"N" help:"Number of vCPUs, rounded up (default 1)."`
@@ -42,6 +42,7 @@ type RunCmd struct {
 	Pull       string            `enum:"missing,always,never" default:"missing" placeholder:"WHEN" help:"${run_pull_help}"`
 	Restart    string            `enum:"no,never,on-failure,always,unless-stopped" default:"no" placeholder:"POLICY" help:"${run_restart_help}"`
 	Network    []string          `sep:"none" placeholder:"NAME" help:"${run_network_help}" predictor:"network"`
+	Alias      []string          `name:"network-alias" placeholder:"NAME" help:"Additional name of the VM in its networks. Repeatable."`
 	Label      map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Label of the VM. Repeatable."`
 	Require    map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
 	Health     string            `placeholder:"PROBE" help:"Health check: agent, tcp://HOST:PORT or http://HOST:PORT/PATH."`
@@ -113,7 +114,7 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 	d.Spec = &blixardv1.VMSpec{
 		Source: &blixardv1.VMSpec_Image{Image: image}, DeleteAfterEnd: c.Rm, MemoryBytes: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
 	}
-	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Port: c.Publish, Label: c.Label, Require: c.Require,
+	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Port: c.Publish, Alias: c.Alias, Label: c.Label, Require: c.Require,
 		OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace}
 	switch {
 	case offline:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // StatusNotes returns lines with the details of a VM's status, beyond its phase.
@@ -78,17 +79,30 @@ func networkNotes(vm *blixardv1.VM) (notes []string) {
 			break
 		}
 		a := vm.GetStatus().GetInterfaces()[i]
-		note := fmt.Sprintf("eth%d: %s on network %s, %s", i, a.GetAddress(), a.GetNetwork(), a.GetMac())
+		addresses := cmp.Or(strings.Join(strings.Fields(a.GetAddress()+" "+a.GetAddress6()), " and "), "DHCP")
+		note := fmt.Sprintf("eth%d: %s on network %s, %s", i, addresses, a.GetNetwork(), a.GetMac())
 		if w.GetUser() != nil {
 			note = fmt.Sprintf("eth%d: user network, %s", i, a.GetMac())
 		}
+		if len(w.GetAliases()) > 0 {
+			note += "; also named " + strings.Join(w.GetAliases(), ", ")
+		}
 		for _, p := range w.GetPorts() {
-			note += fmt.Sprintf("; host port %d is forwarded to guest port %d", p.GetHostPort(), p.GetGuestPort())
+			note += fmt.Sprintf("; host port %s is forwarded to guest port %s", specfile.FormatHostPorts(p), specfile.FormatPorts(p.GuestPort, p.Count))
 			if p.GetProtocol() == blixardv1.Protocol_PROTOCOL_UDP {
 				note += "/udp"
 			}
 		}
 		notes = append(notes, note)
+	}
+	return append(notes, PortConflicts(vm)...)
+}
+
+// PortConflicts returns a line for each host that does not offer a published port of a VM.
+func PortConflicts(vm *blixardv1.VM) (notes []string) {
+	for _, c := range vm.GetStatus().GetPortConflicts() {
+		notes = append(notes, fmt.Sprintf("the host %s does not offer port %d/%s, because %s uses it there",
+			c.Node, c.Port, specfile.ProtocolName(c.Protocol), c.Program))
 	}
 	return notes
 }

@@ -1,0 +1,185 @@
+package ipam
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/btree"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Index has the owners of addresses and published ports. The zero value is empty.
+type Index struct {
+	owners btree.Map[uint32, Owner]
+	// runs has the maximal runs of used addresses, first -> last. Finding a free address costs O(log n).
+	runs      btree.Map[uint32, uint32]
+	macs      btree.Map[string, string]                // MAC address -> name of a VM
+	users     btree.Map[string, string]                // network, MAC address -> name of a VM
+	published btree.Map[string, publication]           // by portKey
+	conflicts btree.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
+	members   btree.Map[string, int]                   // by memberKey -> number of placed VMs
+}
+
+// Owner is the VM or the host that has an address.
+type Owner struct {
+	// VM is a name; empty for a host.
+	VM   string
+	Node uint64
+}
+
+// Copy returns an independent copy in constant time.
+func (x *Index) Copy() Index {
+	return Index{*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy()}
+}
+
+// String returns all entries, for comparisons in tests.
+func (x *Index) String() string {
+	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.runs.Keys(), x.runs.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
+		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values())
+}
+
+// UpdateVM replaces the entries of the record old with those of now. Either may be nil.
+func (x *Index) UpdateVM(old, now *logv1.VM) {
+	// Nearly every entry of the log changes a VM, and leaves these pointers as they are.
+	sameAddresses := slices.Equal(old.GetAttachments(), now.GetAttachments())
+	if !sameAddresses {
+		for _, a := range old.GetAttachments() {
+			x.macs.Delete(a.Mac)
+			x.users.Delete(a.Network + "/" + a.Mac)
+			if a.Address != "" {
+				x.release(numberOf(a.Address))
+			}
+		}
+		for _, a := range now.GetAttachments() {
+			x.macs.Set(a.Mac, now.Name)
+			x.users.Set(a.Network+"/"+a.Mac, now.Name)
+			if a.Address != "" {
+				x.take(numberOf(a.Address), Owner{VM: now.Name})
+			}
+		}
+	}
+	if !sameAddresses || old.GetPlacement().GetNodeId() != now.GetPlacement().GetNodeId() || old.GetSpec() != now.GetSpec() {
+		x.countMember(old, -1)
+		x.countMember(now, +1)
+	}
+	if old.GetSpec() != now.GetSpec() || old.GetDeleting() != now.GetDeleting() {
+		x.updatePorts(old, now)
+	}
+}
+
+// UpdateNode replaces the entries of the record old with those of now. Either may be nil.
+func (x *Index) UpdateNode(old, now *logv1.Node) {
+	if was, is := old.GetHost().GetTunnelAddress(), now.GetHost().GetTunnelAddress(); was != is {
+		if was != "" {
+			x.release(numberOf(was))
+		}
+		if is != "" {
+			x.take(numberOf(is), Owner{Node: now.Id})
+		}
+	}
+	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetName() != now.GetName() {
+		x.updateConflicts(old, now)
+	}
+}
+
+// Owners returns the used addresses of a network with their owners, in ascending order.
+func (x *Index) Owners(spec *logv1.NetworkSpec) iter.Seq2[string, Owner] {
+	return func(yield func(string, Owner) bool) {
+		if spec.GetCidr() == "" {
+			return
+		}
+		p := poolOf(spec)
+		x.owners.Ascend(p.first, func(n uint32, o Owner) bool { return n <= p.last && yield(addressOf(n).String(), o) })
+	}
+}
+
+// Users returns the number of interfaces that VMs have on a network, and the first name among those VMs.
+func (x *Index) Users(network string) (vm string, count int) {
+	x.users.Ascend(network+"/", func(key, name string) bool {
+		if !strings.HasPrefix(key, network+"/") {
+			return false
+		}
+		vm, count = min(cmp.Or(vm, name), name), count+1
+		return true
+	})
+	return vm, count
+}
+
+// Use returns how many addresses a network can give out, and how many of them are in use.
+func (x *Index) Use(spec *logv1.NetworkSpec) (size, used uint32) {
+	if spec.GetCidr() == "" {
+		return 0, 0
+	}
+	p := poolOf(spec)
+	x.runs.Ascend(p.first, func(first, last uint32) bool {
+		if first <= p.last {
+			used += last - first + 1
+		}
+		return first <= p.last
+	})
+	return p.size(), used
+}
+
+// HostAddress returns the highest free address of the default network, so that VMs get the low ones.
+func (x *Index) HostAddress(n *logv1.ClusterNetwork) (string, *logv1.Error) {
+	p := poolOf(n.Spec)
+	a := p.last
+	if first, _, used := x.runWith(a); used {
+		a = first - 1
+	}
+	if !p.has(a) { // the gateway of the default network is its first address
+		return "", errFull(n)
+	}
+	return addressOf(a).String(), nil
+}
+
+// lowestFree returns the lowest free address of a pool that is not in except.
+func (x *Index) lowestFree(p pool, except []uint32) (uint32, bool) {
+	for a := p.first; a <= p.last; a++ {
+		if _, last, used := x.runWith(a); used {
+			a = last
+		} else if a != p.gateway && !slices.Contains(except, a) {
+			return a, true
+		}
+	}
+	return 0, false
+}
+
+// runWith returns the run of used addresses that contains n.
+func (x *Index) runWith(n uint32) (first, last uint32, ok bool) {
+	x.runs.Descend(n, func(start, end uint32) bool {
+		first, last, ok = start, end, end >= n
+		return false
+	})
+	return first, last, ok
+}
+
+func (x *Index) take(n uint32, o Owner) {
+	x.owners.Set(n, o)
+	first, last := n, n
+	if start, _, ok := x.runWith(n - 1); ok {
+		first = start
+	}
+	if end, ok := x.runs.Delete(n + 1); ok {
+		last = end
+	}
+	x.runs.Set(first, last)
+}
+
+func (x *Index) release(n uint32) {
+	x.owners.Delete(n)
+	first, last, ok := x.runWith(n)
+	if !ok {
+		return
+	}
+	if x.runs.Delete(first); first < n {
+		x.runs.Set(first, n-1)
+	}
+	if n < last {
+		x.runs.Set(n+1, last)
+	}
+}

@@ -1,0 +1,232 @@
+package ipam
+
+import (
+	"fmt"
+	"iter"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Published returns the ports that a VM publishes through an interface of its newest spec.
+//
+// Hosts forward them by their table, and no instance holds them. So an update or a deletion releases them at once.
+func Published(vm *logv1.VM, w *logv1.Interface) []*logv1.PortForward {
+	if vm.Deleting || w.GetNetwork() == "" {
+		return nil
+	}
+	return w.Ports
+}
+
+// allPublished returns the published ports of all interfaces. The VM may be nil.
+func allPublished(vm *logv1.VM) (list []*logv1.PortForward) {
+	for _, w := range vm.GetSpec().GetNetworks() {
+		list = append(list, Published(vm, w)...)
+	}
+	return list
+}
+
+// publication is a range of ports that the VM with a name has published.
+type publication struct {
+	vm    string
+	ports *logv1.PortForward
+}
+
+// String leaves out the pointer, which differs between equal indexes.
+func (p publication) String() string {
+	return p.vm + " " + vmspec.FormatPorts(vmspec.HostPorts(p.ports))
+}
+
+// portKey sorts by protocol, address and port. The ranges of one protocol and address don't overlap.
+func portKey(protocol logv1.Protocol, address string, port uint32) string {
+	return fmt.Sprintf("%d %s %05d", protocol, address, port)
+}
+
+func (x *Index) updatePorts(old, now *logv1.VM) {
+	for _, p := range allPublished(old) {
+		x.published.Delete(portKey(p.Protocol, p.Address, p.HostPort))
+	}
+	for _, p := range allPublished(now) {
+		x.published.Set(portKey(p.Protocol, p.Address, p.HostPort), publication{now.Name, p})
+	}
+}
+
+// findOverlap returns a publication that overlaps p, and is not one of the VM with a name.
+func (x *Index) findOverlap(p *logv1.PortForward, vm string) (found publication, ok bool) {
+	for address := range x.publishedAddresses(p.Protocol) {
+		x.published.Descend(portKey(p.Protocol, address, vmspec.LastPort(vmspec.HostPorts(p))), func(_ string, o publication) bool {
+			overlaps := o.ports.Address == address && vmspec.ForwardsOverlap(o.ports, p)
+			found, ok = o, overlaps && o.vm != vm
+			return overlaps && !ok
+		})
+		if ok {
+			break
+		}
+	}
+	return found, ok
+}
+
+// publishedAddresses returns each address at which a port of a protocol is published, once.
+func (x *Index) publishedAddresses(protocol logv1.Protocol) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for from := portKey(protocol, "", 0); ; {
+			var next *logv1.PortForward
+			x.published.Ascend(from, func(_ string, o publication) bool {
+				next = o.ports
+				return false
+			})
+			if next.GetProtocol() != protocol || !yield(next.Address) {
+				return
+			}
+			from = portKey(protocol, next.Address, 1<<16)
+		}
+	}
+}
+
+// PortRules holds the parts of the state that limit which ports may be published.
+type PortRules struct {
+	Networks Networks
+	Nodes    iter.Seq[*logv1.Node]
+	// IsFloating reports whether an address is a floating address of the cluster.
+	IsFloating func(address string) bool
+	// Lowest is the lowest port that the caller may publish.
+	Lowest uint32
+}
+
+// CheckPorts returns an error if the VM can't publish the ports of its spec. old is the VM's stored record, or
+// nil. Ports that old has published are not checked again, so that they don't prevent other changes.
+func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
+	had := allPublished(old)
+	for i, w := range vm.Spec.GetNetworks() {
+		for j, p := range Published(vm, w) {
+			field := fmt.Sprintf("%s.ports[%d]", interfaceField(i), j)
+			switch spec := rules.Networks(w.GetNetwork()).GetSpec(); {
+			case spec.GetBridge() != "":
+				return errState(field, text.PortsOnBridge, w.GetNetwork())
+			case spec.GetInternal():
+				return errState(field, text.PortsOnInternal, w.GetNetwork())
+			case slices.ContainsFunc(had, func(o *logv1.PortForward) bool { return sameHostPorts(o, p) }):
+				continue
+			case p.HostPort < rules.Lowest:
+				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, p.HostPort, rules.Lowest)
+			}
+			if o, taken := x.findOverlap(p, vm.Name); taken {
+				shared := &logv1.PortRange{Port: max(p.HostPort, o.ports.HostPort), Protocol: p.Protocol}
+				return errState(field, text.PortIsPublished, vmspec.FormatPorts(shared), o.vm)
+			}
+			if err := rules.checkNodes(field, p); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func sameHostPorts(a, b *logv1.PortForward) bool {
+	return a.Address == b.Address && proto.Equal(vmspec.HostPorts(a), vmspec.HostPorts(b))
+}
+
+// checkNodes refuses the port of a node, and an address at which no host would offer the ports. Hosts would also
+// divert the guests' connections to such an address.
+func (r PortRules) checkNodes(field string, p *logv1.PortForward) *logv1.Error {
+	a, err := netip.ParseAddr(p.Address)
+	known := err != nil || a.IsUnspecified() || a.IsLoopback() || r.IsFloating(p.Address)
+	for n := range r.Nodes {
+		port, _ := strconv.ParseUint(n.Address[strings.LastIndexByte(n.Address, ':')+1:], 10, 16) // 0 for a node without a port
+		report := n.Host.GetNetwork()
+		for _, own := range []uint32{uint32(port), report.GetPort()} { // TCP for the API, and UDP for WireGuard
+			if !n.Lost && p.HostPort <= own && own <= vmspec.LastPort(vmspec.HostPorts(p)) {
+				return errState(field, text.PortOfNode, own, n.Name)
+			}
+		}
+		known = known || slices.ContainsFunc(report.GetAddresses(), func(own string) bool { return strings.HasPrefix(own, p.Address+"/") })
+	}
+	if !known {
+		return errState(field+".address", text.PortAddressUnknown, p.Address)
+	}
+	return nil
+}
+
+func conflictKey(uid string, node uint64) string { return fmt.Sprintf("%s/%020d", uid, node) }
+
+func (x *Index) updateConflicts(old, now *logv1.Node) {
+	for _, c := range old.GetHost().GetNetwork().GetPortConflicts() {
+		x.conflicts.Delete(conflictKey(c.VmUid, old.Id))
+	}
+	for _, c := range now.GetHost().GetNetwork().GetPortConflicts() {
+		list, _ := x.conflicts.Get(conflictKey(c.VmUid, now.Id))
+		c = proto.CloneOf(c)
+		c.Node = now.Name
+		x.conflicts.Set(conflictKey(c.VmUid, now.Id), append(slices.Clip(list), c))
+	}
+}
+
+// maxShownConflicts limits the result of Conflicts.
+const maxShownConflicts = 16
+
+// Conflicts returns the published ports of a VM that hosts leave out, in the order of the hosts' ids.
+func (x *Index) Conflicts(vm *logv1.VM) (list []*logv1.PortConflict) {
+	published := allPublished(vm)
+	if len(published) == 0 {
+		return nil
+	}
+	x.conflicts.Ascend(vm.Uid+"/", func(_ string, reported []*logv1.PortConflict) bool {
+		for _, c := range reported {
+			port := &logv1.PortForward{HostPort: c.Port, Protocol: c.Protocol}
+			if c.VmUid == vm.Uid && slices.ContainsFunc(published, func(p *logv1.PortForward) bool { return vmspec.ForwardsOverlap(p, port) }) {
+				list = append(list, c)
+			}
+		}
+		return reported[0].VmUid == vm.Uid && len(list) < maxShownConflicts
+	})
+	return list[:min(len(list), maxShownConflicts)]
+}
+
+// DescribeConflicts returns a clause for each conflict, each after a semicolon.
+func DescribeConflicts(list []*logv1.PortConflict) (clauses string) {
+	for _, c := range list {
+		port := vmspec.FormatPorts(&logv1.PortRange{Port: c.Port, Protocol: c.Protocol})
+		clauses += "; " + text.PortLeftOut.With(c.Node, port, c.Program)
+	}
+	return clauses
+}
+
+// AllowHostPorts returns a copy of a network with more or fewer open ports of the hosts.
+func AllowHostPorts(old *logv1.ClusterNetwork, op *logv1.AllowHostPortsOp) (*logv1.ClusterNetwork, *logv1.Error) {
+	if err := vmspec.ValidateHostPorts("ports", op.Ports); err != nil {
+		return nil, err
+	}
+	switch {
+	case len(op.Ports) == 0:
+		return nil, errInvalid("ports", text.PortsMissing)
+	case old.Spec.Bridge != "" || old.Spec.Internal:
+		return nil, errState("", text.HostPortsUnfiltered, old.Name)
+	}
+	n := proto.CloneOf(old)
+	for _, r := range withDefaults(op.Ports) {
+		switch i := slices.IndexFunc(n.Spec.HostPorts, func(o *logv1.PortRange) bool { return proto.Equal(o, r) }); {
+		case op.Remove && i < 0:
+			return nil, errState("", text.HostPortNotAllowed, n.Name, vmspec.FormatPorts(r))
+		case op.Remove:
+			n.Spec.HostPorts = slices.Delete(n.Spec.HostPorts, i, i+1)
+		case i < 0:
+			n.Spec.HostPorts = append(n.Spec.HostPorts, r)
+		}
+	}
+	return n, vmspec.ValidateHostPorts("ports", n.Spec.HostPorts)
+}
+
+// withDefaults returns copies of ranges in which equal ranges have equal fields.
+func withDefaults(ranges []*logv1.PortRange) (list []*logv1.PortRange) {
+	for _, r := range ranges {
+		list = append(list, &logv1.PortRange{Port: r.Port, Count: max(r.Count, 1), Protocol: max(r.Protocol, logv1.Protocol_PROTOCOL_TCP)})
+	}
+	return list
+}

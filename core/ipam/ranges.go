@@ -1,0 +1,157 @@
+package ipam
+
+import (
+	"encoding/binary"
+	"iter"
+	"net/netip"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// The sizes of the ranges that the cluster chooses, as prefix lengths.
+const defaultNetworkBits, otherNetworkBits = 16, 22
+
+// maxDefaultNetworkBits leaves room for some VMs beside the hosts, which also have addresses in the default network.
+const maxDefaultNetworkBits = 28
+
+// searchedRanges are where the cluster looks for free ranges, in this order. Few LANs and tools use the first ones.
+var searchedRanges = []string{
+	"10.210.0.0/15", "10.212.0.0/14", "10.216.0.0/13", "10.128.0.0/10", "172.24.0.0/13", "100.80.0.0/12", "198.18.0.0/15", "192.168.128.0/17",
+}
+
+// Site holds the ranges that a new network must not overlap.
+type Site struct {
+	ClusterID string
+	Networks  iter.Seq[*logv1.ClusterNetwork]
+	// Routes yields the name of each host with the destinations of its routes.
+	Routes iter.Seq2[string, []string]
+}
+
+// usedRange is the range of a network, or the route of a host.
+type usedRange struct {
+	netip.Prefix
+	network, host string
+}
+
+// NewNetwork validates the spec of a new network, and returns a copy with its ranges and its gateway.
+//
+// A range must not overlap that of another network, because a host has one route for an address. Neither may
+// it overlap a host's route, unless the network is a bridge, which may be attached to that subnet.
+func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.NetworkSpec, *logv1.Error) {
+	if err := vmspec.ValidateNetwork(name, given); err != nil {
+		return nil, err
+	}
+	spec := &logv1.NetworkSpec{}
+	proto.Merge(spec, given)
+	spec.HostPorts = withDefaults(spec.HostPorts)
+	if spec.Cidr == "" && spec.Bridge != "" {
+		return spec, nil
+	}
+	used := site.usedRanges(spec.Bridge == "")
+	if spec.Cidr == "" {
+		bits := otherNetworkBits
+		if name == vmspec.DefaultNetwork {
+			bits = defaultNetworkBits
+		}
+		if spec.Cidr = freeRange(bits, used); spec.Cidr == "" {
+			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, bits)
+		}
+	}
+	prefix := netip.MustParsePrefix(spec.Cidr)
+	switch u, found := firstOverlap(used, prefix); {
+	case name == vmspec.DefaultNetwork && prefix.Bits() > maxDefaultNetworkBits:
+		return nil, errInvalid("network_cidr", text.DefaultNetworkTooSmall, spec.Cidr, maxDefaultNetworkBits)
+	case found && u.network != "":
+		return nil, errState("", text.NetworkOverlaps, spec.Cidr, u.network, u.Prefix)
+	case found:
+		return nil, errState("", text.HostRangeOverlaps, spec.Cidr, u.Prefix, u.host)
+	}
+	spec.Gateway = addressOf(poolOf(spec).gateway).String()
+	if spec.Bridge == "" {
+		if spec.Cidr6 = site.freeRange6(); spec.Cidr6 == "" {
+			return nil, text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.NoFreeRange, 64)
+		}
+	}
+	return spec, nil
+}
+
+func (s Site) usedRanges(withRoutes bool) (list []usedRange) {
+	for n := range s.Networks {
+		if n.Spec.Cidr != "" {
+			list = append(list, usedRange{Prefix: netip.MustParsePrefix(n.Spec.Cidr), network: n.Name})
+		}
+	}
+	if withRoutes {
+		for host, routes := range s.Routes {
+			list = append(list, parseRoutes(host, routes)...)
+		}
+	}
+	return list
+}
+
+// parseRoutes leaves out routes that are shorter than any network, such as the halves of a VPN's default route.
+func parseRoutes(host string, routes []string) (list []usedRange) {
+	for _, route := range routes {
+		if p, err := netip.ParsePrefix(route); err == nil && p.Bits() >= 8 && p.Addr().Is4() {
+			list = append(list, usedRange{Prefix: p.Masked(), host: host})
+		}
+	}
+	return list
+}
+
+func firstOverlap(used []usedRange, p netip.Prefix) (usedRange, bool) {
+	if i := slices.IndexFunc(used, func(u usedRange) bool { return u.Overlaps(p) }); i >= 0 {
+		return used[i], true
+	}
+	return usedRange{}, false
+}
+
+// freeRange returns the first range with a prefix length that overlaps none of used, or "".
+func freeRange(bits int, used []usedRange) string {
+	for _, searched := range searchedRanges {
+		space := netip.MustParsePrefix(searched)
+		inside := slices.DeleteFunc(slices.Clone(used), func(u usedRange) bool { return !u.Overlaps(space) })
+		for n := numberOf(space.Addr().String()); space.Bits() <= bits && space.Contains(addressOf(n)); n += 1 << (32 - bits) {
+			candidate := netip.PrefixFrom(addressOf(n), bits)
+			if _, found := firstOverlap(inside, candidate); !found {
+				return candidate.String()
+			}
+		}
+	}
+	return ""
+}
+
+// freeRange6 returns the first /64 of the cluster that no network has, or "".
+func (s Site) freeRange6() string {
+	used := map[string]bool{}
+	for n := range s.Networks {
+		used[n.Spec.Cidr6] = true
+	}
+	a := Prefix6(s.ClusterID).Addr().As16()
+	for subnet := range 1 << 16 {
+		binary.BigEndian.PutUint16(a[6:], uint16(subnet))
+		if candidate := netip.PrefixFrom(netip.AddrFrom16(a), 64).String(); !used[candidate] {
+			return candidate
+		}
+	}
+	return ""
+}
+
+// CheckRoutes returns an error if one of the routes of a host overlaps a routed network.
+func CheckRoutes(host string, routes []string, networks iter.Seq[*logv1.ClusterNetwork]) *logv1.Error {
+	used := parseRoutes(host, routes)
+	for n := range networks {
+		if n.Spec.Bridge != "" {
+			continue
+		}
+		if u, found := firstOverlap(used, netip.MustParsePrefix(n.Spec.Cidr)); found {
+			return errState("", text.RouteOverlaps, host, u.Prefix, n.Name, n.Spec.Cidr)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,99 @@
+package nettable
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/ipam"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Revision returns the revision at which the row of a record last changed, or 0 if the record has no row.
+func Revision(record proto.Message) uint64 {
+	switch r := record.(type) {
+	case *logv1.VM:
+		return r.EndpointRevision
+	case *logv1.Node:
+		return r.PeerRevision
+	case *logv1.ClusterNetwork:
+		return r.Revision
+	case *logv1.FloatingAddress:
+		return r.Revision
+	}
+	return 0
+}
+
+// Stamp sets the Revision of a record that replaces old in the entry at index. old is nil for a new record.
+func Stamp(old, record proto.Message, index uint64) {
+	switch r := record.(type) {
+	case *logv1.VM:
+		o, _ := old.(*logv1.VM)
+		if r.EndpointRevision = o.GetEndpointRevision(); !sameEndpoint(o, r) {
+			r.EndpointRevision = index
+		}
+	case *logv1.Node:
+		o, _ := old.(*logv1.Node)
+		if r.PeerRevision = o.GetPeerRevision(); o == nil || !samePeer(o, r) {
+			r.PeerRevision = index
+		}
+	case *logv1.ClusterNetwork:
+		r.Revision = index
+	case *logv1.FloatingAddress:
+		r.Revision = index
+	}
+}
+
+// sameEndpoint compares pointers first, because nearly every entry of the log stores a VM.
+func sameEndpoint(a, b *logv1.VM) bool {
+	if a != nil && a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments) && a.Deleting == b.Deleting && isStopped(a) == isStopped(b) &&
+		a.Placement.GetNodeId() == b.Placement.GetNodeId() {
+		return true
+	}
+	return proto.Equal(endpointOf(a), endpointOf(b))
+}
+
+func samePeer(a, b *logv1.Node) bool {
+	if a.Host.GetTunnelAddress() != b.Host.GetTunnelAddress() {
+		return false
+	}
+	return a.Host.GetNetwork() == b.Host.GetNetwork() && a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost ||
+		proto.Equal(peerOf(a, nil), peerOf(b, nil))
+}
+
+func isStopped(vm *logv1.VM) bool {
+	return !vm.Run || vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
+}
+
+// endpointOf returns the row of a VM, or nil if it has no interface on a network.
+func endpointOf(vm *logv1.VM) *logv1.Endpoint {
+	var list []*logv1.EndpointInterface
+	for i, a := range vm.GetAttachments() {
+		if a.Network == "" {
+			continue
+		}
+		row := &logv1.EndpointInterface{Network: a.Network, Mac: a.Mac, Address: a.Address, Address6: a.Address6, Detached: true}
+		if current := vm.Spec.GetNetworks(); i < len(current) {
+			row.Aliases, row.Ports, row.Detached = current[i].Aliases, ipam.Published(vm, current[i]), false
+		}
+		list = append(list, row)
+	}
+	if list == nil {
+		return nil
+	}
+	return &logv1.Endpoint{Uid: vm.Uid, Name: vm.Name, NodeId: vm.Placement.GetNodeId(), Interfaces: list, Stopped: isStopped(vm)}
+}
+
+// peerOf returns the row of a node. Without the default network, the row has no tunnel addresses.
+func peerOf(n *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
+	report := n.Host.GetNetwork()
+	p := &logv1.Peer{NodeId: n.Id, Name: n.Name, Address: n.Address, Addresses: report.GetAddresses()}
+	if n.Lost {
+		return p
+	}
+	p.Mode, p.PublicKey, p.Port = report.GetMode(), report.GetPublicKey(), report.GetPort()
+	if a := n.Host.GetTunnelAddress(); a != "" && defaultNetwork != nil {
+		p.TunnelAddress, p.TunnelAddress6 = a, ipam.HostAddress6(defaultNetwork, a)
+	}
+	return p
+}

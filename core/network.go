@@ -1,0 +1,77 @@
+package core
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/nettable"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file sends the network table from the leader to the hosts, and the hosts' reports back. Only a host with
+// a lease gets the table. A host that is held after a restore keeps the table that its guests run with.
+
+// hostNetwork is a host's side of the exchange. Both parts survive epochs.
+type hostNetwork struct {
+	report *logv1.HostNetwork
+	table  nettable.Receiver
+}
+
+func (h *host) takeNetworkPage(g *logv1.Grant) {
+	if h.network.table.Receive(g.Network) {
+		h.needsGrant = true
+	}
+}
+
+// unrecordedNetwork returns the report in a Sync if it would change the state, or nil.
+func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
+	if m.Network == nil {
+		return nil
+	}
+	n := l.state.Node(m.NodeId)
+	if report := nettable.CleanReport(n, m.Network, l.state.Nodes); !proto.Equal(report, n.Host.Network) {
+		return report
+	}
+	return nil
+}
+
+// nextNetworkPage returns the page for a host that has a cursor, or nil, and notes where pushes continue.
+func (l *leader) nextNetworkPage(v *hostView, has *logv1.NetworkCursor) *logv1.NetworkPage {
+	page := cluster.NetworkTable(l.state).Page(has, cmp.Or(l.cfg.PageRows, nettable.PageRows))
+	if v.networkCursor = cmp.Or(page.GetTo(), has); v.networkCursor.GetRows() != v.networkCursor.GetRemovals() {
+		v.networkCursor = nil // the host asks for the rest
+	}
+	return page
+}
+
+// tablePushCost is the pause after a push of the table, for each host that got it. The leader therefore sends at
+// most 20,000 such messages a second. Changes during a pause share the next push.
+const tablePushCost = milli / 20
+
+// tablePushBurst is the sum of pauses that the leader may skip. A small cluster then never waits.
+const tablePushBurst = 10 * milli
+
+// pushNetworkTable sends the hosts the changes of the table without waiting for their next Sync, because a VM
+// that has moved is unreachable until they arrive.
+func (l *leader) pushNetworkTable() {
+	revision := l.state.Meta().NetworkRevision
+	if revision == l.pushedTable || l.now.Boot < l.nextTablePushAt {
+		return
+	}
+	l.pushedTable, l.nextTablePushAt = revision, max(l.nextTablePushAt, l.now.Boot-tablePushBurst)
+	for _, id := range slices.Sorted(maps.Keys(l.hosts)) {
+		n, v := l.state.Node(id), l.hosts[id]
+		h := n.GetHost()
+		if v.networkCursor == nil || h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || n.Lost {
+			continue
+		}
+		if page := l.nextNetworkPage(v, v.networkCursor); page != nil {
+			l.sendGrant(id, l.addressOf(id), &logv1.Grant{NodeId: id, BootId: h.BootId, Epoch: h.Epoch, Network: page})
+			l.nextTablePushAt += tablePushCost
+		}
+	}
+}

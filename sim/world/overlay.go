@@ -1,0 +1,102 @@
+package world
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// router is the process that carries the packets of a host's VMs. It survives the daemon, but not a reboot. The
+// world sends no packets: checkers read the plan, which states whose packets a real host accepts.
+type router struct {
+	// Table is nil until the first change arrives.
+	Table *netplan.Table
+	// TunnelBlocked is set while a firewall drops the machine's WireGuard packets.
+	TunnelBlocked bool
+}
+
+// tablePageRows makes most tables arrive in several pages.
+const tablePageRows = 8
+
+// LAN is the subnet of all machines.
+const LAN = "192.168.7.0/24"
+
+// TableApplied follows a change of a machine's network table.
+type TableApplied struct{ Machine *Machine }
+
+func (TableApplied) isEvent() {}
+
+// applyTable passes a change of the table to the router.
+func (d *Daemon) applyTable(change *logv1.NetworkTable) {
+	m := d.Machine
+	if change.Full { // the machine may have become another node
+		m.Table = netplan.NewTable(m.ID)
+	}
+	m.Table.Apply(change)
+	m.Table.Plan.Settle()
+	Emit(m.w, TableApplied{m})
+	m.reportNetwork()
+}
+
+// IsRootless reports whether the machine's daemon runs without root.
+func (m *Machine) IsRootless() bool { return m.missingFeature() == "bridges" }
+
+// HostNetwork returns what the machine's router reports now.
+func (m *Machine) HostNetwork() *logv1.HostNetwork {
+	key := sha256.Sum256([]byte(m.Sender.Key))
+	r := &logv1.HostNetwork{
+		Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: key[:], Port: 7000,
+		Addresses: []string{fmt.Sprintf("192.168.7.%d/24", m.Index%200)}, Routes: []string{LAN},
+	}
+	if m.IsRootless() {
+		r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS
+	}
+	if m.Table == nil {
+		return r
+	}
+	for p := range m.Table.Plan.Peers.All() { // any order: sorted below
+		if peer := m.w.ByID(p.Node); m.TunnelBlocked || peer == nil || !peer.On || peer.TunnelBlocked {
+			r.UnreachablePeers = append(r.UnreachablePeers, p.Node)
+		}
+	}
+	slices.Sort(r.UnreachablePeers)
+	for _, port := range slices.Compact(slices.Sorted(slices.Values(m.takenPorts))) {
+		var uids []string
+		for f := range m.Table.Plan.Forwards.All() { // any order: sorted below
+			if f.Contains(netplan.TCP, uint16(port)) {
+				uids = append(uids, f.UID)
+			}
+		}
+		for _, uid := range slices.Compact(slices.Sorted(slices.Values(uids))) {
+			r.PortConflicts = append(r.PortConflicts, &logv1.PortConflict{VmUid: uid, Port: port, Protocol: logv1.Protocol_PROTOCOL_TCP, Program: "sim"})
+		}
+	}
+	return r
+}
+
+// reportNetwork passes the router's report to the daemon, if it has changed.
+func (m *Machine) reportNetwork() {
+	d := m.Daemon
+	if d == nil || !m.Host {
+		return
+	}
+	if d.Paused || m.w.Now < d.ObservedAt {
+		d.runLater(max(0, d.ObservedAt-m.w.Now), m.reportNetwork)
+	} else if r := m.HostNetwork(); !proto.Equal(r, d.network) {
+		d.network = r
+		d.sendObservation(core.Observed{Network: r})
+	}
+}
+
+// ProbePeers makes all routers notice which peers they reach.
+func (w *World) ProbePeers() {
+	for _, m := range w.Machines {
+		m.reportNetwork()
+	}
+}

@@ -209,6 +209,10 @@ func talkTo(t testing.TB, address string) *talker {
 		conn, err = net.DialTimeout("tcp4", address, 3*time.Second)
 		return err
 	})
+	return talkOver(t, conn)
+}
+
+func talkOver(t testing.TB, conn net.Conn) *talker {
 	k := &talker{conn: conn, err: make(chan error, 1)}
 	t.Cleanup(func() { conn.Close() })
 	go func() {

@@ -17,7 +17,7 @@ func testRun(m machine) {
 	others := m.run(listGuests)
 	m.run("blixard run -d --name web -m 256m --stop-grace 1s -p 8080:80 busybox:1 sh -c 'echo hello >/index.html; exec httpd -f'")
 	defer m.run("blixard rm -f web")
-	m.await("^hello$", `exec 3<>/dev/tcp/127.0.0.1/8080; printf 'GET / HTTP/1.0\r\n\r\n' >&3; timeout 20 cat <&3`)
+	m.await("^hello$", fetch("127.0.0.1", 8080))
 	m.expect("^19000[0-9]{5}$", "ps -o uid= -p "+m.newGuest(others))
 
 	// Without a clock chip, Linux waits for seconds, and then reports "broken or not accessible".

@@ -27,6 +27,8 @@ func TestMachines(t *testing.T) {
 		{"power-cut", testPowerCut},
 		{"reboot", testReboot},
 		{"user-down", testDownWithoutSession},
+		{"overlay", testOverlay},
+		{"mixed-wireguard", testMixedWireGuard},
 		{"remove", testRemoveAndPurge},
 		{"conformance", testConformance},
 	} {

@@ -1,10 +1,12 @@
 package runner
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
@@ -141,7 +143,26 @@ func (v *vm) attachNetworks(a *logv1.Assignment, plugs []links.Plug) error {
 	if len(routed) == 0 {
 		return nil
 	}
-	return v.h.router.Attach(v.uid, routed)
+	if err := v.h.router.Attach(v.uid, routed); err != nil || v.h.networkMode != modeRoot {
+		return err
+	}
+	return v.h.awaitTaps(routed)
+}
+
+// tapTimeout is how long a start waits for the router. The cluster's table can arrive after the VM's assignment.
+const tapTimeout = 30 * time.Second
+
+// awaitTaps waits until the router has brought up the taps, which it does after writing its rules.
+func (h *Host) awaitTaps(list []router.Attachment) error {
+	isDown := func(a router.Attachment) bool { return !links.IsUp(a.Tap) }
+	for end := time.Now().Add(tapTimeout); slices.ContainsFunc(list, isDown); time.Sleep(20 * time.Millisecond) {
+		if h.ctx.Err() != nil || time.Now().After(end) {
+			h.factsMu.Lock()
+			defer h.factsMu.Unlock()
+			return fmt.Errorf("the router has not set up the taps: %s", cmp.Or(h.network.Detail, "it has no table from the cluster"))
+		}
+	}
+	return nil
 }
 
 // detachNetworks undoes attachNetworks. hasTaps is false if the VM certainly has none.

@@ -151,9 +151,7 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 	if b.tunnel != nil {
 		errs = append(errs, b.tunnel.Update(s.Table))
 	}
-	tapsChanged, err := b.updateTaps(s, repair)
-	errs = append(errs, err)
-
+	guestsChanged := b.matchTaps(s) || plan.Guests.Changed()
 	changed := contents{}
 	if all || plan.Nodes.Changed() || plan.Peers.Changed() {
 		maps.Copy(changed, nodeContents(plan))
@@ -162,8 +160,8 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 		maps.Copy(changed, portContents(plan))
 		errs = append(errs, b.findConflicts(plan))
 	}
-	if all || plan.Forwards.Changed() || tapsChanged {
-		maps.Copy(changed, guestContents(plan, b.taps))
+	if all || plan.Forwards.Changed() || guestsChanged {
+		maps.Copy(changed, guestContents(plan, b.guests()))
 		b.staleFlows = true
 	}
 	if repair {
@@ -177,7 +175,7 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 	if repair {
 		errs = append(errs, setRules(true), b.forwarding.enable())
 	}
-	errs = append(errs, b.routes.change(b.wantedRoutes(plan), self.Address))
+	errs = append(errs, b.setUpTaps(s.Table, repair), b.routes.change(b.wantedRoutes(plan), self.Address))
 	b.complete = true
 	return errors.Join(errs...)
 }
@@ -266,8 +264,8 @@ func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
 func (b *Backend) policy(t *netplan.Table) policy {
 	p := policy{self: b.self, dnsPorts: b.dnsPorts, closed: netplan.ClosedRanges(), guard6: b.forwarding.IPv6}
 	used := map[string]bool{}
-	for _, tap := range b.taps {
-		used[tap.guest.Network] = true
+	for g := range t.Plan.Guests.All() {
+		used[g.Network] = true
 	}
 	for _, name := range slices.Sorted(maps.Keys(used)) {
 		if n, routed := t.Network(name); routed {
@@ -297,8 +295,10 @@ func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 	for n := range plan.Networks.All() {
 		wanted[n.Prefix], wanted[n.Prefix6] = b.tunnelIndex, b.tunnelIndex
 	}
-	for _, t := range b.taps {
-		wanted[only(t.guest.Address)], wanted[only(t.guest.Address6)] = t.index, t.index
+	for name, g := range b.guests() {
+		if t := b.taps[name]; t.ready {
+			wanted[only(g.Address)], wanted[only(g.Address6)] = t.index, t.index
+		}
 	}
 	return wanted
 }

@@ -14,6 +14,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/network/router"
 )
 
 // resolve asks the name server at the guest's gateway.
@@ -191,6 +192,57 @@ func TestPublishedPorts(t *testing.T) {
 	}
 	w.reachesNone(w.outside, "", at(h1.address(), 81), at(h1.address(), 82), at(h1.address(), 9003), at(h1.address(), 7))
 	w.reachesNone(h2.Namespace, "", at(web.Address, 8))
+}
+
+func TestStoppedVMRefusesConnections(t *testing.T) {
+	w := newWorld(t, 2)
+	h1, h2 := w.hosts[0], w.hosts[1]
+	web, near, far := h1.addGuest("web", "default", publish("", 80)...), h1.addGuest("near", "default"), h2.addGuest("far", "default")
+	w.push()
+	w.talk(far, web)
+	w.must(h1.client.Detach(func(uid string) bool { return uid == web.row.Uid }))
+	for from, destinations := range map[*netnstest.Namespace][]string{
+		w.outside:      {at(h1.address(), 80), at(h1.address6(), 80), at(h2.address(), 80), at(h2.address6(), 80)},
+		h1.Namespace:   {"127.0.0.1:80", "[::1]:80"},
+		h2.Namespace:   {"127.0.0.1:80", "[::1]:80"},
+		near.Namespace: {at(web.Address, 7), at(web.Address6, 7)},
+		far.Namespace:  {at(web.Address, 7), at(web.Address6, 7)},
+	} {
+		for _, to := range destinations {
+			if _, err := ask(from, "tcp", to, 10*time.Second); !errors.Is(err, syscall.ECONNREFUSED) {
+				t.Errorf("%s: %v, want a refusal", to, err)
+			}
+		}
+	}
+}
+
+func TestPublishedPortOfGuestWithTwoNetworks(t *testing.T) {
+	w := newWorld(t, 2)
+	h1, h2 := w.hosts[0], w.hosts[1]
+	h1.Run("echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter")
+	web := h1.addGuest("web", "shop", publish("", 80)...)
+	second := &logv1.EndpointInterface{Network: "default", Mac: "02:00:00:00:01:01", Address: "10.210.0.9", Address6: "fd0b::9"}
+	web.row.Interfaces = append(web.row.Interfaces, second)
+	h1.Run("ip link add blxweb1 type veth peer name eth1 address %s netns %s", second.Mac, web.Path())
+	web.Run("ip link set eth1 up; ip addr add %s/16 dev eth1; echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter", second.Address)
+	uid := web.row.Uid
+	w.must(h1.client.Attach(uid, []router.Attachment{{UID: uid, MAC: web.Mac, Tap: web.tap}, {UID: uid, MAC: second.Mac, Tap: "blxweb1"}}))
+	w.push()
+	w.eventually("the reply by the second interface", func() error {
+		_, err := ask(w.outside, "tcp", at(h2.address(), 80), time.Second)
+		return err
+	})
+}
+
+// cloud-hypervisor can't bring up its tap as an ordinary user, and the target of a move starts it before the VM is there.
+func TestTapIsUpBeforeItsVMArrives(t *testing.T) {
+	w := newWorld(t, 2)
+	db := w.hosts[0].addGuest("db", "default")
+	w.serveEcho(w.outside, "outside", ":7")
+	w.push()
+	early := w.hosts[1].startInstance(db.row)
+	w.hosts[1].Run("ip link show up | grep %s", early.tap)
+	w.reachesNone(early.Namespace, "", at(internet, 7), at(internet6, 7))
 }
 
 func TestUDPClientFollowsPublishedPort(t *testing.T) {

@@ -23,8 +23,8 @@ func (b *Backend) newFlowFilter(plan *netplan.Plan) *flowFilter {
 	for n := range plan.Networks.All() {
 		f.networks = append(f.networks, n.Prefix, n.Prefix6)
 	}
-	for _, t := range b.taps {
-		f.guests[t.guest.Address], f.guests[t.guest.Address6] = true, true
+	for _, g := range b.guests() {
+		f.guests[g.Address], f.guests[g.Address6] = true, true
 	}
 	return f
 }

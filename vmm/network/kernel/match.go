@@ -180,6 +180,8 @@ var (
 	goBack     = term{&expr.Verdict{Kind: expr.VerdictReturn}}
 	masquerade = term{&expr.Masq{}}
 	reject     = term{&expr.Reject{Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_ADMIN_PROHIBITED}}
+	resetTCP   = term{&expr.Reject{Type: unix.NFT_REJECT_TCP_RST}}
+	refuse     = term{&expr.Reject{Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_PORT_UNREACH}}
 	// clampMSS lowers the segment size that a SYN offers to the MTU of its route.
 	clampMSS = term{
 		&expr.Rt{Register: 1, Key: expr.RtTCPMSS},

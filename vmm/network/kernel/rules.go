@@ -55,7 +55,7 @@ var (
 
 // chains returns all chains. Their names don't depend on the policy.
 func (p policy) chains() []*chain {
-	return slices.Concat(p.sourceChains(), p.dnatChains(), p.forwardChains(), p.hostChains(), p.snatChains())
+	return slices.Concat(p.sourceChains(), p.dnatChains(), p.forwardChains(), p.hostChains(), stoppedChains(), p.snatChains())
 }
 
 // sourceChains check each packet before conntrack sees it. WireGuard has checked the sources in the tunnel.
@@ -226,6 +226,21 @@ func (p policy) hostChains() []*chain {
 	}
 	output.add(reject)
 	return []*chain{reply, inside, input, output}
+}
+
+// stoppedChains refuse the connections to a stopped VM that the other chains have accepted. The client would wait for minutes.
+func stoppedChains() []*chain {
+	chains := []*chain{
+		baseChain("forward_stopped", nftables.ChainTypeFilter, nftables.ChainHookForward, priorityFilter+late),
+		baseChain("output_stopped", nftables.ChainTypeFilter, nftables.ChainHookOutput, priorityFilter+late),
+	}
+	for _, c := range chains {
+		for _, f := range families {
+			c.add(stopped[f].has(), protocol(netplan.TCP), resetTCP)
+			c.add(stopped[f].has(), refuse)
+		}
+	}
+	return chains
 }
 
 // snatChains give guests the host's address for the way out. A guest of this host sees the address of an outside client.

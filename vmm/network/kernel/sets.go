@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"iter"
 	"net/netip"
 
 	"github.com/blixard/blixard/vmm/netplan"
@@ -41,6 +42,8 @@ var (
 	busyAt = newSetPair("busy_at", false, byAddressAndPort)
 	// targets are the values of these maps that are guests of this host.
 	targets = newSetPair("targets", false, byAddressAndPort)
+	// stopped are the addresses of this host's VMs that have no process.
+	stopped = newSetPair("stopped", false, byAddress)
 	// guarded are the interfaces that forward IPv4 only because of Blixard.
 	guarded = newSet(set{name: "guarded", key: []field{iifname}})
 	// bridges has each bridge as input and output, if bridged packets pass the rules.
@@ -95,11 +98,23 @@ func portContents(plan *netplan.Plan) contents {
 	return c
 }
 
-func guestContents(plan *netplan.Plan, taps map[string]*tap) contents {
-	c, here := newContents(sources, targets), map[netip.Addr]bool{}
-	for name, t := range taps {
-		for _, a := range t.addresses() {
-			c[sources.of(a)][element(nameBytes(name), t.mac, a.AsSlice())], here[a] = "", true
+// guestContents lets a VM send from all its addresses through each of its taps. A guest with several networks
+// chooses the interface for a reply by the client's address, and not by that of the published port.
+func guestContents(plan *netplan.Plan, guests iter.Seq2[string, netplan.Guest]) contents {
+	c, here, byVM := newContents(sources, targets, stopped), map[netip.Addr]bool{}, map[string][]netip.Addr{}
+	for _, g := range guests {
+		byVM[g.UID] = append(byVM[g.UID], addressesOf(g)...)
+	}
+	for tap, g := range guests {
+		for _, a := range byVM[g.UID] {
+			c[sources.of(a)][element(nameBytes(tap), macOf(g), a.AsSlice())], here[a] = "", true
+		}
+	}
+	for g := range plan.Guests.All() {
+		for _, a := range addressesOf(g) {
+			if !here[a] {
+				c[stopped.of(a)][element(a.AsSlice())], here[a] = "", true
+			}
 		}
 	}
 	for f := range plan.Forwards.All() {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"net"
 	"net/netip"
 
@@ -17,92 +18,138 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 )
 
-// tap is the tap of a guest that may send. The runner creates and deletes it.
+// tap is an attachment of a VM. The runner creates and deletes the interface.
 type tap struct {
+	// guest is the zero value unless the state has the VM on this host. The target of a live move has the tap earlier.
 	guest netplan.Guest
-	mac   net.HardwareAddr
 	index int
-	stop  context.CancelFunc // ends the answers to DHCP
+	ready bool               // the interface is set up for guest
+	stop  context.CancelFunc // ends the answers to DHCP; nil: there are none
 }
 
-func (t *tap) addresses() []netip.Addr { return []netip.Addr{t.guest.Address, t.guest.Address6} }
+func (t *tap) stopServing() {
+	if t.stop != nil {
+		t.stop()
+	}
+	t.stop, t.ready = nil, false
+}
 
-// updateTaps sets up the taps of new guests, or all taps for a repair. The result reports whether b.taps has changed.
-func (b *Backend) updateTaps(s router.State, repair bool) (changed bool, err error) {
-	guests := map[string]netplan.Guest{}
+func addressesOf(g netplan.Guest) []netip.Addr { return []netip.Addr{g.Address, g.Address6} }
+
+func macOf(g netplan.Guest) net.HardwareAddr {
+	mac, _ := net.ParseMAC(g.MAC) // the runner has checked that of the attachment
+	return mac
+}
+
+// guests returns the guests that may send, with the names of their taps.
+func (b *Backend) guests() iter.Seq2[string, netplan.Guest] {
+	return func(yield func(string, netplan.Guest) bool) {
+		for name, t := range b.taps {
+			if t.guest.UID != "" && !yield(name, t.guest) {
+				return
+			}
+		}
+	}
+}
+
+// matchTaps pairs the attachments with the guests of the plan, and reports whether a pair has changed.
+func (b *Backend) matchTaps(s router.State) (changed bool) {
+	wanted := map[string]netplan.Guest{}
+	for _, a := range s.Attachments {
+		wanted[a.Tap] = netplan.Guest{}
+	}
 	for g := range s.Table.Plan.Guests.All() {
 		if a := s.Attachments[g.MAC]; a.UID == g.UID {
-			guests[a.Tap] = g
+			wanted[a.Tap] = g
 		}
-	}
-	remove := func(name string) {
-		b.taps[name].stop()
-		delete(b.taps, name)
-		changed = true
 	}
 	for name, t := range b.taps {
-		if guests[name] != t.guest {
-			remove(name)
+		if g, attached := wanted[name]; !attached || g != t.guest {
+			t.stopServing()
+			delete(b.taps, name)
+			changed = true
 		}
 	}
-	var errs []error
-	for name, g := range guests {
-		t := b.taps[name]
-		if t != nil && !repair {
-			continue
-		}
-		link, err := netlink.LinkByName(name)
-		if t != nil && (err != nil || link.Attrs().Index != t.index) {
-			remove(name)
-		}
-		if err == nil && b.taps[name] == nil {
-			b.taps[name], changed = b.serveTap(s.Table, g, link.Attrs().Index), true
-		}
-		if err == nil {
-			err = configureTap(link, b.taps[name])
-		}
-		if err != nil {
-			errs = append(errs, fmt.Errorf("set up the tap %s of the VM %s: %w", name, g.Name, err))
+	for name, g := range wanted {
+		if b.taps[name] == nil {
+			b.taps[name], changed = &tap{guest: g}, true
 		}
 	}
-	return changed, errors.Join(errs...)
+	return changed
 }
 
-// serveTap answers the guest's questions for its configuration.
-func (b *Backend) serveTap(table *netplan.Table, g netplan.Guest, index int) *tap {
-	n, _ := table.Network(g.Network)
-	guest := gateway.GuestOf(g, n)
+// setUpTaps sets up the taps that are not ready, or all for a repair. The rules must be in place.
+func (b *Backend) setUpTaps(table *netplan.Table, repair bool) error {
+	var errs []error
+	for name, t := range b.taps {
+		if t.ready && !repair {
+			continue
+		}
+		err := b.setUpTap(table, name, t)
+		if t.ready = err == nil; err != nil {
+			errs = append(errs, fmt.Errorf("set up the tap %s: %w", name, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (b *Backend) setUpTap(table *netplan.Table, name string, t *tap) error {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return err
+	}
+	if link.Attrs().Index != t.index {
+		t.stopServing()
+		t.index = link.Attrs().Index
+	}
+	if err := b.configureGateway(link); err != nil || t.guest.UID == "" {
+		return err
+	}
+	for _, a := range addressesOf(t.guest) { // the host never asks for a guest's MAC address, so no guest can give another one
+		if a.Is6() && !hasIPv6() {
+			continue
+		}
+		if err := netlink.NeighSet(&netlink.Neigh{LinkIndex: t.index, State: netlink.NUD_PERMANENT, IP: a.AsSlice(), HardwareAddr: macOf(t.guest)}); err != nil {
+			return err
+		}
+	}
+	if t.stop == nil {
+		network, _ := table.Network(t.guest.Network)
+		t.stop = b.serveDHCP(gateway.GuestOf(t.guest, network), t.index)
+	}
+	return nil
+}
+
+func (b *Backend) serveDHCP(guest gateway.Guest, index int) (stop context.CancelFunc) {
 	ctx, stop := context.WithCancel(b.ctx)
 	go func() {
 		if err := guest.ServeTap(ctx, index); err != nil && ctx.Err() == nil {
-			b.env.Log.Error("failed to answer DHCP", "vm", g.Name, "error", err)
+			b.env.Log.Error("failed to answer DHCP", "vm", guest.Name, "error", err)
 		}
 	}()
-	return &tap{guest: g, mac: guest.MAC, index: index, stop: stop}
+	return stop
 }
 
-// configureTap makes a tap the guest's gateway. A tap that is configured does not change.
-func configureTap(link netlink.Link, t *tap) error {
+// configureGateway makes a tap the gateway of a guest. A tap that is configured does not change.
+func (b *Backend) configureGateway(link netlink.Link) error {
 	name := link.Attrs().Name
 	if !bytes.Equal(link.Attrs().HardwareAddr, gateway.MAC) {
 		if err := netlink.LinkSetHardwareAddr(link, gateway.MAC); err != nil {
 			return err
 		}
 	}
-	err := errors.Join(
-		sysctl("ipv4/conf/"+name+"/proxy_arp").set("1"),
-		sysctl("ipv4/neigh/"+name+"/proxy_delay").set("0"), // the default delays each answer by up to 0.8 s
-		configureLink(link, boot.RoutedMTU, netip.PrefixFrom(boot.Router, 64)),
-	)
-	if err == nil && forwarding6(name).is("0") { // a guest drops a router whose neighbour advertisements lack the router flag
-		err = keepingRouters(func() error { return forwarding6(name).set("1") })
-	}
-	for _, a := range t.addresses() { // the host never asks for a guest's MAC address, so no guest can give another one
-		if err == nil && (a.Is4() || hasIPv6()) {
-			err = netlink.NeighSet(&netlink.Neigh{LinkIndex: t.index, State: netlink.NUD_PERMANENT, IP: a.AsSlice(), HardwareAddr: t.mac})
+	if forwarding6(name).is("0") { // a guest drops a router whose neighbour advertisements lack the router flag
+		if err := keepingRouters(func() error { return forwarding6(name).set("1") }); err != nil {
+			return err
 		}
 	}
-	return err
+	return errors.Join(
+		sysctl("ipv4/conf/"+name+"/proxy_arp").set("1"),
+		sysctl("ipv4/neigh/"+name+"/proxy_delay").set("0"), // the default delays each answer by up to 0.8 s
+		// The check of the reverse path must be loose: see guestContents. It is strict on an interface without an address.
+		sysctl("ipv4/conf/"+name+"/rp_filter").set("2"),
+		configureLink(link, boot.RoutedMTU, only(b.self.Address), netip.PrefixFrom(boot.Router, 64)),
+	)
 }
 
 // configureLink sets what taps and the tunnel have in common, and brings the link up.

@@ -183,6 +183,12 @@ func Subnets() (list []string, err error) {
 	return slices.Compact(list), nil
 }
 
+// IsUp reports whether an interface exists and is up.
+func IsUp(name string) bool {
+	link, err := netlink.LinkByName(name)
+	return err == nil && link.Attrs().Flags&net.FlagUp != 0
+}
+
 // Traffic returns the bytes that a guest has received and sent. taps is the number of its taps.
 func (l *Links) Traffic(uid string, taps int) (received, sent uint64) {
 	for i := 0; i < MaxPlugs && taps > 0; i++ {

@@ -23,6 +23,7 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"sim/* cmd/blixard-sim/* rpc/rpctest/* vmm/driver/fakevmm/* vmm/hosttest/*", "are tools and fakes for tests"},
 	{"cmd/blixard-guest/* cmd/blixard-testguest/* vmm/guest/container/* vmm/guest/pid1/*", "run in guests"},
 	{"vmm/isolate/cgroup/* vmm/nix/keeper.go vmm/shim/shimproc/fork.go vmm/shim/vmdir/process.go", "write to the kernel's control files"},
+	{"vmm/network/kernel/forwarding.go vmm/network/router/routerproc/main.go", "also write to the kernel's control files"},
 	{"vmm/shim/shimproc/jail.go vmm/shim/shimproc/user.go", "create mount points"},
 	{"vmm/shim/shimproc/share.go", "renames a socket"},
 	{"vmm/nix/build.go", "writes the input of one build, which the next start removes"},

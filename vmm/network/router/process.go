@@ -76,7 +76,8 @@ func startRouter(ctx context.Context, dir, cgroup string, identity Identity) (*p
 	if err != nil {
 		return nil, err
 	}
-	log, err := os.OpenFile(filepath.Join(dir, logFile), os.O_WRONLY|os.O_CREATE|os.O_TRUNC|os.O_APPEND, 0o600)
+	_ = os.Remove(filepath.Join(dir, logFile)) // the daemon has logged its end
+	log, err := os.OpenFile(filepath.Join(dir, logFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}

@@ -47,7 +47,7 @@ var layers = []string{
 	"rpc/client rpc/peer rpc/resource rpc/specfile rpc/specfile/spectest",
 	"rpc/apierr rpc/chunk rpc/hostkey rpc/mtls rpc/socket",
 
-	"core/bolt core/disktest",
+	"core/bolt core/disktest core/rehearse",
 	"core",
 	"core/cluster",
 	"core/nettable",
@@ -90,7 +90,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/cluster", "core/epoch", "core/ipam", "core/nettable", "core/schedule", "core/text", "core/vmspec",
+	"core", "core/cluster", "core/epoch", "core/ipam", "core/nettable", "core/rehearse", "core/schedule", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/netplan", "vmm/shim", "vmm/storage/diskimage",
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -106,6 +107,8 @@ type Config struct {
 	// A build does not compare them with the spec, because its host checks the shares of the runner.
 	Paths []string `json:"paths,omitempty"`
 	Store string   `json:"store,omitempty"`
+	// Writable has the volumes and shares that are not read-only, and the devices.
+	Writable []string `json:"writable,omitempty"`
 }
 
 // IsHostPath reports whether the path of a share or volume names a file of the host, which the host must
@@ -142,6 +145,8 @@ func (c *Config) Record() (*logv1.MicrovmConfig, error) {
 		Hypervisor: logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
 		Vcpus:      c.VCPUs, MemoryMib: c.MemoryMiB, DiskMib: c.DiskMiB,
 		HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices,
+		// No guest can write to the store.
+		Stateless: !slices.ContainsFunc(c.Writable, func(p string) bool { return !path.IsAbs(p) || IsHostPath(p, c.Store) }),
 	}
 	for _, p := range c.Paths {
 		if IsHostPath(p, c.Store) {

@@ -158,3 +158,12 @@ func TestUnsupportedOptionsAreNamed(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyGuestWithoutWritableStorageIsStateless(t *testing.T) {
+	for writable, want := range map[string]bool{"": true, "/nix/store/ /nix/store/x-site": true, "data.img": false, "/nix/store /srv": false, "0000:65:00.0": false} {
+		m, err := (&nixflake.Config{Hypervisor: "qemu", Store: "/nix/store", Writable: strings.Fields(writable)}).Record()
+		if m.GetStateless() != want || err != nil {
+			t.Errorf("with %q: stateless is %t (%v)", writable, m.GetStateless(), err)
+		}
+	}
+}

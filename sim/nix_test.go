@@ -85,3 +85,11 @@ func TestNixUpdateAndRollback(t *testing.T) {
 	s.Heal()
 	s.CheckEnd()
 }
+
+func TestBootReportSurvivesLiveMove(t *testing.T) {
+	s := newStory(t, Config{})
+	BootReports(s.Story)
+	if st := s.View().VM("a").Status; st.Reason != "BootFailed" {
+		t.Errorf("after the move, the status is %v", st)
+	}
+}

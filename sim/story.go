@@ -315,3 +315,24 @@ func (s *Story) RestoreAfter(change func()) {
 	s.Heal()
 	s.runDisaster(1, false)
 }
+
+// BootReports is a story in which a NixOS guest boots, restarts, enters emergency mode, and moves live in that mode.
+func BootReports(s *Story) {
+	await := func(state logv1.BootState) {
+		s.Until(state.String(), 2*time.Minute, func() bool { return s.View().VM("a").GetStatus().GetBoot().GetState() == state })
+	}
+	s.MustDo(client.Announce, client.FileName(0), nil)
+	s.MustDo(client.Create, "a", MigratableNixVM())
+	await(logv1.BootState_BOOT_STATE_BOOTED)
+	s.MustDo(client.Restart, "a", nil)
+	s.Until("the second start", time.Minute, func() bool { return s.View().VM("a").GetStatus().GetAttempt() == 2 })
+	s.RunFor(time.Minute)
+	s.Inject(fault.GuestBootChange{Node: 1, State: world.Number(logv1.BootState_BOOT_STATE_FAILED)})
+	await(logv1.BootState_BOOT_STATE_FAILED)
+	s.MustDo(client.MigrateVM, "a", nil)
+	s.Until("the move", 5*time.Minute, func() bool {
+		return s.View().VM("a").GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_DONE
+	})
+	s.Heal()
+	s.CheckEnd()
+}

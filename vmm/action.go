@@ -184,6 +184,9 @@ type Report struct {
 	// Ready is set once the hypervisor has reported a running guest. A plain process is ready once
 	// started.
 	Ready bool
+	// Boot is the newest report of a live guest about its current boot, or nil if the guest does not
+	// report. A guest that was taken over begins with Assignment.ArrivingBoot.
+	Boot *logv1.BootReport
 	// Paused is set if the guest was ready and is now paused.
 	Paused bool
 	// DiskFull is set if the guest is Paused because the host's disk is full. The runner resumes the

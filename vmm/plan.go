@@ -188,7 +188,8 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 	case w.Paused:
 		u.setStatus(logv1.Phase_PHASE_RUNNING, cmp.Or(u.pause.reason, "Running"), u.pause.message)
 	default:
-		u.setStatus(logv1.Phase_PHASE_RUNNING, "Running", "")
+		reason, message := describeBoot(u.Seen.Boot)
+		u.setStatus(logv1.Phase_PHASE_RUNNING, reason, message)
 	}
 	u.resetFailuresIfStable(now)
 	if a := u.planRebind(now, c); a != nil {

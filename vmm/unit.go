@@ -410,7 +410,7 @@ func (u *Unit) Observation() *logv1.Observation {
 	}
 	if u.Seen.Liveness == Alive {
 		o.BootedMemoryMib, o.MemoryMib, o.MemoryMessage = u.Seen.BootMiB, u.Seen.MemoryMiB, u.balloon.message
-		o.Warm = u.Seen.Warm
+		o.Warm, o.Boot = u.Seen.Warm, u.Seen.Boot
 	}
 	switch {
 	case u.build.builtSpec == u.assignedSpec():

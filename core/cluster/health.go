@@ -1,39 +1,13 @@
 package cluster
 
 import (
-	"cmp"
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Hosts run the health checks (package vmm). This file fills in defaults, adds events for changes,
-// and describes failures.
-
-func completeHealth(s *logv1.VMSpec) {
-	h := s.GetHealth()
-	if h == nil {
-		return
-	}
-	h.StartPeriodMs = cmp.Or(h.StartPeriodMs, 30_000)
-	h.IntervalMs = cmp.Or(h.IntervalMs, 10_000)
-	h.TimeoutMs = cmp.Or(h.TimeoutMs, min(5_000, h.IntervalMs))
-	h.HealthyThreshold = cmp.Or(h.HealthyThreshold, 1)
-	h.UnhealthyThreshold = cmp.Or(h.UnhealthyThreshold, 3)
-	if p := h.GetHttp(); p != nil {
-		p.Path = cmp.Or(p.Path, "/")
-	}
-	if s.GetProcess() == nil {
-		return // a guest is reached through a forwarded port: see vmm
-	}
-	if p := h.GetTcp(); p != nil {
-		p.Host = cmp.Or(p.Host, "127.0.0.1")
-	}
-	if p := h.GetHttp(); p != nil {
-		p.Host = cmp.Or(p.Host, "127.0.0.1")
-	}
-}
+// Hosts run the health checks (package vmm). This file adds events for changes, and describes failures.
 
 // recordHealthChange adds an event when a VM becomes unhealthy or recovers.
 func (tx *tx) recordHealthChange(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {

@@ -363,7 +363,7 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 	if op.ValidateOnly {
 		return vm
 	}
-	tx.accountPlacement(target, o, +1)
+	accountPlacement(target, o, +1)
 	tx.sendVolumes(vm, target)
 	target.Host.Revision = tx.index
 	tx.putRecord(nodeKey(to.Id), target)
@@ -454,7 +454,7 @@ func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 // node are modified, and the caller must store node.
 func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	m := clone(vm.Migration)
-	tx.accountPlacement(node, m.Other, -1)
+	accountPlacement(node, m.Other, -1)
 	m.Other, m.EndTime = nil, tx.wallTime()
 	if m.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
 		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, ""
@@ -567,6 +567,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	m = clone(m)
 	vm.Placement, m.Other = m.Other, vm.Placement
 	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
+	m.Boot = vm.Status.GetBoot()
 	tx.switchVolumes(vm, to)
 	moveDisks(vm, from)
 	vm.Migration, vm.HostLoss = m, nil

@@ -320,7 +320,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Message: text.PlacedUnreported.With(node.Name),
 	}
 	vm.Placement.DiskMib -= tx.addVolumeNeeds(&schedule.Need{}, vm.Spec) // volumes have their own reservations
-	tx.accountPlacement(node, vm.Placement, +1)
+	accountPlacement(node, vm.Placement, +1)
 	tx.bindVolumes(vm, node)
 	node.Host.Revision = tx.index
 	tx.putRecord(nodeKey(id), node)
@@ -398,7 +398,7 @@ func describeHosts(names []string) string {
 
 // accountPlacement adds a placement's resources to the allocation of node, or subtracts them if sign
 // is negative.
-func (s *State) accountPlacement(node *logv1.Node, p *logv1.Placement, sign int) {
+func accountPlacement(node *logv1.Node, p *logv1.Placement, sign int) {
 	h := node.Host
 	if h.Allocated == nil {
 		h.Allocated = &logv1.Resources{}
@@ -507,7 +507,7 @@ func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
 // releasePlacement ends the VM's active placement and frees its resources. A VM that is being
 // deleted is dropped, and any other becomes unplaced. The caller must store the modified node.
 func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
-	tx.accountPlacement(node, vm.Placement, -1)
+	accountPlacement(node, vm.Placement, -1)
 	if vm.Placement.Leaving && node.Drain != nil {
 		node.Drain = clone(node.Drain)
 		node.Drain.Moved++

@@ -84,7 +84,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		Phase: o.Phase, Reason: o.Reason, Message: o.Message, Attempt: o.Attempt,
 		ExitCode: o.ExitCode, Failures: o.Failures, ChangeTime: tx.wallTime(), Sequence: o.Sequence,
 		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage,
-		Health: o.Health, HealthMessage: o.HealthMessage, LastFailure: vm.GetStatus().GetLastFailure(),
+		Health: o.Health, HealthMessage: o.HealthMessage, Boot: o.Boot, LastFailure: vm.GetStatus().GetLastFailure(),
 		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, Warm: o.Warm, AssignmentRevision: o.AssignmentRevision,
 	}
 	tx.recordHealthChange(n, vm, o)
@@ -127,9 +127,9 @@ func (tx *tx) recordFinished(vm *logv1.VM, finished bool) {
 // shrinkPlacement releases what only the earlier specs of a VM needed. The caller must store the
 // modified vm and n.
 func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
-	tx.accountPlacement(n, vm.Placement, -1)
+	accountPlacement(n, vm.Placement, -1)
 	tx.resizePlacement(vm, nil)
-	tx.accountPlacement(n, vm.Placement, +1)
+	accountPlacement(n, vm.Placement, +1)
 	dropOldHolds(vm)
 	tx.retryPending()
 }

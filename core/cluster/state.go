@@ -109,6 +109,13 @@ func (s *State) Freeze() *State {
 	return &c
 }
 
+// Fork returns a private copy of a frozen state, to which entries can be applied. Any goroutine may call it.
+func (s *State) Fork() *State {
+	c, records := *s, *s.records // Freeze writes to the roots of the trees
+	c.records = &records
+	return c.Freeze()
+}
+
 const (
 	artifactPrefix = "a/"
 	dedupePrefix   = "d/"

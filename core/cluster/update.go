@@ -231,9 +231,9 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		return vmResponse(vm)
 	}
 	n := clone(node)
-	tx.accountPlacement(n, vm.Placement, -1)
+	accountPlacement(n, vm.Placement, -1)
 	tx.resizePlacement(vm, old.Placement)
-	tx.accountPlacement(n, vm.Placement, +1)
+	accountPlacement(n, vm.Placement, +1)
 	tx.bindVolumes(vm, n)
 	tx.setTargetLease(vm, vm.Placement, n)
 	tx.choosePrebuildHosts(vm)

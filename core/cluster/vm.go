@@ -94,7 +94,7 @@ func (s *State) withDefaults(spec *logv1.VMSpec) *logv1.VMSpec {
 	spec.OnUpdate = cmp.Or(spec.OnUpdate, logv1.OnUpdate_ON_UPDATE_NEXT_START)
 	spec.Restart = cmp.Or(spec.Restart, logv1.RestartPolicy_RESTART_POLICY_ALWAYS)
 	spec.StopGraceMs = cmp.Or(spec.StopGraceMs, 20_000)
-	completeHealth(spec)
+	vmspec.CompleteHealth(spec)
 	for _, d := range spec.GetImage().GetDisks() {
 		if d.SizeMib == 0 && d.Source != nil {
 			d.SizeMib = s.sourceDiskMiB(d)

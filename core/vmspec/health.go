@@ -100,3 +100,28 @@ func isForwardedHostPort(s *logv1.VMSpec, a netip.Addr, port uint32) bool {
 		})
 	})
 }
+
+// CompleteHealth fills in the defaults of a spec's health check.
+func CompleteHealth(s *logv1.VMSpec) {
+	h := s.GetHealth()
+	if h == nil {
+		return
+	}
+	h.StartPeriodMs = cmp.Or(h.StartPeriodMs, 30_000)
+	h.IntervalMs = cmp.Or(h.IntervalMs, 10_000)
+	h.TimeoutMs = cmp.Or(h.TimeoutMs, min(5_000, h.IntervalMs))
+	h.HealthyThreshold = cmp.Or(h.HealthyThreshold, 1)
+	h.UnhealthyThreshold = cmp.Or(h.UnhealthyThreshold, 3)
+	if p := h.GetHttp(); p != nil {
+		p.Path = cmp.Or(p.Path, "/")
+	}
+	if s.GetProcess() == nil {
+		return // a guest is reached through a forwarded port: see vmm
+	}
+	if p := h.GetTcp(); p != nil {
+		p.Host = cmp.Or(p.Host, "127.0.0.1")
+	}
+	if p := h.GetHttp(); p != nil {
+		p.Host = cmp.Or(p.Host, "127.0.0.1")
+	}
+}

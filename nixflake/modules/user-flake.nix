@@ -7,6 +7,7 @@ let
   # The modules that each guest gets.
   additions = [
     ./core/agent.nix
+    ./core/boot-report.nix
     ./core/dhcp.nix
     ./core/firecracker.nix
     ./core/host-key.nix
@@ -72,6 +73,8 @@ let
       store = builtins.storeDir;
       # A credential that is not a string is a path, which Nix copies to the store.
       paths = map (v: v.image) volumes ++ map (s: s.source) microvm.shares or [ ] ++ filter isString (attrValues microvm.credentialFiles or { });
+      writable = map (v: v.image or v.source) (filter (v: ! v.readOnly or false) (volumes ++ microvm.shares or [ ]))
+        ++ map (d: d.path) microvm.devices or [ ];
       host_volumes = filter absolute (map (v: v.image) (filter (v: ! v.readOnly or false) volumes));
       host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]);
       pci_devices = map (d: d.path) (filter (d: d.bus == "pci") microvm.devices or [ ]);

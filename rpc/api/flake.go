@@ -70,7 +70,7 @@ func (s flakeService) evaluate(ctx context.Context, req *blixardv1.EvaluateFlake
 			return nil, err
 		}
 	}
-	return s.hosts.EvaluateFlake(ctx, host, &hostv1.EvaluateFlakeRequest{Flake: flake, Addresses: addresses})
+	return s.hosts.EvaluateFlake(ctx, host, &hostv1.EvaluateFlakeRequest{Flake: flake, Addresses: addresses, Selection: req.Selection})
 }
 
 // chooseEvaluator returns a responding host with Nix, or nil. The same host is chosen each time,

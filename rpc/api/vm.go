@@ -35,6 +35,16 @@ func NewVMService(store backend.Store, changes *gate.Submitter, hosts *hostapi.C
 }
 
 func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest) (*blixardv1.VM, error) {
+	cmd, err := s.createCommand(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	cmd.GetCreateVm().ValidateOnly = req.ValidateOnly
+	return submitChange(ctx, s.changes, req, cmd, s.vmOf(ctx))
+}
+
+// createCommand validates a request, and returns its command.
+func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMRequest) (*logv1.Command, error) {
 	name := req.Name
 	if name == "" && req.NamePrefix != "" {
 		name = req.NamePrefix + "0123456789" // about as long as what is appended
@@ -51,8 +61,8 @@ func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest)
 	if t := req.TakeOver; t != nil {
 		takeOver = &logv1.TakeOver{Node: t.Node, Directory: t.Directory}
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{
-		CreateVm: &logv1.CreateVMOp{Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, ValidateOnly: req.ValidateOnly, TakeOver: takeOver}}}, s.vmOf(ctx))
+	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{
+		CreateVm: &logv1.CreateVMOp{Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, TakeOver: takeOver}}}, nil
 }
 
 func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
@@ -79,19 +89,28 @@ func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (
 }
 
 func (s vmService) UpdateVM(ctx context.Context, req *blixardv1.UpdateVMRequest) (*blixardv1.VM, error) {
+	cmd, err := s.updateCommand(ctx, req, req.ValidateOnly)
+	if err != nil {
+		return nil, err
+	}
+	return s.changeVM(ctx, req, cmd)
+}
+
+// updateCommand validates a request, and returns its command.
+func (s vmService) updateCommand(ctx context.Context, req *blixardv1.UpdateVMRequest, validateOnly bool) (*logv1.Command, error) {
 	tags, fields, changesSpec, err := splitUpdate(req, req.Spec != nil)
 	if err != nil {
 		return nil, err
 	}
-	if !changesSpec && !req.ValidateOnly {
-		return s.changeVM(ctx, req, tagOnly(logv1.Kind_KIND_VM, req.Name, tags))
+	if !changesSpec && !validateOnly {
+		return tagOnly(logv1.Kind_KIND_VM, req.Name, tags), nil
 	}
 	spec, fields, err := s.validateUpdate(ctx, req, fields)
 	if err != nil {
 		return nil, err
 	}
-	return s.changeVM(ctx, req, &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
-		Name: req.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: req.ValidateOnly, Restart: req.Restart}}})
+	return &logv1.Command{Tags: tags, Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{
+		Name: req.Name, Spec: spec, Merge: true, Fields: fields, ValidateOnly: validateOnly, Restart: req.Restart}}}, nil
 }
 
 // validateUpdate converts the change of a spec, and rejects an invalid one early. The final check is

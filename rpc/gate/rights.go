@@ -39,7 +39,7 @@ var methodRights = invertRights(map[cluster.Right][]string{
 		"CordonNode", "UncordonNode", "DrainNode", "RestoreNode", "CreateSession", "RenewSession", "DeleteSession",
 	},
 	cluster.Edit: {
-		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM",
+		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs",
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "DeleteVolume", "ReadDisk", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",

@@ -25,8 +25,8 @@ type Nix interface {
 	// ExportClosure writes a store path and its dependencies in the format of `nix-store --export`, until
 	// ctx ends. If this host doesn't have the path, ExportClosure writes nothing and returns fs.ErrNotExist.
 	ExportClosure(ctx context.Context, storePath string, w io.Writer) error
-	// EvaluateFlake returns the VMs of a flake. The nodes at the addresses have it, if it is packed.
-	EvaluateFlake(ctx context.Context, flake *logv1.Flake, addresses []string) ([]*blixardv1.EvaluateFlakeResponse, error)
+	// EvaluateFlake returns the VMs of a flake.
+	EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error)
 }
 
 // storePathPattern matches a path in a Nix store: the store's directory, a hash in Nix's base 32, and a
@@ -64,10 +64,14 @@ func CheckFlake(f *logv1.Flake) error {
 
 // evaluateFlake evaluates a flake on the host with a name, which is this node.
 func evaluateFlake(ctx context.Context, nix Nix, host string, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
-	results, err := nix.EvaluateFlake(ctx, req.Flake, req.Addresses)
+	results, err := nix.EvaluateFlake(ctx, req)
 	if err != nil {
+		advice := "correct the flake"
+		if req.Flake.GetAttribute() == "" {
+			advice += ", or leave out a VM with --skip NAME"
+		}
 		return nil, apierr.FailedPrecondition(strings.ToValidUTF8(err.Error(), "?"),
-			fmt.Sprintf("correct the flake; if the host %s can't read an input, use 'blixard deploy --build-here'", host))
+			fmt.Sprintf("%s; if the host %s can't read an input, use 'blixard deploy --build-here'", advice, host))
 	}
 	return results, nil
 }

@@ -30,6 +30,8 @@ func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bo
 		return w.isObserved(), nil
 	case blixardv1.VMCondition_VM_CONDITION_STARTED:
 		return w.hasStarted()
+	case blixardv1.VMCondition_VM_CONDITION_BOOTED:
+		return w.hasBooted()
 	case blixardv1.VMCondition_VM_CONDITION_RUNNING:
 		return w.isRunning()
 	case blixardv1.VMCondition_VM_CONDITION_HEALTHY:
@@ -113,6 +115,24 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 		return st.Attempt > 0 && !w.restartsAlways(), nil
 	}
 	return w.inPhase(logv1.Phase_PHASE_RUNNING) || w.Paused && w.inPhase(logv1.Phase_PHASE_PAUSED), nil
+}
+
+func (w waitedVM) hasBooted() (bool, *logv1.Error) {
+	st := w.Status
+	started, err := w.hasStarted()
+	switch {
+	case err != nil || !w.isObserved():
+		return false, err
+	case w.RestartMark.GetRevision() > w.SpecRevision && st.GetSpecGeneration() < w.SpecGeneration:
+		return false, nil // an earlier spec runs until the restarted one is built
+	case started && st.Boot.GetState() == logv1.BootState_BOOT_STATE_FAILED:
+		return w.failWait("has not booted: "+st.Message, "blixard vm logs NAME")
+	case started && st.Boot.GetState() != logv1.BootState_BOOT_STATE_BOOTING:
+		return true, nil
+	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Failures >= cluster.CrashLoops:
+		return w.failWait(fmt.Sprintf("has failed %d times in a row: %s", st.Failures, st.Message), "blixard vm logs NAME")
+	}
+	return false, nil
 }
 
 func (w waitedVM) isRunning() (bool, *logv1.Error) {

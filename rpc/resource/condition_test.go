@@ -21,7 +21,15 @@ func TestFulfils(t *testing.T) {
 	migration := func(id uint64, state logv1.MigrationState) change {
 		return func(v *logv1.VM) { v.Migration = &logv1.Migration{Id: id, State: state} }
 	}
+	boot := func(state logv1.BootState) change {
+		return func(v *logv1.VM) { v.Status.Boot = &logv1.BootReport{State: state} }
+	}
 	changes := map[string]change{
+		"booting":            boot(logv1.BootState_BOOT_STATE_BOOTING),
+		"booted":             boot(logv1.BootState_BOOT_STATE_BOOTED),
+		"emergency":          boot(logv1.BootState_BOOT_STATE_FAILED),
+		"crash-loop":         func(v *logv1.VM) { v.Status.Failures = cluster.CrashLoops },
+		"restarted":          func(v *logv1.VM) { v.SpecRevision, v.RestartMark = 9, &logv1.RestartMark{Revision: 10} },
 		"restart-when-built": func(v *logv1.VM) { v.RestartWhenBuilt = true },
 		"restart":            func(v *logv1.VM) { v.RestartMark = &logv1.RestartMark{Attempt: 1, Revision: 10} },
 		"stop":               func(v *logv1.VM) { v.Run = false },
@@ -52,6 +60,15 @@ func TestFulfils(t *testing.T) {
 	// A result is "true", "false", or a part of the error.
 	for state, results := range map[string]map[string]string{
 		"":                                {"BUILT": "false", "PREBUILT": "false", "RUNNING": "true", "HEALTHY": "true", "RESIZED": "true", "DELETED": "not deleted", "PAUSED": "not paused", "STOPPED": "always"},
+		"booting":                         {"STARTED": "true", "BOOTED": "false"},
+		"booted":                          {"BOOTED": "true"},
+		"emergency":                       {"BOOTED": "has not booted"},
+		"booted restart":                  {"BOOTED": "false"},
+		"emergency restart":               {"BOOTED": "false"},
+		"booted restarted":                {"BOOTED": "false"},
+		"booted restarted runs-newest":    {"BOOTED": "true"},
+		"crashed crash-loop":              {"BOOTED": "3 times in a row"},
+		"crashed crash-loop restart":      {"BOOTED": "false"},
 		"old-report":                      {"UNSPECIFIED": "false", "STARTED": "false"},
 		"built restart-when-built":        {"BUILT": "true", "PREBUILT": "false", "STARTED": "false"},
 		"prebuilt":                        {"PREBUILT": "true"},

@@ -46,7 +46,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Phase: blixardv1.VMPhase(st.GetPhase()), Reason: st.GetReason(), Message: text.Sentence(st.GetMessage()), ChangeTime: st.GetChangeTime(),
 		ObservedRevision: observedRevision(vm), Node: p.GetNode(), Hypervisor: blixardv1.Hypervisor(p.GetHypervisor()),
 		Generation: st.GetSpecGeneration(), StartCount: st.GetAttempt(), FailureCount: st.GetFailures(),
-		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(),
+		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(), Boot: convertBoot(st),
 		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
 		ReadyGeneration: max(st.GetBuiltGeneration(),
 			st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: cluster.Memory(vm),
@@ -98,6 +98,14 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	}
 	out.Devices = convertDevices(p.GetDevices())
 	return out
+}
+
+// convertBoot returns the report of a guest. The last report of a lost host may be outdated, and is left out.
+func convertBoot(st *logv1.VMStatus) *blixardv1.BootReport {
+	if st.GetBoot() == nil || st.Phase == logv1.Phase_PHASE_UNREACHABLE {
+		return nil
+	}
+	return &blixardv1.BootReport{State: blixardv1.BootState(st.Boot.State), FailedUnits: st.Boot.FailedUnits}
 }
 
 // isResizing reports whether the host is changing the memory of a running guest to that of its spec, and

@@ -187,8 +187,8 @@ func (f Closures) ExportClosure(ctx context.Context, path string, w io.Writer) e
 // Flakes evaluates flakes.
 type Flakes func(*logv1.Flake) ([]*blixardv1.EvaluateFlakeResponse, error)
 
-func (f Flakes) EvaluateFlake(_ context.Context, flake *logv1.Flake, _ []string) ([]*blixardv1.EvaluateFlakeResponse, error) {
-	return f(flake)
+func (f Flakes) EvaluateFlake(_ context.Context, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
+	return f(req.Flake)
 }
 
 type nix struct {

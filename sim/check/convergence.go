@@ -303,7 +303,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 		if h := healthMismatch(vm, d.Guest); h != "" {
 			return h
 		}
-		if why := warmMismatch(vm, d.Guest); why != "" {
+		if why := cmp.Or(warmMismatch(vm, d.Guest), bootMismatch(vm, d.Guest)); why != "" {
 			return why
 		}
 		if d.Guest.SharesLost {

@@ -1,8 +1,10 @@
 package fault
 
 import (
+	"fmt"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -133,6 +135,32 @@ func (f GuestIll) inject(w *target) bool {
 	}
 	s.Dir.Guest.IllUntil, s.Dir.Unhealthy = w.Now+int64(f.For), true
 	return true
+}
+
+// GuestBootChange makes a NixOS guest enter emergency mode, report a failed unit, or reboot within its
+// hypervisor. State is a BootState. The fault hits the first such guest from a machine on.
+type GuestBootChange struct{ Node, State world.Number }
+
+func (GuestBootChange) draw(d drawer) Fault {
+	return GuestBootChange{d.drawNode(), world.Number(1 + d.IntN(3))}
+}
+
+func (f GuestBootChange) inject(w *target) bool {
+	r := &logv1.BootReport{State: logv1.BootState(f.State)}
+	if r.State != logv1.BootState_BOOT_STATE_BOOTING {
+		r.FailedUnits = []string{fmt.Sprintf("u%d.service", w.Now)}
+	}
+	for i := range w.Machines {
+		for _, g := range w.Machines[(int(f.Node)+len(w.Machines)-1+i)%len(w.Machines)].Guests {
+			if g.ReportBoot(r) {
+				if r.State == logv1.BootState_BOOT_STATE_BOOTING {
+					g.FinishBootLater()
+				}
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // someShim returns the n-th running shim of a machine, modulo their number, or nil.

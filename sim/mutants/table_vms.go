@@ -4,6 +4,16 @@ import "github.com/blixard/blixard/sim"
 
 // vmBugs are the bugs of migrations, volumes, builds, snapshots and images.
 var vmBugs = []Mutant{
+	// Boot reports.
+	{
+		Name: "BootOfEarlierStart", What: "a VM that has booted once counts as booted after each restart",
+		Caught: []string{"a boot report is that of the running guest"}, Story: sim.BootReports,
+	},
+	{
+		Name: "BootLostInMove", What: "the target of a live move does not get the guest's boot report",
+		Caught: []string{"a boot report is that of the running guest"}, Story: sim.BootReports,
+	},
+
 	// Live migrations.
 	{
 		Name: "TargetRunsEarly", What: "a target is told that it may run before the switch",

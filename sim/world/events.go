@@ -198,6 +198,8 @@ type (
 		Machine *Machine
 		UID     string
 	}
+	// BootReported follows each change of Guest.Boot.
+	BootReported struct{ Guest *Guest }
 	// WarmStarted follows GuestStarted for a guest that has resumed from a saved boot.
 	WarmStarted struct {
 		Guest *Guest
@@ -306,6 +308,7 @@ func (GuestStarted) isEvent()       {}
 func (GuestResumed) isEvent()       {}
 func (GuestHandedOver) isEvent()    {}
 func (GuestTakenOver) isEvent()     {}
+func (BootReported) isEvent()       {}
 func (BootSaved) isEvent()          {}
 func (WarmStarted) isEvent()        {}
 func (DisksWritten) isEvent()       {}

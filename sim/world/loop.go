@@ -192,6 +192,7 @@ func (w *World) dispatchEvent(e queued) {
 	case evReady:
 		e.ref.(*Guest).Ready, e.ref.(*Guest).ReadyAt = true, m.BootTime()
 		e.ref.(*Guest).scheduleBootSave()
+		e.ref.(*Guest).FinishBootLater()
 		m.NotifyChange(e.ref.(*Guest).Dir)
 	case evLoaded:
 		e.ref.(*Guest).finishLoad()

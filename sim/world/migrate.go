@@ -1,6 +1,7 @@
 package world
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -252,7 +253,8 @@ func (g *Guest) completeTransfer(s *Transfer, to *Guest) {
 	m, w := g.Machine, g.Machine.w
 	to.Incoming, to.Memory, to.Unhealthy, to.IllUntil, to.ignoresShutdown = vmm.Loaded, g.Memory, g.Unhealthy, g.IllUntil, g.ignoresShutdown
 	to.Dir.incomingState = vmm.Loaded
-	to.MemoryMiB, to.Greedy = g.MemoryMiB, g.Greedy
+	to.MemoryMiB, to.Greedy, to.Boot = g.MemoryMiB, g.Greedy, g.Boot
+	Emit(w, BootReported{to})
 	if s.disks == 0 && !mutant.On("MirrorUnsettled") { // flush the mirrors
 		to.mirrorDisks(g.CurrentData())
 	}
@@ -362,6 +364,7 @@ func (d *Daemon) takeOverVM(a vmm.Action, dir *Dir) {
 	if d.apiHangs(a) {
 		return
 	}
+	g.recordedBoot = cmp.Or(a.Assignment.GetArrivingBoot(), g.recordedBoot)
 	g.recordTakeover()
 	if m.crashesAt(crashpoint.InTakeOver) {
 		return

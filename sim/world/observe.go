@@ -110,7 +110,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		case dir.Incoming && g == nil:
 			r.Incoming = max(dir.incomingState, vmm.Opening)
 		case g != nil:
-			r.Incoming = g.Incoming
+			r.Incoming, r.Boot = g.Incoming, g.recordedBoot
 			if s := g.Outgoing; s != nil {
 				r.Outgoing = vmm.Outgoing{
 					Migration: s.id, Failed: s.failed != "", Message: s.failed,

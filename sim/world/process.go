@@ -143,6 +143,7 @@ type Guest struct {
 	status          shim.Status
 	ForkedAt        int64
 	guestHealth
+	guestBoot
 	ReadyAt        int64 // when it was up, by the clock of its machine
 	pausedAt       int64
 	bootSaveEnd    int64  // when the unreported pause for saving its boot ended
@@ -355,6 +356,7 @@ func (s *Shim) forkGuest() {
 	}
 	s.Dir.Guest, s.Dir.Unhealthy, s.Dir.Ran = g, false, true
 	m.Guests = append(m.Guests, g)
+	g.expectBootReport()
 	if s.Dir.WarmStart.loading != nil {
 		g.startBootLoad()
 		s.queueInput(shim.Input{Kind: shim.Forked, PID: int(g.pid)})

@@ -16,9 +16,9 @@
         scripts = ./scripts;
       } // attributes);
       package = name: build { inherit name; args = [ "-c" "echo >$out" ]; };
-      guest = { packages ? [ ], microvm ? { } }: {
+      guest = { packages ? [ ], microvm ? { }, boot ? "" }: {
         config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 192; } // microvm // {
-          declaredRunner = runner { packages = map package packages; settings = builtins.toJSON microvm; };
+          declaredRunner = runner { inherit boot; packages = map package packages; settings = builtins.toJSON microvm; };
         };
       };
     in

@@ -25,6 +25,18 @@ type Fleet struct {
 	// LockedRef always refers to the evaluated version. A packed flake has none.
 	LockedRef string
 	VMs       []FleetVM
+	// Skipped has the names of the VMs that the selection leaves out.
+	Skipped []string
+	// Unreadable has the nixosConfigurations that the selection leaves out, and that can't be evaluated.
+	Unreadable []string
+}
+
+// Selection selects VMs by their names. The zero value selects all.
+type Selection struct{ Only, Skip []string }
+
+// Includes reports whether a name is selected.
+func (s Selection) Includes(name string) bool {
+	return (len(s.Only) == 0 || slices.Contains(s.Only, name)) && !slices.Contains(s.Skip, name)
 }
 
 // FleetVM is a VM of a Fleet.
@@ -39,9 +51,11 @@ type FleetVM struct {
 	BuildInputs []string
 }
 
-// Evaluate returns all VMs of a flake, or only Flake.attribute without its build inputs. open
+// Evaluate returns the selected VMs of a flake, or only Flake.attribute without its build inputs. open
 // opens a packed flake.
-func (b *Builder) Evaluate(ctx context.Context, flake *logv1.Flake, open func(digest string) (io.ReadCloser, error)) (_ *Fleet, err error) {
+func (b *Builder) Evaluate(
+	ctx context.Context, flake *logv1.Flake, selection Selection, open func(digest string) (io.ReadCloser, error),
+) (_ *Fleet, err error) {
 	files, err := nixflake.RenderQueries(flake)
 	if err != nil {
 		return nil, err
@@ -65,7 +79,7 @@ func (b *Builder) Evaluate(ctx context.Context, flake *logv1.Flake, open func(di
 		return nil, err
 	}
 	if flake.Attribute == "" {
-		return e.describeFleet(ctx)
+		return e.describeFleet(ctx, selection)
 	}
 	vm, err := e.describeVM(ctx, flake.Attribute)
 	return &Fleet{VMs: []FleetVM{vm}}, err
@@ -96,7 +110,7 @@ func (e evaluation) queryFlake(ctx context.Context, what string, result any, fun
 	return nil
 }
 
-func (e evaluation) describeFleet(ctx context.Context) (*Fleet, error) {
+func (e evaluation) describeFleet(ctx context.Context, selection Selection) (*Fleet, error) {
 	var index struct {
 		Fleet, LockedRef         string
 		Declared, Configurations []string
@@ -104,12 +118,16 @@ func (e evaluation) describeFleet(ctx context.Context) (*Fleet, error) {
 	if err := e.queryFlake(ctx, "the flake", &index, "index"); err != nil {
 		return nil, err
 	}
-	attributes, err := e.findAttributes(ctx, index.Declared, index.Configurations)
+	attributes, unreadable, err := e.findAttributes(ctx, index.Declared, index.Configurations, selection)
 	if err != nil {
 		return nil, err
 	}
-	fleet := &Fleet{Name: index.Fleet, LockedRef: index.LockedRef}
+	fleet := &Fleet{Name: index.Fleet, LockedRef: index.LockedRef, Unreadable: unreadable}
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
+		if !selection.Includes(name) {
+			fleet.Skipped = append(fleet.Skipped, name)
+			continue
+		}
 		vm, err := e.describeVM(ctx, attributes[name])
 		if err != nil {
 			return nil, err
@@ -124,21 +142,26 @@ func (e evaluation) describeFleet(ctx context.Context) (*Fleet, error) {
 	return fleet, nil
 }
 
-// findAttributes returns the attributes of all VMs by their names.
-func (e evaluation) findAttributes(ctx context.Context, declared, configurations []string) (map[string]string, error) {
-	attributes := map[string]string{}
+// findAttributes returns the attributes of all VMs by their names, and Fleet.Unreadable.
+func (e evaluation) findAttributes(
+	ctx context.Context, declared, configurations []string, selection Selection,
+) (attributes map[string]string, unreadable []string, _ error) {
+	attributes = map[string]string{}
 	for _, c := range configurations {
 		if slices.Contains(declared, c) {
 			continue
 		}
 		var found []string
 		if err := e.queryFlake(ctx, "nixosConfigurations."+c, &found, "attributesIn", c); err != nil {
-			return nil, err
+			if selection.Includes(c) || ctx.Err() != nil {
+				return nil, nil, err
+			}
+			unreadable = append(unreadable, c)
 		}
 		for _, attribute := range found {
 			name := nameOf(attribute)
-			if attributes[name] != "" {
-				return nil, fmt.Errorf("the flake has two VMs named %s: %s and %s", name, attributes[name], attribute)
+			if attributes[name] != "" && selection.Includes(name) {
+				return nil, nil, fmt.Errorf("the flake has two VMs named %s: %s and %s", name, attributes[name], attribute)
 			}
 			attributes[name] = attribute
 		}
@@ -148,7 +171,7 @@ func (e evaluation) findAttributes(ctx context.Context, declared, configurations
 			attributes[name] = name
 		}
 	}
-	return attributes, nil
+	return attributes, unreadable, nil
 }
 
 func nameOf(attribute string) string { return attribute[strings.LastIndexByte(attribute, '.')+1:] }

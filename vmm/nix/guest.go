@@ -41,3 +41,7 @@ func APISocket(runner string) string {
 	}
 	return ""
 }
+
+// ReportsBoot reports whether the guest of a runner reports its boot on the console. The module
+// core/boot-report.nix then puts a comment into the script.
+func ReportsBoot(runner string) bool { return scriptContains(runner, "The guest reports its boot") }

@@ -30,6 +30,10 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 	if err := console.Mark(v.paths.Console, a.Instance.Attempt); err != nil {
 		return v.failStart(driver.StartFailed, err)
 	}
+	if err := v.rec.expectBoot(v.paths); err != nil {
+		v.releaseResources()
+		return v.failStart(driver.StartFailed, err)
+	}
 	if err := v.grantFileAccess(a, c); err != nil {
 		v.releaseResources()
 		return v.failStart(driver.StartFailed, err)
@@ -119,6 +123,7 @@ func (v *vm) watchInstance() {
 	}
 	ctx, cancel := context.WithCancel(v.h.ctx)
 	v.unwatch = cancel
+	v.bootWatcher = watchBoot(ctx, v)
 	s := v.shim
 	v.h.workers.Go(func() {
 		if s != nil {

@@ -186,6 +186,7 @@ func (v *vm) recordHandover(migration uint64) {
 		v.sendReport()
 		return
 	}
+	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // the target gets this report, and not the console
 	v.rec.HandedOver = migration
 	if err := v.rec.writeFile(v.paths.State); err != nil {
 		v.rec.HandedOver = 0

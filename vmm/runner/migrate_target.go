@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
@@ -76,7 +77,7 @@ func (v *vm) onIncomingState(s driver.State) {
 
 // takeOver resumes a guest that has arrived, after durably clearing the incoming marks of its
 // volumes and record.
-func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
+func (v *vm) takeOver(ctx context.Context, i shim.Instance, boot *logv1.BootReport) error {
 	v.checkExit()
 	if v.rec != nil && v.rec.Instance == i && i.Attempt == 0 { // only its disks have arrived
 		r := *v.rec
@@ -101,6 +102,7 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance) error {
 	}
 	migrationStepHook(v.paths.Run, "unmarked")
 	v.rec.Incoming = false
+	v.rec.setBoot(boot)
 	if err := v.rec.writeFile(v.paths.State); err != nil {
 		v.rec.Incoming = true
 		return err

@@ -31,6 +31,8 @@ type record struct {
 	Lease          leaseBinding `json:"bound"`
 	// Nix holds the runners of a Nix VM. A VM that was built but never started has attempt 0.
 	Nix *nixRunners `json:"nix,omitempty"`
+	// GuestBoot is set if the guest reports its boot.
+	GuestBoot *guestBoot `json:"guestBoot,omitempty"`
 	// Plugs is the number of taps that may exist: see package links.
 	Plugs int `json:"plugs,omitempty"`
 	// Nets is the guest's configuration of its interfaces, for a resync.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
@@ -34,14 +35,15 @@ func (l localHost) ExportClosure(ctx context.Context, storePath string, to io.Wr
 }
 
 // EvaluateFlake implements hostapi.Nix.
-func (l localHost) EvaluateFlake(ctx context.Context, flake *logv1.Flake, addresses []string) ([]*blixardv1.EvaluateFlakeResponse, error) {
-	d := l.daemon
+func (l localHost) EvaluateFlake(ctx context.Context, req *hostv1.EvaluateFlakeRequest) ([]*blixardv1.EvaluateFlakeResponse, error) {
+	d, flake := l.daemon, req.Flake
 	live := d.live.Load()
 	if live == nil || live.builder == nil {
 		return nil, errNoNix
 	}
-	fleet, err := live.builder.Evaluate(ctx, flake, func(digest string) (io.ReadCloser, error) {
-		if err := d.store.Ensure(ctx, d.server.Hosts, &logv1.ArtifactSource{Artifact: flake.GetPacked(), Addresses: addresses}); err != nil {
+	selection := nix.Selection{Only: req.Selection.GetOnly(), Skip: req.Selection.GetSkip()}
+	fleet, err := live.builder.Evaluate(ctx, flake, selection, func(digest string) (io.ReadCloser, error) {
+		if err := d.store.Ensure(ctx, d.server.Hosts, &logv1.ArtifactSource{Artifact: flake.GetPacked(), Addresses: req.Addresses}); err != nil {
 			return nil, err
 		}
 		return d.store.Open(ctx, digest)
@@ -50,7 +52,7 @@ func (l localHost) EvaluateFlake(ctx context.Context, flake *logv1.Flake, addres
 		return nil, err
 	}
 	vms, err := FlakeVMs(flake, fleet)
-	results := []*blixardv1.EvaluateFlakeResponse{{Fleet: fleet.Name}}
+	results := []*blixardv1.EvaluateFlakeResponse{{Fleet: fleet.Name, Skipped: fleet.Skipped, Unreadable: fleet.Unreadable}}
 	for _, vm := range vms {
 		results = append(results, &blixardv1.EvaluateFlakeResponse{Vm: vm})
 	}

@@ -26,7 +26,9 @@ type EvaluateFlakeRequest struct {
 	// With an attribute: only that VM. Without: all VMs.
 	Flake *Flake `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
 	// A host with these labels is preferred. The result is for the architecture of the host.
-	Require       map[string]string `protobuf:"bytes,2,rep,name=require,proto3" json:"require,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Require map[string]string `protobuf:"bytes,2,rep,name=require,proto3" json:"require,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Only without an attribute. The other VMs are not evaluated.
+	Selection     *VMSelection `protobuf:"bytes,20,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -75,19 +77,85 @@ func (x *EvaluateFlakeRequest) GetRequire() map[string]string {
 	return nil
 }
 
-// EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat.
+func (x *EvaluateFlakeRequest) GetSelection() *VMSelection {
+	if x != nil {
+		return x.Selection
+	}
+	return nil
+}
+
+// VMSelection selects VMs by their names.
+type VMSelection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty: all VMs.
+	Only          []string `protobuf:"bytes,1,rep,name=only,proto3" json:"only,omitempty"`
+	Skip          []string `protobuf:"bytes,2,rep,name=skip,proto3" json:"skip,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VMSelection) Reset() {
+	*x = VMSelection{}
+	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VMSelection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VMSelection) ProtoMessage() {}
+
+func (x *VMSelection) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VMSelection.ProtoReflect.Descriptor instead.
+func (*VMSelection) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *VMSelection) GetOnly() []string {
+	if x != nil {
+		return x.Only
+	}
+	return nil
+}
+
+func (x *VMSelection) GetSkip() []string {
+	if x != nil {
+		return x.Skip
+	}
+	return nil
+}
+
+// EvaluateFlakeResponse is one VM, the facts about the whole flake, or an empty heartbeat.
 type EvaluateFlakeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The output blixard.fleet of the flake.
-	Fleet         string   `protobuf:"bytes,1,opt,name=fleet,proto3" json:"fleet,omitempty"`
-	Vm            *FlakeVM `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	Fleet string   `protobuf:"bytes,1,opt,name=fleet,proto3" json:"fleet,omitempty"`
+	Vm    *FlakeVM `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
+	// The names of the VMs that the selection leaves out.
+	Skipped []string `protobuf:"bytes,20,rep,name=skipped,proto3" json:"skipped,omitempty"`
+	// The nixosConfigurations that the selection leaves out, and that can't be evaluated. They may
+	// contain VMs of any name.
+	Unreadable    []string `protobuf:"bytes,21,rep,name=unreadable,proto3" json:"unreadable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	mi := &file_blixard_v1_flake_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -99,7 +167,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[1]
+	mi := &file_blixard_v1_flake_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -112,7 +180,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *EvaluateFlakeResponse) GetFleet() string {
@@ -125,6 +193,20 @@ func (x *EvaluateFlakeResponse) GetFleet() string {
 func (x *EvaluateFlakeResponse) GetVm() *FlakeVM {
 	if x != nil {
 		return x.Vm
+	}
+	return nil
+}
+
+func (x *EvaluateFlakeResponse) GetSkipped() []string {
+	if x != nil {
+		return x.Skipped
+	}
+	return nil
+}
+
+func (x *EvaluateFlakeResponse) GetUnreadable() []string {
+	if x != nil {
+		return x.Unreadable
 	}
 	return nil
 }
@@ -144,7 +226,7 @@ type FlakeVM struct {
 
 func (x *FlakeVM) Reset() {
 	*x = FlakeVM{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[2]
+	mi := &file_blixard_v1_flake_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -156,7 +238,7 @@ func (x *FlakeVM) String() string {
 func (*FlakeVM) ProtoMessage() {}
 
 func (x *FlakeVM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[2]
+	mi := &file_blixard_v1_flake_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -169,7 +251,7 @@ func (x *FlakeVM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlakeVM.ProtoReflect.Descriptor instead.
 func (*FlakeVM) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *FlakeVM) GetName() string {
@@ -205,7 +287,7 @@ type EnsureHostKeyRequest struct {
 
 func (x *EnsureHostKeyRequest) Reset() {
 	*x = EnsureHostKeyRequest{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[3]
+	mi := &file_blixard_v1_flake_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -217,7 +299,7 @@ func (x *EnsureHostKeyRequest) String() string {
 func (*EnsureHostKeyRequest) ProtoMessage() {}
 
 func (x *EnsureHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[3]
+	mi := &file_blixard_v1_flake_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -230,7 +312,7 @@ func (x *EnsureHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*EnsureHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *EnsureHostKeyRequest) GetName() string {
@@ -262,7 +344,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	mi := &file_blixard_v1_flake_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -274,7 +356,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_flake_proto_msgTypes[4]
+	mi := &file_blixard_v1_flake_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -287,7 +369,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_flake_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *HostKey) GetName() string {
@@ -316,16 +398,24 @@ var File_blixard_v1_flake_proto protoreflect.FileDescriptor
 const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\n" +
 	"\x16blixard/v1/flake.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/spec.proto\"\xc4\x01\n" +
+	"blixard.v1\x1a\x15blixard/v1/spec.proto\"\xfb\x01\n" +
 	"\x14EvaluateFlakeRequest\x12'\n" +
 	"\x05flake\x18\x01 \x01(\v2\x11.blixard.v1.FlakeR\x05flake\x12G\n" +
-	"\arequire\x18\x02 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.RequireEntryR\arequire\x1a:\n" +
+	"\arequire\x18\x02 \x03(\v2-.blixard.v1.EvaluateFlakeRequest.RequireEntryR\arequire\x125\n" +
+	"\tselection\x18\x14 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"5\n" +
+	"\vVMSelection\x12\x12\n" +
+	"\x04only\x18\x01 \x03(\tR\x04only\x12\x12\n" +
+	"\x04skip\x18\x02 \x03(\tR\x04skip\"\x8c\x01\n" +
 	"\x15EvaluateFlakeResponse\x12\x14\n" +
 	"\x05fleet\x18\x01 \x01(\tR\x05fleet\x12#\n" +
-	"\x02vm\x18\x02 \x01(\v2\x13.blixard.v1.FlakeVMR\x02vm\"h\n" +
+	"\x02vm\x18\x02 \x01(\v2\x13.blixard.v1.FlakeVMR\x02vm\x12\x18\n" +
+	"\askipped\x18\x14 \x03(\tR\askipped\x12\x1e\n" +
+	"\n" +
+	"unreadable\x18\x15 \x03(\tR\n" +
+	"unreadable\"h\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
@@ -354,31 +444,33 @@ func file_blixard_v1_flake_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_flake_proto_rawDescData
 }
 
-var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_blixard_v1_flake_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_blixard_v1_flake_proto_goTypes = []any{
 	(*EvaluateFlakeRequest)(nil),  // 0: blixard.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil), // 1: blixard.v1.EvaluateFlakeResponse
-	(*FlakeVM)(nil),               // 2: blixard.v1.FlakeVM
-	(*EnsureHostKeyRequest)(nil),  // 3: blixard.v1.EnsureHostKeyRequest
-	(*HostKey)(nil),               // 4: blixard.v1.HostKey
-	nil,                           // 5: blixard.v1.EvaluateFlakeRequest.RequireEntry
-	(*Flake)(nil),                 // 6: blixard.v1.Flake
-	(*VMSpec)(nil),                // 7: blixard.v1.VMSpec
+	(*VMSelection)(nil),           // 1: blixard.v1.VMSelection
+	(*EvaluateFlakeResponse)(nil), // 2: blixard.v1.EvaluateFlakeResponse
+	(*FlakeVM)(nil),               // 3: blixard.v1.FlakeVM
+	(*EnsureHostKeyRequest)(nil),  // 4: blixard.v1.EnsureHostKeyRequest
+	(*HostKey)(nil),               // 5: blixard.v1.HostKey
+	nil,                           // 6: blixard.v1.EvaluateFlakeRequest.RequireEntry
+	(*Flake)(nil),                 // 7: blixard.v1.Flake
+	(*VMSpec)(nil),                // 8: blixard.v1.VMSpec
 }
 var file_blixard_v1_flake_proto_depIdxs = []int32{
-	6, // 0: blixard.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
-	5, // 1: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
-	2, // 2: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
-	7, // 3: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
-	0, // 4: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
-	3, // 5: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
-	1, // 6: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
-	4, // 7: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
-	6, // [6:8] is the sub-list for method output_type
-	4, // [4:6] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	7, // 0: blixard.v1.EvaluateFlakeRequest.flake:type_name -> blixard.v1.Flake
+	6, // 1: blixard.v1.EvaluateFlakeRequest.require:type_name -> blixard.v1.EvaluateFlakeRequest.RequireEntry
+	1, // 2: blixard.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	3, // 3: blixard.v1.EvaluateFlakeResponse.vm:type_name -> blixard.v1.FlakeVM
+	8, // 4: blixard.v1.FlakeVM.spec:type_name -> blixard.v1.VMSpec
+	0, // 5: blixard.v1.FlakeService.EvaluateFlake:input_type -> blixard.v1.EvaluateFlakeRequest
+	4, // 6: blixard.v1.FlakeService.EnsureHostKey:input_type -> blixard.v1.EnsureHostKeyRequest
+	2, // 7: blixard.v1.FlakeService.EvaluateFlake:output_type -> blixard.v1.EvaluateFlakeResponse
+	5, // 8: blixard.v1.FlakeService.EnsureHostKey:output_type -> blixard.v1.HostKey
+	7, // [7:9] is the sub-list for method output_type
+	5, // [5:7] is the sub-list for method input_type
+	5, // [5:5] is the sub-list for extension type_name
+	5, // [5:5] is the sub-list for extension extendee
+	0, // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_flake_proto_init() }
@@ -393,7 +485,7 @@ func file_blixard_v1_flake_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_flake_proto_rawDesc), len(file_blixard_v1_flake_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

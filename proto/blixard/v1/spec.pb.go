@@ -1665,8 +1665,10 @@ type MicrovmConfig struct {
 	// Names of tap and macvtap interfaces. One VM of a host has a name.
 	HostInterfaces []string `protobuf:"bytes,6,rep,name=host_interfaces,json=hostInterfaces,proto3" json:"host_interfaces,omitempty"`
 	// Addresses of PCI devices. The host must offer them (serve --device).
-	PciDevices []string       `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
-	Ports      []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
+	PciDevices []string `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
+	// The guest has no writable volume or share and no device of the host, so it can't change data there.
+	Stateless bool           `protobuf:"varint,20,opt,name=stateless,proto3" json:"stateless,omitempty"`
+	Ports     []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The writable volumes with an absolute path. The VM does not start if one has disappeared.
 	HostVolumes   []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1750,6 +1752,13 @@ func (x *MicrovmConfig) GetPciDevices() []string {
 		return x.PciDevices
 	}
 	return nil
+}
+
+func (x *MicrovmConfig) GetStateless() bool {
+	if x != nil {
+		return x.Stateless
+	}
+	return false
 }
 
 func (x *MicrovmConfig) GetPorts() []*PortForward {
@@ -2858,7 +2867,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x121\n" +
 	"\x06config\x18\x06 \x01(\v2\x19.blixard.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xda\x02\n" +
+	"\x04from\"\xf8\x02\n" +
 	"\rMicrovmConfig\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -2871,7 +2880,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"host_paths\x18\x05 \x03(\tR\thostPaths\x12'\n" +
 	"\x0fhost_interfaces\x18\x06 \x03(\tR\x0ehostInterfaces\x12\x1f\n" +
 	"\vpci_devices\x18\a \x03(\tR\n" +
-	"pciDevices\x12-\n" +
+	"pciDevices\x12\x1c\n" +
+	"\tstateless\x18\x14 \x01(\bR\tstateless\x12-\n" +
 	"\x05ports\x18\b \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\x12!\n" +
 	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\"\xdf\x02\n" +
 	"\tInterface\x12/\n" +

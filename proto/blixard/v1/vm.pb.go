@@ -212,6 +212,62 @@ func (HealthState) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{2}
 }
 
+// BootState is how far the system in a guest has booted.
+type BootState int32
+
+const (
+	BootState_BOOT_STATE_UNSPECIFIED BootState = 0
+	// The guest has not reported the end of its boot yet.
+	BootState_BOOT_STATE_BOOTING BootState = 1
+	// systemd has reached its default target.
+	BootState_BOOT_STATE_BOOTED BootState = 2
+	// systemd is in emergency or rescue mode, or has given up its default target.
+	BootState_BOOT_STATE_FAILED BootState = 3
+)
+
+// Enum value maps for BootState.
+var (
+	BootState_name = map[int32]string{
+		0: "BOOT_STATE_UNSPECIFIED",
+		1: "BOOT_STATE_BOOTING",
+		2: "BOOT_STATE_BOOTED",
+		3: "BOOT_STATE_FAILED",
+	}
+	BootState_value = map[string]int32{
+		"BOOT_STATE_UNSPECIFIED": 0,
+		"BOOT_STATE_BOOTING":     1,
+		"BOOT_STATE_BOOTED":      2,
+		"BOOT_STATE_FAILED":      3,
+	}
+)
+
+func (x BootState) Enum() *BootState {
+	p := new(BootState)
+	*p = x
+	return p
+}
+
+func (x BootState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (BootState) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_vm_proto_enumTypes[3].Descriptor()
+}
+
+func (BootState) Type() protoreflect.EnumType {
+	return &file_blixard_v1_vm_proto_enumTypes[3]
+}
+
+func (x BootState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use BootState.Descriptor instead.
+func (BootState) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+}
+
 // MigrationState is the progress of a migration.
 type MigrationState int32
 
@@ -269,11 +325,11 @@ func (x MigrationState) String() string {
 }
 
 func (MigrationState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_vm_proto_enumTypes[3].Descriptor()
+	return file_blixard_v1_vm_proto_enumTypes[4].Descriptor()
 }
 
 func (MigrationState) Type() protoreflect.EnumType {
-	return &file_blixard_v1_vm_proto_enumTypes[3]
+	return &file_blixard_v1_vm_proto_enumTypes[4]
 }
 
 func (x MigrationState) Number() protoreflect.EnumNumber {
@@ -282,7 +338,7 @@ func (x MigrationState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationState.Descriptor instead.
 func (MigrationState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
 // VMCondition is a state that a program can wait for.
@@ -309,6 +365,9 @@ const (
 	VMCondition_VM_CONDITION_MIGRATED VMCondition = 10
 	// The last migration has ended, with any result.
 	VMCondition_VM_CONDITION_NOT_MIGRATING VMCondition = 11
+	// As VM_CONDITION_STARTED, and a guest that reports its boot has reached its default target. The
+	// wait fails if the boot has failed, or if the VM is in a crash loop.
+	VMCondition_VM_CONDITION_BOOTED VMCondition = 12
 )
 
 // Enum value maps for VMCondition.
@@ -326,6 +385,7 @@ var (
 		9:  "VM_CONDITION_RESIZED",
 		10: "VM_CONDITION_MIGRATED",
 		11: "VM_CONDITION_NOT_MIGRATING",
+		12: "VM_CONDITION_BOOTED",
 	}
 	VMCondition_value = map[string]int32{
 		"VM_CONDITION_UNSPECIFIED":   0,
@@ -340,6 +400,7 @@ var (
 		"VM_CONDITION_RESIZED":       9,
 		"VM_CONDITION_MIGRATED":      10,
 		"VM_CONDITION_NOT_MIGRATING": 11,
+		"VM_CONDITION_BOOTED":        12,
 	}
 )
 
@@ -354,11 +415,11 @@ func (x VMCondition) String() string {
 }
 
 func (VMCondition) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_v1_vm_proto_enumTypes[4].Descriptor()
+	return file_blixard_v1_vm_proto_enumTypes[5].Descriptor()
 }
 
 func (VMCondition) Type() protoreflect.EnumType {
-	return &file_blixard_v1_vm_proto_enumTypes[4]
+	return &file_blixard_v1_vm_proto_enumTypes[5]
 }
 
 func (x VMCondition) Number() protoreflect.EnumNumber {
@@ -367,7 +428,7 @@ func (x VMCondition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VMCondition.Descriptor instead.
 func (VMCondition) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 // VM is a virtual machine.
@@ -510,6 +571,60 @@ func (x *VM) GetPauseRevision() uint64 {
 	return 0
 }
 
+// BootReport is what a running guest has reported about its current boot. A guest can report anything.
+type BootReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	State BootState              `protobuf:"varint,1,opt,name=state,proto3,enum=blixard.v1.BootState" json:"state,omitempty"`
+	// The units that had failed at the time of the report: at most 16 names of at most 128 bytes.
+	FailedUnits   []string `protobuf:"bytes,2,rep,name=failed_units,json=failedUnits,proto3" json:"failed_units,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BootReport) Reset() {
+	*x = BootReport{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BootReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BootReport) ProtoMessage() {}
+
+func (x *BootReport) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BootReport.ProtoReflect.Descriptor instead.
+func (*BootReport) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *BootReport) GetState() BootState {
+	if x != nil {
+		return x.State
+	}
+	return BootState_BOOT_STATE_UNSPECIFIED
+}
+
+func (x *BootReport) GetFailedUnits() []string {
+	if x != nil {
+		return x.FailedUnits
+	}
+	return nil
+}
+
 // VMStatus is the state of a VM, as its host last reported it.
 type VMStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -536,6 +651,8 @@ type VMStatus struct {
 	LastFailure   *VMFailure  `protobuf:"bytes,12,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
 	Health        HealthState `protobuf:"varint,13,opt,name=health,proto3,enum=blixard.v1.HealthState" json:"health,omitempty"`
 	HealthMessage string      `protobuf:"bytes,14,opt,name=health_message,json=healthMessage,proto3" json:"health_message,omitempty"`
+	// Unset if no guest runs, or if the guest lacks the NixOS module of Blixard.
+	Boot *BootReport `protobuf:"bytes,40,opt,name=boot,proto3" json:"boot,omitempty"`
 	// The memory that the guest has now; unset: unknown.
 	MemoryBytes *uint64        `protobuf:"varint,15,opt,name=memory_bytes,json=memoryBytes,proto3,oneof" json:"memory_bytes,omitempty"`
 	Interfaces  []*VMInterface `protobuf:"bytes,16,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
@@ -564,7 +681,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[1]
+	mi := &file_blixard_v1_vm_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -576,7 +693,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[1]
+	mi := &file_blixard_v1_vm_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -589,7 +706,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *VMStatus) GetPhase() VMPhase {
@@ -688,6 +805,13 @@ func (x *VMStatus) GetHealthMessage() string {
 		return x.HealthMessage
 	}
 	return ""
+}
+
+func (x *VMStatus) GetBoot() *BootReport {
+	if x != nil {
+		return x.Boot
+	}
+	return nil
 }
 
 func (x *VMStatus) GetMemoryBytes() uint64 {
@@ -803,7 +927,7 @@ type VMFailure struct {
 
 func (x *VMFailure) Reset() {
 	*x = VMFailure{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[2]
+	mi := &file_blixard_v1_vm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -815,7 +939,7 @@ func (x *VMFailure) String() string {
 func (*VMFailure) ProtoMessage() {}
 
 func (x *VMFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[2]
+	mi := &file_blixard_v1_vm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -828,7 +952,7 @@ func (x *VMFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMFailure.ProtoReflect.Descriptor instead.
 func (*VMFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *VMFailure) GetStart() uint32 {
@@ -881,7 +1005,7 @@ type VMInterface struct {
 
 func (x *VMInterface) Reset() {
 	*x = VMInterface{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +1017,7 @@ func (x *VMInterface) String() string {
 func (*VMInterface) ProtoMessage() {}
 
 func (x *VMInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[3]
+	mi := &file_blixard_v1_vm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +1030,7 @@ func (x *VMInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMInterface.ProtoReflect.Descriptor instead.
 func (*VMInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *VMInterface) GetNetwork() string {
@@ -952,7 +1076,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1088,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_v1_vm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,7 +1101,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PortConflict) GetNode() string {
@@ -1022,7 +1146,7 @@ type VMVolume struct {
 
 func (x *VMVolume) Reset() {
 	*x = VMVolume{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1158,7 @@ func (x *VMVolume) String() string {
 func (*VMVolume) ProtoMessage() {}
 
 func (x *VMVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_v1_vm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1171,7 @@ func (x *VMVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMVolume.ProtoReflect.Descriptor instead.
 func (*VMVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *VMVolume) GetVolume() string {
@@ -1098,7 +1222,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1110,7 +1234,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_v1_vm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1123,7 +1247,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *VMDisk) GetName() string {
@@ -1173,7 +1297,7 @@ type VMDevice struct {
 
 func (x *VMDevice) Reset() {
 	*x = VMDevice{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1185,7 +1309,7 @@ func (x *VMDevice) String() string {
 func (*VMDevice) ProtoMessage() {}
 
 func (x *VMDevice) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_v1_vm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1198,7 +1322,7 @@ func (x *VMDevice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDevice.ProtoReflect.Descriptor instead.
 func (*VMDevice) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VMDevice) GetKind() string {
@@ -1235,7 +1359,7 @@ type VMBuild struct {
 
 func (x *VMBuild) Reset() {
 	*x = VMBuild{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1247,7 +1371,7 @@ func (x *VMBuild) String() string {
 func (*VMBuild) ProtoMessage() {}
 
 func (x *VMBuild) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1260,7 +1384,7 @@ func (x *VMBuild) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMBuild.ProtoReflect.Descriptor instead.
 func (*VMBuild) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VMBuild) GetGeneration() uint32 {
@@ -1328,7 +1452,7 @@ type VMMigration struct {
 
 func (x *VMMigration) Reset() {
 	*x = VMMigration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1340,7 +1464,7 @@ func (x *VMMigration) String() string {
 func (*VMMigration) ProtoMessage() {}
 
 func (x *VMMigration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1353,7 +1477,7 @@ func (x *VMMigration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMMigration.ProtoReflect.Descriptor instead.
 func (*VMMigration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VMMigration) GetId() uint64 {
@@ -1453,7 +1577,7 @@ type CreateVMRequest struct {
 
 func (x *CreateVMRequest) Reset() {
 	*x = CreateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +1589,7 @@ func (x *CreateVMRequest) String() string {
 func (*CreateVMRequest) ProtoMessage() {}
 
 func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1478,7 +1602,7 @@ func (x *CreateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVMRequest.ProtoReflect.Descriptor instead.
 func (*CreateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateVMRequest) GetRequestId() string {
@@ -1551,7 +1675,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1563,7 +1687,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1576,7 +1700,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -1604,7 +1728,7 @@ type GetVMRequest struct {
 
 func (x *GetVMRequest) Reset() {
 	*x = GetVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1740,7 @@ func (x *GetVMRequest) String() string {
 func (*GetVMRequest) ProtoMessage() {}
 
 func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1753,7 @@ func (x *GetVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVMRequest.ProtoReflect.Descriptor instead.
 func (*GetVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetVMRequest) GetName() string {
@@ -1664,7 +1788,7 @@ type ListVMsRequest struct {
 
 func (x *ListVMsRequest) Reset() {
 	*x = ListVMsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1800,7 @@ func (x *ListVMsRequest) String() string {
 func (*ListVMsRequest) ProtoMessage() {}
 
 func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1813,7 @@ func (x *ListVMsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListVMsRequest) GetPageSize() uint32 {
@@ -1740,7 +1864,7 @@ type ListVMsResponse struct {
 
 func (x *ListVMsResponse) Reset() {
 	*x = ListVMsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1752,7 +1876,7 @@ func (x *ListVMsResponse) String() string {
 func (*ListVMsResponse) ProtoMessage() {}
 
 func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1765,7 +1889,7 @@ func (x *ListVMsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListVMsResponse) GetVms() []*VM {
@@ -1812,7 +1936,7 @@ type UpdateVMRequest struct {
 
 func (x *UpdateVMRequest) Reset() {
 	*x = UpdateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1824,7 +1948,7 @@ func (x *UpdateVMRequest) String() string {
 func (*UpdateVMRequest) ProtoMessage() {}
 
 func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1837,7 +1961,7 @@ func (x *UpdateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVMRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UpdateVMRequest) GetRequestId() string {
@@ -1924,7 +2048,7 @@ type DeleteVMRequest struct {
 
 func (x *DeleteVMRequest) Reset() {
 	*x = DeleteVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +2060,7 @@ func (x *DeleteVMRequest) String() string {
 func (*DeleteVMRequest) ProtoMessage() {}
 
 func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +2073,7 @@ func (x *DeleteVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVMRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeleteVMRequest) GetRequestId() string {
@@ -2001,7 +2125,7 @@ type StartVMRequest struct {
 
 func (x *StartVMRequest) Reset() {
 	*x = StartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2013,7 +2137,7 @@ func (x *StartVMRequest) String() string {
 func (*StartVMRequest) ProtoMessage() {}
 
 func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2026,7 +2150,7 @@ func (x *StartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartVMRequest.ProtoReflect.Descriptor instead.
 func (*StartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StartVMRequest) GetRequestId() string {
@@ -2076,7 +2200,7 @@ type StopVMRequest struct {
 
 func (x *StopVMRequest) Reset() {
 	*x = StopVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2088,7 +2212,7 @@ func (x *StopVMRequest) String() string {
 func (*StopVMRequest) ProtoMessage() {}
 
 func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2101,7 +2225,7 @@ func (x *StopVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopVMRequest.ProtoReflect.Descriptor instead.
 func (*StopVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StopVMRequest) GetRequestId() string {
@@ -2144,7 +2268,7 @@ type RestartVMRequest struct {
 
 func (x *RestartVMRequest) Reset() {
 	*x = RestartVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2280,7 @@ func (x *RestartVMRequest) String() string {
 func (*RestartVMRequest) ProtoMessage() {}
 
 func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2293,7 @@ func (x *RestartVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartVMRequest.ProtoReflect.Descriptor instead.
 func (*RestartVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RestartVMRequest) GetRequestId() string {
@@ -2214,7 +2338,7 @@ type PauseVMRequest struct {
 
 func (x *PauseVMRequest) Reset() {
 	*x = PauseVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2350,7 @@ func (x *PauseVMRequest) String() string {
 func (*PauseVMRequest) ProtoMessage() {}
 
 func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2363,7 @@ func (x *PauseVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseVMRequest.ProtoReflect.Descriptor instead.
 func (*PauseVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PauseVMRequest) GetRequestId() string {
@@ -2289,7 +2413,7 @@ type ResumeVMRequest struct {
 
 func (x *ResumeVMRequest) Reset() {
 	*x = ResumeVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2301,7 +2425,7 @@ func (x *ResumeVMRequest) String() string {
 func (*ResumeVMRequest) ProtoMessage() {}
 
 func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2314,7 +2438,7 @@ func (x *ResumeVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVMRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResumeVMRequest) GetRequestId() string {
@@ -2361,7 +2485,7 @@ type RollbackVMRequest struct {
 
 func (x *RollbackVMRequest) Reset() {
 	*x = RollbackVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2373,7 +2497,7 @@ func (x *RollbackVMRequest) String() string {
 func (*RollbackVMRequest) ProtoMessage() {}
 
 func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2386,7 +2510,7 @@ func (x *RollbackVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackVMRequest.ProtoReflect.Descriptor instead.
 func (*RollbackVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RollbackVMRequest) GetRequestId() string {
@@ -2449,7 +2573,7 @@ type BuildVMRequest struct {
 
 func (x *BuildVMRequest) Reset() {
 	*x = BuildVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2585,7 @@ func (x *BuildVMRequest) String() string {
 func (*BuildVMRequest) ProtoMessage() {}
 
 func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2598,7 @@ func (x *BuildVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BuildVMRequest.ProtoReflect.Descriptor instead.
 func (*BuildVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BuildVMRequest) GetRequestId() string {
@@ -2547,7 +2671,7 @@ type MigrateVMRequest struct {
 
 func (x *MigrateVMRequest) Reset() {
 	*x = MigrateVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2683,7 @@ func (x *MigrateVMRequest) String() string {
 func (*MigrateVMRequest) ProtoMessage() {}
 
 func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2696,7 @@ func (x *MigrateVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrateVMRequest.ProtoReflect.Descriptor instead.
 func (*MigrateVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MigrateVMRequest) GetRequestId() string {
@@ -2645,7 +2769,7 @@ type CancelVMMigrationRequest struct {
 
 func (x *CancelVMMigrationRequest) Reset() {
 	*x = CancelVMMigrationRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2657,7 +2781,7 @@ func (x *CancelVMMigrationRequest) String() string {
 func (*CancelVMMigrationRequest) ProtoMessage() {}
 
 func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2670,7 +2794,7 @@ func (x *CancelVMMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelVMMigrationRequest.ProtoReflect.Descriptor instead.
 func (*CancelVMMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CancelVMMigrationRequest) GetRequestId() string {
@@ -2724,7 +2848,7 @@ type WaitVMRequest struct {
 
 func (x *WaitVMRequest) Reset() {
 	*x = WaitVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2736,7 +2860,7 @@ func (x *WaitVMRequest) String() string {
 func (*WaitVMRequest) ProtoMessage() {}
 
 func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2749,7 +2873,7 @@ func (x *WaitVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitVMRequest.ProtoReflect.Descriptor instead.
 func (*WaitVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WaitVMRequest) GetName() string {
@@ -2798,7 +2922,7 @@ type ListVMGenerationsRequest struct {
 
 func (x *ListVMGenerationsRequest) Reset() {
 	*x = ListVMGenerationsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +2934,7 @@ func (x *ListVMGenerationsRequest) String() string {
 func (*ListVMGenerationsRequest) ProtoMessage() {}
 
 func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +2947,7 @@ func (x *ListVMGenerationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListVMGenerationsRequest) GetName() string {
@@ -2850,7 +2974,7 @@ type ListVMGenerationsResponse struct {
 
 func (x *ListVMGenerationsResponse) Reset() {
 	*x = ListVMGenerationsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2862,7 +2986,7 @@ func (x *ListVMGenerationsResponse) String() string {
 func (*ListVMGenerationsResponse) ProtoMessage() {}
 
 func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2875,7 +2999,7 @@ func (x *ListVMGenerationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMGenerationsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMGenerationsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListVMGenerationsResponse) GetGenerations() []*VMGeneration {
@@ -2903,7 +3027,7 @@ type VMGeneration struct {
 
 func (x *VMGeneration) Reset() {
 	*x = VMGeneration{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2915,7 +3039,7 @@ func (x *VMGeneration) String() string {
 func (*VMGeneration) ProtoMessage() {}
 
 func (x *VMGeneration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2928,7 +3052,7 @@ func (x *VMGeneration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMGeneration.ProtoReflect.Descriptor instead.
 func (*VMGeneration) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *VMGeneration) GetGeneration() uint32 {
@@ -2984,7 +3108,7 @@ type ExplainVMRequest struct {
 
 func (x *ExplainVMRequest) Reset() {
 	*x = ExplainVMRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2996,7 +3120,7 @@ func (x *ExplainVMRequest) String() string {
 func (*ExplainVMRequest) ProtoMessage() {}
 
 func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3009,7 +3133,7 @@ func (x *ExplainVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMRequest.ProtoReflect.Descriptor instead.
 func (*ExplainVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ExplainVMRequest) GetName() string {
@@ -3037,7 +3161,7 @@ type ExplainVMResponse struct {
 
 func (x *ExplainVMResponse) Reset() {
 	*x = ExplainVMResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3049,7 +3173,7 @@ func (x *ExplainVMResponse) String() string {
 func (*ExplainVMResponse) ProtoMessage() {}
 
 func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3062,7 +3186,7 @@ func (x *ExplainVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainVMResponse.ProtoReflect.Descriptor instead.
 func (*ExplainVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ExplainVMResponse) GetSummary() string {
@@ -3095,7 +3219,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3107,7 +3231,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3120,7 +3244,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PlacementVerdict) GetNode() string {
@@ -3158,6 +3282,243 @@ func (x *PlacementVerdict) GetLoadPercent() float64 {
 	return 0
 }
 
+type PlanVMsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 4096. Their request_id and validate_only are ignored.
+	Changes       []*VMChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanVMsRequest) Reset() {
+	*x = PlanVMsRequest{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanVMsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanVMsRequest) ProtoMessage() {}
+
+func (x *PlanVMsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanVMsRequest.ProtoReflect.Descriptor instead.
+func (*PlanVMsRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *PlanVMsRequest) GetChanges() []*VMChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+// VMChange is a request that PlanVMs tries.
+type VMChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Request:
+	//
+	//	*VMChange_Create
+	//	*VMChange_Update
+	Request       isVMChange_Request `protobuf_oneof:"request"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VMChange) Reset() {
+	*x = VMChange{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VMChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VMChange) ProtoMessage() {}
+
+func (x *VMChange) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VMChange.ProtoReflect.Descriptor instead.
+func (*VMChange) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *VMChange) GetRequest() isVMChange_Request {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *VMChange) GetCreate() *CreateVMRequest {
+	if x != nil {
+		if x, ok := x.Request.(*VMChange_Create); ok {
+			return x.Create
+		}
+	}
+	return nil
+}
+
+func (x *VMChange) GetUpdate() *UpdateVMRequest {
+	if x != nil {
+		if x, ok := x.Request.(*VMChange_Update); ok {
+			return x.Update
+		}
+	}
+	return nil
+}
+
+type isVMChange_Request interface {
+	isVMChange_Request()
+}
+
+type VMChange_Create struct {
+	Create *CreateVMRequest `protobuf:"bytes,1,opt,name=create,proto3,oneof"`
+}
+
+type VMChange_Update struct {
+	Update *UpdateVMRequest `protobuf:"bytes,2,opt,name=update,proto3,oneof"`
+}
+
+func (*VMChange_Create) isVMChange_Request() {}
+
+func (*VMChange_Update) isVMChange_Request() {}
+
+type PlanVMsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each change, in the same order.
+	Outcomes      []*VMOutcome `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanVMsResponse) Reset() {
+	*x = PlanVMsResponse{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanVMsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanVMsResponse) ProtoMessage() {}
+
+func (x *PlanVMsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanVMsResponse.ProtoReflect.Descriptor instead.
+func (*PlanVMsResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *PlanVMsResponse) GetOutcomes() []*VMOutcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
+// VMOutcome is the result that a VMChange would have. A stopped VM may have none of these fields.
+type VMOutcome struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM's host.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Why the VM would wait for a host.
+	NoHostReason string `protobuf:"bytes,2,opt,name=no_host_reason,json=noHostReason,proto3" json:"no_host_reason,omitempty"`
+	// Why the change would be refused.
+	Refusal       *Error `protobuf:"bytes,3,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VMOutcome) Reset() {
+	*x = VMOutcome{}
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VMOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VMOutcome) ProtoMessage() {}
+
+func (x *VMOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_vm_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VMOutcome.ProtoReflect.Descriptor instead.
+func (*VMOutcome) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *VMOutcome) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *VMOutcome) GetNoHostReason() string {
+	if x != nil {
+		return x.NoHostReason
+	}
+	return ""
+}
+
+func (x *VMOutcome) GetRefusal() *Error {
+	if x != nil {
+		return x.Refusal
+	}
+	return nil
+}
+
 type StreamVMLogsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3176,7 +3537,7 @@ type StreamVMLogsRequest struct {
 
 func (x *StreamVMLogsRequest) Reset() {
 	*x = StreamVMLogsRequest{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3549,7 @@ func (x *StreamVMLogsRequest) String() string {
 func (*StreamVMLogsRequest) ProtoMessage() {}
 
 func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3562,7 @@ func (x *StreamVMLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *StreamVMLogsRequest) GetName() string {
@@ -3252,7 +3613,7 @@ type StreamVMLogsResponse struct {
 
 func (x *StreamVMLogsResponse) Reset() {
 	*x = StreamVMLogsResponse{}
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3625,7 @@ func (x *StreamVMLogsResponse) String() string {
 func (*StreamVMLogsResponse) ProtoMessage() {}
 
 func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3638,7 @@ func (x *StreamVMLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamVMLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamVMLogsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StreamVMLogsResponse) GetData() []byte {
@@ -3299,7 +3660,7 @@ var File_blixard_v1_vm_proto protoreflect.FileDescriptor
 const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"\x13blixard/v1/vm.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x05\n" +
+	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x15blixard/v1/spec.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x05\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x122\n" +
@@ -3322,7 +3683,11 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xba\t\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\\\n" +
+	"\n" +
+	"BootReport\x12+\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xe6\t\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3344,7 +3709,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\texit_code\x18\v \x01(\x05H\x00R\bexitCode\x88\x01\x01\x128\n" +
 	"\flast_failure\x18\f \x01(\v2\x15.blixard.v1.VMFailureR\vlastFailure\x12/\n" +
 	"\x06health\x18\r \x01(\x0e2\x17.blixard.v1.HealthStateR\x06health\x12%\n" +
-	"\x0ehealth_message\x18\x0e \x01(\tR\rhealthMessage\x12&\n" +
+	"\x0ehealth_message\x18\x0e \x01(\tR\rhealthMessage\x12*\n" +
+	"\x04boot\x18( \x01(\v2\x16.blixard.v1.BootReportR\x04boot\x12&\n" +
 	"\fmemory_bytes\x18\x0f \x01(\x04H\x01R\vmemoryBytes\x88\x01\x01\x127\n" +
 	"\n" +
 	"interfaces\x18\x10 \x03(\v2\x17.blixard.v1.VMInterfaceR\n" +
@@ -3585,7 +3951,19 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04fits\x18\x02 \x01(\bR\x04fits\x12\x16\n" +
 	"\x06chosen\x18\x03 \x01(\bR\x06chosen\x12\x18\n" +
 	"\areasons\x18\x04 \x03(\tR\areasons\x12!\n" +
-	"\fload_percent\x18\x05 \x01(\x01R\vloadPercent\"\x92\x01\n" +
+	"\fload_percent\x18\x05 \x01(\x01R\vloadPercent\"@\n" +
+	"\x0ePlanVMsRequest\x12.\n" +
+	"\achanges\x18\x01 \x03(\v2\x14.blixard.v1.VMChangeR\achanges\"\x83\x01\n" +
+	"\bVMChange\x125\n" +
+	"\x06create\x18\x01 \x01(\v2\x1b.blixard.v1.CreateVMRequestH\x00R\x06create\x125\n" +
+	"\x06update\x18\x02 \x01(\v2\x1b.blixard.v1.UpdateVMRequestH\x00R\x06updateB\t\n" +
+	"\arequest\"D\n" +
+	"\x0fPlanVMsResponse\x121\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x15.blixard.v1.VMOutcomeR\boutcomes\"r\n" +
+	"\tVMOutcome\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12$\n" +
+	"\x0eno_host_reason\x18\x02 \x01(\tR\fnoHostReason\x12+\n" +
+	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\"\x92\x01\n" +
 	"\x13StreamVMLogsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06follow\x18\x02 \x01(\bR\x06follow\x12\x1d\n" +
@@ -3619,7 +3997,12 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x18\n" +
 	"\x14HEALTH_STATE_HEALTHY\x10\x02\x12\x1a\n" +
-	"\x16HEALTH_STATE_UNHEALTHY\x10\x03*\x9f\x02\n" +
+	"\x16HEALTH_STATE_UNHEALTHY\x10\x03*m\n" +
+	"\tBootState\x12\x1a\n" +
+	"\x16BOOT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12BOOT_STATE_BOOTING\x10\x01\x12\x15\n" +
+	"\x11BOOT_STATE_BOOTED\x10\x02\x12\x15\n" +
+	"\x11BOOT_STATE_FAILED\x10\x03*\x9f\x02\n" +
 	"\x0eMigrationState\x12\x1f\n" +
 	"\x1bMIGRATION_STATE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\x19MIGRATION_STATE_PREPARING\x10\x01\x12\x1b\n" +
@@ -3629,7 +4012,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x14MIGRATION_STATE_DONE\x10\x05\x12\x1e\n" +
 	"\x1aMIGRATION_STATE_CANCELLING\x10\x06\x12\x1a\n" +
 	"\x16MIGRATION_STATE_FAILED\x10\a\x12\x1b\n" +
-	"\x17MIGRATION_STATE_LEAVING\x10\b*\xce\x02\n" +
+	"\x17MIGRATION_STATE_LEAVING\x10\b*\xe7\x02\n" +
 	"\vVMCondition\x12\x1c\n" +
 	"\x18VM_CONDITION_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14VM_CONDITION_RUNNING\x10\x01\x12\x18\n" +
@@ -3643,7 +4026,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x14VM_CONDITION_RESIZED\x10\t\x12\x19\n" +
 	"\x15VM_CONDITION_MIGRATED\x10\n" +
 	"\x12\x1e\n" +
-	"\x1aVM_CONDITION_NOT_MIGRATING\x10\v2\x8d\t\n" +
+	"\x1aVM_CONDITION_NOT_MIGRATING\x10\v\x12\x17\n" +
+	"\x13VM_CONDITION_BOOTED\x10\f2\xd6\t\n" +
 	"\tVMService\x127\n" +
 	"\bCreateVM\x12\x1b.blixard.v1.CreateVMRequest\x1a\x0e.blixard.v1.VM\x126\n" +
 	"\x05GetVM\x12\x18.blixard.v1.GetVMRequest\x1a\x0e.blixard.v1.VM\"\x03\x90\x02\x01\x12G\n" +
@@ -3662,7 +4046,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x11CancelVMMigration\x12$.blixard.v1.CancelVMMigrationRequest\x1a\x0e.blixard.v1.VM\x128\n" +
 	"\x06WaitVM\x12\x19.blixard.v1.WaitVMRequest\x1a\x0e.blixard.v1.VM\"\x03\x90\x02\x01\x12e\n" +
 	"\x11ListVMGenerations\x12$.blixard.v1.ListVMGenerationsRequest\x1a%.blixard.v1.ListVMGenerationsResponse\"\x03\x90\x02\x01\x12M\n" +
-	"\tExplainVM\x12\x1c.blixard.v1.ExplainVMRequest\x1a\x1d.blixard.v1.ExplainVMResponse\"\x03\x90\x02\x01\x12S\n" +
+	"\tExplainVM\x12\x1c.blixard.v1.ExplainVMRequest\x1a\x1d.blixard.v1.ExplainVMResponse\"\x03\x90\x02\x01\x12G\n" +
+	"\aPlanVMs\x12\x1a.blixard.v1.PlanVMsRequest\x1a\x1b.blixard.v1.PlanVMsResponse\"\x03\x90\x02\x01\x12S\n" +
 	"\fStreamVMLogs\x12\x1f.blixard.v1.StreamVMLogsRequest\x1a .blixard.v1.StreamVMLogsResponse0\x01B7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -3677,147 +4062,163 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_vm_proto_rawDescData
 }
 
-var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
 	(HealthState)(0),                  // 2: blixard.v1.HealthState
-	(MigrationState)(0),               // 3: blixard.v1.MigrationState
-	(VMCondition)(0),                  // 4: blixard.v1.VMCondition
-	(*VM)(nil),                        // 5: blixard.v1.VM
-	(*VMStatus)(nil),                  // 6: blixard.v1.VMStatus
-	(*VMFailure)(nil),                 // 7: blixard.v1.VMFailure
-	(*VMInterface)(nil),               // 8: blixard.v1.VMInterface
-	(*PortConflict)(nil),              // 9: blixard.v1.PortConflict
-	(*VMVolume)(nil),                  // 10: blixard.v1.VMVolume
-	(*VMDisk)(nil),                    // 11: blixard.v1.VMDisk
-	(*VMDevice)(nil),                  // 12: blixard.v1.VMDevice
-	(*VMBuild)(nil),                   // 13: blixard.v1.VMBuild
-	(*VMMigration)(nil),               // 14: blixard.v1.VMMigration
-	(*CreateVMRequest)(nil),           // 15: blixard.v1.CreateVMRequest
-	(*TakeOver)(nil),                  // 16: blixard.v1.TakeOver
-	(*GetVMRequest)(nil),              // 17: blixard.v1.GetVMRequest
-	(*ListVMsRequest)(nil),            // 18: blixard.v1.ListVMsRequest
-	(*ListVMsResponse)(nil),           // 19: blixard.v1.ListVMsResponse
-	(*UpdateVMRequest)(nil),           // 20: blixard.v1.UpdateVMRequest
-	(*DeleteVMRequest)(nil),           // 21: blixard.v1.DeleteVMRequest
-	(*StartVMRequest)(nil),            // 22: blixard.v1.StartVMRequest
-	(*StopVMRequest)(nil),             // 23: blixard.v1.StopVMRequest
-	(*RestartVMRequest)(nil),          // 24: blixard.v1.RestartVMRequest
-	(*PauseVMRequest)(nil),            // 25: blixard.v1.PauseVMRequest
-	(*ResumeVMRequest)(nil),           // 26: blixard.v1.ResumeVMRequest
-	(*RollbackVMRequest)(nil),         // 27: blixard.v1.RollbackVMRequest
-	(*BuildVMRequest)(nil),            // 28: blixard.v1.BuildVMRequest
-	(*MigrateVMRequest)(nil),          // 29: blixard.v1.MigrateVMRequest
-	(*CancelVMMigrationRequest)(nil),  // 30: blixard.v1.CancelVMMigrationRequest
-	(*WaitVMRequest)(nil),             // 31: blixard.v1.WaitVMRequest
-	(*ListVMGenerationsRequest)(nil),  // 32: blixard.v1.ListVMGenerationsRequest
-	(*ListVMGenerationsResponse)(nil), // 33: blixard.v1.ListVMGenerationsResponse
-	(*VMGeneration)(nil),              // 34: blixard.v1.VMGeneration
-	(*ExplainVMRequest)(nil),          // 35: blixard.v1.ExplainVMRequest
-	(*ExplainVMResponse)(nil),         // 36: blixard.v1.ExplainVMResponse
-	(*PlacementVerdict)(nil),          // 37: blixard.v1.PlacementVerdict
-	(*StreamVMLogsRequest)(nil),       // 38: blixard.v1.StreamVMLogsRequest
-	(*StreamVMLogsResponse)(nil),      // 39: blixard.v1.StreamVMLogsResponse
-	nil,                               // 40: blixard.v1.VM.LabelsEntry
-	nil,                               // 41: blixard.v1.VM.AnnotationsEntry
-	nil,                               // 42: blixard.v1.CreateVMRequest.LabelsEntry
-	nil,                               // 43: blixard.v1.CreateVMRequest.AnnotationsEntry
-	nil,                               // 44: blixard.v1.ListVMsRequest.LabelsEntry
-	nil,                               // 45: blixard.v1.UpdateVMRequest.LabelsEntry
-	nil,                               // 46: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 47: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 48: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 49: blixard.v1.Hypervisor
-	(Protocol)(0),                     // 50: blixard.v1.Protocol
-	(*durationpb.Duration)(nil),       // 51: google.protobuf.Duration
+	(BootState)(0),                    // 3: blixard.v1.BootState
+	(MigrationState)(0),               // 4: blixard.v1.MigrationState
+	(VMCondition)(0),                  // 5: blixard.v1.VMCondition
+	(*VM)(nil),                        // 6: blixard.v1.VM
+	(*BootReport)(nil),                // 7: blixard.v1.BootReport
+	(*VMStatus)(nil),                  // 8: blixard.v1.VMStatus
+	(*VMFailure)(nil),                 // 9: blixard.v1.VMFailure
+	(*VMInterface)(nil),               // 10: blixard.v1.VMInterface
+	(*PortConflict)(nil),              // 11: blixard.v1.PortConflict
+	(*VMVolume)(nil),                  // 12: blixard.v1.VMVolume
+	(*VMDisk)(nil),                    // 13: blixard.v1.VMDisk
+	(*VMDevice)(nil),                  // 14: blixard.v1.VMDevice
+	(*VMBuild)(nil),                   // 15: blixard.v1.VMBuild
+	(*VMMigration)(nil),               // 16: blixard.v1.VMMigration
+	(*CreateVMRequest)(nil),           // 17: blixard.v1.CreateVMRequest
+	(*TakeOver)(nil),                  // 18: blixard.v1.TakeOver
+	(*GetVMRequest)(nil),              // 19: blixard.v1.GetVMRequest
+	(*ListVMsRequest)(nil),            // 20: blixard.v1.ListVMsRequest
+	(*ListVMsResponse)(nil),           // 21: blixard.v1.ListVMsResponse
+	(*UpdateVMRequest)(nil),           // 22: blixard.v1.UpdateVMRequest
+	(*DeleteVMRequest)(nil),           // 23: blixard.v1.DeleteVMRequest
+	(*StartVMRequest)(nil),            // 24: blixard.v1.StartVMRequest
+	(*StopVMRequest)(nil),             // 25: blixard.v1.StopVMRequest
+	(*RestartVMRequest)(nil),          // 26: blixard.v1.RestartVMRequest
+	(*PauseVMRequest)(nil),            // 27: blixard.v1.PauseVMRequest
+	(*ResumeVMRequest)(nil),           // 28: blixard.v1.ResumeVMRequest
+	(*RollbackVMRequest)(nil),         // 29: blixard.v1.RollbackVMRequest
+	(*BuildVMRequest)(nil),            // 30: blixard.v1.BuildVMRequest
+	(*MigrateVMRequest)(nil),          // 31: blixard.v1.MigrateVMRequest
+	(*CancelVMMigrationRequest)(nil),  // 32: blixard.v1.CancelVMMigrationRequest
+	(*WaitVMRequest)(nil),             // 33: blixard.v1.WaitVMRequest
+	(*ListVMGenerationsRequest)(nil),  // 34: blixard.v1.ListVMGenerationsRequest
+	(*ListVMGenerationsResponse)(nil), // 35: blixard.v1.ListVMGenerationsResponse
+	(*VMGeneration)(nil),              // 36: blixard.v1.VMGeneration
+	(*ExplainVMRequest)(nil),          // 37: blixard.v1.ExplainVMRequest
+	(*ExplainVMResponse)(nil),         // 38: blixard.v1.ExplainVMResponse
+	(*PlacementVerdict)(nil),          // 39: blixard.v1.PlacementVerdict
+	(*PlanVMsRequest)(nil),            // 40: blixard.v1.PlanVMsRequest
+	(*VMChange)(nil),                  // 41: blixard.v1.VMChange
+	(*PlanVMsResponse)(nil),           // 42: blixard.v1.PlanVMsResponse
+	(*VMOutcome)(nil),                 // 43: blixard.v1.VMOutcome
+	(*StreamVMLogsRequest)(nil),       // 44: blixard.v1.StreamVMLogsRequest
+	(*StreamVMLogsResponse)(nil),      // 45: blixard.v1.StreamVMLogsResponse
+	nil,                               // 46: blixard.v1.VM.LabelsEntry
+	nil,                               // 47: blixard.v1.VM.AnnotationsEntry
+	nil,                               // 48: blixard.v1.CreateVMRequest.LabelsEntry
+	nil,                               // 49: blixard.v1.CreateVMRequest.AnnotationsEntry
+	nil,                               // 50: blixard.v1.ListVMsRequest.LabelsEntry
+	nil,                               // 51: blixard.v1.UpdateVMRequest.LabelsEntry
+	nil,                               // 52: blixard.v1.UpdateVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 53: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 54: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 55: blixard.v1.Hypervisor
+	(Protocol)(0),                     // 56: blixard.v1.Protocol
+	(*durationpb.Duration)(nil),       // 57: google.protobuf.Duration
+	(*Error)(nil),                     // 58: blixard.v1.Error
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
-	40, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
-	41, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	47, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	48, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	48, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	46, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
+	47, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
+	53, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	54, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	54, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
-	6,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
-	1,  // 7: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	47, // 8: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	49, // 9: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
-	7,  // 10: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
-	2,  // 11: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
-	8,  // 12: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
-	10, // 13: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
-	12, // 14: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
-	14, // 15: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
-	13, // 16: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
-	11, // 17: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
-	9,  // 18: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
-	47, // 19: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	50, // 20: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	3,  // 21: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	47, // 22: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	47, // 23: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	51, // 24: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	42, // 25: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	43, // 26: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	48, // 27: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	16, // 28: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
-	44, // 29: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	5,  // 30: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	48, // 31: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	45, // 32: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	46, // 33: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	51, // 34: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	4,  // 35: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	51, // 36: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	34, // 37: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	48, // 38: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	47, // 39: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	13, // 40: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	48, // 41: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	37, // 42: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	15, // 43: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	17, // 44: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	18, // 45: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	20, // 46: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	21, // 47: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	22, // 48: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	23, // 49: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	24, // 50: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	25, // 51: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	26, // 52: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	27, // 53: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	28, // 54: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	29, // 55: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	30, // 56: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	31, // 57: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	32, // 58: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	35, // 59: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	38, // 60: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	5,  // 61: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	5,  // 62: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	19, // 63: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	5,  // 64: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	5,  // 65: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	5,  // 66: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	5,  // 67: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	5,  // 68: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	5,  // 69: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	5,  // 70: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	5,  // 71: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	5,  // 72: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	5,  // 73: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	5,  // 74: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	5,  // 75: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	33, // 76: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	36, // 77: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	39, // 78: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	61, // [61:79] is the sub-list for method output_type
-	43, // [43:61] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
+	3,  // 7: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
+	1,  // 8: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
+	53, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	55, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	9,  // 11: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
+	2,  // 12: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
+	7,  // 13: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
+	10, // 14: blixard.v1.VMStatus.interfaces:type_name -> blixard.v1.VMInterface
+	12, // 15: blixard.v1.VMStatus.volumes:type_name -> blixard.v1.VMVolume
+	14, // 16: blixard.v1.VMStatus.devices:type_name -> blixard.v1.VMDevice
+	16, // 17: blixard.v1.VMStatus.migration:type_name -> blixard.v1.VMMigration
+	15, // 18: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
+	13, // 19: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
+	11, // 20: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
+	53, // 21: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	56, // 22: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	4,  // 23: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
+	53, // 24: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	53, // 25: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	57, // 26: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	48, // 27: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	49, // 28: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	54, // 29: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	18, // 30: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	50, // 31: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	6,  // 32: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	54, // 33: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	51, // 34: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	52, // 35: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	57, // 36: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 37: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	57, // 38: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	36, // 39: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	54, // 40: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	53, // 41: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	15, // 42: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	54, // 43: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	39, // 44: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	41, // 45: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	17, // 46: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	22, // 47: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	43, // 48: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	58, // 49: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	17, // 50: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	19, // 51: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	20, // 52: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	22, // 53: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	23, // 54: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	24, // 55: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	25, // 56: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	26, // 57: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	27, // 58: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	28, // 59: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	29, // 60: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	30, // 61: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	31, // 62: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	32, // 63: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	33, // 64: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	34, // 65: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	37, // 66: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	40, // 67: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	44, // 68: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 69: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	6,  // 70: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	21, // 71: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 72: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 73: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 74: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 75: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 76: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 77: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 78: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 79: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 80: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 81: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 82: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 83: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	35, // 84: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	38, // 85: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	42, // 86: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	45, // 87: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	69, // [69:88] is the sub-list for method output_type
+	50, // [50:69] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -3825,17 +4226,22 @@ func file_blixard_v1_vm_proto_init() {
 	if File_blixard_v1_vm_proto != nil {
 		return
 	}
+	file_blixard_v1_error_proto_init()
 	file_blixard_v1_spec_proto_init()
-	file_blixard_v1_vm_proto_msgTypes[1].OneofWrappers = []any{}
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
-	file_blixard_v1_vm_proto_msgTypes[23].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[3].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[24].OneofWrappers = []any{}
+	file_blixard_v1_vm_proto_msgTypes[35].OneofWrappers = []any{
+		(*VMChange_Create)(nil),
+		(*VMChange_Update)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   42,
+			NumEnums:      6,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

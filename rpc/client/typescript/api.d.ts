@@ -157,6 +157,13 @@ export type HealthState =
   | "HEALTH_STATE_HEALTHY"
   | "HEALTH_STATE_UNHEALTHY";
 
+/** BootState is how far the system in a guest has booted. */
+export type BootState =
+  | "BOOT_STATE_UNSPECIFIED"
+  | "BOOT_STATE_BOOTING"
+  | "BOOT_STATE_BOOTED"
+  | "BOOT_STATE_FAILED";
+
 /** MigrationState is the progress of a migration. */
 export type MigrationState =
   | "MIGRATION_STATE_UNSPECIFIED"
@@ -182,7 +189,8 @@ export type VMCondition =
   | "VM_CONDITION_PREBUILT"
   | "VM_CONDITION_RESIZED"
   | "VM_CONDITION_MIGRATED"
-  | "VM_CONDITION_NOT_MIGRATING";
+  | "VM_CONDITION_NOT_MIGRATING"
+  | "VM_CONDITION_BOOTED";
 
 /** Kind is a kind of resource. */
 export type Kind =
@@ -830,6 +838,8 @@ export interface EvaluateFlakeRequest {
   flake?: Flake;
   /** A host with these labels is preferred. The result is for the architecture of the host. */
   require?: Record<string, string>;
+  /** Only without an attribute. The other VMs are not evaluated. */
+  selection?: VMSelection;
 }
 
 /** Flake is a flake that contains a microvm.nix VM. */
@@ -864,6 +874,8 @@ export interface MicrovmConfig {
   hostInterfaces?: string[];
   /** Addresses of PCI devices. The host must offer them (serve --device). */
   pciDevices?: string[];
+  /** The guest has no writable volume or share and no device of the host, so it can't change data there. */
+  stateless?: boolean;
   ports?: PortForward[];
   /** The writable volumes with an absolute path. The VM does not start if one has disappeared. */
   hostVolumes?: string[];
@@ -881,11 +893,23 @@ export interface PortForward {
   count?: number;
 }
 
-/** EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat. */
+/** VMSelection selects VMs by their names. */
+export interface VMSelection {
+  /** Empty: all VMs. */
+  only?: string[];
+  skip?: string[];
+}
+
+/** EvaluateFlakeResponse is one VM, the facts about the whole flake, or an empty heartbeat. */
 export interface EvaluateFlakeResponse {
   /** The output blixard.fleet of the flake. */
   fleet?: string;
   vm?: FlakeVM;
+  /** The names of the VMs that the selection leaves out. */
+  skipped?: string[];
+  /** The nixosConfigurations that the selection leaves out, and that can't be evaluated. They may
+   * contain VMs of any name. */
+  unreadable?: string[];
 }
 
 /** FlakeVM is a VM in a flake. */
@@ -1812,6 +1836,8 @@ export interface VMStatus {
   lastFailure?: VMFailure;
   health?: HealthState;
   healthMessage?: string;
+  /** Unset if no guest runs, or if the guest lacks the NixOS module of Blixard. */
+  boot?: BootReport;
   /** The memory that the guest has now; unset: unknown. */
   memoryBytes?: Int64;
   interfaces?: VMInterface[];
@@ -1844,6 +1870,13 @@ export interface VMFailure {
   message?: string;
   exitCode?: number;
   time?: string;
+}
+
+/** BootReport is what a running guest has reported about its current boot. A guest can report anything. */
+export interface BootReport {
+  state?: BootState;
+  /** The units that had failed at the time of the report: at most 16 names of at most 128 bytes. */
+  failedUnits?: string[];
 }
 
 /** VMInterface is a network interface of a VM. */
@@ -2172,6 +2205,45 @@ export interface PlacementVerdict {
   loadPercent?: number;
 }
 
+export interface PlanVMsRequest {
+  /** At most 4096. Their request_id and validate_only are ignored. */
+  changes?: VMChange[];
+}
+
+/** VMChange is a request that PlanVMs tries. */
+export interface VMChange {
+  create?: CreateVMRequest;
+  update?: UpdateVMRequest;
+}
+
+export interface PlanVMsResponse {
+  /** One for each change, in the same order. */
+  outcomes?: VMOutcome[];
+}
+
+/** VMOutcome is the result that a VMChange would have. A stopped VM may have none of these fields. */
+export interface VMOutcome {
+  /** The name of the VM's host. */
+  node?: string;
+  /** Why the VM would wait for a host. */
+  noHostReason?: string;
+  /** Why the change would be refused. */
+  refusal?: Error;
+}
+
+/** Error is the detail of each error that Blixard returns. */
+export interface Error {
+  /** One word for programs that never changes, such as Conflict or NotFound. docs/api.md lists
+   * them. */
+  reason?: string;
+  /** A sentence for people. */
+  message?: string;
+  /** What to do next. */
+  advice?: string;
+  /** The field of the request that is not valid; empty: none. */
+  field?: string;
+}
+
 export interface StreamVMLogsRequest {
   name?: string;
   /** Continue with new output. */
@@ -2474,6 +2546,9 @@ export interface Methods {
   listVMGenerations(request?: ListVMGenerationsRequest): Promise<ListVMGenerationsResponse>;
   /** ExplainVM returns for every host why the VM is there, or why it is not. */
   explainVM(request?: ExplainVMRequest): Promise<ExplainVMResponse>;
+  /** PlanVMs returns what a series of changes would lead to now, and changes nothing. Each change
+   * finds the hosts as the earlier ones have left them. */
+  planVMs(request?: PlanVMsRequest): Promise<PlanVMsResponse>;
   /** CreateVolume creates a volume on a host, or on the host of the first VM that uses it. */
   createVolume(request?: CreateVolumeRequest): Promise<Volume>;
   getVolume(request?: GetVolumeRequest): Promise<Volume>;

@@ -80,6 +80,7 @@ export const methods = {
   waitVM: { service: "VMService", method: "WaitVM", change: false },
   listVMGenerations: { service: "VMService", method: "ListVMGenerations", change: false },
   explainVM: { service: "VMService", method: "ExplainVM", change: false },
+  planVMs: { service: "VMService", method: "PlanVMs", change: false },
   createVolume: { service: "VolumeService", method: "CreateVolume", change: true },
   getVolume: { service: "VolumeService", method: "GetVolume", change: false },
   listVolumes: { service: "VolumeService", method: "ListVolumes", change: false },

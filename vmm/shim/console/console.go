@@ -54,6 +54,17 @@ func Mark(path string, attempt uint32) error {
 	return nil
 }
 
+// End returns the Position after the last byte of a log.
+func End(path string) (string, error) {
+	r, err := Open(context.Background(), path, false, 0)
+	if err != nil {
+		return "", err
+	}
+	defer r.Close()
+	r.at, err = r.f.Seek(0, io.SeekEnd)
+	return r.Position(), err
+}
+
 // endsLine reports whether a log is empty or ends with a newline.
 func endsLine(path string) bool {
 	last, err := Tail(path, 1)

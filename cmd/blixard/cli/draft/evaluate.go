@@ -17,10 +17,12 @@ import (
 type EvaluatedFlake struct {
 	Fleet string
 	Vms   []*blixardv1.FlakeVM
+	// See EvaluateFlakeResponse.
+	Skipped, Unreadable []string
 }
 
 // EvaluateFlake has a host evaluate a flake whose files are in the cluster.
-func EvaluateFlake(s *session.Session, flake *blixardv1.Flake, require map[string]string) (e EvaluatedFlake, err error) {
+func EvaluateFlake(s *session.Session, req *blixardv1.EvaluateFlakeRequest) (e EvaluatedFlake, err error) {
 	// A stream fails at once during an election. This read waits for a leader.
 	if _, err := s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageSize: 1}); err != nil {
 		return e, err
@@ -29,13 +31,14 @@ func EvaluateFlake(s *session.Session, flake *blixardv1.Flake, require map[strin
 	p := s.NewProgress()
 	defer p.Clear()
 	p.Set("evaluating the flake")
-	stream, err := s.API.Flake.EvaluateFlake(s.Context(), &blixardv1.EvaluateFlakeRequest{Flake: flake, Require: require})
+	stream, err := s.API.Flake.EvaluateFlake(s.Context(), req)
 	if err != nil {
 		return e, err
 	}
 	defer stream.Close()
 	for stream.Receive() {
 		e.Fleet = cmp.Or(e.Fleet, stream.Msg().Fleet)
+		e.Skipped, e.Unreadable = append(e.Skipped, stream.Msg().Skipped...), append(e.Unreadable, stream.Msg().Unreadable...)
 		if vm := stream.Msg().Vm; vm != nil {
 			e.Vms = append(e.Vms, vm)
 		}
@@ -69,7 +72,8 @@ func Prepare(s *session.Session, d *VM) error {
 	if err := d.Validate(); err != nil {
 		return err
 	}
-	e, err := EvaluateFlake(s, &blixardv1.Flake{From: f.From, Attribute: cmp.Or(f.Attribute, d.Name)}, d.Spec.Require)
+	e, err := EvaluateFlake(s, &blixardv1.EvaluateFlakeRequest{
+		Flake: &blixardv1.Flake{From: f.From, Attribute: cmp.Or(f.Attribute, d.Name)}, Require: d.Spec.Require})
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
+	"github.com/blixard/blixard/vmm/nix"
 )
 
 // runMatrixNix runs the Nix of scripts/nix-matrix.
@@ -65,7 +66,7 @@ func TestMatrixFleet(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer local.close()
-	e, err := local.evaluateFlake(t.Context(), dir)
+	e, err := local.evaluateFlake(t.Context(), dir, nix.Selection{})
 	if err != nil || e.Fleet != "shop" || len(e.Vms) != 3 {
 		t.Fatalf("the fleet %q has %d VMs: %v", e.Fleet, len(e.Vms), err)
 	}
@@ -92,7 +93,8 @@ func TestMatrixFleet(t *testing.T) {
 		`flake { attribute: "db" config { hypervisor: HYPERVISOR_FIRECRACKER vcpus: 1 memory_bytes: 0x30000000 disk_bytes: 0x80000000 } }`,
 		`flake { attribute: "nixosConfigurations.host.config.microvm.vms.mail" config { hypervisor: HYPERVISOR_QEMU vcpus: 1 memory_bytes: 0x20000000
 			host_paths: "/srv/mail" ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
-		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"] } }
+		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"]
+			stateless: true } }
 			require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
 	} {
 		got, want := e.Vms[i].Spec, &blixardv1.VMSpec{}
@@ -101,7 +103,7 @@ func TestMatrixFleet(t *testing.T) {
 			t.Errorf("%s has %v, want %v (%v)", e.Vms[i].Name, got, want, err)
 		}
 	}
-	_, err = local.evaluateFlake(t.Context(), dir+"#failing.typo")
+	_, err = local.evaluateFlake(t.Context(), dir+"#failing.typo", nix.Selection{})
 	if want := "the evaluation of the VM typo failed: Failed assertions: - the port is missing"; err == nil || !strings.HasPrefix(err.Error(), want) {
 		t.Errorf("%v, want %s", err, want)
 	}

@@ -51,7 +51,7 @@ func (l *localNix) close() {
 }
 
 // evaluateFlake evaluates a flake. The files are not uploaded.
-func (l *localNix) evaluateFlake(ctx context.Context, reference string) (e draft.EvaluatedFlake, err error) {
+func (l *localNix) evaluateFlake(ctx context.Context, reference string, selection nix.Selection) (e draft.EvaluatedFlake, err error) {
 	d := draft.New("")
 	if err := d.SetFlake("deploy", reference); err != nil {
 		return e, err
@@ -61,14 +61,14 @@ func (l *localNix) evaluateFlake(ctx context.Context, reference string) (e draft
 		return e, err
 	}
 	record, _ := resource.SpecRecord(d.Spec, false) // a spec with only a flake always converts
-	l.fleet, err = l.builder.Evaluate(ctx, record.GetFlake(), func(digest string) (io.ReadCloser, error) {
+	l.fleet, err = l.builder.Evaluate(ctx, record.GetFlake(), selection, func(digest string) (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(contents[digest])), nil
 	})
 	if err != nil {
 		return e, draft.NixFailure(err)
 	}
 	vms, err := daemon.FlakeVMs(record.GetFlake(), l.fleet)
-	return draft.EvaluatedFlake{Fleet: l.fleet.Name, Vms: vms}, err
+	return draft.EvaluatedFlake{Fleet: l.fleet.Name, Vms: vms, Skipped: l.fleet.Skipped, Unreadable: l.fleet.Unreadable}, err
 }
 
 // uploadClosure builds an evaluated VM, and makes the result the source of its spec.

@@ -33,10 +33,7 @@ func (s *Session) endAfter(d time.Duration) {
 }
 
 // restartTimeout starts the time limit again.
-func (s *Session) restartTimeout() {
-	s.began = time.Now()
-	s.endAfter(s.timeLimit)
-}
+func (s *Session) restartTimeout() { s.RestartTimeout(s.timeLimit) }
 
 // Deadline returns when the time limit ends.
 func (s *Session) Deadline() time.Time { return s.began.Add(s.timeLimit) }
@@ -61,9 +58,15 @@ func (s *Session) SuspendTimeout() (resume func()) {
 // RenewTimeout gives the next part of a command its own time, unless --timeout limits the whole.
 func (s *Session) RenewTimeout(d time.Duration) {
 	if s.Flags.Timeout == nil {
-		s.began = time.Now()
-		s.endAfter(d)
+		s.RestartTimeout(d)
 	}
+}
+
+// RestartTimeout gives the rest of a command its own time, even after --timeout has passed. It is for
+// the steps that undo a failed change.
+func (s *Session) RestartTimeout(d time.Duration) {
+	s.began = time.Now()
+	s.endAfter(d)
 }
 
 // IsTimeUp reports whether err only means that the session has timed out or was canceled. A call can

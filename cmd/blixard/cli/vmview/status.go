@@ -18,8 +18,18 @@ func ShouldPause(v *blixardv1.VM) bool {
 	return v.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_PAUSED
 }
 
-// Phase returns the phase of a VM as one word, such as "Running".
+// Phase returns the phase of a VM as one word, such as "Running". A guest that reports its boot is
+// Booting, BootFailed or Degraded until it has booted without a failed unit.
 func Phase(v *blixardv1.VM) string {
+	switch boot := v.GetStatus().GetBoot(); {
+	case v.GetStatus().GetPhase() != blixardv1.VMPhase_VM_PHASE_RUNNING:
+	case boot.GetState() == blixardv1.BootState_BOOT_STATE_BOOTING:
+		return "Booting"
+	case boot.GetState() == blixardv1.BootState_BOOT_STATE_FAILED:
+		return "BootFailed"
+	case len(boot.GetFailedUnits()) > 0:
+		return "Degraded"
+	}
 	return output.CamelCase(v.GetStatus().GetPhase().String(), "VM_PHASE_")
 }
 

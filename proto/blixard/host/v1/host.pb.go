@@ -972,7 +972,8 @@ type EvaluateFlakeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Flake *v1.Flake              `protobuf:"bytes,1,opt,name=flake,proto3" json:"flake,omitempty"`
 	// The nodes that have the flake, if it is packed.
-	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Addresses     []string         `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	Selection     *v11.VMSelection `protobuf:"bytes,3,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1017,6 +1018,13 @@ func (x *EvaluateFlakeRequest) GetFlake() *v1.Flake {
 func (x *EvaluateFlakeRequest) GetAddresses() []string {
 	if x != nil {
 		return x.Addresses
+	}
+	return nil
+}
+
+func (x *EvaluateFlakeRequest) GetSelection() *v11.VMSelection {
+	if x != nil {
+		return x.Selection
 	}
 	return nil
 }
@@ -1307,10 +1315,11 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x15WriteArtifactResponse\"3\n" +
 	"\x12ReadClosureRequest\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x01 \x01(\tR\tstorePath\"a\n" +
+	"store_path\x18\x01 \x01(\tR\tstorePath\"\x98\x01\n" +
 	"\x14EvaluateFlakeRequest\x12+\n" +
 	"\x05flake\x18\x01 \x01(\v2\x15.blixard.log.v1.FlakeR\x05flake\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses\"R\n" +
+	"\taddresses\x18\x02 \x03(\tR\taddresses\x125\n" +
+	"\tselection\x18\x03 \x01(\v2\x17.blixard.v1.VMSelectionR\tselection\"R\n" +
 	"\x15EvaluateFlakeResponse\x129\n" +
 	"\x06result\x18\x01 \x01(\v2!.blixard.v1.EvaluateFlakeResponseR\x06result\"*\n" +
 	"\x11GetHostKeyRequest\x12\x15\n" +
@@ -1383,7 +1392,8 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*v1.LeftDisk)(nil),               // 26: blixard.log.v1.LeftDisk
 	(*v1.Artifact)(nil),               // 27: blixard.log.v1.Artifact
 	(*v1.Flake)(nil),                  // 28: blixard.log.v1.Flake
-	(*v11.EvaluateFlakeResponse)(nil), // 29: blixard.v1.EvaluateFlakeResponse
+	(*v11.VMSelection)(nil),           // 29: blixard.v1.VMSelection
+	(*v11.EvaluateFlakeResponse)(nil), // 30: blixard.v1.EvaluateFlakeResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	2,  // 0: blixard.host.v1.ReadDiskRequest.disk:type_name -> blixard.host.v1.Disk
@@ -1394,38 +1404,39 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	26, // 5: blixard.host.v1.ListLeftDisksResponse.disks:type_name -> blixard.log.v1.LeftDisk
 	27, // 6: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
 	28, // 7: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
-	29, // 8: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	1,  // 9: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	3,  // 10: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	5,  // 11: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	7,  // 12: blixard.host.v1.HostService.ListLeftDisks:input_type -> blixard.host.v1.ListLeftDisksRequest
-	9,  // 13: blixard.host.v1.HostService.AttachLeftDisk:input_type -> blixard.host.v1.AttachLeftDiskRequest
-	11, // 14: blixard.host.v1.HostService.DeleteLeftDisk:input_type -> blixard.host.v1.DeleteLeftDiskRequest
-	13, // 15: blixard.host.v1.HostService.ReadDirectory:input_type -> blixard.host.v1.ReadDirectoryRequest
-	14, // 16: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	15, // 17: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	17, // 18: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	18, // 19: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	20, // 20: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	22, // 21: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	0,  // 22: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 23: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	6,  // 24: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	8,  // 25: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
-	10, // 26: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
-	12, // 27: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
-	0,  // 28: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
-	0,  // 29: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	16, // 30: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 31: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	19, // 32: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	21, // 33: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	23, // 34: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	22, // [22:35] is the sub-list for method output_type
-	9,  // [9:22] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	29, // 8: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	30, // 9: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	1,  // 10: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	3,  // 11: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	5,  // 12: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	7,  // 13: blixard.host.v1.HostService.ListLeftDisks:input_type -> blixard.host.v1.ListLeftDisksRequest
+	9,  // 14: blixard.host.v1.HostService.AttachLeftDisk:input_type -> blixard.host.v1.AttachLeftDiskRequest
+	11, // 15: blixard.host.v1.HostService.DeleteLeftDisk:input_type -> blixard.host.v1.DeleteLeftDiskRequest
+	13, // 16: blixard.host.v1.HostService.ReadDirectory:input_type -> blixard.host.v1.ReadDirectoryRequest
+	14, // 17: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	15, // 18: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	17, // 19: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	18, // 20: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	20, // 21: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	22, // 22: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	0,  // 23: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 24: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	6,  // 25: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	8,  // 26: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
+	10, // 27: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
+	12, // 28: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
+	0,  // 29: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
+	0,  // 30: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	16, // 31: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	0,  // 32: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	19, // 33: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	21, // 34: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	23, // 35: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	23, // [23:36] is the sub-list for method output_type
+	10, // [10:23] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }

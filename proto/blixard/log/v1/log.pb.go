@@ -4323,6 +4323,7 @@ type Observation struct {
 	// See VMStatus.
 	Health        HealthState `protobuf:"varint,60,opt,name=health,proto3,enum=blixard.log.v1.HealthState" json:"health,omitempty"`
 	HealthMessage string      `protobuf:"bytes,61,opt,name=health_message,json=healthMessage,proto3" json:"health_message,omitempty"`
+	Boot          *BootReport `protobuf:"bytes,62,opt,name=boot,proto3" json:"boot,omitempty"`
 	// The results of the snapshots that the assignment orders.
 	Snapshots []*SnapshotResult `protobuf:"bytes,140,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// RestoreFrom.index of the newest restore from which the guest has resumed, or whose disks are in
@@ -4510,6 +4511,13 @@ func (x *Observation) GetHealthMessage() string {
 		return x.HealthMessage
 	}
 	return ""
+}
+
+func (x *Observation) GetBoot() *BootReport {
+	if x != nil {
+		return x.Boot
+	}
+	return nil
 }
 
 func (x *Observation) GetSnapshots() []*SnapshotResult {
@@ -6855,7 +6863,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x02 \x01(\tR\tstorePath\"\xa2\t\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\"\xd2\t\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -6876,7 +6884,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06runner\x18\x10 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x19\n" +
 	"\blease_ms\x18\x11 \x01(\rR\aleaseMs\x123\n" +
 	"\x06health\x18< \x01(\x0e2\x1b.blixard.log.v1.HealthStateR\x06health\x12%\n" +
-	"\x0ehealth_message\x18= \x01(\tR\rhealthMessage\x12=\n" +
+	"\x0ehealth_message\x18= \x01(\tR\rhealthMessage\x12.\n" +
+	"\x04boot\x18> \x01(\v2\x1a.blixard.log.v1.BootReportR\x04boot\x12=\n" +
 	"\tsnapshots\x18\x8c\x01 \x03(\v2\x1e.blixard.log.v1.SnapshotResultR\tsnapshots\x12\x1b\n" +
 	"\brestored\x18\x8d\x01 \x01(\x04R\brestored\x12+\n" +
 	"\x11booted_memory_mib\x18\xa0\x01 \x01(\x04R\x0fbootedMemoryMib\x12\x1e\n" +
@@ -7201,23 +7210,24 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(LeaseClass)(0),                 // 101: blixard.log.v1.LeaseClass
 	(*Runner)(nil),                  // 102: blixard.log.v1.Runner
 	(HealthState)(0),                // 103: blixard.log.v1.HealthState
-	(*SnapshotResult)(nil),          // 104: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 105: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),       // 106: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 107: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 108: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 109: blixard.log.v1.VM
-	(*Node)(nil),                    // 110: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 111: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 112: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 113: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 114: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 115: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 116: blixard.log.v1.Token
-	(*User)(nil),                    // 117: blixard.log.v1.User
-	(*Session)(nil),                 // 118: blixard.log.v1.Session
-	(*Generation)(nil),              // 119: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 120: google.protobuf.Timestamp
+	(*BootReport)(nil),              // 104: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 105: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 106: blixard.log.v1.Failure
+	(*MigrationProgress)(nil),       // 107: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 108: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 109: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 110: blixard.log.v1.VM
+	(*Node)(nil),                    // 111: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 112: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 113: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 114: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 115: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 116: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 117: blixard.log.v1.Token
+	(*User)(nil),                    // 118: blixard.log.v1.User
+	(*Session)(nil),                 // 119: blixard.log.v1.Session
+	(*Generation)(nil),              // 120: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 121: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -7317,41 +7327,42 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	101, // 94: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
 	102, // 95: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
 	103, // 96: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	104, // 97: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	105, // 98: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	51,  // 99: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 100: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	106, // 101: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	107, // 102: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	108, // 103: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 104: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	62,  // 105: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	109, // 106: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	110, // 107: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	111, // 108: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	86,  // 109: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	112, // 110: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	113, // 111: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	114, // 112: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	115, // 113: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	116, // 114: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	117, // 115: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	118, // 116: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	108, // 117: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	119, // 118: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	63,  // 119: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	86,  // 120: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	89,  // 121: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	69,  // 122: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	120, // 123: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	110, // 124: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	72,  // 125: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	75,  // 126: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	127, // [127:127] is the sub-list for method output_type
-	127, // [127:127] is the sub-list for method input_type
-	127, // [127:127] is the sub-list for extension type_name
-	127, // [127:127] is the sub-list for extension extendee
-	0,   // [0:127] is the sub-list for field type_name
+	104, // 97: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	105, // 98: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	106, // 99: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	51,  // 100: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	1,   // 101: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	107, // 102: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	108, // 103: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	109, // 104: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 105: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	62,  // 106: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	110, // 107: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	111, // 108: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	112, // 109: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	86,  // 110: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	113, // 111: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	114, // 112: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	115, // 113: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	116, // 114: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	117, // 115: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	118, // 116: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	119, // 117: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	109, // 118: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	120, // 119: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	63,  // 120: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	86,  // 121: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	89,  // 122: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	69,  // 123: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	121, // 124: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	111, // 125: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	72,  // 126: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	75,  // 127: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	128, // [128:128] is the sub-list for method output_type
+	128, // [128:128] is the sub-list for method input_type
+	128, // [128:128] is the sub-list for extension type_name
+	128, // [128:128] is the sub-list for extension extendee
+	0,   // [0:128] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }

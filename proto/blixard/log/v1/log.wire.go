@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15894) + uint(15894-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15942) + uint(15942-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -2630,6 +2630,9 @@ func (x *Observation) sizeWire() (n int) {
 	if len(x.HealthMessage) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.HealthMessage))
 	}
+	if x.Boot != nil {
+		n += 2 + protowire.SizeBytes(x.Boot.sizeWire())
+	}
 	if x.LastFailure != nil {
 		n += 2 + protowire.SizeBytes(x.LastFailure.sizeWire())
 	}
@@ -2734,6 +2737,14 @@ func (x *Observation) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 562)
+	}
+	if x.Boot != nil {
+		{
+			end := i
+			i = x.Boot.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 498)
 	}
 	if len(x.HealthMessage) > 0 {
 		i = putString(b, i, x.HealthMessage)

@@ -1254,6 +1254,8 @@ type Assignment struct {
 	// The newest generation that was built. The host starts it if the VM must start before this spec
 	// is built.
 	Fallback *Generation `protobuf:"bytes,19,opt,name=fallback,proto3" json:"fallback,omitempty"`
+	// Migration.boot, which a guest keeps when this host takes it over.
+	ArrivingBoot *BootReport `protobuf:"bytes,62,opt,name=arriving_boot,json=arrivingBoot,proto3" json:"arriving_boot,omitempty"`
 	// Pause the VM once it runs.
 	Paused bool `protobuf:"varint,20,opt,name=paused,proto3" json:"paused,omitempty"`
 	// One for each entry of spec.networks.
@@ -1441,6 +1443,13 @@ func (x *Assignment) GetFresh() bool {
 func (x *Assignment) GetFallback() *Generation {
 	if x != nil {
 		return x.Fallback
+	}
+	return nil
+}
+
+func (x *Assignment) GetArrivingBoot() *BootReport {
+	if x != nil {
+		return x.ArrivingBoot
 	}
 	return nil
 }
@@ -2013,7 +2022,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xb3\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xf4\n" +
 	"\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
@@ -2038,7 +2047,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x06runner\x18\x10 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12)\n" +
 	"\x10runner_addresses\x18\x11 \x03(\tR\x0frunnerAddresses\x12\x14\n" +
 	"\x05fresh\x18\x12 \x01(\bR\x05fresh\x126\n" +
-	"\bfallback\x18\x13 \x01(\v2\x1a.blixard.log.v1.GenerationR\bfallback\x12\x16\n" +
+	"\bfallback\x18\x13 \x01(\v2\x1a.blixard.log.v1.GenerationR\bfallback\x12?\n" +
+	"\rarriving_boot\x18> \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\x12\x16\n" +
 	"\x06paused\x18\x14 \x01(\bR\x06paused\x12?\n" +
 	"\n" +
 	"interfaces\x18P \x03(\v2\x1f.blixard.log.v1.InterfaceConfigR\n" +
@@ -2138,12 +2148,13 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(Hypervisor)(0),         // 33: blixard.log.v1.Hypervisor
 	(*Pins)(nil),            // 34: blixard.log.v1.Pins
 	(*Generation)(nil),      // 35: blixard.log.v1.Generation
-	(*Device)(nil),          // 36: blixard.log.v1.Device
-	(*SnapshotOrder)(nil),   // 37: blixard.log.v1.SnapshotOrder
-	(*RestoreFrom)(nil),     // 38: blixard.log.v1.RestoreFrom
-	(*DiskLimit)(nil),       // 39: blixard.log.v1.DiskLimit
-	(*Artifact)(nil),        // 40: blixard.log.v1.Artifact
-	(*Command)(nil),         // 41: blixard.log.v1.Command
+	(*BootReport)(nil),      // 36: blixard.log.v1.BootReport
+	(*Device)(nil),          // 37: blixard.log.v1.Device
+	(*SnapshotOrder)(nil),   // 38: blixard.log.v1.SnapshotOrder
+	(*RestoreFrom)(nil),     // 39: blixard.log.v1.RestoreFrom
+	(*DiskLimit)(nil),       // 40: blixard.log.v1.DiskLimit
+	(*Artifact)(nil),        // 41: blixard.log.v1.Artifact
+	(*Command)(nil),         // 42: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
@@ -2181,25 +2192,26 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	34, // 32: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
 	30, // 33: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
 	35, // 34: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
-	13, // 35: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
-	36, // 36: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
-	12, // 37: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
-	37, // 38: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
-	38, // 39: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
-	11, // 40: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
-	7,  // 41: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
-	6,  // 42: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
-	25, // 43: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
-	0,  // 44: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	27, // 45: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	39, // 46: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
-	40, // 47: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
-	41, // 48: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	49, // [49:49] is the sub-list for method output_type
-	49, // [49:49] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	36, // 35: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
+	13, // 36: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
+	37, // 37: blixard.log.v1.Assignment.devices:type_name -> blixard.log.v1.Device
+	12, // 38: blixard.log.v1.Assignment.volumes:type_name -> blixard.log.v1.VolumeConfig
+	38, // 39: blixard.log.v1.Assignment.snapshots:type_name -> blixard.log.v1.SnapshotOrder
+	39, // 40: blixard.log.v1.Assignment.restore:type_name -> blixard.log.v1.RestoreFrom
+	11, // 41: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
+	7,  // 42: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
+	6,  // 43: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
+	25, // 44: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
+	0,  // 45: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	27, // 46: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	40, // 47: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
+	41, // 48: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
+	42, // 49: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	50, // [50:50] is the sub-list for method output_type
+	50, // [50:50] is the sub-list for method input_type
+	50, // [50:50] is the sub-list for extension type_name
+	50, // [50:50] is the sub-list for extension extendee
+	0,  // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }

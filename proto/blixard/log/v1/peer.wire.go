@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5758) + uint(5758-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5823) + uint(5823-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -929,6 +929,9 @@ func (x *Assignment) sizeWire() (n int) {
 	if x.Paused {
 		n += 2 + 1
 	}
+	if x.ArrivingBoot != nil {
+		n += 2 + protowire.SizeBytes(x.ArrivingBoot.sizeWire())
+	}
 	for _, v := range x.Interfaces {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
@@ -1043,6 +1046,14 @@ func (x *Assignment) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 642)
+	}
+	if x.ArrivingBoot != nil {
+		{
+			end := i
+			i = x.ArrivingBoot.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 498)
 	}
 	if x.Paused {
 		i = putBool(b, i, x.Paused)

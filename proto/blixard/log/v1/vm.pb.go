@@ -608,6 +608,62 @@ func (HealthState) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
+// BootState is how far the system in a guest has booted.
+type BootState int32
+
+const (
+	BootState_BOOT_STATE_UNSPECIFIED BootState = 0
+	// The guest has not reported the end of its boot yet.
+	BootState_BOOT_STATE_BOOTING BootState = 1
+	// systemd has reached its default target.
+	BootState_BOOT_STATE_BOOTED BootState = 2
+	// systemd is in emergency or rescue mode, or has given up its default target.
+	BootState_BOOT_STATE_FAILED BootState = 3
+)
+
+// Enum value maps for BootState.
+var (
+	BootState_name = map[int32]string{
+		0: "BOOT_STATE_UNSPECIFIED",
+		1: "BOOT_STATE_BOOTING",
+		2: "BOOT_STATE_BOOTED",
+		3: "BOOT_STATE_FAILED",
+	}
+	BootState_value = map[string]int32{
+		"BOOT_STATE_UNSPECIFIED": 0,
+		"BOOT_STATE_BOOTING":     1,
+		"BOOT_STATE_BOOTED":      2,
+		"BOOT_STATE_FAILED":      3,
+	}
+)
+
+func (x BootState) Enum() *BootState {
+	p := new(BootState)
+	*p = x
+	return p
+}
+
+func (x BootState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (BootState) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_vm_proto_enumTypes[9].Descriptor()
+}
+
+func (BootState) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_vm_proto_enumTypes[9]
+}
+
+func (x BootState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use BootState.Descriptor instead.
+func (BootState) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+}
+
 // Protocol of a port.
 type Protocol int32
 
@@ -643,11 +699,11 @@ func (x Protocol) String() string {
 }
 
 func (Protocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[9].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[10].Descriptor()
 }
 
 func (Protocol) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[9]
+	return &file_blixard_log_v1_vm_proto_enumTypes[10]
 }
 
 func (x Protocol) Number() protoreflect.EnumNumber {
@@ -656,7 +712,7 @@ func (x Protocol) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Protocol.Descriptor instead.
 func (Protocol) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 // MigrationState is the progress of a migration.
@@ -726,11 +782,11 @@ func (x MigrationState) String() string {
 }
 
 func (MigrationState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[10].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[11].Descriptor()
 }
 
 func (MigrationState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[10]
+	return &file_blixard_log_v1_vm_proto_enumTypes[11]
 }
 
 func (x MigrationState) Number() protoreflect.EnumNumber {
@@ -739,7 +795,7 @@ func (x MigrationState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationState.Descriptor instead.
 func (MigrationState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 // Artifact names content by its SHA-256.
@@ -2116,8 +2172,10 @@ type MicrovmConfig struct {
 	// Names of tap and macvtap interfaces. One VM of a host has a name.
 	HostInterfaces []string `protobuf:"bytes,6,rep,name=host_interfaces,json=hostInterfaces,proto3" json:"host_interfaces,omitempty"`
 	// Addresses of PCI devices. The host must offer them (serve --device).
-	PciDevices []string       `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
-	Ports      []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
+	PciDevices []string `protobuf:"bytes,7,rep,name=pci_devices,json=pciDevices,proto3" json:"pci_devices,omitempty"`
+	// The guest has no writable volume or share and no device of the host, so it can't change data there.
+	Stateless bool           `protobuf:"varint,20,opt,name=stateless,proto3" json:"stateless,omitempty"`
+	Ports     []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The writable volumes with an absolute path. The VM does not start if one has disappeared.
 	HostVolumes   []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2201,6 +2259,13 @@ func (x *MicrovmConfig) GetPciDevices() []string {
 		return x.PciDevices
 	}
 	return nil
+}
+
+func (x *MicrovmConfig) GetStateless() bool {
+	if x != nil {
+		return x.Stateless
+	}
+	return false
 }
 
 func (x *MicrovmConfig) GetPorts() []*PortForward {
@@ -3156,6 +3221,60 @@ func (x *HTTPProbe) GetStatus() uint32 {
 	return 0
 }
 
+// BootReport is what a running guest has reported about its current boot. A guest can report anything.
+type BootReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	State BootState              `protobuf:"varint,1,opt,name=state,proto3,enum=blixard.log.v1.BootState" json:"state,omitempty"`
+	// The units that had failed at the time of the report: at most 16 names of at most 128 bytes.
+	FailedUnits   []string `protobuf:"bytes,2,rep,name=failed_units,json=failedUnits,proto3" json:"failed_units,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BootReport) Reset() {
+	*x = BootReport{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BootReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BootReport) ProtoMessage() {}
+
+func (x *BootReport) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BootReport.ProtoReflect.Descriptor instead.
+func (*BootReport) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *BootReport) GetState() BootState {
+	if x != nil {
+		return x.State
+	}
+	return BootState_BOOT_STATE_UNSPECIFIED
+}
+
+func (x *BootReport) GetFailedUnits() []string {
+	if x != nil {
+		return x.FailedUnits
+	}
+	return nil
+}
+
 // Interface is one network interface of an image VM. NixOS VMs use Nixos.networks.
 type Interface struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3183,7 +3302,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3195,7 +3314,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3208,7 +3327,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -3311,7 +3430,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3442,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3455,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3365,7 +3484,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3377,7 +3496,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3390,7 +3509,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -3419,7 +3538,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3431,7 +3550,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3444,7 +3563,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *UserInterface) GetRestrict() bool {
@@ -3471,7 +3590,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3483,7 +3602,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3496,7 +3615,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3551,7 +3670,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3563,7 +3682,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3576,7 +3695,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PortConflict) GetVmUid() string {
@@ -3625,7 +3744,7 @@ type HostPort struct {
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3637,7 +3756,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3650,7 +3769,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -3685,7 +3804,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3697,7 +3816,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3710,7 +3829,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -3773,7 +3892,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3785,7 +3904,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3798,7 +3917,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -3863,7 +3982,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +3994,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4007,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -3970,7 +4089,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3982,7 +4101,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3995,7 +4114,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -4060,7 +4179,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4191,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4204,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -4143,7 +4262,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4155,7 +4274,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4168,7 +4287,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -4232,7 +4351,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4244,7 +4363,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4257,7 +4376,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -4426,6 +4545,8 @@ type VMStatus struct {
 	Health       HealthState `protobuf:"varint,60,opt,name=health,proto3,enum=blixard.log.v1.HealthState" json:"health,omitempty"`
 	// With UNHEALTHY: the probe's error.
 	HealthMessage string `protobuf:"bytes,61,opt,name=health_message,json=healthMessage,proto3" json:"health_message,omitempty"`
+	// Unset if no guest runs, or if the guest does not report its boot.
+	Boot *BootReport `protobuf:"bytes,62,opt,name=boot,proto3" json:"boot,omitempty"`
 	// The cause of the last unrequested restart.
 	LastFailure *Failure `protobuf:"bytes,70,opt,name=last_failure,json=lastFailure,proto3" json:"last_failure,omitempty"`
 	// The memory with which the newest attempt started, and the part that the guest has now. The
@@ -4444,7 +4565,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4456,7 +4577,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4469,7 +4590,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -4563,6 +4684,13 @@ func (x *VMStatus) GetHealthMessage() string {
 	return ""
 }
 
+func (x *VMStatus) GetBoot() *BootReport {
+	if x != nil {
+		return x.Boot
+	}
+	return nil
+}
+
 func (x *VMStatus) GetLastFailure() *Failure {
 	if x != nil {
 		return x.LastFailure
@@ -4623,7 +4751,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4635,7 +4763,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4648,7 +4776,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -4776,7 +4904,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4788,7 +4916,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4801,7 +4929,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *VM) GetName() string {
@@ -5110,7 +5238,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5250,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5263,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -5166,7 +5294,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5178,7 +5306,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5191,7 +5319,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -5235,7 +5363,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5247,7 +5375,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5260,7 +5388,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -5297,7 +5425,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5309,7 +5437,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5322,7 +5450,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -5377,7 +5505,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5389,7 +5517,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5402,7 +5530,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *VMDisk) GetName() string {
@@ -5513,13 +5641,15 @@ type Migration struct {
 	AssignmentRevision uint64 `protobuf:"varint,18,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
 	// A restore of the cluster has cancelled the migration, which may have succeeded after the backup.
 	OutcomeUnknown bool `protobuf:"varint,19,opt,name=outcome_unknown,json=outcomeUnknown,proto3" json:"outcome_unknown,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// From SWITCHED on: the last report of the guest on the source.
+	Boot          *BootReport `protobuf:"bytes,20,opt,name=boot,proto3" json:"boot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5531,7 +5661,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5544,7 +5674,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -5680,6 +5810,13 @@ func (x *Migration) GetOutcomeUnknown() bool {
 	return false
 }
 
+func (x *Migration) GetBoot() *BootReport {
+	if x != nil {
+		return x.Boot
+	}
+	return nil
+}
+
 // MigrationProgress shows how much of a guest has been sent.
 type MigrationProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5694,7 +5831,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5706,7 +5843,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5719,7 +5856,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -5760,7 +5897,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5772,7 +5909,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5785,7 +5922,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -5844,7 +5981,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5856,7 +5993,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5869,7 +6006,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -6011,7 +6148,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x125\n" +
 	"\x06config\x18\x06 \x01(\v2\x1d.blixard.log.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xda\x02\n" +
+	"\x04from\"\xf8\x02\n" +
 	"\rMicrovmConfig\x12:\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
@@ -6024,7 +6161,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"host_paths\x18\x05 \x03(\tR\thostPaths\x12'\n" +
 	"\x0fhost_interfaces\x18\x06 \x03(\tR\x0ehostInterfaces\x12\x1f\n" +
 	"\vpci_devices\x18\a \x03(\tR\n" +
-	"pciDevices\x121\n" +
+	"pciDevices\x12\x1c\n" +
+	"\tstateless\x18\x14 \x01(\bR\tstateless\x121\n" +
 	"\x05ports\x18\b \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x12!\n" +
 	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\"\x98\n" +
 	"\n" +
@@ -6109,7 +6247,11 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x12\n" +
 	"\x04path\x18\x03 \x01(\tR\x04path\x12\x16\n" +
-	"\x06status\x18\x04 \x01(\rR\x06status\"\xc3\x02\n" +
+	"\x06status\x18\x04 \x01(\rR\x06status\"`\n" +
+	"\n" +
+	"BootReport\x12/\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x19.blixard.log.v1.BootStateR\x05state\x12!\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xc3\x02\n" +
 	"\tInterface\x123\n" +
 	"\x04user\x18\x01 \x01(\v2\x1d.blixard.log.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
 	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12\x18\n" +
@@ -6221,7 +6363,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\thas_disks\x18\xf0\x01 \x01(\bR\bhasDisks\x12\x1e\n" +
 	"\n" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
-	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\"\xe2\x05\n" +
+	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\"\x92\x06\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -6237,7 +6379,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	" \x01(\rR\x0fbuiltGeneration\x12#\n" +
 	"\rbuild_message\x18\v \x01(\tR\fbuildMessage\x123\n" +
 	"\x06health\x18< \x01(\x0e2\x1b.blixard.log.v1.HealthStateR\x06health\x12%\n" +
-	"\x0ehealth_message\x18= \x01(\tR\rhealthMessage\x12:\n" +
+	"\x0ehealth_message\x18= \x01(\tR\rhealthMessage\x12.\n" +
+	"\x04boot\x18> \x01(\v2\x1a.blixard.log.v1.BootReportR\x04boot\x12:\n" +
 	"\flast_failure\x18F \x01(\v2\x17.blixard.log.v1.FailureR\vlastFailure\x12+\n" +
 	"\x11booted_memory_mib\x18\xa0\x01 \x01(\x04R\x0fbootedMemoryMib\x12\x1e\n" +
 	"\n" +
@@ -6331,7 +6474,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\amissing\x18\a \x01(\tR\amissing\x12\x1a\n" +
 	"\breplaces\x18\b \x01(\tR\breplaces\x12\x18\n" +
 	"\astarted\x18\t \x01(\bR\astarted\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xb0\x05\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xe0\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1e.blixard.log.v1.MigrationStateR\x05state\x12\x18\n" +
@@ -6354,7 +6497,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"downtimeMs\x12$\n" +
 	"\x0ehanded_over_at\x18\x11 \x01(\x04R\fhandedOverAt\x12/\n" +
 	"\x13assignment_revision\x18\x12 \x01(\x04R\x12assignmentRevision\x12'\n" +
-	"\x0foutcome_unknown\x18\x13 \x01(\bR\x0eoutcomeUnknown\"\x83\x01\n" +
+	"\x0foutcome_unknown\x18\x13 \x01(\bR\x0eoutcomeUnknown\x12.\n" +
+	"\x04boot\x18\x14 \x01(\v2\x1a.blixard.log.v1.BootReportR\x04boot\"\x83\x01\n" +
 	"\x11MigrationProgress\x12\x1d\n" +
 	"\n" +
 	"sent_bytes\x18\x01 \x01(\x04R\tsentBytes\x12\x1d\n" +
@@ -6445,7 +6589,12 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x18\n" +
 	"\x14HEALTH_STATE_HEALTHY\x10\x02\x12\x1a\n" +
-	"\x16HEALTH_STATE_UNHEALTHY\x10\x03*H\n" +
+	"\x16HEALTH_STATE_UNHEALTHY\x10\x03*m\n" +
+	"\tBootState\x12\x1a\n" +
+	"\x16BOOT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12BOOT_STATE_BOOTING\x10\x01\x12\x15\n" +
+	"\x11BOOT_STATE_BOOTED\x10\x02\x12\x15\n" +
+	"\x11BOOT_STATE_FAILED\x10\x03*H\n" +
 	"\bProtocol\x12\x18\n" +
 	"\x14PROTOCOL_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fPROTOCOL_TCP\x10\x01\x12\x10\n" +
@@ -6473,8 +6622,8 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_vm_proto_rawDescData
 }
 
-var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 11)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -6485,177 +6634,182 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(LeaseClass)(0),               // 6: blixard.log.v1.LeaseClass
 	(Phase)(0),                    // 7: blixard.log.v1.Phase
 	(HealthState)(0),              // 8: blixard.log.v1.HealthState
-	(Protocol)(0),                 // 9: blixard.log.v1.Protocol
-	(MigrationState)(0),           // 10: blixard.log.v1.MigrationState
-	(*Artifact)(nil),              // 11: blixard.log.v1.Artifact
-	(*Image)(nil),                 // 12: blixard.log.v1.Image
-	(*Program)(nil),               // 13: blixard.log.v1.Program
-	(*ContainerImage)(nil),        // 14: blixard.log.v1.ContainerImage
-	(*Disk)(nil),                  // 15: blixard.log.v1.Disk
-	(*Process)(nil),               // 16: blixard.log.v1.Process
-	(*Nixos)(nil),                 // 17: blixard.log.v1.Nixos
-	(*Network)(nil),               // 18: blixard.log.v1.Network
-	(*Tap)(nil),                   // 19: blixard.log.v1.Tap
-	(*UserNetwork)(nil),           // 20: blixard.log.v1.UserNetwork
-	(*Volume)(nil),                // 21: blixard.log.v1.Volume
-	(*RootVolume)(nil),            // 22: blixard.log.v1.RootVolume
-	(*DataVolume)(nil),            // 23: blixard.log.v1.DataVolume
-	(*Share)(nil),                 // 24: blixard.log.v1.Share
-	(*NixosModule)(nil),           // 25: blixard.log.v1.NixosModule
-	(*Kernel)(nil),                // 26: blixard.log.v1.Kernel
-	(*Flake)(nil),                 // 27: blixard.log.v1.Flake
-	(*MicrovmConfig)(nil),         // 28: blixard.log.v1.MicrovmConfig
-	(*VMSpec)(nil),                // 29: blixard.log.v1.VMSpec
-	(*DeviceRequest)(nil),         // 30: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 31: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 32: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 33: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 34: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 35: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 36: blixard.log.v1.AgentProbe
-	(*TCPProbe)(nil),              // 37: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 38: blixard.log.v1.HTTPProbe
-	(*Interface)(nil),             // 39: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 40: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 41: blixard.log.v1.DiskLimit
-	(*UserInterface)(nil),         // 42: blixard.log.v1.UserInterface
-	(*PortForward)(nil),           // 43: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 44: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 45: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 46: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 47: blixard.log.v1.Pins
-	(*Runner)(nil),                // 48: blixard.log.v1.Runner
-	(*Generation)(nil),            // 49: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 50: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 51: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 52: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 53: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 54: blixard.log.v1.Failure
-	(*VM)(nil),                    // 55: blixard.log.v1.VM
-	(*HostLoss)(nil),              // 56: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 57: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 58: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 59: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 60: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 61: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 62: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 63: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 64: blixard.log.v1.Explanation
-	nil,                           // 65: blixard.log.v1.Program.EnvEntry
-	nil,                           // 66: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 67: blixard.log.v1.Process.EnvEntry
-	nil,                           // 68: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 69: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 70: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 71: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 72: google.protobuf.Timestamp
+	(BootState)(0),                // 9: blixard.log.v1.BootState
+	(Protocol)(0),                 // 10: blixard.log.v1.Protocol
+	(MigrationState)(0),           // 11: blixard.log.v1.MigrationState
+	(*Artifact)(nil),              // 12: blixard.log.v1.Artifact
+	(*Image)(nil),                 // 13: blixard.log.v1.Image
+	(*Program)(nil),               // 14: blixard.log.v1.Program
+	(*ContainerImage)(nil),        // 15: blixard.log.v1.ContainerImage
+	(*Disk)(nil),                  // 16: blixard.log.v1.Disk
+	(*Process)(nil),               // 17: blixard.log.v1.Process
+	(*Nixos)(nil),                 // 18: blixard.log.v1.Nixos
+	(*Network)(nil),               // 19: blixard.log.v1.Network
+	(*Tap)(nil),                   // 20: blixard.log.v1.Tap
+	(*UserNetwork)(nil),           // 21: blixard.log.v1.UserNetwork
+	(*Volume)(nil),                // 22: blixard.log.v1.Volume
+	(*RootVolume)(nil),            // 23: blixard.log.v1.RootVolume
+	(*DataVolume)(nil),            // 24: blixard.log.v1.DataVolume
+	(*Share)(nil),                 // 25: blixard.log.v1.Share
+	(*NixosModule)(nil),           // 26: blixard.log.v1.NixosModule
+	(*Kernel)(nil),                // 27: blixard.log.v1.Kernel
+	(*Flake)(nil),                 // 28: blixard.log.v1.Flake
+	(*MicrovmConfig)(nil),         // 29: blixard.log.v1.MicrovmConfig
+	(*VMSpec)(nil),                // 30: blixard.log.v1.VMSpec
+	(*DeviceRequest)(nil),         // 31: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 32: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 33: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 34: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 35: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 36: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 37: blixard.log.v1.AgentProbe
+	(*TCPProbe)(nil),              // 38: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 39: blixard.log.v1.HTTPProbe
+	(*BootReport)(nil),            // 40: blixard.log.v1.BootReport
+	(*Interface)(nil),             // 41: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 42: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 43: blixard.log.v1.DiskLimit
+	(*UserInterface)(nil),         // 44: blixard.log.v1.UserInterface
+	(*PortForward)(nil),           // 45: blixard.log.v1.PortForward
+	(*PortConflict)(nil),          // 46: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 47: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 48: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 49: blixard.log.v1.Pins
+	(*Runner)(nil),                // 50: blixard.log.v1.Runner
+	(*Generation)(nil),            // 51: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 52: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 53: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 54: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 55: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 56: blixard.log.v1.Failure
+	(*VM)(nil),                    // 57: blixard.log.v1.VM
+	(*HostLoss)(nil),              // 58: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 59: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 60: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 61: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 62: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 63: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 64: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 65: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 66: blixard.log.v1.Explanation
+	nil,                           // 67: blixard.log.v1.Program.EnvEntry
+	nil,                           // 68: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 69: blixard.log.v1.Process.EnvEntry
+	nil,                           // 70: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 71: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 72: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 73: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 74: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
-	11,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
-	11,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
-	15,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
-	13,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	65,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	66,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
-	11,  // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	41,  // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	67,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
-	18,  // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
-	21,  // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
-	24,  // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
-	25,  // 12: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
-	26,  // 13: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
-	19,  // 14: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
-	20,  // 15: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
-	22,  // 16: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
-	23,  // 17: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
-	11,  // 18: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
-	11,  // 19: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	11,  // 20: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
-	28,  // 21: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
+	12,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
+	12,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
+	16,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
+	14,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
+	67,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	68,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	12,  // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
+	43,  // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	69,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	19,  // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
+	22,  // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
+	25,  // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
+	26,  // 12: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
+	27,  // 13: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
+	20,  // 14: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
+	21,  // 15: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
+	23,  // 16: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
+	24,  // 17: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
+	12,  // 18: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
+	12,  // 19: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
+	12,  // 20: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
+	29,  // 21: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
 	0,   // 22: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	43,  // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	45,  // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
 	0,   // 24: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	12,  // 25: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	16,  // 26: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	17,  // 27: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	27,  // 28: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	14,  // 29: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	13,  // 25: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	17,  // 26: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	18,  // 27: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	28,  // 28: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	15,  // 29: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
 	3,   // 30: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
 	4,   // 31: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	68,  // 32: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	69,  // 33: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	70,  // 32: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	71,  // 33: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
 	5,   // 34: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	34,  // 35: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	39,  // 36: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	30,  // 37: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	32,  // 38: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	35,  // 35: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	41,  // 36: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	31,  // 37: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	33,  // 38: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
 	2,   // 39: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	24,  // 40: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	41,  // 41: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	35,  // 42: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	36,  // 43: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	37,  // 44: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	38,  // 45: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	42,  // 46: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
-	43,  // 47: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	40,  // 48: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	40,  // 49: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	9,   // 50: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	9,   // 51: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	9,   // 52: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	11,  // 53: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 54: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	29,  // 55: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	47,  // 56: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	48,  // 57: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	72,  // 58: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	29,  // 59: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	51,  // 60: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,   // 61: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,   // 62: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 63: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	45,  // 64: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	31,  // 65: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	7,   // 66: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	72,  // 67: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 68: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	54,  // 69: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	72,  // 70: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	29,  // 71: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	52,  // 72: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	53,  // 73: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	72,  // 74: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	47,  // 75: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	48,  // 76: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	46,  // 77: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	33,  // 78: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	50,  // 79: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	61,  // 80: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	60,  // 81: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	51,  // 82: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	58,  // 83: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	29,  // 84: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	59,  // 85: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	56,  // 86: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	57,  // 87: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	44,  // 88: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	72,  // 89: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	70,  // 90: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	71,  // 91: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	51,  // 92: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	10,  // 93: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	52,  // 94: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	62,  // 95: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	72,  // 96: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	72,  // 97: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	55,  // 98: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	63,  // 99: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	100, // [100:100] is the sub-list for method output_type
-	100, // [100:100] is the sub-list for method input_type
-	100, // [100:100] is the sub-list for extension type_name
-	100, // [100:100] is the sub-list for extension extendee
-	0,   // [0:100] is the sub-list for field type_name
+	25,  // 40: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	43,  // 41: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	36,  // 42: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	37,  // 43: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	38,  // 44: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	39,  // 45: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	9,   // 46: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
+	44,  // 47: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
+	45,  // 48: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	42,  // 49: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	42,  // 50: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	10,  // 51: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 52: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 53: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	12,  // 54: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,   // 55: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	30,  // 56: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	49,  // 57: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	50,  // 58: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	74,  // 59: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	30,  // 60: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	53,  // 61: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,   // 62: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,   // 63: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,   // 64: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	47,  // 65: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	32,  // 66: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	7,   // 67: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	74,  // 68: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,   // 69: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	40,  // 70: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	56,  // 71: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	74,  // 72: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	30,  // 73: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	54,  // 74: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	55,  // 75: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	74,  // 76: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	49,  // 77: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	50,  // 78: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	48,  // 79: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	34,  // 80: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	52,  // 81: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	63,  // 82: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	62,  // 83: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	53,  // 84: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	60,  // 85: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	30,  // 86: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	61,  // 87: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	58,  // 88: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	59,  // 89: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	46,  // 90: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	74,  // 91: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	72,  // 92: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	73,  // 93: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	53,  // 94: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	11,  // 95: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	54,  // 96: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	64,  // 97: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	74,  // 98: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	74,  // 99: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	40,  // 100: blixard.log.v1.Migration.boot:type_name -> blixard.log.v1.BootReport
+	57,  // 101: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	65,  // 102: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	103, // [103:103] is the sub-list for method output_type
+	103, // [103:103] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -6694,7 +6848,7 @@ func file_blixard_log_v1_vm_proto_init() {
 		(*Health_Tcp)(nil),
 		(*Health_Http)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[28].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[29].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 	}
@@ -6703,8 +6857,8 @@ func file_blixard_log_v1_vm_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
-			NumEnums:      11,
-			NumMessages:   61,
+			NumEnums:      12,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15014) + uint(15014-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15349) + uint(15349-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -873,6 +873,9 @@ func (x *MicrovmConfig) sizeWire() (n int) {
 	for _, v := range x.HostVolumes {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
+	if x.Stateless {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -882,6 +885,10 @@ func (x *MicrovmConfig) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Stateless {
+		i = putBool(b, i, x.Stateless)
+		i = putVarint(b, i, 160)
+	}
 	for k := len(x.HostVolumes) - 1; k >= 0; k-- {
 		i = putString(b, i, x.HostVolumes[k])
 		i = putVarint(b, i, 74)
@@ -1520,6 +1527,36 @@ func (x *HTTPProbe) writeWire(b []byte, i int) int {
 	if len(x.Host) > 0 {
 		i = putString(b, i, x.Host)
 		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *BootReport) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.State != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.State))
+	}
+	for _, v := range x.FailedUnits {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *BootReport) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.FailedUnits) - 1; k >= 0; k-- {
+		i = putString(b, i, x.FailedUnits[k])
+		i = putVarint(b, i, 18)
+	}
+	if x.State != 0 {
+		i = putVarint(b, i, uint64(x.State))
+		i = putVarint(b, i, 8)
 	}
 	return i
 }
@@ -2404,6 +2441,9 @@ func (x *VMStatus) sizeWire() (n int) {
 	if len(x.HealthMessage) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.HealthMessage))
 	}
+	if x.Boot != nil {
+		n += 2 + protowire.SizeBytes(x.Boot.sizeWire())
+	}
 	if x.LastFailure != nil {
 		n += 2 + protowire.SizeBytes(x.LastFailure.sizeWire())
 	}
@@ -2458,6 +2498,14 @@ func (x *VMStatus) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 562)
+	}
+	if x.Boot != nil {
+		{
+			end := i
+			i = x.Boot.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 498)
 	}
 	if len(x.HealthMessage) > 0 {
 		i = putString(b, i, x.HealthMessage)
@@ -3284,6 +3332,9 @@ func (x *Migration) sizeWire() (n int) {
 	if x.OutcomeUnknown {
 		n += 2 + 1
 	}
+	if x.Boot != nil {
+		n += 2 + protowire.SizeBytes(x.Boot.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3293,6 +3344,14 @@ func (x *Migration) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Boot != nil {
+		{
+			end := i
+			i = x.Boot.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 162)
+	}
 	if x.OutcomeUnknown {
 		i = putBool(b, i, x.OutcomeUnknown)
 		i = putVarint(b, i, 152)

@@ -69,6 +69,8 @@ const (
 	VMServiceListVMGenerationsProcedure = "/blixard.v1.VMService/ListVMGenerations"
 	// VMServiceExplainVMProcedure is the fully-qualified name of the VMService's ExplainVM RPC.
 	VMServiceExplainVMProcedure = "/blixard.v1.VMService/ExplainVM"
+	// VMServicePlanVMsProcedure is the fully-qualified name of the VMService's PlanVMs RPC.
+	VMServicePlanVMsProcedure = "/blixard.v1.VMService/PlanVMs"
 	// VMServiceStreamVMLogsProcedure is the fully-qualified name of the VMService's StreamVMLogs RPC.
 	VMServiceStreamVMLogsProcedure = "/blixard.v1.VMService/StreamVMLogs"
 )
@@ -112,6 +114,9 @@ type VMServiceClient interface {
 	ListVMGenerations(context.Context, *v1.ListVMGenerationsRequest) (*v1.ListVMGenerationsResponse, error)
 	// ExplainVM returns for every host why the VM is there, or why it is not.
 	ExplainVM(context.Context, *v1.ExplainVMRequest) (*v1.ExplainVMResponse, error)
+	// PlanVMs returns what a series of changes would lead to now, and changes nothing. Each change
+	// finds the hosts as the earlier ones have left them.
+	PlanVMs(context.Context, *v1.PlanVMsRequest) (*v1.PlanVMsResponse, error)
 	// StreamVMLogs streams a VM's console, or the log of its newest build.
 	StreamVMLogs(context.Context, *v1.StreamVMLogsRequest) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error)
 }
@@ -234,6 +239,13 @@ func NewVMServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...c
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		planVMs: connect.NewClient[v1.PlanVMsRequest, v1.PlanVMsResponse](
+			httpClient,
+			baseURL+VMServicePlanVMsProcedure,
+			connect.WithSchema(vMServiceMethods.ByName("PlanVMs")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		streamVMLogs: connect.NewClient[v1.StreamVMLogsRequest, v1.StreamVMLogsResponse](
 			httpClient,
 			baseURL+VMServiceStreamVMLogsProcedure,
@@ -262,6 +274,7 @@ type vMServiceClient struct {
 	waitVM            *connect.Client[v1.WaitVMRequest, v1.VM]
 	listVMGenerations *connect.Client[v1.ListVMGenerationsRequest, v1.ListVMGenerationsResponse]
 	explainVM         *connect.Client[v1.ExplainVMRequest, v1.ExplainVMResponse]
+	planVMs           *connect.Client[v1.PlanVMsRequest, v1.PlanVMsResponse]
 	streamVMLogs      *connect.Client[v1.StreamVMLogsRequest, v1.StreamVMLogsResponse]
 }
 
@@ -418,6 +431,15 @@ func (c *vMServiceClient) ExplainVM(ctx context.Context, req *v1.ExplainVMReques
 	return nil, err
 }
 
+// PlanVMs calls blixard.v1.VMService.PlanVMs.
+func (c *vMServiceClient) PlanVMs(ctx context.Context, req *v1.PlanVMsRequest) (*v1.PlanVMsResponse, error) {
+	response, err := c.planVMs.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // StreamVMLogs calls blixard.v1.VMService.StreamVMLogs.
 func (c *vMServiceClient) StreamVMLogs(ctx context.Context, req *v1.StreamVMLogsRequest) (*connect.ServerStreamForClient[v1.StreamVMLogsResponse], error) {
 	return c.streamVMLogs.CallServerStream(ctx, connect.NewRequest(req))
@@ -462,6 +484,9 @@ type VMServiceHandler interface {
 	ListVMGenerations(context.Context, *v1.ListVMGenerationsRequest) (*v1.ListVMGenerationsResponse, error)
 	// ExplainVM returns for every host why the VM is there, or why it is not.
 	ExplainVM(context.Context, *v1.ExplainVMRequest) (*v1.ExplainVMResponse, error)
+	// PlanVMs returns what a series of changes would lead to now, and changes nothing. Each change
+	// finds the hosts as the earlier ones have left them.
+	PlanVMs(context.Context, *v1.PlanVMsRequest) (*v1.PlanVMsResponse, error)
 	// StreamVMLogs streams a VM's console, or the log of its newest build.
 	StreamVMLogs(context.Context, *v1.StreamVMLogsRequest, *connect.ServerStream[v1.StreamVMLogsResponse]) error
 }
@@ -580,6 +605,13 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	vMServicePlanVMsHandler := connect.NewUnaryHandlerSimple(
+		VMServicePlanVMsProcedure,
+		svc.PlanVMs,
+		connect.WithSchema(vMServiceMethods.ByName("PlanVMs")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	vMServiceStreamVMLogsHandler := connect.NewServerStreamHandlerSimple(
 		VMServiceStreamVMLogsProcedure,
 		svc.StreamVMLogs,
@@ -622,6 +654,8 @@ func NewVMServiceHandler(svc VMServiceHandler, opts ...connect.HandlerOption) (s
 			vMServiceListVMGenerationsHandler.ServeHTTP(w, r)
 		case VMServiceExplainVMProcedure:
 			vMServiceExplainVMHandler.ServeHTTP(w, r)
+		case VMServicePlanVMsProcedure:
+			vMServicePlanVMsHandler.ServeHTTP(w, r)
 		case VMServiceStreamVMLogsProcedure:
 			vMServiceStreamVMLogsHandler.ServeHTTP(w, r)
 		default:
@@ -699,6 +733,10 @@ func (UnimplementedVMServiceHandler) ListVMGenerations(context.Context, *v1.List
 
 func (UnimplementedVMServiceHandler) ExplainVM(context.Context, *v1.ExplainVMRequest) (*v1.ExplainVMResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.ExplainVM is not implemented"))
+}
+
+func (UnimplementedVMServiceHandler) PlanVMs(context.Context, *v1.PlanVMsRequest) (*v1.PlanVMsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VMService.PlanVMs is not implemented"))
 }
 
 func (UnimplementedVMServiceHandler) StreamVMLogs(context.Context, *v1.StreamVMLogsRequest, *connect.ServerStream[v1.StreamVMLogsResponse]) error {

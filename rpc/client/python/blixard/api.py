@@ -181,6 +181,14 @@ HealthState = Literal[
     "HEALTH_STATE_UNHEALTHY",
 ]
 
+# BootState is how far the system in a guest has booted.
+BootState = Literal[
+    "BOOT_STATE_UNSPECIFIED",
+    "BOOT_STATE_BOOTING",
+    "BOOT_STATE_BOOTED",
+    "BOOT_STATE_FAILED",
+]
+
 # MigrationState is the progress of a migration.
 MigrationState = Literal[
     "MIGRATION_STATE_UNSPECIFIED",
@@ -208,6 +216,7 @@ VMCondition = Literal[
     "VM_CONDITION_RESIZED",
     "VM_CONDITION_MIGRATED",
     "VM_CONDITION_NOT_MIGRATING",
+    "VM_CONDITION_BOOTED",
 ]
 
 # Kind is a kind of resource.
@@ -866,6 +875,8 @@ class EvaluateFlakeRequest(TypedDict, total=False):
     flake: Flake
     # A host with these labels is preferred. The result is for the architecture of the host.
     require: dict[str, str]
+    # Only without an attribute. The other VMs are not evaluated.
+    selection: VMSelection
 
 
 class Flake(TypedDict, total=False):
@@ -900,6 +911,8 @@ class MicrovmConfig(TypedDict, total=False):
     hostInterfaces: list[str]
     # Addresses of PCI devices. The host must offer them (serve --device).
     pciDevices: list[str]
+    # The guest has no writable volume or share and no device of the host, so it can't change data there.
+    stateless: bool
     ports: list[PortForward]
     # The writable volumes with an absolute path. The VM does not start if one has disappeared.
     hostVolumes: list[str]
@@ -917,11 +930,23 @@ class PortForward(TypedDict, total=False):
     count: int
 
 
+class VMSelection(TypedDict, total=False):
+    """VMSelection selects VMs by their names."""
+    # Empty: all VMs.
+    only: list[str]
+    skip: list[str]
+
+
 class EvaluateFlakeResponse(TypedDict, total=False):
-    """EvaluateFlakeResponse is one VM, the name of the fleet, or an empty heartbeat."""
+    """EvaluateFlakeResponse is one VM, the facts about the whole flake, or an empty heartbeat."""
     # The output blixard.fleet of the flake.
     fleet: str
     vm: FlakeVM
+    # The names of the VMs that the selection leaves out.
+    skipped: list[str]
+    # The nixosConfigurations that the selection leaves out, and that can't be evaluated. They may
+    # contain VMs of any name.
+    unreadable: list[str]
 
 
 class FlakeVM(TypedDict, total=False):
@@ -1849,6 +1874,8 @@ class VMStatus(TypedDict, total=False):
     lastFailure: VMFailure
     health: HealthState
     healthMessage: str
+    # Unset if no guest runs, or if the guest lacks the NixOS module of Blixard.
+    boot: BootReport
     # The memory that the guest has now; unset: unknown.
     memoryBytes: Int64
     interfaces: list[VMInterface]
@@ -1881,6 +1908,13 @@ class VMFailure(TypedDict, total=False):
     message: str
     exitCode: int
     time: str
+
+
+class BootReport(TypedDict, total=False):
+    """BootReport is what a running guest has reported about its current boot. A guest can report anything."""
+    state: BootState
+    # The units that had failed at the time of the report: at most 16 names of at most 128 bytes.
+    failedUnits: list[str]
 
 
 class VMInterface(TypedDict, total=False):
@@ -2205,6 +2239,45 @@ class PlacementVerdict(TypedDict, total=False):
     reasons: list[str]
     # The most used of the host's resources, in percent. Less is preferred.
     loadPercent: float
+
+
+class PlanVMsRequest(TypedDict, total=False):
+    # At most 4096. Their request_id and validate_only are ignored.
+    changes: list[VMChange]
+
+
+class VMChange(TypedDict, total=False):
+    """VMChange is a request that PlanVMs tries."""
+    create: CreateVMRequest
+    update: UpdateVMRequest
+
+
+class PlanVMsResponse(TypedDict, total=False):
+    # One for each change, in the same order.
+    outcomes: list[VMOutcome]
+
+
+class VMOutcome(TypedDict, total=False):
+    """VMOutcome is the result that a VMChange would have. A stopped VM may have none of these fields."""
+    # The name of the VM's host.
+    node: str
+    # Why the VM would wait for a host.
+    noHostReason: str
+    # Why the change would be refused.
+    refusal: Error
+
+
+class Error(TypedDict, total=False):
+    """Error is the detail of each error that Blixard returns."""
+    # One word for programs that never changes, such as Conflict or NotFound. docs/api.md lists
+    # them.
+    reason: str
+    # A sentence for people.
+    message: str
+    # What to do next.
+    advice: str
+    # The field of the request that is not valid; empty: none.
+    field: str
 
 
 class StreamVMLogsRequest(TypedDict, total=False):
@@ -2671,6 +2744,11 @@ class Methods:
     def explain_vm(self, **request: Unpack[ExplainVMRequest]) -> ExplainVMResponse:
         """ExplainVM returns for every host why the VM is there, or why it is not."""
         return self.call("VMService", "ExplainVM", request, False)
+
+    def plan_vms(self, **request: Unpack[PlanVMsRequest]) -> PlanVMsResponse:
+        """PlanVMs returns what a series of changes would lead to now, and changes nothing. Each change
+        finds the hosts as the earlier ones have left them."""
+        return self.call("VMService", "PlanVMs", request, False)
 
     def create_volume(self, **request: Unpack[CreateVolumeRequest]) -> Volume:
         """CreateVolume creates a volume on a host, or on the host of the first VM that uses it."""

@@ -14,6 +14,11 @@ done
 echo "${packages:-}" >"$out/share/packages" # which makes them dependencies
 case ${packages:-} in *-broken-*) exit 1 ;; esac
 [ "${hostkey:-no}" = yes ] || sed -i /host-key/d "$out/bin/microvm-run"
+if [ -n "${boot:-}" ]; then # which may come from the derivation
+    sed -i "1a boot=$boot" "$out/bin/microvm-run"
+else
+    sed -i '/The guest reports its boot/d' "$out/bin/microvm-run"
+fi
 # One share, or none.
 if [ -n "${share:-}" ]; then
     mkdir -p "$out/share/microvm/virtiofs/data"

@@ -1,0 +1,130 @@
+package e2e
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// guestLine returns the output of a flake for a stand-in that reports a boot: see testdata/runner-flake.
+func guestLine(name, boot, microvm string) string {
+	return fmt.Sprintf("nixosConfigurations.%s = guest { boot = %q; microvm = { %s }; };\n", name, boot, microvm)
+}
+
+const writableVolume = `volumes = [ { image = "data.img"; size = 32; } ];`
+
+func (c *nixCluster) expectStarts(want string, names ...string) {
+	c.t.Helper()
+	if got := c.countStarts(names...); got != want {
+		c.t.Fatalf("generations and starts: %s, want %s", got, want)
+	}
+}
+
+func TestDeployRollsBackGuestInEmergencyMode(t *testing.T) {
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	good := c.fleetFlake(guestLine("a", "booted", "")+guestLine("b", "booted", ""), sleepingLines...)
+	c.mustPrint([]string{"a has booted on n1. b has booted on n1."}, "deploy", good)
+
+	bad := c.fleetFlake(guestLine("a", "emergency", "")+guestLine("b", "emergency", ""), sleepingLines...)
+	c.Fails(failure.ExitError, []string{
+		"VM a has not booted", "data.mount", "| [FAILED] Failed to mount /data.\n", "| You are in emergency mode.",
+		"a was rolled back to generation 1, and has booted on n1.", "b was not restarted, and has its earlier spec again",
+	}, "deploy", bad)
+	c.expectStarts("a 3/3, b 3/1", "a", "b")
+	c.mustPrint([]string{"a unchanged b unchanged Nothing to change."}, "deploy", good)
+}
+
+func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	flake := func(boot string) string {
+		return c.fleetFlake(guestLine("db", boot, writableVolume)+guestLine("web", boot, ""), sleepingLines...)
+	}
+	good, bad := flake("booted"), flake("emergency")
+	c.Must("deploy", good)
+	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --restart'"}, "deploy", bad)
+	c.Node(1).Kill() // the next daemon has the report, too
+	c.Node(1).Start().Await()
+	c.AwaitReady()
+	c.AwaitOutput("BootFailed", "vm", "get", "db")
+	c.AwaitOutput("Running", "vm", "get", "web")
+	c.mustPrint([]string{"db n1 BootFailed", "failed units: data.mount"}, "vm", "get", "db")
+	c.mustPrint([]string{"db - - BootFailed", "web - - Running"}, "ps")
+	c.mustPrint([]string{"but the guest is in emergency mode"}, "vm", "explain", "db")
+
+	c.Fails(failure.ExitError, []string{"The deploy has stopped at db", "--skip db"}, "deploy", bad)
+	c.expectStarts("db 2/2, web 3/1", "db", "web")
+	c.Must("vm", "rollback", "db", "--to", "1", "--restart")
+	c.Must("deploy", good)
+
+	// A new VM is checked before any other restarts, whatever its name.
+	c.Fails(failure.ExitError, []string{"The deploy has stopped at z", "db was not restarted"}, "deploy",
+		c.fleetFlake(guestLine("db", "degraded", writableVolume)+guestLine("z", "emergency", ""), sleepingLines...))
+	c.mustPrint([]string{"web has started on n1; its boot was not checked."}, "deploy", bad, "--only", "web", "--no-boot-check")
+}
+
+func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	flake := func(boot, microvm string) string {
+		return c.fleetFlake(guestLine("a", boot, microvm), sleepingLines...)
+	}
+	c.Must("deploy", flake("booted", ""))
+	const back = "a was rolled back to generation"
+	// The console has the report of the earlier boot.
+	c.Fails(failure.ExitError, []string{"has not booted within 2s", "A start job is running", back}, "deploy", flake("hangs", ""), "--boot-timeout", "2s")
+	c.Fails(failure.ExitTimeout, []string{"A start job is running", back}, "deploy", flake("hangs", ""), "--timeout", "45s")
+	c.Fails(failure.ExitError, []string{"3 times in a row", "| Kernel panic", back}, "deploy", flake("crashes", ""))
+	c.Fails(failure.ExitError, []string{"grafana.service", "--allow-failed-units", back}, "deploy", flake("degraded", ""))
+
+	c.mustPrint([]string{"failed units: grafana.service", "a n1 Degraded"}, "deploy", flake("degraded", ""), "--allow-failed-units")
+	c.Must("deploy", flake("degraded", "mem = 128;")) // the unit has failed before
+}
+
+func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 2, longLease)
+	const shop = `blixard.fleet = "shop";`
+	port := func(name string) string {
+		return guestLine(name, "booted", `forwardPorts = [ { from = "host"; proto = "tcp"; host.port = 1; guest.port = 1; } ];`)
+	}
+	// Each of these fits alone.
+	c.Fails(failure.ExitConflict, []string{"cannot deploy the VM", "nothing was changed", "port 1/tcp", "--skip"},
+		"deploy", c.fleetFlake(shop+port("a")+port("b")+port("c"), sleepingLines...))
+	c.Fails(failure.ExitConflict, []string{"zone=moon"}, "deploy", c.fleetFlake(port("a"), sleepingLines...), "--on", "zone=moon", "--dry-run")
+	if names := c.Must("vm", "list", "-o", "name"); names != "" {
+		t.Fatalf("the refused deploys have created %q", names)
+	}
+
+	a, b, old := guestLine("a", "booted", ""), guestLine("b", "booted", ""), guestLine("old", "booted", "")
+	planned := regexp.MustCompile(`(\w+) +new .* start on (n\d)`).FindAllStringSubmatch(c.Must("deploy", c.fleetFlake(shop+a+b+old, sleepingLines...)), -1)
+	if len(planned) != 3 || planned[0][2] == planned[1][2] {
+		t.Fatalf("the plan has the hosts %q", planned)
+	}
+	for _, p := range planned {
+		if _, node := c.VM(p[1]); node != p[2] {
+			t.Errorf("%s is on %s, and the plan had %s", p[1], node, p[2])
+		}
+	}
+
+	crosvm := c.fleetFlake(shop+a+guestLine("b", "booted", `hypervisor = "crosvm";`), sleepingLines...)
+	c.Fails(failure.ExitConflict, []string{"crosvm", "--skip NAME"}, "deploy", crosvm)
+	c.Fails(failure.ExitNotFound, []string{`"odl"`}, "deploy", crosvm, "--skip", "b,odl", "--prune")
+	c.Fails(failure.ExitUsage, []string{"--only needs"}, "deploy", crosvm, "--only", "", "--prune")
+	c.mustPrint([]string{"a unchanged b skipped old skipped Nothing to change."}, "deploy", crosvm, "--only", "a", "--prune")
+	c.mustPrint([]string{"Nothing to change."}, "deploy", crosvm, "--skip", "b", "--skip", "old", "--prune")
+	broken := c.fleetFlake(shop+a+`nixosConfigurations.host = throw "typo";`, sleepingLines...)
+	c.mustPrint([]string{"b skipped old skipped Nothing to change."}, "deploy", broken, "--skip", "host")
+	c.Fails(failure.ExitError, []string{"nixosConfigurations.host can't be evaluated"}, "deploy", broken, "--skip", "host", "--prune")
+	c.mustPrint([]string{"b skipped old no longer in the flake delete"}, "deploy", crosvm, "--skip", "b", "--prune")
+	if names := strings.Fields(c.Must("vm", "list", "-o", "name")); strings.Join(names, " ") != "a b" {
+		t.Errorf("after --prune: %q", names)
+	}
+}

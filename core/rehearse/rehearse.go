@@ -1,0 +1,65 @@
+// Package rehearse tries commands on a copy of the cluster's state. The copy runs the same Apply as the
+// servers, so a forecast follows the rules of the real placement.
+package rehearse
+
+import (
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Rehearsal is a private copy of the state, with the effects of the commands that were tried.
+type Rehearsal struct{ state *cluster.State }
+
+// New returns a rehearsal that begins with a frozen state. That state never changes.
+func New(frozen *cluster.State) *Rehearsal { return &Rehearsal{frozen.Fork()} }
+
+// Outcome is the result of a command for its VM. At most one field is set.
+type Outcome struct {
+	// Node is the name of the VM's host.
+	Node string
+	// NoHost is why the VM waits for a host.
+	NoHost string
+	// Refusal is the error of a refused command.
+	Refusal *logv1.Error
+}
+
+// Try applies a command that creates or changes a VM, after all earlier ones. The rehearsal retains parts of cmd.
+func (r *Rehearsal) Try(cmd *logv1.Command) Outcome {
+	resp := r.state.Apply(r.state.Revision()+1, r.state.Meta().GetAppliedTerm(), cmd)
+	if resp.Error != nil {
+		return Outcome{Refusal: resp.Error}
+	}
+	vm := r.state.VM(resp.GetVm().GetName())
+	if vm == nil || !cluster.NeedsHost(vm) {
+		return Outcome{Node: vm.GetPlacement().GetNode()}
+	}
+	return Outcome{NoHost: r.whyNoHost(vm)}
+}
+
+// maxHosts is the number of hosts whose obstacles an Outcome lists.
+const maxHosts = 3
+
+// whyNoHost returns the obstacles of the first hosts, or the VM's status if that has the reason.
+func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
+	status := text.Sentence(vm.GetStatus().GetMessage())
+	if vm.GetStatus().GetReason() != "NoHostFits" {
+		return status
+	}
+	explanation, _ := r.state.Explain(vm.Name) // the VM exists
+	var hosts []string
+	for _, v := range explanation.Verdicts {
+		if !v.Fits {
+			hosts = append(hosts, v.Node+" "+strings.Join(v.Reasons, ", "))
+		}
+	}
+	switch {
+	case len(hosts) == 0:
+		return explanation.Summary
+	case len(hosts) > maxHosts:
+		return text.Sentence(text.AndOthers.With(strings.Join(hosts[:maxHosts], "; ")))
+	}
+	return strings.Join(hosts, "; ")
+}

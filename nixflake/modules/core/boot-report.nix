@@ -1,0 +1,38 @@
+# The guest reports on its console whether it has booted, and `blixard deploy` waits for that.
+# systemd.units."blixard-report-booted.service".enable = false turns the check off.
+{ config, lib, options, pkgs, ... }:
+let
+  inherit (config) microvm;
+  report = import ./boot-units.nix;
+  script = pkgs.writeText "blixard-report-boot" report.script;
+  command = "${pkgs.runtimeShell} ${script}";
+
+  hasConsole = {
+    qemu = microvm.qemu.serialConsole or true;
+    cloud-hypervisor = ! lib.any (arg: lib.hasPrefix "--serial" arg) microvm.cloud-hypervisor.extraArgs or [ ];
+  }.${microvm.hypervisor} or true;
+in
+{
+  _class = "nixos";
+  key = "blixard-boot-report"; # a flake may have its own copy of this module
+
+  imports = [ ./runner.nix ];
+
+  config = lib.mkMerge [
+    {
+      blixard.runner.preStart = lib.mkIf (hasConsole && config.systemd.units."blixard-report-booted.service".enable) ''
+        # The guest reports its boot if microvm-run contains this sentence.
+      '';
+      systemd.units = report.units { inherit command; path = lib.makeBinPath [ config.systemd.package pkgs.coreutils ]; initrd = false; };
+      boot.initrd.systemd = {
+        units = report.units { inherit command; path = "/bin"; initrd = true; };
+        storePaths = [ script pkgs.runtimeShell ];
+      };
+    }
+    (lib.optionalAttrs (options ? boot.initrd.preFailCommands) {
+      boot.initrd.preFailCommands = lib.mkIf (! config.boot.initrd.systemd.enable) ''
+        printf '\nblixard-boot: failed []\n' >/dev/console
+      '';
+    })
+  ];
+}

@@ -1,0 +1,64 @@
+package api
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/blixard/blixard/core/rehearse"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+// maxPlannedChanges limits the work of one PlanVMs.
+const maxPlannedChanges = 4096
+
+func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (*blixardv1.PlanVMsResponse, error) {
+	if len(req.Changes) > maxPlannedChanges {
+		return nil, apierr.Invalid("changes", fmt.Sprintf("the plan has %d changes", len(req.Changes)),
+			fmt.Sprintf("plan at most %d at once", maxPlannedChanges))
+	}
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	rehearsal, caller, out := rehearse.New(view), gate.CallerOf(ctx), &blixardv1.PlanVMsResponse{}
+	for _, change := range req.Changes {
+		var o rehearse.Outcome
+		switch cmd, err := s.plannedCommand(ctx, change); {
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case err == nil:
+			cmd.Principal, cmd.Credential = caller.Name, caller.Credential
+			o = rehearsal.Try(cmd)
+		case apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_INVALID || apierr.IsDenial(err):
+			o.Refusal, _ = apierr.Refused(err)
+		default:
+			return nil, err
+		}
+		outcome := &blixardv1.VMOutcome{Node: o.Node, NoHostReason: o.NoHost}
+		if o.Refusal != nil {
+			outcome.Refusal = apierr.PublicDetail(o.Refusal)
+			outcome.Refusal.Field = resource.PublicPath(o.Refusal.Field)
+		}
+		out.Outcomes = append(out.Outcomes, outcome)
+	}
+	return out, nil
+}
+
+// plannedCommand returns the command that CreateVM or UpdateVM would submit.
+func (s vmService) plannedCommand(ctx context.Context, change *blixardv1.VMChange) (*logv1.Command, error) {
+	switch req := change.GetRequest().(type) {
+	case *blixardv1.VMChange_Create:
+		return s.createCommand(ctx, req.Create)
+	case *blixardv1.VMChange_Update:
+		cmd, err := s.updateCommand(ctx, req.Update, false)
+		if err == nil {
+			cmd.IfUid, cmd.IfRevision = req.Update.Uid, req.Update.Revision
+		}
+		return cmd, err
+	}
+	return nil, apierr.Invalid("changes", "a change is empty", "set create or update")
+}

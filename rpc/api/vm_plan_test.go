@@ -1,0 +1,35 @@
+package api_test
+
+import (
+	"strings"
+	"testing"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/rpctest"
+)
+
+func TestPlanVMsPlacesChangesTogether(t *testing.T) {
+	n := &rpctest.Node{}
+	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
+	w.BootHost(n.ID)
+	host, req := w.State.Node(n.ID), &blixardv1.PlanVMsRequest{}
+	for _, name := range []string{"a", "b", "a", "Bad"} {
+		spec := rpctest.PublicSpec()
+		spec.MemoryBytes = (host.Host.Facts.Capacity.MemoryMib/2 + 1) << 20
+		req.Changes = append(req.Changes, &blixardv1.VMChange{Request: &blixardv1.VMChange_Create{Create: &blixardv1.CreateVMRequest{Name: name, Spec: spec}}})
+	}
+	before := w.State.Hash()
+	for range 2 {
+		resp, err := vmClient(n).PlanVMs(t.Context(), req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if o := resp.Outcomes; o[0].Node != host.Name || !strings.Contains(o[1].NoHostReason, "memory") ||
+			o[2].Refusal.GetReason() != "AlreadyExists" || o[3].Refusal.GetReason() != "Invalid" {
+			t.Errorf("the outcomes: %v", o)
+		}
+	}
+	if w.State.Hash() != before || w.State.VM("a") != nil {
+		t.Error("the plan has changed the state")
+	}
+}

@@ -1,0 +1,25 @@
+package vmm
+
+import (
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// describeBoot returns the status of a VM whose hypervisor runs. A report never causes an action, because
+// an emergency shell must stay available for repairs.
+func describeBoot(r *logv1.BootReport) (reason, message string) {
+	units := ""
+	if len(r.GetFailedUnits()) > 0 {
+		units = "; failed units: " + strings.Join(r.FailedUnits, ", ")
+	}
+	switch {
+	case r.GetState() == logv1.BootState_BOOT_STATE_BOOTING:
+		return "Booting", "the guest has not reached its default target yet"
+	case r.GetState() == logv1.BootState_BOOT_STATE_FAILED:
+		return "BootFailed", "the guest is in emergency mode, or can't reach its default target" + units
+	case units != "":
+		return "Degraded", "the guest has booted" + units
+	}
+	return "Running", ""
+}

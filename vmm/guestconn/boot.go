@@ -1,0 +1,92 @@
+package guestconn
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"regexp"
+	"strings"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim/console"
+)
+
+// A NixOS guest reports its boot on the console, which works without the agent and in the initrd:
+//
+//	blixard-boot: booting []
+//	blixard-boot: booted [grafana.service]
+//	[   12.345678] blixard-boot: failed [var-lib.mount]
+//
+// nixflake/modules/core/boot-units.nix writes these lines. A line with another prefix is a quotation,
+// such as the output of journalctl for an earlier boot.
+var bootLine = regexp.MustCompile(`(?:^|\[[ 0-9.TC]+\] )blixard-boot: (booting|booted|failed) \[([\w:.@\\ -]*)\]\r*$`)
+
+const (
+	maxBootLine    = 4096 // bytes
+	maxFailedUnits = 16
+	maxUnitName    = 128 // bytes
+	// maxBootRead limits one Next. The log is shorter, so only a guest that keeps writing reaches it.
+	maxBootRead = 2 * console.Keep
+)
+
+// parseBootLine returns the report in a line of the console, or nil.
+func parseBootLine(line []byte) *logv1.BootReport {
+	if len(line) > maxBootLine || !bytes.Contains(line, []byte("blixard-boot: ")) {
+		return nil
+	}
+	m := bootLine.FindSubmatch(line)
+	if m == nil {
+		return nil
+	}
+	r := &logv1.BootReport{State: logv1.BootState(logv1.BootState_value["BOOT_STATE_"+strings.ToUpper(string(m[1]))])}
+	units := strings.Fields(string(m[2]))
+	for _, unit := range units[:min(len(units), maxFailedUnits)] {
+		r.FailedUnits = append(r.FailedUnits, unit[:min(len(unit), maxUnitName)])
+	}
+	return r
+}
+
+// BootReader finds the boot reports in a console log. It is not safe for concurrent use.
+type BootReader struct {
+	log      string
+	position string
+	line     []byte // the incomplete last line, cut after more than maxBootLine bytes
+	newest   *logv1.BootReport
+}
+
+// NewBootReader returns a reader of the output after a position: see console.End.
+func NewBootReader(log, position string) *BootReader {
+	return &BootReader{log: log, position: position}
+}
+
+// Next reads the output since the last call, and returns the last report in it, or nil.
+func (b *BootReader) Next(ctx context.Context) (*logv1.BootReport, error) {
+	r, err := console.Open(ctx, b.log, false, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	r.Resume(b.position)
+	b.newest = nil
+	_, err = io.Copy((*bootLines)(b), io.LimitReader(r, maxBootRead))
+	b.position = r.Position()
+	return b.newest, err
+}
+
+// bootLines is the writer that divides the output into lines.
+type bootLines BootReader
+
+func (b *bootLines) Write(p []byte) (int, error) {
+	for piece := range bytes.Lines(p) {
+		piece, complete := bytes.CutSuffix(piece, []byte("\n"))
+		b.line = append(b.line, piece[:min(len(piece), maxBootLine+1-len(b.line))]...)
+		if !complete {
+			break
+		}
+		if r := parseBootLine(b.line); r != nil {
+			b.newest = r
+		}
+		b.line = b.line[:0]
+	}
+	return len(p), nil
+}

@@ -1,0 +1,112 @@
+package runner
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/guestconn"
+	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/shim/console"
+)
+
+// guestBoot is the part of the record for a guest that reports its boot. A value is never modified.
+type guestBoot struct {
+	// Console is the position in the log at which the attempt began. Earlier reports belong to other boots.
+	Console string            `json:"console"`
+	Report  *logv1.BootReport `json:"report"`
+}
+
+const (
+	bootPoll = 500 * time.Millisecond
+	// Each new report becomes an entry in the cluster's log. After freeBootReports of them, the host reads
+	// the console only every slowBootPoll, until the guest stops changing its report.
+	freeBootReports = 8
+	slowBootPoll    = 30 * time.Second
+)
+
+// expectBoot records that a new attempt has not booted yet, if its guest reports that.
+func (r *record) expectBoot(dir driver.Dir) error {
+	if r.Nix == nil || !nix.ReportsBoot(r.Nix.Booted) {
+		return nil
+	}
+	end, err := console.End(dir.Console)
+	if err != nil {
+		return err
+	}
+	r.GuestBoot = &guestBoot{end, &logv1.BootReport{State: logv1.BootState_BOOT_STATE_BOOTING}}
+	return r.writeFile(dir.State)
+}
+
+// setBoot replaces the report of a guest that reports its boot, and reports whether that has changed
+// it. A nil report changes nothing.
+func (r *record) setBoot(report *logv1.BootReport) bool {
+	if r.GuestBoot == nil || report == nil || proto.Equal(report, r.GuestBoot.Report) {
+		return false
+	}
+	r.GuestBoot = &guestBoot{r.GuestBoot.Console, report}
+	return true
+}
+
+// bootWatcher has the newest report in the console of one attempt. Any goroutine may use it.
+type bootWatcher struct {
+	mu     sync.Mutex
+	reader *guestconn.BootReader
+	newest *logv1.BootReport // nil before the first
+}
+
+// watchBoot records and reports each change of a live guest's boot until ctx ends. The result is nil if
+// the guest does not report its boot.
+func watchBoot(ctx context.Context, v *vm) *bootWatcher {
+	if v.rec.GuestBoot == nil {
+		return nil
+	}
+	w := &bootWatcher{reader: guestconn.NewBootReader(v.paths.Console, v.rec.GuestBoot.Console)}
+	update := func() {
+		if v.alive && v.bootWatcher == w && v.rec.setBoot(w.readNewest(ctx)) {
+			v.saveRecord() // the log keeps only its newest output
+			v.sendReport()
+		}
+	}
+	v.h.workers.Go(func() { w.poll(ctx, func() { v.q.push(update) }) })
+	return w
+}
+
+// readNewest reads the new output, and returns the newest report, or nil. The receiver may be nil.
+func (w *bootWatcher) readNewest(ctx context.Context) *logv1.BootReport {
+	if w == nil {
+		return nil
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if r, _ := w.reader.Next(ctx); r != nil { // after an error, the next call continues
+		w.newest = r
+	}
+	return w.newest
+}
+
+// poll calls changed after each new report, until ctx ends. The poll outlasts the boot, because a guest
+// can enter emergency mode later, and cloud-hypervisor reboots a guest in the same process.
+func (w *bootWatcher) poll(ctx context.Context, changed func()) {
+	var last *logv1.BootReport
+	for changes, delay := 0, time.Duration(0); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(delay):
+		}
+		if r := w.readNewest(ctx); !proto.Equal(r, last) {
+			last, changes = r, changes+1
+			changed()
+		} else if changes > freeBootReports {
+			changes = 0
+		}
+		if delay = bootPoll; changes > freeBootReports {
+			delay = slowBootPoll
+		}
+	}
+}

@@ -69,9 +69,14 @@ type host struct {
 	missingSnapshots        []string                      // snapshots of that list that are not on this host
 	hasUnsent               bool                          // an observation has not been sent yet
 	needsGrant              bool                          // ask for a Grant before the next renewal is due
-	refused                 bool                          // the last answer was a refusal
-	refusal                 string                        // the reason for that refusal
-	lastAnswerAt            int64
+	lastAnswer
+}
+
+// lastAnswer describes the newest answer to a Sync.
+type lastAnswer struct {
+	refused      bool
+	refusal      string // the reason
+	lastAnswerAt int64
 }
 
 const (
@@ -484,6 +489,7 @@ func (h *host) enterEpoch(epoch uint64) {
 		}
 	}
 	h.inheritedPages = nil
+	h.needsGrant = h.needsGrant || h.network.report != nil // only a Sync of the epoch records it, and VMs wait for it
 	h.planContext.Host = h.shimIdentity()
 }
 

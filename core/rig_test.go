@@ -74,6 +74,7 @@ func newRig(t *testing.T) *rig {
 	}
 	r.meta.Settings.RenewMs, r.meta.Settings.LeaseMs, r.meta.Settings.LongLeaseMs = renewMs, shortMs, longMs
 	r.records["m"] = r.meta
+	r.records["w/default"] = &logv1.ClusterNetwork{Name: "default", Spec: &logv1.NetworkSpec{Cidr: "10.210.0.0/16", Cidr6: "fd00::/64"}}
 	r.self, r.peer, r.third, r.host = r.addNode(selfID, voting), r.addNode(peerID, voting), r.addNode(thirdID, voting), r.addNode(hostID, 0)
 	r.self.Start = rigSeed
 	r.host.Host = &logv1.HostState{

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -257,14 +258,16 @@ func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 	return n
 }
 
-// whyIncompatible returns the difference in hypervisor version or KVM that prevents a live migration
-// between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
+// whyIncompatible returns the difference in hypervisor version, KVM or networking that prevents a live
+// migration between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
 func whyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
 	a, b := hypervisorFact(from, vm.Placement.Hypervisor), hypervisorFact(to, vm.Placement.Hypervisor)
 	name := hypervisor.NameOf(vm.Placement.Hypervisor)
 	ka, kb := from.GetHost().GetFacts().GetKvm(), to.GetHost().GetFacts().GetKvm()
 	ownHypervisor := vmspec.NixBuilt(vm.Spec)
 	switch {
+	case slices.ContainsFunc(vm.Attachments, ipam.IsRouted) && from.Host.GetNetwork().GetMode() != to.Host.GetNetwork().GetMode():
+		return text.RootDiffers.With(from.Name) // a guest on a tap uses offloads that a socket lacks
 	case (a == nil || b == nil) && !ownHypervisor:
 		return ""
 	case !ownHypervisor && a.Version != b.Version:

@@ -9,6 +9,8 @@ import (
 
 	"github.com/tidwall/btree"
 
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -126,6 +128,9 @@ func (x *Index) Use(spec *logv1.NetworkSpec) (size, used uint32) {
 
 // HostAddress returns the highest free address of the default network, so that VMs get the low ones.
 func (x *Index) HostAddress(n *logv1.ClusterNetwork) (string, *logv1.Error) {
+	if n == nil { // a damaged state
+		return "", errState("", text.NetworkNotFound, vmspec.DefaultNetwork)
+	}
 	p := poolOf(n.Spec)
 	a := p.last
 	if first, _, used := x.runWith(a); used {

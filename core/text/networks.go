@@ -2,9 +2,11 @@ package text
 
 // The sentences about routed networks and published ports.
 var (
-	AHost                  = define("AHost", "a host", "")
-	AliasesNeedNetwork     = define("AliasesNeedNetwork", "only an interface on a network can have aliases", "write network: default, or remove them")
-	BridgeNetworkOnly      = define("BridgeNetworkOnly", "only a network with a bridge can have this field", "remove it: hosts answer for the names of a routed network")
+	AHost              = define("AHost", "a host", "")
+	AliasesNeedNetwork = define("AliasesNeedNetwork", "only an interface on a network can have aliases", "write network: default, or remove them")
+	BridgeNetworkOnly  = define("BridgeNetworkOnly",
+		"only a network with a bridge can have this field",
+		"remove it: hosts answer for the names of a routed network")
 	DefaultNetworkKept     = define("DefaultNetworkKept", "the default network can't be deleted", "to keep a VM off it, give it another network, or none")
 	DefaultNetworkTooSmall = define("DefaultNetworkTooSmall",
 		"%[1]s is too small for the default network, in which each host has an address",
@@ -50,10 +52,13 @@ var (
 	PortsOnInternal = define("PortsOnInternal",
 		"ports can't be published on the network %[1]s, because it is internal",
 		"add an interface on the network default, and publish them there")
+	RootDiffers   = define("RootDiffers", "and %[1]s connect guests differently, because only one of them has root", "")
 	RouteOverlaps = define("RouteOverlaps",
 		"%[1]s has a route to %[2]s, which overlaps the network %[3]s (%[4]s)",
 		"remove that route, or use another range: delete the network, or create the cluster with --network-cidr")
-	RoutedNetworkOnly      = define("RoutedNetworkOnly", "a network with a bridge can't have this field, because Blixard does not filter bridges", "remove one of them")
+	RoutedNetworkOnly = define("RoutedNetworkOnly",
+		"a network with a bridge can't have this field, because Blixard does not filter bridges",
+		"remove one of them")
 	InternalHasNoHostPorts = define("InternalHasNoHostPorts", "an internal network reaches no port of a host", "remove one of them")
 	Range6IsChosen         = define("Range6IsChosen", "the cluster chooses the IPv6 range", "remove it")
 	UserNetworkPorts       = define("UserNetworkPorts", "the user network forwards only single ports, over IPv4", "publish them on the network default")

@@ -28,7 +28,7 @@ func TestNodeDetailsListHypervisors(t *testing.T) {
 		"cloud-hypervisor: not installed",
 		"Firecracker 1.16.1, not usable without KVM",
 		"process no isolation",
-		"VMs can't be attached to networks: the daemon is not allowed to create bridges and taps (CAP_NET_ADMIN, /dev/net/tun), or the users of VMs can't open /dev/net/tun; the log of the daemon has the reason",
+		"VMs can't be attached to bridges: the daemon is not allowed to create bridges and taps (CAP_NET_ADMIN, /dev/net/tun), or the users of VMs can't open /dev/net/tun; the log of the daemon has the reason",
 		"Nix can build NixOS VMs and flakes",
 	}
 	if !slices.Equal(notes, want) {

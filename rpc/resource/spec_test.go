@@ -90,8 +90,14 @@ func TestSpecsSurviveTheirRecords(t *testing.T) {
 				continue
 			}
 			accepted[fmt.Sprintf("%T", spec.Source)]++
-			if spec.GetNixos() != nil { // the interface with the ports is returned last
-				slices.SortStableFunc(spec.Interfaces, func(a, b *blixardv1.Interface) int { return min(len(a.Ports), 1) - min(len(b.Ports), 1) })
+			if spec.GetNixos() != nil { // the interfaces that NixOS does not configure are returned last
+				rank := func(w *blixardv1.Interface) int {
+					if _, onNetwork := w.Kind.(*blixardv1.Interface_Network); onNetwork {
+						return 1
+					}
+					return min(len(w.Ports), 1)
+				}
+				slices.SortStableFunc(spec.Interfaces, func(a, b *blixardv1.Interface) int { return rank(a) - rank(b) })
 			}
 			if got := Spec(record); !proto.Equal(got, spec) {
 				t.Fatalf("the spec\n%v\nreturns as\n%v", prototext.Format(spec), prototext.Format(got))
@@ -183,7 +189,7 @@ func TestSpecRecordRejectsUnconvertibleSpecs(t *testing.T) {
 		{&blixardv1.VMSpec{StopGrace: durationpb.New(0)}, "spec.stop_grace"},
 		{&blixardv1.VMSpec{Health: &blixardv1.Health{Interval: durationpb.New(time.Microsecond)}}, "spec.health.interval"},
 		{&blixardv1.VMSpec{Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Tap{Tap: &blixardv1.TapInterface{}}}}}, "spec.interfaces[0].tap"},
-		{&blixardv1.VMSpec{Source: nixos, Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Network{Network: "lan"}}}}, "spec.interfaces[0]"},
+		{&blixardv1.VMSpec{Source: nixos, Interfaces: []*blixardv1.Interface{{Kind: &blixardv1.Interface_Tap{Tap: &blixardv1.TapInterface{}}, Address: "10.0.0.1"}}}, "spec.interfaces[0]"},
 		{&blixardv1.VMSpec{Source: &blixardv1.VMSpec_Nixos{Nixos: &blixardv1.Nixos{Disks: []*blixardv1.NixosDisk{{SizeBytes: 1}}}}}, "spec.nixos.disks[0].size_bytes"},
 	} {
 		if _, err := SpecRecord(test.spec, false); err.GetField() != test.field || strings.TrimSpace(err.GetMessage()) == "" {

@@ -57,9 +57,7 @@ interfaces:
     ports:
       - "8080:80"
       - 127.0.0.1:53:53/udp
-      - address: "::1"
-        host_port: 1
-        guest_port: 2
+      - '[::1]:1:2'
 volumes:
   - data:ro
   - volume: logs

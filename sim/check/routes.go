@@ -49,7 +49,9 @@ func (ck *routesChecker) subscribe(w *env) {
 func routesOf(vm *logv1.VM) (list []netplan.Route) {
 	for _, a := range vm.GetAttachments() {
 		if node := vm.Placement.GetNodeId(); node != 0 && isRouted(a) {
-			list = append(list, netplan.Route{Address: netip.MustParseAddr(a.Address), Node: node}, netplan.Route{Address: netip.MustParseAddr(a.Address6), Node: node})
+			for _, address := range []string{a.Address, a.Address6} {
+				list = append(list, netplan.Route{Address: netip.MustParseAddr(address), Node: node})
+			}
 		}
 	}
 	return list
@@ -160,7 +162,8 @@ func checkNotSeparated(w *env, n *newest.State, vm *logv1.VM) {
 			}
 		}
 		if isRouted(a) && reached == 0 && missed > 0 {
-			w.FailRun(notSeparated, "index %d: %s is placed on %s, which reaches none of the %d other VMs of %s", n.Index, vm.Name, vm.Placement.Node, missed, a.Network)
+			w.FailRun(notSeparated, "index %d: %s is placed on %s, which reaches none of the %d other VMs of %s",
+				n.Index, vm.Name, vm.Placement.Node, missed, a.Network)
 		}
 	}
 }

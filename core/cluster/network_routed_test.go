@@ -1,0 +1,219 @@
+package cluster
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/nettable"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// publishedSpec returns a spec on the default network that publishes ports.
+func publishedSpec(ports ...*logv1.PortForward) *logv1.VMSpec {
+	w := networkInterface("default")
+	w.Ports = ports
+	return imageSpec(w)
+}
+
+func tcpPort(port uint32) *logv1.PortForward {
+	return &logv1.PortForward{HostPort: port, GuestPort: 80, Protocol: logv1.Protocol_PROTOCOL_TCP}
+}
+
+// changeNetwork reports a host's networking with a change.
+func (f fixture) changeNetwork(host uint64, change func(*logv1.HostNetwork)) {
+	report := clone(f.Node(host).Host.Network)
+	change(report)
+	f.reportNetwork(host, report)
+}
+
+// tableSince returns the change of the network table after a revision, or nil.
+func (s *State) tableSince(revision uint64) *logv1.NetworkTable {
+	return NetworkTable(s).Page(&logv1.NetworkCursor{Rows: revision, Removals: revision}, nettable.PageRows).GetTable()
+}
+
+func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
+	d := &driver{State: New()}
+	founder := &logv1.AddNodeOp{Name: "ant", Server: true, Host: true, Level: Level, Routes: []string{"10.210.3.0/24"}}
+	d.applyNext(commandOf(&logv1.InitOp{ClusterId: "c", Generation: 1, Settings: DefaultSettings(), Node: founder}))
+	wantEqual(t, d.Network("default").Spec.Cidr, "10.211.0.0/16")
+
+	s := newSite(t)
+	s.refuse(&logv1.DeleteNetworkOp{Name: "default"}, codePrecondition, text.DefaultNetworkKept)
+	s.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "192.168.1.0/24", Bridge: "br0"})
+	join := &logv1.AddNodeOp{Name: "cat", Address: "cat:1", Host: true, Level: Level, Routes: []string{"192.168.1.0/24", "10.210.3.0/24"}}
+	s.refuse(join, codePrecondition, text.RouteOverlaps, "cat", "10.210.3.0/24", "default", "10.210.0.0/16")
+	join.Routes = join.Routes[:1]
+	wantEqual(t, s.accept(join).GetNode().Host.TunnelAddress, "10.210.255.252")
+}
+
+func TestTableHasOnlyChangedRows(t *testing.T) {
+	s := newSite(t)
+	s.runVM("db", publishedSpec())
+	wantUnchanged := func(change func()) {
+		t.Helper()
+		before := s.index
+		change()
+		wantProto(t, s.tableSince(before), (*logv1.NetworkTable)(nil))
+	}
+	wantUnchanged(func() { s.runVM("offline", imageSpec(networkInterface("none"))) })
+	wantUnchanged(func() { s.reportRunning("db") })
+	wantUnchanged(func() { s.accept(&logv1.CordonOp{Name: "bee", Cordoned: true}) })
+	wantUnchanged(func() { s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.Routes = []string{"10.3.0.0/16"} }) })
+
+	web := s.accept(createCmd("web", publishedSpec(tcpPort(8080)))).GetVm()
+	row := &logv1.Endpoint{Uid: web.Uid, Name: "web", NodeId: s.ant, Interfaces: []*logv1.EndpointInterface{{
+		Network: "default", Mac: web.Attachments[0].Mac, Address: "10.210.0.3", Address6: web.Attachments[0].Address6,
+		Ports: []*logv1.PortForward{tcpPort(8080)},
+	}}}
+	wantList(t, s.tableSince(s.index-1).Endpoints, row)
+	s.accept(updateCmd("web", imageSpec(networkInterface("none"))))
+	row.Interfaces[0].Ports, row.Interfaces[0].Detached = nil, true
+	wantList(t, s.tableSince(s.index-1).Endpoints, row)
+	s.fenceHost(s.ant, false)
+	row.NodeId = 0
+	wantProto(t, s.tableSince(s.index - 1).Endpoints[1], row)
+	s.deleteAndAck("web")
+	wantValues(t, s.tableSince(s.index-1).RemovedEndpoints, web.Uid)
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{BlockLan: new(true)}})
+	wantEqual(t, s.tableSince(s.index-1).GetConfig().GetBlockLan(), true)
+}
+
+func TestPublishedPortIsRefusedWithItsReason(t *testing.T) {
+	s := newSite(t)
+	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.Port, r.Addresses = 7000, []string{"192.168.1.70/24"} })
+	s.requestNetwork("inner", &logv1.NetworkSpec{Internal: true})
+	s.requestNetwork("lan", &logv1.NetworkSpec{Bridge: "br0"})
+	s.accept(createCmd("db", publishedSpec(&logv1.PortForward{HostPort: 5000, GuestPort: 5000, Count: 10, Address: "192.168.1.70"})))
+	const field = "spec.networks[0].ports[0]"
+	s.refuseField(createCmd("web", publishedSpec(tcpPort(5009))), codePrecondition, field, text.PortIsPublished, "5009/tcp", "db")
+	s.refuseField(createCmd("web", publishedSpec(&logv1.PortForward{HostPort: 6999, GuestPort: 1, Count: 2})),
+		codePrecondition, field, text.PortOfNode, 7000, "bee")
+	s.refuseField(createCmd("web", publishedSpec(&logv1.PortForward{HostPort: 80, GuestPort: 80, Address: "192.168.1.7"})),
+		codePrecondition, field+".address", text.PortAddressUnknown, "192.168.1.7")
+	for network, reason := range map[string]*text.Template{"inner": text.PortsOnInternal, "lan": text.PortsOnBridge} {
+		spec := publishedSpec(tcpPort(80))
+		spec.Networks[0].Kind = networkInterface(network).Kind
+		s.refuseField(createCmd("web", spec), codePrecondition, field, reason, network)
+	}
+	s.accept(&logv1.DeleteVMOp{Name: "db"}) // its host has not removed it yet
+	s.accept(createCmd("web", publishedSpec(tcpPort(5009))))
+}
+
+func TestLowPortNeedsAnAdminOrTheSetting(t *testing.T) {
+	s := newSite(t)
+	s.lastTx().putRecord(userPrefix+"eve", &logv1.User{Name: "eve", Key: "eve", Role: logv1.Role_ROLE_EDITOR})
+	asEditor := func(cmd *logv1.Command) *logv1.Command {
+		cmd.Credential = &logv1.Credential{Key: "eve"}
+		return cmd
+	}
+	s.refuseField(asEditor(createCmd("web", publishedSpec(tcpPort(1023)))), logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED,
+		"spec.networks[0].ports[0]", text.PortIsPrivileged, 1023, 1024)
+	s.accept(createCmd("web", publishedSpec(tcpPort(80))))
+	s.accept(asEditor(updateCmd("web", publishedSpec(tcpPort(80), tcpPort(1024)))))
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{UnprivilegedPortStart: 443}})
+	s.accept(asEditor(createCmd("tls", publishedSpec(tcpPort(443)))))
+}
+
+func TestVMShowsHostsThatLeaveOutItsPort(t *testing.T) {
+	s := newSite(t)
+	web := s.runVM("web", publishedSpec(tcpPort(80)))
+	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) {
+		r.PortConflicts = []*logv1.PortConflict{{VmUid: web.Uid, Port: 80, Program: "nginx (pid 7)"}, {VmUid: web.Uid, Port: 81}}
+	})
+	news, _ := s.Since(s.index-1, false)
+	wantFields(t, news.VMs[0], fields{"PortConflicts.0.Node": "bee", "PortConflicts.0.Port": 80})
+	wantEqual(t, len(news.VMs[0].PortConflicts), 1)
+	if x, _ := s.Explain("web"); !strings.HasSuffix(x.Summary, "; the host bee does not offer port 80/tcp, because nginx (pid 7) uses it there") {
+		t.Error(x.Summary)
+	}
+	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.PortConflicts = nil })
+	wantList(t, s.Shown(s.VM("web")).PortConflicts)
+}
+
+func TestHostPortsAreAllowedAndClosed(t *testing.T) {
+	s := newSite(t)
+	op := &logv1.AllowHostPortsOp{Name: "default", Ports: []*logv1.PortRange{{Port: 5432}, {Port: 5432, Count: 1}}}
+	s.accept(op)
+	wantList(t, s.tableSince(s.index - 1).Networks[0].Spec.HostPorts, &logv1.PortRange{Port: 5432, Count: 1, Protocol: logv1.Protocol_PROTOCOL_TCP})
+	op.Remove = true
+	s.refuse(op, codePrecondition, text.HostPortNotAllowed, "default", "5432/tcp")
+	op.Ports = op.Ports[:1]
+	wantList(t, s.accept(op).GetNetwork().Spec.HostPorts)
+	s.requestNetwork("inner", &logv1.NetworkSpec{Internal: true})
+	s.refuse(&logv1.AllowHostPortsOp{Name: "inner", Ports: op.Ports}, codePrecondition, text.HostPortsUnfiltered, "inner")
+}
+
+func TestVMsOfANetworkAreNotSeparated(t *testing.T) {
+	s := newSite(t)
+	s.runVM("db", publishedSpec())
+	s.runVM("far", publishedSpec())
+	wantEqual(t, s.VM("far").Placement.GetNode(), "bee")
+	s.changeNetwork(s.ant, func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.bee} })
+	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.ant} })
+	s.runVM("either", onHost("bee", publishedSpec())) // the network is separated already
+	wantEqual(t, s.VM("either").Placement.GetNode(), "bee")
+	s.deleteAndAck("far")
+	s.deleteAndAck("either")
+
+	s.runVM("web", publishedSpec())
+	wantEqual(t, s.VM("web").Placement.GetNode(), "ant")
+	s.accept(createCmd("waits", onHost("bee", publishedSpec())))
+	x, _ := s.Explain("waits")
+	wantValues(t, x.Verdicts[1].Reasons, text.Sentence(text.HostIsCutOff.With("default")))
+	s.apply(&logv1.SuspectOp{NodeId: s.ant, Epoch: s.Node(s.ant).Host.Epoch, Suspect: true})
+	wantEqual(t, s.VM("waits").Placement.GetNode(), "bee")
+}
+
+func TestHostWithoutRootTakesOnlyQEMUWithoutLimits(t *testing.T) {
+	s := newSite(t)
+	s.changeNetwork(s.ant, func(r *logv1.HostNetwork) { r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS })
+	limited, nixos := publishedSpec(), publishedSpec()
+	limited.Networks[0].Send = &logv1.Bandwidth{BytesPerSecond: 1 << 20}
+	nixos.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}
+	for name, c := range map[string]struct {
+		spec *logv1.VMSpec
+		why  []string
+	}{
+		"plain":   {publishedSpec(), nil},
+		"limited": {limited, []string{"runs without root, which a bandwidth limit requires on a network"}},
+		"nixos":   {nixos, []string{"runs without root, which cloud-hypervisor requires on a network"}},
+	} {
+		s.accept(createCmd(name, c.spec))
+		x, _ := s.Explain(name)
+		wantValues(t, x.Verdicts[0].Reasons, c.why...)
+	}
+	s.reportRunning("plain")
+	if r := s.requestMigration("plain", ""); !strings.Contains(r.GetError().GetMessage(), "only one of them has root") {
+		t.Errorf("a live move between taps and sockets: %v", r)
+	}
+}
+
+// BenchmarkNetworkTable measures the leader's work for one host, in a cluster of 1,000 hosts with 20,000 VMs.
+func BenchmarkNetworkTable(b *testing.B) {
+	d := newNetworkCluster("10.1.0.0/24")
+	d.known.tampered = true
+	for i := range 1000 {
+		name := fmt.Sprint("host-", i)
+		id := d.applyNext(commandOf(&logv1.AddNodeOp{Name: name, Address: name + ":7946", Host: true, Level: Level})).GetNode().Id
+		d.applyNext(commandOf(&logv1.HostBootOp{NodeId: id, BootId: "b", Facts: d.Node(1).Host.Facts}))
+		d.applyNext(commandOf(&logv1.HostReportOp{NodeId: id, BootId: "b", Epoch: 1, Network: rootNetwork(name)}))
+	}
+	for i := range 20_000 {
+		d.applyNext(createCmd(fmt.Sprint("vm-", i), publishedSpec()))
+	}
+	for name, has := range map[string]uint64{"nothing": d.index, "one VM": d.index - 1, "everything": 0} {
+		b.Run(name, func(b *testing.B) {
+			size := 0
+			for b.Loop() {
+				size = 0
+				cursor := &logv1.NetworkCursor{Rows: has, Removals: has}
+				for page := NetworkTable(d.State).Page(cursor, nettable.PageRows); page != nil; page = NetworkTable(d.State).Page(page.To, nettable.PageRows) {
+					size += len(logv1.Encode(page))
+				}
+			}
+			b.ReportMetric(float64(size), "bytes")
+		})
+	}
+}

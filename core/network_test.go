@@ -1,0 +1,30 @@
+package core
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestLeaderPushesTheTableInTheStepThatChangesIt(t *testing.T) {
+	r := newRig(t)
+	r.meta.NetworkRevision = 100
+	pushedPages := func(name string) (list []*logv1.NetworkPage) {
+		cmd := &logv1.Command{RequestId: requestID(r.lastIndex()), Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: name}}}
+		for _, m := range r.step(Request{Command: cmd}).commit().grantMessages() {
+			list = append(list, m.Envelope.GetGrant().Network)
+		}
+		return list
+	}
+	r.lead().tick().expectNone(pushedPages("a")) // the host's cursor is unknown
+	r.sync(hostSync())
+	for _, name := range []string{"b", "c"} {
+		has := &logv1.NetworkCursor{Rows: r.lastIndex(), Removals: r.lastIndex()}
+		got := pushedPages(name)
+		r.expect(got, cluster.NetworkTable(r.node.State()).Page(has, 1))
+		r.expect(got[0].Table.Networks[0].Name, name)
+	}
+	r.node.State().Node(hostID).Host.EpochState = fenced
+	r.expectNone(pushedPages("d"))
+}

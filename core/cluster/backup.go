@@ -16,11 +16,11 @@ import (
 
 // A backup is a file with a whole state:
 //
-//	"blixard backup 2" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
+//	"blixard backup 3" LF  BackupHeader  Record ... Record  SHA-256 of all preceding bytes
 //
 // Messages are length-delimited. A backup contains the records of VMs, but not their disks or
 // memory.
-const backupMagic = "blixard backup 2\n"
+const backupMagic = "blixard backup 3\n"
 
 // ErrBackup means that a file is not a backup, or is damaged.
 var ErrBackup = errors.New("this is not a complete backup")

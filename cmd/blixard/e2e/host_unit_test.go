@@ -100,6 +100,7 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 		t.Fatalf("%+v", unit)
 	}
 	for text, words := range map[string][]string{
+		unit.Text:                           {"AF_PACKET"}, // for the DHCP of guests
 		unit.Path:                           {"-openssh-", "-qemu-", "-cloud-hypervisor-", "-firecracker-", "-virtiofsd-"},
 		unit.Programs:                       {"hello-", "qemu-"}, // hello stands for Blixard's package
 		strings.Join(unit.Groups, " "):      {"blixard", "kvm"},

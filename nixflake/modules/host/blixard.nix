@@ -112,10 +112,14 @@ in
     };
     environment.etc."qemu/bridge.conf" = lib.mkIf needsBridgeHelper { text = lib.mkDefault "allow all\n"; };
 
-    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" ];
+    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" "wireguard" "nf_tables" ];
     nix.settings.experimental-features = [ "nix-command" "flakes" ];
 
     networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall [ port ];
+    networking.firewall.allowedUDPPorts = lib.mkIf cfg.openFirewall [ port ]; # WireGuard
+    # A guest could otherwise give its host addresses and routes.
+    networking.dhcpcd.denyInterfaces = [ "blx*" ];
+    networking.networkmanager.unmanaged = [ "interface-name:blx*" ];
 
     environment.etc."blixard/blixard.toml".source = configFile;
 
@@ -177,7 +181,7 @@ in
         RestrictRealtime = true;
         LockPersonality = true;
         SystemCallArchitectures = "native";
-        RestrictAddressFamilies = [ "AF_UNIX" "AF_INET" "AF_INET6" "AF_NETLINK" "AF_VSOCK" ];
+        RestrictAddressFamilies = [ "AF_UNIX" "AF_INET" "AF_INET6" "AF_NETLINK" "AF_PACKET" "AF_VSOCK" ];
         DevicePolicy = "closed";
         DeviceAllow = [
           "/dev/kvm rwm"

@@ -138,7 +138,16 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 			n.Wrapper = []string{"unshare", "--mount", "--propagation", "private", "/bin/sh", "-c", script, "sh"}
 		}
 	})
-	lines := append(bootingLines(t), `append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd", "disk=16", "hostkey=yes")
+	store := filepath.Join(c.world, "store") // the daemon would create it with the umask of the unit
+	if err := errors.Join(os.MkdirAll(store, 0o755), os.Chmod(store, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	kernel, initrd := guestFiles(t) // the user microvm may be unable to reach them
+	if out, err := exec.Command("install", "-m", "644", kernel, initrd, dir).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	lines := append(bootingLines(t), "kernel="+filepath.Join(dir, filepath.Base(kernel)), "initrd="+filepath.Join(dir, filepath.Base(initrd)),
+		`append="$append blixard.share=data"`, "share=/srv/mail", "virtiofsd="+dir+"/virtiofsd", "disk=16", "hostkey=yes")
 	c.Must("--timeout", "180s", "vm", "create", "mail", "--memory", "192", "--flake", c.writeFlake("one", lines...))
 	c.awaitBoots("mail", "mail-one", 1)
 	if console := c.Must("vm", "logs", "mail"); !fileExists(dir+"/srv/mail/note-of-the-guest") || !strings.Contains(console, "host key has the hash") {

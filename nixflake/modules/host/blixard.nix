@@ -112,14 +112,18 @@ in
     };
     environment.etc."qemu/bridge.conf" = lib.mkIf needsBridgeHelper { text = lib.mkDefault "allow all\n"; };
 
-    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" "wireguard" "nf_tables" ];
+    boot.kernelModules = [ "tun" "tap" "vhost_net" "macvtap" ];
     nix.settings.experimental-features = [ "nix-command" "flakes" ];
 
     networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall [ port ];
     networking.firewall.allowedUDPPorts = lib.mkIf cfg.openFirewall [ port ]; # WireGuard
+    # Blixard's own table decides what guests may reach.
+    networking.firewall.trustedInterfaces = [ (if config.networking.nftables.enable then "blx*" else "blx+") ];
     # A guest could otherwise give its host addresses and routes.
     networking.dhcpcd.denyInterfaces = [ "blx*" ];
     networking.networkmanager.unmanaged = [ "interface-name:blx*" ];
+    # All taps have the MAC address of the guests' gateway, which udev must not replace.
+    systemd.network.links."80-blixard" = { matchConfig.OriginalName = "blx*"; linkConfig.MACAddressPolicy = "none"; };
 
     environment.etc."blixard/blixard.toml".source = configFile;
 

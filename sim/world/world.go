@@ -89,6 +89,7 @@ type World struct {
 // streams are the random sources of a world that belong to no machine.
 type streams struct {
 	entropy, failpointRand, networkRand *rand.Rand
+	restoreEntropy                      func() // nil after Close
 }
 
 // ClusterID is the id of each simulated cluster.
@@ -112,7 +113,12 @@ func New(cfg Config) *World {
 		w.Machines = append(w.Machines, m)
 		w.byAddress[m.Address()] = m
 	}
-	takeEntropy(w)
+	w.restoreEntropy = chance.ReplaceEntropy(func() *rand.Rand {
+		if w.stepping != nil {
+			return w.stepping.entropy
+		}
+		return w.entropy
+	})
 	mutant.Plant(cfg.Mutant)
 	return w
 }
@@ -122,7 +128,9 @@ func (w *World) Stream(name string) *rand.Rand { return chance.Stream(w.Config.S
 
 // Close restores the global state, so that another World can be created.
 func (w *World) Close() {
-	if releaseEntropy(w) {
+	if w.restoreEntropy != nil {
+		w.restoreEntropy()
+		w.restoreEntropy = nil
 		mutant.Plant("")
 	}
 }

@@ -5,8 +5,10 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // guestLine returns the output of a flake for a stand-in that reports a boot: see testdata/runner-flake.
@@ -48,14 +50,17 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 	good, bad := flake("booted"), flake("emergency")
 	c.Must("deploy", good)
 	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --restart'"}, "deploy", bad)
-	c.Node(1).Kill() // the next daemon has the report, too
-	c.Node(1).Start().Await()
-	c.AwaitReady()
-	c.AwaitOutput("BootFailed", "vm", "get", "db")
-	c.AwaitOutput("Running", "vm", "get", "web")
 	c.mustPrint([]string{"db n1 BootFailed", "failed units: data.mount"}, "vm", "get", "db")
 	c.mustPrint([]string{"db - - BootFailed", "web - - Running"}, "ps")
 	c.mustPrint([]string{"but the guest is in emergency mode"}, "vm", "explain", "db")
+
+	c.Node(1).Kill()
+	killed := time.Now()
+	c.Node(1).Start().Await()
+	c.AwaitReady()
+	c.Await("db", time.Minute, "keeps its report under a new daemon", func(v *logv1.VM, _ string) bool {
+		return v.GetStatus().GetChangeTime().AsTime().After(killed) && v.Status.Reason == "BootFailed"
+	})
 
 	c.Fails(failure.ExitError, []string{"The deploy has stopped at db", "--skip db"}, "deploy", bad)
 	c.expectStarts("db 2/2, web 3/1", "db", "web")

@@ -21,7 +21,7 @@ func TestFlakeVMMovesLive(t *testing.T) {
 	i := slices.IndexFunc(boot, func(line string) bool { return strings.HasPrefix(line, "append=") })
 	boot[i] = strings.TrimSuffix(boot[i], "'") + " " + roamCmdline + "'"
 	c := startNixCluster(t, 2, ownStores(t))
-	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.writeFlake("one", append(boot, "disk=64")...))
+	c.Must("--timeout", "180s", "vm", "create", "roamer", "--memory", "192", "--flake", c.writeFlake("one", append(boot, "disk=64", "boot=degraded")...))
 	r, one := watchRoamer(c.Cluster), c.runnerPath("roamer")
 	from, to := c.HostOf("roamer"), c.Named(r.otherHost())
 	if v, _ := c.VM("roamer"); v.GetRunner() == nil || v.GetRunner().GetStays() != "" {
@@ -38,6 +38,7 @@ func TestFlakeVMMovesLive(t *testing.T) {
 	r.awaitCounting(to.Name)
 	t.Logf("moved; no guest for %d ms; counted to %d", m.GetDowntimeMs(), r.lastCount())
 	r.checkNoLostWrites()
+	c.AwaitOutput("failed units: grafana.service", "vm", "get", "roamer") // only the source has the report in its console
 	if calls := c.takeCalls(to); anyEvaluates(calls) || !slices.Contains(calls, "nix-store --import") || !fileExists(c.pathOnHost(to, one)) {
 		t.Errorf("the target has run %q", calls)
 	}

@@ -13,7 +13,7 @@ import (
 // Rehearsal is a private copy of the state, with the effects of the commands that were tried.
 type Rehearsal struct{ state *cluster.State }
 
-// New returns a rehearsal that begins with a frozen state. That state never changes.
+// New returns a rehearsal that begins with a frozen state, and never changes that state.
 func New(frozen *cluster.State) *Rehearsal { return &Rehearsal{frozen.Fork()} }
 
 // Outcome is the result of a command for its VM. At most one field is set.

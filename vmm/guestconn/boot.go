@@ -46,7 +46,7 @@ func parseBootLine(line []byte) *logv1.BootReport {
 	return r
 }
 
-// BootReader finds the boot reports in a console log. It is not safe for concurrent use.
+// BootReader finds the boot reports in a console log. A BootReader is not safe for concurrent use.
 type BootReader struct {
 	log      string
 	position string

@@ -116,7 +116,7 @@ func (r *rollout) buildAll() error {
 	return nil
 }
 
-// activate restarts or deletes a VM if the plan says so. It waits for a deletion.
+// activate restarts or deletes a VM as planned, and waits for a deletion.
 func (r *rollout) activate(st *step) (err error) {
 	var vm *blixardv1.VM
 	switch {

@@ -62,8 +62,8 @@ func (s *Session) RenewTimeout(d time.Duration) {
 	}
 }
 
-// RestartTimeout gives the rest of a command its own time, even after --timeout has passed. It is for
-// the steps that undo a failed change.
+// RestartTimeout gives the rest of a command its own time, even after --timeout has passed. The steps
+// that undo a failed change need that.
 func (s *Session) RestartTimeout(d time.Duration) {
 	s.began = time.Now()
 	s.endAfter(d)

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -11,8 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/procfs"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/network/router"
 )
 
 var onDefault = []string{"--network", "default"}
@@ -56,6 +60,25 @@ func (o *overlay) holds(name string) int {
 	return strings.Count(log, "held ")
 }
 
+// upgrade restarts a node with another executable, and waits until a router runs that too.
+func (o *overlay) upgrade(n *Node) {
+	o.t.Helper()
+	n.Stop()
+	program := filepath.Join(o.dir, "blixard")
+	n.must(os.WriteFile(program, orPanic(os.ReadFile(n.Program)), 0o755))
+	n.Program = program
+	n.Start().Await()
+	o.Eventually(time.Minute, "a router of the new program", func() error {
+		for _, p := range orPanic(procfs.AllProcs()) {
+			executable, _ := p.Executable()
+			if name, _ := p.Comm(); executable == program && name == router.Name {
+				return nil
+			}
+		}
+		return errors.New("there is none")
+	})
+}
+
 func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 	skipUnlessSlow(t)
 	t.Parallel()
@@ -93,6 +116,8 @@ func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 
 	o.Node(3).must(o.Node(3).KillRouter())
 	survives("after the restart of a router")
+	o.upgrade(o.Node(3))
+	survives("after an upgrade")
 	o.machines[o.Node(1)].Run("! command -v nft || nft flush ruleset")
 	survives("after nft flush ruleset")
 	o.guestReaches("web", "tcp6", "db:7")

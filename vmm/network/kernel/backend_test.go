@@ -12,6 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/insomniacslk/dhcp/dhcpv4"
+	"golang.org/x/sys/unix"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/network/router"
@@ -119,6 +122,58 @@ func TestFencedInstanceIsCutOff(t *testing.T) {
 	if line, err := readLine(open, silence); err == nil {
 		t.Errorf("the old instance's connection has received %q", line)
 	}
+}
+
+func TestOtherHostsAndLocalUsersReachNothing(t *testing.T) {
+	w := newWorld(t, 2)
+	h1, liar := w.hosts[0], w.hosts[1]
+	a, b := h1.addGuest("a", "default"), liar.addGuest("b", "default")
+	w.serveEcho(h1.Namespace, "sshd", ":22")
+	w.serveEcho(w.outside, "outside", at(internet, 7))
+	w.network("default").HostPorts = []*logv1.PortRange{{Port: 22}}
+	w.push()
+	w.talk(b, a)
+	w.table.Endpoints = append(w.table.Endpoints, &logv1.Endpoint{
+		Uid: "exit", NodeId: h1.id, Interfaces: []*logv1.EndpointInterface{{Address: internet, Address6: internet6}},
+	})
+	w.push(liar)
+	liar.Run("ip route add %s dev blx0", internet)
+	w.reachesNone(liar.Namespace, "", at(internet, 7), at(h1.tunnelAddress(), 22), at(h1.tunnelAddress6(), 22))
+
+	w.reaches(h1.Namespace, at(a.Address, 7), "a") // as root, for health checks
+	err := h1.Do(func() error {
+		const nobody = 65534
+		w.must(unix.Setfsuid(nobody)) // only of this thread
+		_, err := net.DialTimeout("tcp", at(a.Address, 7), silence)
+		return err
+	})
+	if err == nil {
+		t.Error("an ordinary user of the host has reached a port that is not published")
+	}
+}
+
+func TestGuestGetsItsConfiguration(t *testing.T) {
+	w := newWorld(t, 1)
+	g := w.hosts[0].addGuest("a", "default")
+	w.push()
+	var socket net.PacketConn
+	w.must(g.Do(func() (err error) { socket, err = net.ListenPacket("udp4", ":68"); return err }))
+	defer socket.Close()
+	mac, _ := net.ParseMAC(g.Mac)
+	discover, err := dhcpv4.NewDiscovery(mac)
+	w.must(err)
+	w.eventually("an offer", func() error {
+		socket.SetDeadline(time.Now().Add(time.Second))
+		socket.WriteTo(discover.ToBytes(), &net.UDPAddr{IP: net.IPv4bcast, Port: 67})
+		b := make([]byte, 1500)
+		n, _, err := socket.ReadFrom(b)
+		if offer, _ := dhcpv4.FromBytes(b[:n]); err == nil && offer.YourIPAddr.String() != g.Address {
+			return fmt.Errorf("got %v", offer)
+		}
+		return err
+	})
+	g.Run("ip link set eth0 down; ip link set eth0 up")
+	w.eventually("an advertised route", func() error { _, err := g.Try("ip -6 route | grep 'default via fe80::1 .*proto ra'"); return err })
 }
 
 // sendsLoopbackTo makes a machine send its packets for 127.0.0.0/8 to another one.

@@ -332,7 +332,7 @@ func (w *world) reachesNone(from *netnstest.Namespace, source string, destinatio
 	for i, to := range destinations {
 		all.Go(func() {
 			mark := rand.Text()
-			udp, err := from.Dial("udp", udpSource, to, silence)
+			udp, err := from.Dial("udp", udpSource, to, patience)
 			if failures[i] = err; err != nil {
 				return
 			}

@@ -5,7 +5,7 @@ import (
 	"maps"
 )
 
-// Set holds the entries of one kind, and their changes since the last [Plan.Settle]. Its iterators have no order.
+// Set holds the entries of one kind, and their changes since the last [Plan.Settle]. The iterators have no order.
 type Set[T comparable] struct {
 	rows           map[T]int // the number of rows that contribute the entry
 	added, removed map[T]struct{}

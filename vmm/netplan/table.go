@@ -46,7 +46,7 @@ func (t *Table) Apply(change *logv1.NetworkTable) {
 	t.floating.apply(change.Full, change.RemovedFloatingAddresses, change.FloatingAddresses)
 }
 
-// Full returns the change that turns any table into this one. Its rows are sorted by their keys.
+// Full returns the change that turns any table into this one. The rows are sorted by their keys.
 func (t *Table) Full() *logv1.NetworkTable {
 	return &logv1.NetworkTable{
 		Full: true, Revision: t.revision, Config: t.config,

@@ -3,6 +3,7 @@ package runner
 import (
 	"cmp"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -16,6 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/network/tunnel"
+	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
 // NetworkMode is the way in which a host connects its VMs to routed networks.
@@ -41,6 +43,7 @@ func (h *Host) openRouter() error {
 	if err != nil {
 		return err
 	}
+	h.endOldRouters()
 	mode, why, err := h.chooseNetworkMode()
 	if err != nil {
 		return err
@@ -53,6 +56,19 @@ func (h *Host) openRouter() error {
 		Report: h.reportNetwork,
 	})
 	return err
+}
+
+// endOldRouters ends the routers that have neither a daemon nor a VM. A machine that joins again with an empty data
+// directory is another host, and the router of the old one would keep the tunnel and its port.
+func (h *Host) endOldRouters() {
+	hosts, _ := os.ReadDir(h.cfg.RunRoot)
+	for _, entry := range hosts {
+		other := layout{run: filepath.Join(h.cfg.RunRoot, entry.Name())}
+		vms, _ := filepath.Glob(filepath.Join(other.runsDir(), "*"))
+		if other.run != h.paths.run && router.IsRunning(other.routerDir()) && !slices.ContainsFunc(vms, func(dir string) bool { return !shims.Dead(dir) }) {
+			h.warnIfError("failed to end the router of an earlier host", router.LeaveAbandoned(h.ctx, other.routerDir()))
+		}
+	}
 }
 
 // reportNetwork passes the router's report on. The first one is part of the inventory.

@@ -177,7 +177,7 @@ func serveEcho(tcp net.Listener, _ net.PacketConn) {
 	}()
 }
 
-// An operator confirms by mistake that a host is off. Its guest and its router continue, with the old table.
+// An operator confirms by mistake that a host is off. The host's guest and router continue, with the old table.
 func TestOverlayCutsOffFencedInstance(t *testing.T) {
 	skipUnlessSlow(t)
 	t.Parallel()
@@ -251,6 +251,13 @@ func TestOverlayReportsProblemsAndCleansUp(t *testing.T) {
 	n2.must(shutdown.Run())
 	n2.Stop()
 	n2.must(isClean(n2))
+
+	// A node whose data are deleted leaves its router behind, which must not keep the next node from routing.
+	n1 := o.Node(1)
+	n1.Kill()
+	n1.must(errors.Join(n1.KillVMs(), os.RemoveAll(n1.DataDir)))
+	n1.must(n1.Start().Await().Init(testContext(t), nil))
+	o.Eventually(time.Minute, "the old router has left", func() error { return isClean(n1) })
 }
 
 // BenchmarkOverlayMove measures how long a guest does not answer during a live move. The client sends a datagram to a

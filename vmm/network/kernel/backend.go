@@ -307,9 +307,9 @@ func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 func (b *Backend) Leave() error {
 	b.Close()
 	errs := []error{b.forwarding.restore(b.env.Dir), setRules(false)}
-	for name := range b.taps { // of VMs that are still ending
+	for name := range b.taps { // of VMs that are still ending, or whose daemon is gone
 		if link, err := netlink.LinkByName(name); err == nil {
-			errs = append(errs, netlink.LinkSetDown(link))
+			errs = append(errs, netlink.LinkDel(link))
 		}
 	}
 	if link, err := netlink.LinkByName(tunnelName); err == nil {

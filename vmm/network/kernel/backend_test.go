@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/network/router"
 )
@@ -443,6 +444,27 @@ func TestDamageIsRepaired(t *testing.T) {
 // sortedWords makes a listing independent of the order in which the kernel keeps elements.
 func sortedWords(text string) string {
 	return strings.Join(slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(text, ",", " "))), " ")
+}
+
+func TestLoneHostOpensNoPortUntilItHasOne(t *testing.T) {
+	w := newWorld(t, 2)
+	h1, row := w.hosts[0], w.table.Peers[0]
+	a, near, far := h1.addGuest("a", "default"), h1.addGuest("near", "default"), w.hosts[1].addGuest("far", "default")
+	row.Address, row.Port = "", 0
+	w.push()
+	w.talk(a, near)
+	w.resolves(a, near)
+	var open []listeners.Listener
+	w.must(h1.Do(func() (err error) { open, err = listeners.List(); return err }))
+	for _, l := range open {
+		if l.Address.Addr().String() != h1.tunnelAddress() {
+			t.Errorf("the host listens at %v", l.Address)
+		}
+	}
+	row.Address, row.Port = at(h1.address6(), 7946), 7946
+	w.push()
+	w.talk(a, far)
+	w.resolves(a, far)
 }
 
 func TestUnreachablePeerIsReported(t *testing.T) {

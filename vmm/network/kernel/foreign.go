@@ -12,7 +12,7 @@ import (
 
 // A packet must pass every table, so no rule of Blixard's table can lift the policy of another one. Docker sets
 // the policy of FORWARD to drop, and so do ufw and most hand-written firewalls for FORWARD and INPUT. Such a
-// chain gets rules at its end that leave Blixard's interfaces to Blixard's table. Its own rules still come first.
+// chain gets rules at its end that leave Blixard's interfaces to Blixard's table. The chain's own rules still come first.
 //
 // The rules use only what iptables-nft can show, because it refuses to work on a table with other expressions.
 

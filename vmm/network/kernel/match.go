@@ -214,7 +214,7 @@ func setDaddr6(a netip.Addr) term {
 	}
 }
 
-// set is a named set of the table. Its key is the concatenation of some fields.
+// set is a named set of the table. The key is the concatenation of some fields.
 type set struct {
 	name   string
 	family *family // nil: the key has no address

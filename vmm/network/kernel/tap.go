@@ -24,7 +24,7 @@ type tap struct {
 	guest netplan.Guest
 	index int
 	ready bool               // the interface is set up for guest
-	stop  context.CancelFunc // ends the answers to DHCP; nil: there are none
+	stop  context.CancelFunc // ends the answers to DHCP, if they have begun
 }
 
 func (t *tap) stopServing() {
@@ -146,7 +146,7 @@ func (b *Backend) configureGateway(link netlink.Link) error {
 	return errors.Join(
 		sysctl("ipv4/conf/"+name+"/proxy_arp").set("1"),
 		sysctl("ipv4/neigh/"+name+"/proxy_delay").set("0"), // the default delays each answer by up to 0.8 s
-		// The check of the reverse path must be loose: see guestContents. It is strict on an interface without an address.
+		// The check of the reverse path must be loose: see guestContents. The kernel makes it strict on an interface without an address.
 		sysctl("ipv4/conf/"+name+"/rp_filter").set("2"),
 		configureLink(link, boot.RoutedMTU, only(b.self.Address), netip.PrefixFrom(boot.Router, 64)),
 	)

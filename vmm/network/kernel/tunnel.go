@@ -17,7 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/tunnel"
 )
 
-// tunnelName is the interface of the tunnel. Its alias is the directory of its router, which marks the network
+// tunnelName is the interface of the tunnel. The alias is the directory of its router, which marks the network
 // namespace as taken.
 const tunnelName = links.Prefix + "0"
 
@@ -49,7 +49,10 @@ func (b *Backend) updateTunnelLink(t *netplan.Table) error {
 	if err := b.deleteOldAddresses(link); err != nil {
 		return err
 	}
-	if err := configureLink(link, b.mtu, only(b.self.Address), only(b.self.Address6)); err != nil || b.tunnel != nil || t.Port() == 0 {
+	const redirects = sysctl("ipv4/conf/all/send_redirects") // the kernel's WireGuard turns this off when its link comes up
+	before := redirects.get()
+	err = errors.Join(configureLink(link, b.mtu, only(b.self.Address), only(b.self.Address6)), redirects.set(before))
+	if err != nil || b.tunnel != nil || t.Port() == 0 {
 		return err
 	}
 	return b.openTunnel(link)

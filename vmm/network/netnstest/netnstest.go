@@ -135,7 +135,7 @@ func NewLAN(t testing.TB) LAN {
 func Address(number int) string  { return fmt.Sprintf("192.0.2.%d", number) }
 func Address6(number int) string { return fmt.Sprintf("2001:db8::%d", number) }
 
-// Add returns a new machine, whose eth0 is plugged into the switch.
+// Add returns a new machine, whose eth0 is attached to the switch.
 func (l LAN) Add(number int) *Namespace {
 	l.t.Helper()
 	n := New(l.t)

@@ -31,7 +31,7 @@ type Config struct {
 	Log    *slog.Logger
 }
 
-// Client keeps a router running, with the newest table and attachments. Its methods are safe for concurrent use.
+// Client keeps a router running, with the newest table and attachments. A Client is safe for concurrent use.
 type Client struct {
 	cfg    Config
 	wake   chan struct{}

@@ -16,6 +16,7 @@
 //
 // The router removes everything that it has set up, and ends:
 //   - when the client asks for that, because the host shuts down or has left the cluster,
+//   - when it has no VM and no daemon, and another host starts in its run directory,
 //   - when its directory is deleted, or
 //   - when it has neither work nor a daemon for some seconds.
 package router

@@ -18,7 +18,7 @@ import (
 )
 
 // callTimeout is how long a router may take for a call, or for its start, before it is killed.
-const callTimeout = time.Minute
+const callTimeout = 30 * time.Second
 
 // pollInterval is the time between two looks at a router that starts or ends.
 const pollInterval = 10 * time.Millisecond
@@ -49,6 +49,16 @@ func dialRouter(ctx context.Context, dir string) (*process, error) {
 // are for a host whose daemon has ended, and succeed if no router runs.
 func Leave(ctx context.Context, dir string) error { return endRouter(ctx, dir, (*process).leave) }
 func Kill(ctx context.Context, dir string) error  { return endRouter(ctx, dir, (*process).kill) }
+
+// LeaveAbandoned is like Leave, and does nothing if a daemon uses the router.
+func LeaveAbandoned(ctx context.Context, dir string) error {
+	return endRouter(ctx, dir, func(p *process, ctx context.Context) error {
+		if p.status.Daemons > 1 { // this connection counts too
+			return nil
+		}
+		return p.leave(ctx)
+	})
+}
 
 func endRouter(ctx context.Context, dir string, end func(*process, context.Context) error) error {
 	p, err := dialRouter(ctx, dir)

@@ -55,6 +55,8 @@ type Status struct {
 	Identity Identity // without the key
 	// Program identifies the router's executable.
 	Program string
+	// Daemons is the number of connections, in the answer to the call Status.
+	Daemons int
 	// HasTable is false until the router has received a change.
 	HasTable bool
 	// Report is an encoded logv1.HostNetwork with the fields of Backend.Check.
@@ -294,6 +296,7 @@ func (s service) Status(_ struct{}, status *Status) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	*status = *s.status.Load()
+	status.Daemons = int(s.daemons.Load())
 	return nil
 }
 

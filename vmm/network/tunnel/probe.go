@@ -20,7 +20,7 @@ const (
 // maxUnreachable is the limit of HostNetwork.unreachable_peers.
 const maxUnreachable = 64
 
-// Prober finds the peers that don't answer through the tunnel. Its probes also start the handshakes, so that the first
+// Prober finds the peers that don't answer through the tunnel. The probes also start the handshakes, so that the first
 // packet of a guest does not wait for one. The zero value is ready, and is safe for concurrent use.
 type Prober struct {
 	mu     sync.Mutex

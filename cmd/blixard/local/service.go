@@ -58,7 +58,10 @@ func (s *Service) run(ctx context.Context, program string, args ...string) (stri
 		cmd.Env = append(os.Environ(), "XDG_RUNTIME_DIR="+s.runtimeDir(), "DBUS_SESSION_BUS_ADDRESS=unix:path="+s.runtimeDir()+"/bus")
 	}
 	out, err := cmd.CombinedOutput()
-	if err != nil {
+	switch {
+	case err != nil && ctx.Err() != nil:
+		err = fmt.Errorf("%s did not finish: %w", strings.Join(cmd.Args, " "), context.Cause(ctx))
+	case err != nil:
 		err = fmt.Errorf("%s: %w: %s", strings.Join(cmd.Args, " "), err, strings.Join(strings.Fields(string(out)), " "))
 	}
 	return strings.TrimSpace(string(out)), err

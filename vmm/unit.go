@@ -411,6 +411,8 @@ func (u *Unit) Observation() *logv1.Observation {
 	if u.Seen.Liveness == Alive {
 		o.BootedMemoryMib, o.MemoryMib, o.MemoryMessage = u.Seen.BootMiB, u.Seen.MemoryMiB, u.balloon.message
 		o.Warm, o.Boot = u.Seen.Warm, u.Seen.Boot
+	} else if u.finished { // a guest that has ended by itself may never have booted
+		o.Boot = u.Seen.Boot
 	}
 	switch {
 	case u.build.builtSpec == u.assignedSpec():

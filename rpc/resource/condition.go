@@ -127,6 +127,8 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 		return false, nil // an earlier spec runs until the restarted one is built
 	case started && st.Boot.GetState() == logv1.BootState_BOOT_STATE_FAILED:
 		return w.failWait("has not booted: "+st.Message, "blixard vm logs NAME")
+	case started && st.Boot.GetState() == logv1.BootState_BOOT_STATE_BOOTING && w.inPhase(logv1.Phase_PHASE_STOPPED):
+		return w.failWait("has ended before it has booted: "+st.Message, "blixard vm logs NAME")
 	case started && st.Boot.GetState() != logv1.BootState_BOOT_STATE_BOOTING:
 		return true, nil
 	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Failures >= cluster.CrashLoops:

@@ -1,6 +1,7 @@
 package nix
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -147,6 +148,7 @@ func (e evaluation) findAttributes(
 	ctx context.Context, declared, configurations []string, selection Selection,
 ) (attributes map[string]string, unreadable []string, _ error) {
 	attributes = map[string]string{}
+	var hidden error // of the first unreadable configuration
 	for _, c := range configurations {
 		if slices.Contains(declared, c) {
 			continue
@@ -156,7 +158,7 @@ func (e evaluation) findAttributes(
 			if selection.Includes(c) || ctx.Err() != nil {
 				return nil, nil, err
 			}
-			unreadable = append(unreadable, c)
+			unreadable, hidden = append(unreadable, c), cmp.Or(hidden, err)
 		}
 		for _, attribute := range found {
 			name := nameOf(attribute)
@@ -170,6 +172,9 @@ func (e evaluation) findAttributes(
 		if attributes[name] == "" {
 			attributes[name] = name
 		}
+	}
+	if hidden != nil && slices.ContainsFunc(selection.Only, func(name string) bool { return attributes[name] == "" }) {
+		return nil, nil, hidden // the configuration may define that VM
 	}
 	return attributes, unreadable, nil
 }

@@ -205,6 +205,7 @@ func (v *vm) checkExit() {
 	}
 	v.rec.Exit, v.rec.NeverRan = v.readExit(), v.rec.NeverRan && !v.ready
 	v.rec.Next, v.rec.Offered, v.rec.Boot = nil, 0, ""
+	v.rec.setBoot(v.bootWatcher.readNewest(v.h.ctx)) // a short job ends between two polls
 	v.stopWatching()
 	v.alive, v.ready, v.paused = false, false, false
 	v.saveRecord()

@@ -73,6 +73,39 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 	c.mustPrint([]string{"web has started on n1; its boot was not checked."}, "deploy", bad, "--only", "web", "--no-boot-check")
 }
 
+func TestDeployRemembersFailure(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	flake := func(boot string) string {
+		return c.fleetFlake(guestLine("db1", boot, writableVolume)+guestLine("db2", boot, writableVolume), sleepingLines...)
+	}
+	good, degraded := flake("booted"), flake("degraded")
+	c.Must("deploy", good)
+	for _, bad := range []string{degraded, degraded, flake("emergency")} {
+		c.Fails(failure.ExitError, []string{"The deploy has stopped at db1", "rollback db1 --to 1 --restart"}, "deploy", bad)
+	}
+	c.Must("vm", "rollback", "db1", "--to", "1", "--restart")
+	c.mustPrint([]string{"db1 unchanged db2 unchanged Nothing to change."}, "deploy", good)
+	c.Fails(failure.ExitConflict, []string{"has not booted"}, "vm", "rollback", "db1", "--restart")
+}
+
+func TestDeployRejectsGuestThatNeverWasUp(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	c := startNixCluster(t, 1)
+	flake := func(boot, settings string) string {
+		return c.fleetFlake(guestLine("a", boot, "")+"blixard.vms.a = {"+settings+"};", sleepingLines...)
+	}
+	c.Fails(failure.ExitError, []string{"has ended before it has booted"}, "deploy", flake("ends", `restartPolicy = "on-failure";`))
+	if r := c.Fails(failure.ExitError, []string{"emergency mode"}, "deploy", flake("emergency", "")); strings.Contains(r.err, "rolled back") {
+		t.Errorf("the VM returns to a system that never booted: %v", r)
+	}
+	c.Fails(failure.ExitTimeout, []string{"stopped at a"}, "deploy", flake("booted", `health.tcp = { host = "127.0.0.1"; port = 1; };`), "--timeout", "30s")
+	c.Must("deploy", flake("booted", ""))
+	c.mustPrint([]string{"Nothing to change."}, "deploy", flake("booted", ""))
+}
+
 func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
 	skipUnlessSlow(t)
 	t.Parallel()
@@ -127,6 +160,7 @@ func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 	c.mustPrint([]string{"Nothing to change."}, "deploy", crosvm, "--skip", "b", "--skip", "old", "--prune")
 	broken := c.fleetFlake(shop+a+`nixosConfigurations.host = throw "typo";`, sleepingLines...)
 	c.mustPrint([]string{"b skipped old skipped Nothing to change."}, "deploy", broken, "--skip", "host")
+	c.Fails(failure.ExitError, []string{"typo"}, "deploy", broken, "--only", "b")
 	c.Fails(failure.ExitError, []string{"nixosConfigurations.host can't be evaluated"}, "deploy", broken, "--skip", "host", "--prune")
 	c.mustPrint([]string{"b skipped old no longer in the flake delete"}, "deploy", crosvm, "--skip", "b", "--prune")
 	if names := strings.Fields(c.Must("vm", "list", "-o", "name")); strings.Join(names, " ") != "a b" {

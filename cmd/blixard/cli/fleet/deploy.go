@@ -48,6 +48,8 @@ func (c *DeployCmd) Run(s *session.Session) (err error) {
 		return failure.Usagef("--boot-timeout is %s: use a positive time, or --no-boot-check", c.BootTimeout)
 	case slices.Contains(c.Only, "") || c.Only != nil && len(c.Only) == 0:
 		return failure.Usagef("--only needs the name of a VM")
+	case slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) }):
+		return failure.Usagef("--only and --skip name the same VM: remove one of them")
 	}
 	s.ExtendTimeout(session.BuildTimeout)
 	var local *localNix

@@ -23,6 +23,10 @@ import (
 // fleetAnnotation marks the VMs that a deploy has created. The value is the name of the fleet, or empty.
 const fleetAnnotation = "blixard/fleet"
 
+// failedAnnotation marks a VM at which a deploy has stopped, until one succeeds. The value is the store
+// path of the last system that was up, or empty.
+const failedAnnotation = "blixard/deploy-failed"
+
 // step is what a deploy does with one VM.
 type step struct {
 	name string
@@ -30,6 +34,11 @@ type step struct {
 	before, vm *blixardv1.VM
 	// previous is the newest generation with the system that ran before the deploy, or nil.
 	previous *blixardv1.VMGeneration
+	// rejected is set if an earlier deploy has stopped at that system.
+	rejected bool
+	// goodPath is the store path of the last system that was up, and good its newest generation. Both may be empty.
+	goodPath string
+	good     *blixardv1.VMGeneration
 	// spec is nil for a VM that is skipped, or no longer in the flake.
 	spec     *blixardv1.VMSpec
 	takeOver *blixardv1.TakeOver
@@ -222,23 +231,28 @@ func (c *DeployCmd) planUpdate(s *session.Session, st *step, buildInputs []strin
 			changes = append(changes, vmview.DiffPackages(running.GetPackages(), nixflake.PredictPackages(running.GetPackages(), buildInputs))...)
 		}
 	}
-	st.previous = newestWithSystem(generations, running)
-	st.recheck = c.BootCheck && !st.restart && !st.build && isDown(vm)
+	st.previous = cmp.Or(newestWithSystem(generations, running.GetBuild().GetPath()), running)
+	st.good, st.goodPath = st.previous, running.GetBuild().GetPath()
+	if good, failed := vm.Annotations[failedAnnotation]; failed && (good == "" || good != st.goodPath) {
+		st.rejected, st.good, st.goodPath = true, newestWithSystem(generations, good), good
+	}
+	shouldRun := vm.DesiredState == blixardv1.DesiredState_DESIRED_STATE_RUNNING
+	st.recheck = c.BootCheck && !st.restart && !st.build && (isDown(vm) || st.rejected && shouldRun)
 	for _, d := range changes {
 		st.changes = append(st.changes, d.String())
 	}
 	return nil
 }
 
-// newestWithSystem returns the newest generation with the same system as g, which may be nil. Newer ones can
-// differ in what needs no restart, such as the priority.
-func newestWithSystem(generations []*blixardv1.VMGeneration, g *blixardv1.VMGeneration) *blixardv1.VMGeneration {
-	for _, newer := range generations {
-		if path := newer.GetBuild().GetPath(); path != "" && path == g.GetBuild().GetPath() {
-			return newer
+// newestWithSystem returns the newest generation whose build has a store path, or nil. Generations with
+// one system can differ in what needs no restart, such as the priority.
+func newestWithSystem(generations []*blixardv1.VMGeneration, path string) *blixardv1.VMGeneration {
+	for _, g := range generations {
+		if path != "" && path == g.GetBuild().GetPath() {
+			return g
 		}
 	}
-	return g
+	return nil
 }
 
 // describe returns the columns of a step in the plan.
@@ -248,7 +262,7 @@ func (st *step) describe() (state, changes, effect string) {
 	case o.GetRefusal() != nil:
 		effect = "refused: " + o.Refusal.Message
 	case o.GetNoHostReason() != "":
-		effect = "no host: " + o.NoHostReason
+		effect = o.NoHostReason
 	}
 	return state, changes, effect
 }

@@ -24,24 +24,36 @@ func (r *rollout) stopAt(st *step, rest []*step, cause error) error {
 	if f.Code != failure.ExitTimeout {
 		f.Code = failure.ExitError
 	}
-	f.Next = r.recoverVM(st)
+	f.Next = r.recoverVM(st) + "; --skip " + st.name + " deploys the others"
+	if st.create || st.restart {
+		if err := r.setFailedAnnotation(st, map[string]string{failedAnnotation: st.goodPath}); err != nil {
+			fmt.Fprintf(r.s.Err, "A later deploy may not stop at %s: %s\n", st.name, output.OneLine(failure.AsFailure(err).Error()))
+		}
+	}
 	fmt.Fprintf(r.s.Err, "The deploy has stopped at %s. No further VM was restarted or deleted.\n", st.name)
 	return &f
+}
+
+// setFailedAnnotation sets the VM's failedAnnotation to its value in annotations, or removes it.
+func (r *rollout) setFailedAnnotation(st *step, annotations map[string]string) error {
+	_, err := r.s.API.VM.UpdateVM(r.s.Context(), &blixardv1.UpdateVMRequest{
+		Name: st.name, Uid: st.vm.Uid, Annotations: annotations, UpdateMask: []string{"annotations." + failedAnnotation}})
+	return err
 }
 
 // recoverVM rolls a VM back if that can't harm its data, and returns the advice for the user.
 func (r *rollout) recoverVM(st *step) string {
 	const again = "correct the flake, and deploy again"
-	switch {
-	case st.recheck:
-		return fmt.Sprintf("%s; 'blixard vm history %s' lists the generations for 'blixard vm rollback %[2]s --restart --to N'; "+
-			"--skip %[2]s deploys the others", again, st.name)
-	case !st.restart || st.previous == nil:
+	if st.good == nil || !st.restart && !st.rejected {
 		return fmt.Sprintf("%s; 'blixard vm logs %s' shows the whole console", again, st.name)
 	}
-	generation := st.previous.Generation
-	byHand := fmt.Sprintf("'blixard vm rollback %s --to %d --restart' returns to the last system; or %s", st.name, generation, again)
-	if !st.spec.GetFlake().GetConfig().GetStateless() {
+	generation := st.good.Generation
+	byHand := fmt.Sprintf("'blixard vm rollback %s --to %d --restart' returns to the last system that was up; or %s", st.name, generation, again)
+	if !st.restart {
+		return byHand
+	}
+	// A system that an earlier deploy has left may have changed the data, too.
+	if !st.spec.GetFlake().GetConfig().GetStateless() || st.rejected && !st.previous.GetSpec().GetFlake().GetConfig().GetStateless() {
 		fmt.Fprintf(r.s.Err, "%s was not rolled back, because the new system may have changed its data.\n", st.name)
 		return byHand
 	}
@@ -51,6 +63,7 @@ func (r *rollout) recoverVM(st *step) string {
 		fmt.Fprintf(r.s.Err, "%s could not be rolled back: %s\n", st.name, output.OneLine(failure.AsFailure(err).Error()))
 		return byHand
 	}
+	fmt.Fprintf(r.s.Err, "Rolling %s back.\n", st.name)
 	result := ""
 	if vm, err = r.awaitBoot(vm); err == nil {
 		result = "and " + r.describeBoot(vm)

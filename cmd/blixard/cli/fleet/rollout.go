@@ -34,6 +34,12 @@ func (r *rollout) run(local *localNix) error {
 	}
 	// Otherwise, each repetition of a failed deploy would break one more VM.
 	for _, st := range selectSteps(r.plan, func(st *step) bool { return st.recheck }) {
+		if st.update { // it may correct the health check
+			if err := r.submitSpec(st, st.spec); err != nil {
+				return err
+			}
+			st.update = false
+		}
 		if err := r.awaitUp(st); err != nil {
 			return r.stopAt(st, nil, err)
 		}
@@ -140,7 +146,7 @@ func (r *rollout) awaitUp(st *step) error {
 		return err
 	}
 	started := st.create || st.restart || st.build
-	if units := newlyFailed(st.before, vm); len(units) > 0 && started && r.BootCheck && !r.AllowFailedUnits {
+	if units := st.newlyFailed(vm); len(units) > 0 && (started || st.rejected) && r.BootCheck && !r.AllowFailedUnits {
 		return &failure.Failure{Code: failure.ExitError, What: "VM " + st.name + " has booted, but units have failed",
 			Why: output.OneLine(strings.Join(units, ", ")) + " (--allow-failed-units accepts that)"}
 	}
@@ -151,6 +157,9 @@ func (r *rollout) awaitUp(st *step) error {
 	}
 	if st.vm = vm; started || st.recheck {
 		fmt.Fprintf(r.out, "%s %s\n", st.name, output.OneLine(r.describeBoot(vm)))
+	}
+	if _, failed := vm.Annotations[failedAnnotation]; failed && (st.restart || st.recheck) {
+		return r.setFailedAnnotation(st, nil)
 	}
 	return nil
 }
@@ -182,10 +191,10 @@ func (r *rollout) awaitBoot(changed *blixardv1.VM) (*blixardv1.VM, error) {
 	}).Await(r.s)
 }
 
-// newlyFailed returns the failed units of a VM that had not failed before. before is nil for a new VM.
-func newlyFailed(before, now *blixardv1.VM) []string {
+// newlyFailed returns the failed units of a VM, except those that had failed in an accepted system before the deploy.
+func (st *step) newlyFailed(now *blixardv1.VM) []string {
 	return slices.DeleteFunc(slices.Clone(now.GetStatus().GetBoot().GetFailedUnits()), func(unit string) bool {
-		return slices.Contains(before.GetStatus().GetBoot().GetFailedUnits(), unit)
+		return !st.rejected && slices.Contains(st.before.GetStatus().GetBoot().GetFailedUnits(), unit)
 	})
 }
 

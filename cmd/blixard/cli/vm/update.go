@@ -150,7 +150,7 @@ func upToDate(vm *blixardv1.VM) []blixardv1.VMCondition {
 	case !vmview.ShouldRun(vm):
 		return nil
 	case vm.GetStatus().GetRestartPending():
-		return []blixardv1.VMCondition{session.VMStarted}
+		return []blixardv1.VMCondition{blixardv1.VMCondition_VM_CONDITION_BOOTED}
 	case phase == blixardv1.VMPhase_VM_PHASE_PENDING, phase == blixardv1.VMPhase_VM_PHASE_BUILDING, phase == blixardv1.VMPhase_VM_PHASE_FAILED && retries:
 		return []blixardv1.VMCondition{session.VMBuilt, session.VMStarted}
 	}

@@ -1,11 +1,9 @@
 package cluster
 
 import (
-	"regexp"
 	"slices"
 
 	"github.com/blixard/blixard/core/schedule"
-	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -13,20 +11,6 @@ import (
 // A host reports the PCI devices that it offers, each with a kind. A spec requests a number of
 // devices per kind. A placement holds specific devices exclusively until it is released. As with
 // ports, only an index over the placements determines whether a device is free.
-
-var deviceAddress = regexp.MustCompile(`^[0-9a-f]{4}:[0-9a-f]{2}:[01][0-9a-f]\.[0-7]$`)
-
-// ValidateDevice refuses a device that a host must not report.
-func ValidateDevice(d *logv1.Device) *logv1.Error {
-	if err := vmspec.ValidateName(d.GetKind()); err != nil {
-		err.Field = "device.kind"
-		return err
-	}
-	if !deviceAddress.MatchString(d.GetAddress()) {
-		return invalidField("device.address", text.PCIAddressInvalid, d.GetAddress())
-	}
-	return nil
-}
 
 // neededDevices returns the number of devices per kind that a spec requests.
 func neededDevices(spec *logv1.VMSpec) (list []schedule.Devices) {

@@ -114,16 +114,16 @@ func TestDevicesArePlaced(t *testing.T) {
 		t.Error(err)
 	}
 	for _, bad := range []*logv1.Device{{Kind: "gpu", Address: "65:00.0"}, {Kind: "gpu", Address: "0000:65:00.8"}, {Kind: "a b", Address: "0000:65:00.0"}, {Kind: "gpu", Address: "0000:65:00.0,x=y"}} {
-		if ValidateDevice(bad) == nil {
+		if vmspec.ValidateDevice(bad) == nil {
 			t.Errorf("%v is valid", bad)
 		}
 	}
 }
 
 func TestValidateDeviceNamesTheField(t *testing.T) {
-	wantEqual(t, ValidateDevice(&logv1.Device{Kind: "gpu", Address: "0000:65:1f.7"}), nil)
-	wantEqual(t, ValidateDevice(&logv1.Device{Kind: "-", Address: "0000:65:1f.7"}).GetField(), "device.kind")
-	wantProto(t, ValidateDevice(&logv1.Device{Kind: "gpu", Address: "65:00.0"}), text.Error(codeInvalid, "device.address", text.PCIAddressInvalid, "65:00.0"))
+	wantEqual(t, vmspec.ValidateDevice(&logv1.Device{Kind: "gpu", Address: "0000:65:1f.7"}), nil)
+	wantEqual(t, vmspec.ValidateDevice(&logv1.Device{Kind: "-", Address: "0000:65:1f.7"}).GetField(), "device.kind")
+	wantProto(t, vmspec.ValidateDevice(&logv1.Device{Kind: "gpu", Address: "65:00.0"}), text.Error(codeInvalid, "device.address", text.PCIAddressInvalid, "65:00.0"))
 }
 
 func TestNeededDevicesCountEachAddressOnce(t *testing.T) {

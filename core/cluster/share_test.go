@@ -78,7 +78,7 @@ func TestSharesArePlaced(t *testing.T) {
 	if vmspec.WaitsForHost(d.VM("reader").Spec) {
 		t.Error("what only reads waits for its host")
 	}
-	if sameBuild(specWithShares(), specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www"})) {
+	if vmspec.SameBuild(specWithShares(), specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www"})) {
 		t.Error("another share is nothing that a restart has to bring")
 	}
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -48,10 +47,10 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		return resp
 	}
 	next := &logv1.Generation{Spec: tx.withDefaults(spec), Pins: vm.Pins, Runner: vm.Runner}
-	if !sameBuild(vm.Spec, next.Spec) {
+	if !vmspec.SameBuild(vm.Spec, next.Spec) {
 		next.Pins, next.Runner = tx.pinsFor(next.Spec), nil
 	}
-	if err := checkDisksKept(vm.Spec, next.Spec); err != nil {
+	if err := vmspec.CheckDisksKept(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	next.WrittenSpec = op.Spec
@@ -95,13 +94,13 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		}
 		next = history[i]
 	}
-	if err := checkNoDiskShrinks(vm.Spec, next.Spec); err != nil {
+	if err := vmspec.CheckNoDiskShrinks(vm.Spec, next.Spec); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	if resp := tx.checkLeaseLength(next.Spec); resp != nil { // the settings may have changed since
 		return resp
 	}
-	if grown := withAddedDisks(next, vm); grown != next {
+	if grown := vmspec.WithAddedDisks(next, vm); grown != next {
 		if err := vmspec.ValidateVM(op.Name, grown.Spec); err != nil { // the disks may not suit the earlier spec
 			return &logv1.Response{Error: err}
 		}
@@ -278,80 +277,6 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 		return nil
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.UpdateDoesNotFit, node.Name, vm.Name, strings.Join(why, ", "))
-}
-
-// sameBuild reports whether two specs agree in all fields that affect the build.
-func sameBuild(a, b *logv1.VMSpec) bool {
-	built := func(s *logv1.VMSpec) *logv1.VMSpec {
-		return &logv1.VMSpec{
-			Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Source: s.Source,
-			Networks: s.Networks, Devices: s.Devices, Shares: s.Shares,
-		}
-	}
-	return proto.Equal(built(a), built(b))
-}
-
-// checkDisksKept rejects an update that changes the kind of VM, or removes or replaces a disk. A
-// disk is created once, and can only grow.
-func checkDisksKept(old, next *logv1.VMSpec) *logv1.Error {
-	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
-		return invalidField("spec", text.KindChanged)
-	}
-	for _, d := range old.GetImage().GetDisks() {
-		i := slices.IndexFunc(next.GetImage().GetDisks(), func(n *logv1.Disk) bool { return n.Name == d.Name })
-		var same *logv1.Disk
-		if i >= 0 {
-			same = clone(next.GetImage().Disks[i])
-			same.SizeMib, same.Limit = d.SizeMib, d.Limit
-		}
-		if !proto.Equal(d, same) {
-			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
-		}
-	}
-	if err := checkNoDiskShrinks(old, next); err != nil {
-		return err
-	}
-	sizes := map[string]uint64{}
-	for _, v := range old.GetNixos().GetVolumes() {
-		sizes[vmspec.ImageOf(v)] = v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()
-	}
-	for i, v := range next.GetNixos().GetVolumes() {
-		if size, ok := sizes[vmspec.ImageOf(v)]; ok && size != v.GetRoot().GetSizeMib()+v.GetData().GetSizeMib() {
-			return invalidField(fmt.Sprintf("spec.nixos.volumes[%d]", i), text.NixVolumeChanged, vmspec.ImageOf(v), size)
-		}
-	}
-	return nil
-}
-
-// withAddedDisks returns an earlier generation of a VM with the disks that were added to the
-// image since: a rollback takes no disk from a VM.
-func withAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
-	had := g
-	for _, d := range vm.Spec.GetImage().GetDisks() {
-		if slices.ContainsFunc(had.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
-			continue
-		}
-		if g == had {
-			g = clone(had)
-		}
-		g.Spec.GetImage().Disks = append(g.Spec.GetImage().Disks, d)
-		if w := g.WrittenSpec.GetImage(); w != nil { // partial updates start from the written spec
-			w.Disks = append(w.Disks, d)
-		}
-	}
-	return g
-}
-
-// checkNoDiskShrinks rejects a spec in which a disk is smaller than in old.
-func checkNoDiskShrinks(old, next *logv1.VMSpec) *logv1.Error {
-	for i, n := range next.GetImage().GetDisks() {
-		for _, d := range old.GetImage().GetDisks() {
-			if n.Name == d.Name && n.SizeMib < d.SizeMib {
-				return invalidField(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskShrinks, d.Name, d.SizeMib, n.SizeMib)
-			}
-		}
-	}
-	return nil
 }
 
 // History returns the specs that a VM had before, the newest last.

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -290,7 +291,7 @@ func TestUpdateCanLimitADisk(t *testing.T) {
 	disk := func(l *logv1.DiskLimit) *logv1.VMSpec {
 		return &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{Disks: []*logv1.Disk{{Name: "a", SizeMib: 1, Limit: l}}}}}
 	}
-	if err := checkDisksKept(disk(nil), disk(&logv1.DiskLimit{OpsPerSecond: 9})); err != nil {
+	if err := vmspec.CheckDisksKept(disk(nil), disk(&logv1.DiskLimit{OpsPerSecond: 9})); err != nil {
 		t.Error(err)
 	}
 }
@@ -468,7 +469,7 @@ func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {
 		`"hypervisor":1`: false, `"vcpus":2`: false, `"memoryMib":2`: false, `"nixos":{}`: false, `"networks":[{}]`: false, `"devices":[{}]`: false, `"shares":[{}]`: false,
 		`"leaseMs":2`: true, `"priority":2`: true, `"prebuild":2`: true,
 	} {
-		if sameBuild(&logv1.VMSpec{}, specOf(t, "{"+field+"}")) != same {
+		if vmspec.SameBuild(&logv1.VMSpec{}, specOf(t, "{"+field+"}")) != same {
 			t.Errorf("%s: the build stays the same: want %t", field, same)
 		}
 	}

@@ -2,6 +2,7 @@ package vmspec
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -40,6 +41,20 @@ func checkDevices(s *logv1.VMSpec) *logv1.Error {
 		if slices.ContainsFunc(list[:i], func(o *logv1.DeviceRequest) bool { return o.GetKind() == d.GetKind() }) {
 			return invalidField(at+".kind", text.Duplicate, d.GetKind())
 		}
+	}
+	return nil
+}
+
+var deviceAddress = regexp.MustCompile(`^[0-9a-f]{4}:[0-9a-f]{2}:[01][0-9a-f]\.[0-7]$`)
+
+// ValidateDevice refuses a device that a host must not report.
+func ValidateDevice(d *logv1.Device) *logv1.Error {
+	if err := ValidateName(d.GetKind()); err != nil {
+		err.Field = "device.kind"
+		return err
+	}
+	if !deviceAddress.MatchString(d.GetAddress()) {
+		return invalidField("device.address", text.PCIAddressInvalid, d.GetAddress())
 	}
 	return nil
 }

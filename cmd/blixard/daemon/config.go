@@ -20,7 +20,6 @@ import (
 	toml "github.com/pelletier/go-toml/v2"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
@@ -261,7 +260,7 @@ func (c *Config) PCIDevices() (list []*logv1.Device, err error) {
 	for _, kind := range slices.Sorted(maps.Keys(c.Devices)) {
 		for _, address := range c.Devices[kind] {
 			d := &logv1.Device{Kind: kind, Address: strings.ToLower(address)}
-			if why := cluster.ValidateDevice(d); why != nil {
+			if why := vmspec.ValidateDevice(d); why != nil {
 				return nil, failure.Usagef("device %s=%s: %s; %s", kind, address, why.Message, why.Advice)
 			}
 			if other, twice := seen[d.Address]; twice {

@@ -1,0 +1,85 @@
+package vmspec
+
+import (
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// SameBuild reports whether two specs agree in all fields that affect the build.
+func SameBuild(a, b *logv1.VMSpec) bool {
+	built := func(s *logv1.VMSpec) *logv1.VMSpec {
+		return &logv1.VMSpec{
+			Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Source: s.Source,
+			Networks: s.Networks, Devices: s.Devices, Shares: s.Shares,
+		}
+	}
+	return proto.Equal(built(a), built(b))
+}
+
+// CheckDisksKept rejects an update that changes the kind of VM, or removes or replaces a disk. A
+// disk is created once, and can only grow.
+func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {
+	if fmt.Sprintf("%T", old.Source) != fmt.Sprintf("%T", next.Source) {
+		return invalidField("spec", text.KindChanged)
+	}
+	for _, d := range old.GetImage().GetDisks() {
+		i := slices.IndexFunc(next.GetImage().GetDisks(), func(n *logv1.Disk) bool { return n.Name == d.Name })
+		var same *logv1.Disk
+		if i >= 0 {
+			same = proto.CloneOf(next.GetImage().Disks[i])
+			same.SizeMib, same.Limit = d.SizeMib, d.Limit
+		}
+		if !proto.Equal(d, same) {
+			return invalidField("spec.image.disks", text.DiskChanged, d.Name)
+		}
+	}
+	if err := CheckNoDiskShrinks(old, next); err != nil {
+		return err
+	}
+	sizes := map[string]uint64{}
+	for _, v := range old.GetNixos().GetVolumes() {
+		sizes[ImageOf(v)] = v.GetRoot().GetSizeMib() + v.GetData().GetSizeMib()
+	}
+	for i, v := range next.GetNixos().GetVolumes() {
+		if size, ok := sizes[ImageOf(v)]; ok && size != v.GetRoot().GetSizeMib()+v.GetData().GetSizeMib() {
+			return invalidField(fmt.Sprintf("spec.nixos.volumes[%d]", i), text.NixVolumeChanged, ImageOf(v), size)
+		}
+	}
+	return nil
+}
+
+// WithAddedDisks returns an earlier generation of a VM with the disks that were added to the
+// image since: a rollback takes no disk from a VM.
+func WithAddedDisks(g *logv1.Generation, vm *logv1.VM) *logv1.Generation {
+	had := g
+	for _, d := range vm.Spec.GetImage().GetDisks() {
+		if slices.ContainsFunc(had.Spec.GetImage().GetDisks(), func(o *logv1.Disk) bool { return o.Name == d.Name }) {
+			continue
+		}
+		if g == had {
+			g = proto.CloneOf(had)
+		}
+		g.Spec.GetImage().Disks = append(g.Spec.GetImage().Disks, d)
+		if w := g.WrittenSpec.GetImage(); w != nil { // partial updates start from the written spec
+			w.Disks = append(w.Disks, d)
+		}
+	}
+	return g
+}
+
+// CheckNoDiskShrinks rejects a spec in which a disk is smaller than in old.
+func CheckNoDiskShrinks(old, next *logv1.VMSpec) *logv1.Error {
+	for i, n := range next.GetImage().GetDisks() {
+		for _, d := range old.GetImage().GetDisks() {
+			if n.Name == d.Name && n.SizeMib < d.SizeMib {
+				return invalidField(fmt.Sprintf("spec.image.disks[%d].size_mib", i), text.DiskShrinks, d.Name, d.SizeMib, n.SizeMib)
+			}
+		}
+	}
+	return nil
+}

@@ -35,8 +35,8 @@ var layers = []string{
 	"sim/check sim/fault",
 	"sim/client",
 	"sim/world",
-	"sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
-	"sim/chance sim/mutant sim/trace",
+	"sim/clock sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
+	"sim/chance sim/lan sim/mutant sim/trace",
 
 	"rpc/rpctest",
 	"rpc",
@@ -50,7 +50,7 @@ var layers = []string{
 	"core/bolt core/disktest core/rehearse",
 	"core",
 	"core/cluster",
-	"core/nettable",
+	"core/floating core/nettable",
 	"core/ipam",
 	"core/vmspec",
 	"core/epoch core/schedule core/text/texttest",
@@ -66,7 +66,7 @@ var layers = []string{
 	"vmm/network/*",
 	"vmm/storage/* vmm/isolate/* vmm/nix vmm/oci vmm/guest/*",
 	"vmm vmm/guest vmm/oci/erofs vmm/egress vmm/shim/*",
-	"vmm/hypervisor vmm/netplan",
+	"vmm/holder vmm/hypervisor vmm/netplan",
 	"vmm/bootspec vmm/shim",
 
 	"nixflake vmm/distro vmm/durable",
@@ -90,8 +90,8 @@ var forbiddenImports = []struct{ from, to, reason string }{
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/cluster", "core/epoch", "core/ipam", "core/nettable", "core/rehearse", "core/schedule", "core/text", "core/vmspec",
-	"vmm", "vmm/bootspec", "vmm/hypervisor", "vmm/netplan", "vmm/shim", "vmm/storage/diskimage",
+	"core", "core/cluster", "core/epoch", "core/floating", "core/ipam", "core/nettable", "core/rehearse", "core/schedule", "core/text", "core/vmspec",
+	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/shim", "vmm/storage/diskimage",
 }
 
 var impureImports = []string{

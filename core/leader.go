@@ -63,11 +63,13 @@ type hostView struct {
 const hostProposalRetry = second
 
 func newLeader(s *server, term uint64) *leader {
-	return &leader{
+	l := &leader{
 		server: s, term: term, electedAt: s.now.Boot,
 		loggedBase: s.state.Meta().LoggedTime, loggedAt: s.now.Boot,
 		hosts: map[uint64]*hostView{}, changedHosts: map[uint64]struct{}{}, levelProposedAt: map[uint64]int64{}, migrationProposedAt: map[uint64]int64{},
 	}
+	l.assumeCurrentTables()
+	return l
 }
 
 func (l *leader) viewOfHost(id uint64) *hostView {

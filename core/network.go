@@ -15,10 +15,21 @@ import (
 // This file sends the network table from the leader to the hosts, and the hosts' reports back. Only a host with
 // a lease gets the table. A host that is held after a restore keeps the table that its guests run with.
 
-// hostNetwork is a host's side of the exchange. Both parts survive epochs.
+// hostNetwork is a host's side of the exchange. All parts survive epochs.
 type hostNetwork struct {
 	report *logv1.HostNetwork
 	table  nettable.Receiver
+	// leaseDeadline is the last Output.LeaseDeadline.
+	leaseDeadline int64
+}
+
+// emitNetwork adds the changes of the table and of the lease to the output. A host with a lease defends the
+// floating addresses of its table, so the lease waits for missing pages.
+func (h *host) emitNetwork() {
+	h.out.Network = h.network.table.Take()
+	if d := h.leaseDeadline(h.settings.GetLeaseMs()); d != 0 && d != h.network.leaseDeadline && h.network.table.IsComplete() {
+		h.out.LeaseDeadline, h.network.leaseDeadline = d, d
+	}
 }
 
 func (h *host) takeNetworkPage(g *logv1.Grant) {
@@ -46,6 +57,17 @@ func (l *leader) nextNetworkPage(v *hostView, has *logv1.NetworkCursor) *logv1.N
 		v.networkCursor = nil // the host asks for the rest
 	}
 	return page
+}
+
+// assumeCurrentTables lets a new leader push changes before the hosts' first Syncs. A leader that shuts down
+// passes on its leadership and its floating addresses at the same time. A host that lacks an earlier change asks for it.
+func (l *leader) assumeCurrentTables() {
+	revision := l.state.Meta().GetNetworkRevision()
+	for n := range l.state.Nodes {
+		if n.Host.GetEpoch() != 0 && !n.Host.Suspect {
+			l.viewOfHost(n.Id).networkCursor = &logv1.NetworkCursor{Rows: revision, Removals: revision}
+		}
+	}
 }
 
 // tablePushCost is the pause after a push of the table, for each host that got it. The leader therefore sends at

@@ -17,7 +17,8 @@ func TestLeaderPushesTheTableInTheStepThatChangesIt(t *testing.T) {
 		}
 		return list
 	}
-	r.lead().tick().expectNone(pushedPages("a")) // the host's cursor is unknown
+	r.lead()
+	r.expect(pushedPages("a")[0].Table.Networks[0].Name, "a") // before the host's first Sync
 	r.sync(hostSync())
 	for _, name := range []string{"b", "c"} {
 		has := &logv1.NetworkCursor{Rows: r.lastIndex(), Removals: r.lastIndex()}

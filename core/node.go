@@ -149,7 +149,7 @@ func (n *Node) Step(now Time, in Input) (Output, error) {
 		}
 		if len(n.loopback) == 0 {
 			if n.host != nil {
-				n.out.Network = n.host.network.table.Take()
+				n.host.emitNetwork()
 			}
 			return n.out, nil
 		}

@@ -19,6 +19,9 @@ type Output struct {
 	// Network, when not nil, changes the host's table. The first one of a process is full, and each
 	// later one continues its predecessor, so none may be skipped.
 	Network *logv1.NetworkTable
+	// LeaseDeadline, when not 0, is the new end of the host's short lease, in BOOTTIME nanoseconds. The table,
+	// with the change of this step, is at least as new as that lease.
+	LeaseDeadline int64
 	// Replies answer clients.
 	Replies []Reply
 	// Applied lists the changes of the entries applied in this step, oldest first. Every entry changes

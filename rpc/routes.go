@@ -52,6 +52,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	handlePublic(blixardv1connect.NewFlakeServiceHandler(api.NewFlakeService(store, s.Hosts, s.Keys, s.Images), opts))
 	handlePublic(blixardv1connect.NewGuestServiceHandler(api.NewGuestService(store, s.Hosts, cfg.Guests), opts))
 	handlePublic(blixardv1connect.NewImageServiceHandler(api.NewImageService(s.Images), opts))
+	handlePublic(blixardv1connect.NewAddressServiceHandler(api.NewAddressService(store, changes), opts))
 	handlePublic(blixardv1connect.NewNetworkServiceHandler(api.NewNetworkService(store, changes), opts))
 	handlePublic(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes), opts))
 	handlePublic(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))

@@ -43,6 +43,9 @@ func (tx *tx) applyCommand() *logv1.Response {
 	resp.Revision = tx.index
 	tx.placePending()
 	tx.advanceDrains()
+	if tx.holdersChanged || tx.cmd.GetSettle() != nil {
+		placeFloatingAddresses(tx)
+	}
 	tx.rememberAnswer(tx.cmd, resp)
 	return resp
 }

@@ -168,6 +168,10 @@ func (tx *tx) dispatchClusterOp() (_ *logv1.Response, ok bool) {
 		return tx.allowHostPorts(op.AllowHostPorts), true
 	case *logv1.Command_DeleteNetwork:
 		return tx.deleteNetwork(op.DeleteNetwork), true
+	case *logv1.Command_AddFloatingAddress:
+		return addFloatingAddress(tx, op.AddFloatingAddress.GetAddress()), true
+	case *logv1.Command_DeleteFloatingAddress:
+		return deleteFloatingAddress(tx, op.DeleteFloatingAddress.GetAddress()), true
 	case *logv1.Command_CreateToken:
 		return tx.createToken(op.CreateToken), true
 	case *logv1.Command_DeleteToken:

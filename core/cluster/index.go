@@ -37,6 +37,8 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		o, _ := old.(*logv1.ClusterVolume)
 		n, _ := now.(*logv1.ClusterVolume)
 		s.reindexVolume(o, n)
+	case *logv1.FloatingAddress:
+		s.addresses.Reserve(kind.(*logv1.FloatingAddress).Address, now != nil)
 	case *logv1.VMSnapshot:
 		o, _ := old.(*logv1.VMSnapshot)
 		n, _ := now.(*logv1.VMSnapshot)

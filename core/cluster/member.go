@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/blixard/blixard/core/floating"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -30,6 +31,9 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	}
 	if _, used := tx.idx.OwnerByPublicKey.Get(op.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
+	}
+	if f := FloatingAddress(tx.State, floating.HostOf(op.Address)); f != nil && f.UsedBy == "" {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.FloatingAdvertised, f.Address)
 	}
 	name := op.Name
 	if op.AnyName {

@@ -96,7 +96,7 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 // must store the modified vm.
 func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
 	rules := ipam.PortRules{Networks: s.Network, Nodes: s.Nodes, IsFloating: func(address string) bool {
-		return getRecord[*logv1.FloatingAddress](s, floatingPrefix+address) != nil
+		return FloatingAddress(s, address).GetVerified()
 	}}
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
 		rules.Lowest = s.meta.Settings.GetUnprivilegedPortStart()

@@ -4,6 +4,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/floating"
 	"github.com/blixard/blixard/core/nettable"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -20,6 +21,8 @@ type tx struct {
 	// subjectVM is the VM that the entry creates. Events take its uid from here while it is
 	// not in the state.
 	subjectVM *logv1.VM
+	// holdersChanged is set if a floating address may have to move.
+	holdersChanged bool
 }
 
 func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }
@@ -45,7 +48,9 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	case *logv1.VMSnapshot:
 		m.Revision = tx.meta.GetApplied()
 	}
-	if nettable.Stamp(getRecord[proto.Message](tx.State, key), m, tx.meta.GetApplied()); nettable.Revision(m) > tx.meta.NetworkRevision {
+	old := getRecord[proto.Message](tx.State, key)
+	tx.holdersChanged = tx.holdersChanged || floating.Affects(old, m)
+	if nettable.Stamp(old, m, tx.meta.GetApplied()); nettable.Revision(m) > tx.meta.NetworkRevision {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}
 	c := Change{Index: tx.meta.GetApplied(), Key: key, Record: m}
@@ -68,6 +73,7 @@ func (tx *tx) deleteRecord(key string) {
 	tx.hash -= old.hash
 	tx.resourceBytes -= old.bytes
 	tx.reindexRecord(key, old.msg, nil)
+	tx.holdersChanged = tx.holdersChanged || floating.Affects(old.msg, nil)
 	if nettable.Revision(old.msg) != 0 {
 		tx.meta.NetworkRevision = tx.meta.Applied
 	}

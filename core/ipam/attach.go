@@ -141,6 +141,8 @@ func (x *Index) chooseAddress(vm *logv1.VM, i int, own []*logv1.Attachment, n *l
 // describeOwner names the owner of an address, for an error about vm.
 func describeOwner(o Owner, vm *logv1.VM) string {
 	switch {
+	case o.Floating:
+		return text.AFloatingAddress.With()
 	case o.Node != 0:
 		return text.AHost.With()
 	case o.VM == "" || o.VM == vm.Name:

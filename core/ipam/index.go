@@ -26,11 +26,12 @@ type Index struct {
 	members   btree.Map[string, int]                   // by memberKey -> number of placed VMs
 }
 
-// Owner is the VM or the host that has an address.
+// Owner is the VM or the host that has an address, or the cluster for a floating one.
 type Owner struct {
 	// VM is a name; empty for a host.
-	VM   string
-	Node uint64
+	VM       string
+	Node     uint64
+	Floating bool
 }
 
 // Copy returns an independent copy in constant time.
@@ -86,6 +87,26 @@ func (x *Index) UpdateNode(old, now *logv1.Node) {
 	if old.GetHost().GetNetwork() != now.GetHost().GetNetwork() || old.GetName() != now.GetName() {
 		x.updateConflicts(old, now)
 	}
+}
+
+// Reserve marks a floating address as used or free. A network on a bridge can share its range with the hosts.
+func (x *Index) Reserve(address string, used bool) {
+	if strings.Contains(address, ":") || used == x.IsTaken(address) {
+		return
+	}
+	if used {
+		x.take(numberOf(address), Owner{Floating: true})
+	} else {
+		x.release(numberOf(address))
+	}
+}
+
+// IsTaken reports whether a valid IPv4 address has an owner. The result is false for IPv6.
+func (x *Index) IsTaken(address string) (taken bool) {
+	if !strings.Contains(address, ":") {
+		_, taken = x.owners.Get(numberOf(address))
+	}
+	return taken
 }
 
 // Owners returns the used addresses of a network with their owners, in ascending order.

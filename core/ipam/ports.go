@@ -73,6 +73,19 @@ func (x *Index) findOverlap(p *logv1.PortForward, vm string) (found publication,
 	return found, ok
 }
 
+// PublisherAt returns the name of a VM that limits a published port to an address, or "".
+func (x *Index) PublisherAt(address string) (vm string) {
+	for _, protocol := range []logv1.Protocol{logv1.Protocol_PROTOCOL_TCP, logv1.Protocol_PROTOCOL_UDP} {
+		x.published.Ascend(portKey(protocol, address, 0), func(_ string, o publication) bool {
+			if o.ports.Address == address {
+				vm = o.vm
+			}
+			return false
+		})
+	}
+	return vm
+}
+
 // publishedAddresses returns each address at which a port of a protocol is published, once.
 func (x *Index) publishedAddresses(protocol logv1.Protocol) iter.Seq[string] {
 	return func(yield func(string) bool) {

@@ -17,6 +17,9 @@ type Receiver struct {
 // Cursor returns what the host has received.
 func (r *Receiver) Cursor() *logv1.NetworkCursor { return r.cursor }
 
+// IsComplete reports whether no page of a change is missing.
+func (r *Receiver) IsComplete() bool { return isComplete(r.cursor) }
+
 // Receive adds a page, which may be nil, and reports whether the host should ask for the next one.
 //
 // A page fits if it begins at or before the cursor, and ends after it. Its rows are the newest ones, so an overlap

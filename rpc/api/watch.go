@@ -38,6 +38,9 @@ func (s watchService) streamWatch(ctx context.Context, req *blixardv1.WatchReque
 	if len(req.Kinds) == 0 || slices.Contains(req.Kinds, blixardv1.Kind_KIND_UNSPECIFIED) {
 		return apierr.Invalid("kinds", "the request has nothing to watch", "use at least one kind, such as KIND_VM")
 	}
+	if slices.Contains(req.Kinds, blixardv1.Kind_KIND_FLOATING_ADDRESS) {
+		return apierr.Invalid("kinds", "floating addresses can't be watched", "watch KIND_EVENT: each change of an address has an event")
+	}
 	if err := apierr.From(vmspec.ValidateLabels("labels", req.Labels)); err != nil {
 		return err
 	}

@@ -19,6 +19,7 @@ type API struct {
 	Node     blixardv1connect.NodeServiceClient
 	Volume   blixardv1connect.VolumeServiceClient
 	Network  blixardv1connect.NetworkServiceClient
+	Address  blixardv1connect.AddressServiceClient
 	Snapshot blixardv1connect.SnapshotServiceClient
 	Image    blixardv1connect.ImageServiceClient
 	Flake    blixardv1connect.FlakeServiceClient
@@ -38,6 +39,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Node:     blixardv1connect.NewNodeServiceClient(h, base, opts),
 		Volume:   blixardv1connect.NewVolumeServiceClient(h, base, opts),
 		Network:  blixardv1connect.NewNetworkServiceClient(h, base, opts),
+		Address:  blixardv1connect.NewAddressServiceClient(h, base, opts),
 		Snapshot: blixardv1connect.NewSnapshotServiceClient(h, base, opts),
 		Image:    blixardv1connect.NewImageServiceClient(h, base, opts),
 		Flake:    blixardv1connect.NewFlakeServiceClient(h, base, opts),

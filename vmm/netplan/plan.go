@@ -27,8 +27,10 @@ type Plan struct {
 	Guests Set[Guest]
 	// Forwards are the published ports of the whole cluster.
 	Forwards Set[Forward]
-	// Nodes are the addresses of all nodes, and the floating addresses.
+	// Nodes are the addresses of all nodes, and those of Floating.
 	Nodes Set[netip.Addr]
+	// Floating are the floating addresses that no other machine has.
+	Floating Set[netip.Addr]
 	// Subnets are the networks in which nodes have an address.
 	Subnets Set[netip.Prefix]
 	// BlockLAN closes Subnets and PrivateRanges to guests.
@@ -45,6 +47,7 @@ func (p *Plan) Settle() {
 	p.Guests.settle()
 	p.Forwards.settle()
 	p.Nodes.settle()
+	p.Floating.settle()
 	p.Subnets.settle()
 }
 
@@ -227,8 +230,9 @@ func (t *Table) planPorts(g Guest, p *logv1.PortForward, d direction) {
 }
 
 func (t *Table) planFloating(row *logv1.FloatingAddress, d direction) {
-	if a := parseAddress(row.Address); a.IsValid() {
+	if a := parseAddress(row.Address); a.IsValid() && row.Verified {
 		t.Plan.Nodes.count(a, d)
+		t.Plan.Floating.count(a, d)
 	}
 }
 

@@ -99,7 +99,7 @@ func TestMayLeave(t *testing.T) {
 		table := netplan.NewTable(1)
 		table.Apply(&logv1.NetworkTable{
 			Config: &logv1.NetworkConfig{BlockLan: c.blockLAN}, Networks: []*logv1.ClusterNetwork{open, internal},
-			Peers: []*logv1.Peer{peer(1), peer(2), named}, FloatingAddresses: []*logv1.FloatingAddress{{Address: "203.0.113.50"}},
+			Peers: []*logv1.Peer{peer(1), peer(2), named}, FloatingAddresses: []*logv1.FloatingAddress{{Address: "203.0.113.50", Verified: true}},
 		})
 		table.Resolve(table.NodeNames()[0], []netip.Addr{addr("203.0.113.3")})
 		if got := table.MayLeave(c.network, netplan.TCP, netip.MustParseAddrPort(c.to)); got != c.want {

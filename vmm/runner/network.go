@@ -103,6 +103,9 @@ func (h *Host) chooseNetworkMode() (mode logv1.NetworkMode, why string, err erro
 // ApplyNetworkTable passes a change of the cluster's table to the router, without blocking.
 func (h *Host) ApplyNetworkTable(change *logv1.NetworkTable) { h.router.Apply(change) }
 
+// ExtendNetworkLease passes the end of the host's lease to the router, in BOOTTIME nanoseconds, without blocking.
+func (h *Host) ExtendNetworkLease(deadline int64) { h.router.ExtendLease(deadline) }
+
 // LeaveNetworks ends the router, which removes its routes, rules and settings. Only the next Host starts another one.
 func (h *Host) LeaveNetworks() {
 	h.warnIfError("failed to remove the network of this host", h.router.Leave())

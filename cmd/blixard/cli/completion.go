@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/local"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 // A shell completes a command line by running this program with the line in COMP_LINE.
@@ -131,6 +132,13 @@ var nameListers = map[string]func(*session.Session) ([]string, error){
 	"network": func(s *session.Session) ([]string, error) {
 		all, err := s.ListNetworks(true)
 		return session.Names(all.GetNetworks()), err
+	},
+	"address": func(s *session.Session) (list []string, err error) {
+		all, err := s.API.Address.ListAddresses(s.Context(), &blixardv1.ListAddressesRequest{Stale: true})
+		for _, a := range all.GetAddresses() {
+			list = append(list, a.GetAddress())
+		}
+		return list, err
 	},
 	"image": func(s *session.Session) ([]string, error) {
 		all, err := s.ListImages(true)

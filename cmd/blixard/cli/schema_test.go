@@ -38,6 +38,7 @@ var printed = map[string]proto.Message{
 	"deploy": &blixardv1.ListVMsResponse{}, "vm diff": &blixardv1.ListVMGenerationsResponse{}, "vm key": &blixardv1.HostKey{},
 	"events":     &blixardv1.Event{},
 	"image list": &blixardv1.ListImagesResponse{}, "image push": &blixardv1.Image{},
+	"address add": &blixardv1.Address{}, "address list": &blixardv1.ListAddressesResponse{}, "address delete": &blixardv1.Address{},
 	"network create": &blixardv1.Network{}, "network allow": &blixardv1.Network{},
 	"network get": &blixardv1.Network{}, "network list": &blixardv1.ListNetworksResponse{},
 	"node get": &blixardv1.Node{}, "node list": &blixardv1.ListNodesResponse{},

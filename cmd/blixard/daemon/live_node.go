@@ -84,6 +84,9 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 		if out.Network != nil {
 			live.host.ApplyNetworkTable(out.Network)
 		}
+		if out.LeaseDeadline != 0 {
+			live.host.ExtendNetworkLease(out.LeaseDeadline)
+		}
 	}
 	live.loop.onRemoved = func() {
 		d.log.Error("this node was removed from the cluster: it stops its VMs and keeps their disks; "+backend.RemovedAdvice,

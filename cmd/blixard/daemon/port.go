@@ -14,6 +14,8 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/floating"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -21,6 +23,7 @@ import (
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/network/links"
 )
 
 // A node with Config.Listen = NoPort opens a port when it invites a machine or a user, or joins a
@@ -102,6 +105,9 @@ func (d *daemon) openPort(advertise, server string) error {
 		}
 		advertise = net.JoinHostPort(ip.String(), DefaultPort)
 	}
+	if err := refuseFloating(advertise, nil); err != nil {
+		return err
+	}
 	port, err := d.listenFor(advertise)
 	if err != nil {
 		return failedPrecondition(err.Error(), "use another --advertise HOST:PORT")
@@ -169,7 +175,9 @@ func routeAddress(server string) net.IP {
 	for _, to := range []string{server, "192.0.2.1:9", "[2001:db8::1]:9"} {
 		if conn, err := net.Dial("udp", to); err == nil {
 			conn.Close()
-			return conn.LocalAddr().(*net.UDPAddr).IP
+			if ip := conn.LocalAddr().(*net.UDPAddr).IP; !links.IsFloating(ip) {
+				return ip
+			}
 		}
 	}
 	return nil
@@ -182,17 +190,27 @@ func machineAddress(server string) net.IP {
 	}
 	addresses, _ := net.InterfaceAddrs()
 	for _, a := range addresses {
-		if a, ok := a.(*net.IPNet); ok && a.IP.IsGlobalUnicast() {
+		if a, ok := a.(*net.IPNet); ok && a.IP.IsGlobalUnicast() && !links.IsFloating(a.IP) {
 			return a.IP
 		}
 	}
 	return nil
 }
 
-// checkAddress refuses a node without a port, unless the cluster has no other node.
+// checkAddress refuses a floating address, and a node without a port unless the cluster has no other node.
 func (d *daemon) checkAddress(id core.Identity, state *cluster.State) error {
 	if d.self.Address == "" && !(id.Server && state.HasOnly(id.ID)) {
 		return failure.Usagef("the node %s needs a port for the other nodes: set --listen HOST:PORT", id.Name)
+	}
+	return refuseFloating(d.self.Address, state)
+}
+
+// refuseFloating returns an error if HOST:PORT has a floating address that this machine holds, or that is in the
+// state. The state may be nil.
+func refuseFloating(advertise string, state *cluster.State) error {
+	host := floating.HostOf(advertise)
+	if links.IsFloating(net.ParseIP(host)) || state != nil && cluster.FloatingAddress(state, host).GetVerified() {
+		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.FloatingAdvertised, host)}
 	}
 	return nil
 }

@@ -37,6 +37,7 @@ type Backend struct {
 	firewall   *firewall
 	forwarding forwarding
 	routes     routes
+	floating   *keeper
 	taps       map[string]*tap // by name
 	conflicts  []conflict
 	owners     map[uint32]string // of the conflicts' sockets, by inode
@@ -105,11 +106,15 @@ func Open(env router.Env) (*Backend, error) {
 		return nil, err
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
+	b.floating = newKeeper(b.ctx, env)
 	return b, nil
 }
 
 // Update implements router.Backend.
-func (b *Backend) Update(s router.State) error { return b.reconcile(s, false) }
+func (b *Backend) Update(s router.State) error {
+	defer b.floating.update(s) // an address needs its rules first
+	return b.reconcile(s, false)
+}
 
 // Check implements router.Backend.
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
@@ -129,7 +134,9 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 		}
 	}
 	b.deleteStaleFlows(plan)
-	return err
+	var notHeld error
+	report.Floating, notHeld = b.floating.report()
+	return errors.Join(err, notHeld)
 }
 
 // reconcile carries out the changes of the state. With repair, or after a failure, everything is compared with the kernel.
@@ -153,7 +160,7 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 	}
 	guestsChanged := b.matchTaps(s) || plan.Guests.Changed()
 	changed := contents{}
-	if all || plan.Nodes.Changed() || plan.Peers.Changed() {
+	if all || plan.Nodes.Changed() || plan.Floating.Changed() || plan.Peers.Changed() {
 		maps.Copy(changed, nodeContents(plan))
 	}
 	if all || plan.Forwards.Changed() {
@@ -306,7 +313,7 @@ func (b *Backend) wantedRoutes(plan *netplan.Plan) routes {
 // Leave implements router.Backend. The rules go last, because they guard everything else.
 func (b *Backend) Leave() error {
 	b.Close()
-	errs := []error{b.forwarding.restore(b.env.Dir), setRules(false)}
+	errs := []error{b.floating.releaseAll(), b.forwarding.restore(b.env.Dir), setRules(false)}
 	for name := range b.taps { // of VMs that are still ending, or whose daemon is gone
 		if link, err := netlink.LinkByName(name); err == nil {
 			errs = append(errs, netlink.LinkDel(link))

@@ -41,7 +41,7 @@ func findConflicts(plan *netplan.Plan, self netip.Addr) (found []conflict, err e
 			if l.Address.Port() > f.Last {
 				break
 			}
-			if l.Protocol == f.Protocol && l.Overlaps(f.Listen) && isOwnAddress(f.Listen) {
+			if l.Protocol == f.Protocol && l.Overlaps(f.Listen) && !plan.Floating.Has(f.Listen) && isOwnAddress(f.Listen) {
 				found = append(found, conflict{f, l})
 			}
 		}

@@ -46,6 +46,8 @@ func (f *flowFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 	proto, keepsClient := netplan.Protocol(flow.Forward.Protocol), client == addressOf(flow.Reverse.DstIP)
 	target, isPublished := f.find(ports, portsAt, asked, proto)
 	_, isBusy := f.find(busy, busyAt, asked, proto)
+	_, isFloating := f.contents[floating.of(asked.Addr())][element(asked.Addr().AsSlice())]
+	isBusy = isBusy && !isFloating
 	switch {
 	case f.isVM(client) && !f.guests[client] && !keepsClient: // the next VM with that address must not get the replies
 		return true

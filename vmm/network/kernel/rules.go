@@ -110,13 +110,20 @@ func (p policy) dnatChains() []*chain {
 	}
 	guest.add(toThisHost, goTo(hairpin.Name))
 
+	// A floating address belongs to the cluster, so no program of its holder keeps a published port there.
 	arriving := baseChain("dnat_arriving", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, priorityDNAT+late)
 	arriving.add(fromTunnel, accept)
 	arriving.add(fromInside, goTo(guest.Name))
+	for _, f := range families {
+		arriving.add(floating[f].has(), toThisHost, jump(publish.Name))
+	}
 	arriving.add(hasSocket, accept) // the busy sets follow a new program only after a second
 	arriving.add(toThisHost, goTo(unlessBusy.Name))
 
 	local := baseChain("dnat_local", nftables.ChainTypeNAT, nftables.ChainHookOutput, priorityDNAT+late)
+	for _, f := range families {
+		local.add(floating[f].has(), toThisHost, jump(publish.Name))
+	}
 	local.add(toThisHost, goTo(unlessBusy.Name))
 	return []*chain{publish, unlessBusy, hairpin, guest, arriving, local}
 }

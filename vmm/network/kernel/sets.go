@@ -34,6 +34,8 @@ var (
 	// nodes is Plan.Nodes, and hosts has the tunnel addresses of all hosts.
 	nodes = newSetPair("nodes", false, byAddress)
 	hosts = newSetPair("hosts", false, byAddress)
+	// floating is Plan.Floating.
+	floating = newSetPair("floating", false, byAddress)
 	// ports and portsAt lead from the published ports to their guests: those at all addresses, and those at one.
 	ports   = newSetPair("ports", true, byPort)
 	portsAt = newSetPair("ports_at", true, byAddressAndPort)
@@ -75,7 +77,10 @@ func portKey(all, at setPair, address netip.Addr, p netplan.Protocol, port uint1
 func targetValue(to netip.AddrPort) string { return element(to.Addr().AsSlice(), portBytes(to.Port())) }
 
 func nodeContents(plan *netplan.Plan) contents {
-	c := newContents(nodes, hosts)
+	c := newContents(nodes, hosts, floating)
+	for a := range plan.Floating.All() {
+		c[floating.of(a)][element(a.AsSlice())] = ""
+	}
 	for a := range plan.Nodes.All() {
 		c[nodes.of(a)][element(a.AsSlice())] = ""
 	}

@@ -8,16 +8,16 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// Addresses returns the machine's addresses with their prefix lengths, IPv4 first. Loopback and link-local addresses
-// are left out, and so are those of Blixard's own interfaces.
+// Addresses returns the machine's addresses with their prefix lengths, IPv4 first. Loopback, link-local and floating
+// addresses are left out, and so are those of Blixard's own interfaces.
 func Addresses() (list []netip.Prefix, err error) {
 	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
 		return nil, err
 	}
 	for _, a := range all {
-		address, _ := netip.AddrFromSlice(a.IP)
-		if address = address.Unmap(); !address.IsGlobalUnicast() {
+		address := addressOf(a)
+		if !address.IsGlobalUnicast() || isFloating(a) {
 			continue
 		}
 		if link, err := netlink.LinkByIndex(a.LinkIndex); err == nil && !strings.HasPrefix(link.Attrs().Name, Prefix) && !isMarked(link) {

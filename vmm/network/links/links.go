@@ -174,7 +174,7 @@ func Subnets() (list []string, err error) {
 		if err != nil {
 			return nil, err
 		}
-		for _, a := range addrs {
+		for _, a := range slices.DeleteFunc(addrs, isFloating) {
 			ones, _ := a.Mask.Size()
 			list = append(list, fmt.Sprintf("%s/%d", a.IP.Mask(a.Mask), ones))
 		}

@@ -25,6 +25,8 @@ type State struct {
 	Table *netplan.Table
 	// Attachments are by MAC address. One carries packets only while Table.Plan.Guests has its UID and MAC.
 	Attachments map[string]Attachment
+	// LeaseDeadline is the end of the host's lease in BOOTTIME nanoseconds, or 0. Only floating addresses depend on it.
+	LeaseDeadline int64
 }
 
 // Attachment is an interface of a VM that has a process on this host, or is about to get one.

@@ -39,8 +39,9 @@ type Client struct {
 	cancel context.CancelFunc
 	worker sync.WaitGroup
 
-	inboxMu sync.Mutex
-	inbox   []*logv1.NetworkTable
+	inboxMu       sync.Mutex
+	inbox         []*logv1.NetworkTable
+	leaseDeadline int64
 
 	mu      sync.Mutex // held during calls of the router
 	state   State
@@ -60,7 +61,7 @@ func Open(cfg Config) (*Client, error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	c := &Client{cfg: cfg, wake: make(chan struct{}, 1), state: State{netplan.NewTable(cfg.Node), map[string]Attachment{}}}
+	c := &Client{cfg: cfg, wake: make(chan struct{}, 1), state: State{Table: netplan.NewTable(cfg.Node), Attachments: map[string]Attachment{}}}
 	if err := c.state.load(cfg.Dir); err != nil {
 		return nil, err
 	}
@@ -75,6 +76,18 @@ func (c *Client) Apply(change *logv1.NetworkTable) {
 	c.inboxMu.Lock()
 	c.inbox = append(c.inbox, change)
 	c.inboxMu.Unlock()
+	c.wakeWorker()
+}
+
+// ExtendLease passes a new State.LeaseDeadline to the router, without waiting.
+func (c *Client) ExtendLease(deadline int64) {
+	c.inboxMu.Lock()
+	c.leaseDeadline = deadline
+	c.inboxMu.Unlock()
+	c.wakeWorker()
+}
+
+func (c *Client) wakeWorker() {
 	select {
 	case c.wake <- struct{}{}:
 	default:
@@ -196,8 +209,8 @@ func (c *Client) check() {
 // sync applies the inbox to the table, and sends the router what it lacks. A router that is needed is started.
 func (c *Client) sync(attachmentsChanged bool) (err error) {
 	c.inboxMu.Lock()
-	changes := c.inbox
-	c.inbox = nil
+	changes, extended := c.inbox, c.leaseDeadline != c.state.LeaseDeadline
+	c.inbox, c.state.LeaseDeadline = nil, c.leaseDeadline
 	c.inboxMu.Unlock()
 	for _, change := range changes {
 		c.state.Table.Apply(change)
@@ -214,10 +227,10 @@ func (c *Client) sync(attachmentsChanged bool) (err error) {
 		if changes = nil; c.current || !c.router.status.HasTable { // the file can be older than a running router's table
 			changes = append(changes, c.state.Table.Full())
 		}
-	case len(changes) == 0 && !attachmentsChanged:
+	case len(changes) == 0 && !attachmentsChanged && (!extended || c.state.Table.Plan.Floating.Len() == 0):
 		return nil
 	}
-	request := Request{Attachments: c.state.Attachments}
+	request := Request{Attachments: c.state.Attachments, LeaseDeadline: c.state.LeaseDeadline}
 	for _, change := range changes {
 		encoded, err := proto.Marshal(change)
 		if err != nil {

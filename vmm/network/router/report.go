@@ -33,7 +33,7 @@ func (c *Client) report(r *logv1.HostNetwork, problem error) {
 	r.Detail = strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetail)], "")
 	r.Addresses, r.Routes = c.reported.GetAddresses(), c.reported.GetRoutes() // for a failed look
 	if addresses, err := links.Addresses(); err == nil {
-		r.Addresses = c.withoutFloating(addresses)
+		r.Addresses = sortedTexts(addresses[:min(len(addresses), maxAddresses)])
 	}
 	if time.Since(c.routesAt) > routesInterval || !slices.Equal(r.Addresses, c.reported.GetAddresses()) {
 		if routes, err := links.Routes(); err == nil {
@@ -46,12 +46,9 @@ func (c *Client) report(r *logv1.HostNetwork, problem error) {
 	}
 }
 
-func (c *Client) withoutFloating(addresses []netip.Prefix) (list []string) {
-	floating := c.state.Table.FloatingAddresses()
+func sortedTexts(addresses []netip.Prefix) (list []string) {
 	for _, a := range addresses {
-		if len(list) < maxAddresses && !slices.ContainsFunc(floating, func(f *logv1.FloatingAddress) bool { return f.Address == a.Addr().String() }) {
-			list = append(list, a.String())
-		}
+		list = append(list, a.String())
 	}
 	slices.Sort(list)
 	return list

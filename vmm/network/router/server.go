@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -48,6 +49,8 @@ type Request struct {
 	Changes [][]byte
 	// Attachments replace all earlier ones.
 	Attachments map[string]Attachment
+	// LeaseDeadline is 0 until the daemon gets its first lease.
+	LeaseDeadline int64
 }
 
 // Status is the router's answer.
@@ -285,7 +288,7 @@ func (s service) Update(request Request, status *Status) error {
 		for i := range changes {
 			state.Table.Apply(&changes[i])
 		}
-		state.Attachments = request.Attachments
+		state.Attachments, state.LeaseDeadline = request.Attachments, cmp.Or(request.LeaseDeadline, state.LeaseDeadline)
 	})
 	*status = *s.status.Load()
 	return err

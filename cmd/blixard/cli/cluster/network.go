@@ -118,7 +118,11 @@ func (c *networkGetCmd) Run(s *session.Session) error {
 		tab.Notes = append(tab.Notes, fmt.Sprintf("%d of %d addresses are in use", st.GetUsedAddresses(), st.GetAddressCount()))
 	}
 	for _, a := range st.GetAddresses() {
-		tab.Notes = append(tab.Notes, a.GetAddress()+" "+cmp.Or(a.GetVm(), "host "+a.GetNode()))
+		owner := cmp.Or(a.GetVm(), "floating address")
+		if a.GetNode() != "" {
+			owner = "host " + a.GetNode()
+		}
+		tab.Notes = append(tab.Notes, a.GetAddress()+" "+owner)
 	}
 	if more := int(st.GetUsedAddresses()) - len(st.GetAddresses()); more > 0 {
 		tab.Notes = append(tab.Notes, fmt.Sprintf("and %d more", more))

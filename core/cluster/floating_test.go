@@ -1,0 +1,130 @@
+package cluster
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/blixard/blixard/core/floating"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const anAddress = "192.0.2.50"
+
+// lanScene returns the hosts ant, bee and cat in 192.0.2.0/24, and far in another subnet.
+func lanScene(t *testing.T) scene {
+	s := newScene(t, "far", "ant", "bee", "cat")
+	for _, host := range []string{"ant", "bee", "cat"} {
+		s.reportFloating(host)
+	}
+	return s
+}
+
+func (s scene) reportFloating(host string, reports ...*logv1.FloatingReport) {
+	r := rootNetwork(host)
+	r.Addresses, r.Floating = []string{fmt.Sprintf("192.0.2.%d/24", host[0]), fmt.Sprintf("2001:db8::%d/64", host[0])}, reports
+	s.reportNetwork(s.id(host), r)
+}
+
+// addVerified adds an address, and reports that no machine has answered its probes.
+func (s scene) addVerified(address string) {
+	f := s.accept(&logv1.AddFloatingAddressOp{Address: address}).GetFloatingAddress()
+	s.reportFloating(s.Node(f.NodeId).Name, &logv1.FloatingReport{Uid: f.Uid})
+}
+
+func (s scene) wantHolder(address, host string) {
+	s.t.Helper()
+	wantEqual(s.t, s.Node(FloatingAddress(s.State, address).GetNodeId()).GetName(), host)
+}
+
+func TestAddFloatingAddressRefusals(t *testing.T) {
+	s := lanScene(t)
+	add := func(address string) *logv1.AddFloatingAddressOp { return &logv1.AddFloatingAddressOp{Address: address} }
+	const unmet = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	for _, address := range []string{"", "web", "192.0.2.50/24", "127.0.0.2", "224.0.0.1", "fe80::1", "2001:DB8::1", "::ffff:192.0.2.50"} {
+		s.refuseField(add(address), codeInvalid, "address", text.FloatingInvalid, address)
+	}
+	s.refuse(add("198.51.100.1"), unmet, text.FloatingNoHost, "198.51.100.1")
+	s.refuse(add("192.0.2.98"), unmet, text.FloatingOfNode, "192.0.2.98", "bee")
+	s.refuse(add("192.0.2.0"), unmet, text.FloatingReserved, "192.0.2.0", "192.0.2.0/24")
+	s.refuse(add("192.0.2.255"), unmet, text.FloatingReserved, "192.0.2.255", "192.0.2.0/24")
+	s.accept(add(anAddress))
+	s.refuse(add(anAddress), logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.FloatingExists, anAddress)
+	for i := 1; i < floating.MaxAddresses; i++ {
+		s.accept(add(fmt.Sprintf("2001:db8::1:%d", i)))
+	}
+	s.refuse(add("192.0.2.51"), logv1.ErrorCode_ERROR_CODE_EXHAUSTED, text.FloatingLimit, floating.MaxAddresses)
+}
+
+func TestAddressThatAnswersIsNotTaken(t *testing.T) {
+	s := lanScene(t)
+	uid := s.accept(&logv1.AddFloatingAddressOp{Address: anAddress}).GetFloatingAddress().Uid
+	s.reportFloating("bee", &logv1.FloatingReport{Uid: uid}) // only the chosen host counts
+	s.reportFloating("ant", &logv1.FloatingReport{Uid: uid, UsedBy: "02:00:00:00:00:01"})
+	s.suspect("bee", true)
+	wantFields(t, FloatingAddress(s.State, anAddress), fields{"UsedBy": "02:00:00:00:00:01", "NodeId": 0, "Verified": false})
+	s.addVerified(anAddress)
+	wantFields(t, FloatingAddress(s.State, anAddress), fields{"UsedBy": "", "Verified": true})
+}
+
+func TestFloatingAddressMovesToBetterHost(t *testing.T) {
+	s := lanScene(t)
+	s.addVerified(anAddress)
+	s.wantHolder(anAddress, "ant")
+	s.accept(&logv1.CordonOp{Name: "ant", Cordoned: true})
+	s.wantHolder(anAddress, "ant")
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	s.wantHolder(anAddress, "bee")
+	s.suspect("bee", true)
+	s.wantHolder(anAddress, "cat")
+	s.suspect("cat", true)
+	s.wantHolder(anAddress, "ant") // a drained host is better than none
+	s.suspect("ant", true)
+	s.wantHolder(anAddress, "ant")
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	s.wantHolder(anAddress, "")
+	s.suspect("cat", false)
+	s.suspect("bee", false)
+	s.wantHolder(anAddress, "cat")
+	s.accept(&logv1.RemoveNodeOp{Name: "cat"})
+	s.wantHolder(anAddress, "bee")
+}
+
+func TestFloatingAddressesAreSpread(t *testing.T) {
+	s := lanScene(t)
+	for i, host := range []string{"ant", "bee", "cat", "ant"} {
+		s.addVerified(fmt.Sprint("192.0.2.5", i))
+		s.wantHolder(fmt.Sprint("192.0.2.5", i), host)
+	}
+}
+
+func TestFloatingAddressStaysUntilRestoreHasSettled(t *testing.T) {
+	s := lanScene(t)
+	s.addVerified(anAddress)
+	s.apply(&logv1.RestoreOp{Node: &logv1.AddNodeOp{Name: "dog", Address: "dog:1", Server: true, Host: true, Level: Level}})
+	s.apply(&logv1.HostBootOp{NodeId: s.id("dog"), BootId: "first", Facts: s.NodeByName("ant").Host.Facts})
+	s.reportFloating("dog")
+	s.wantHolder(anAddress, "ant")
+	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
+	s.wantHolder(anAddress, "dog")
+}
+
+func TestFloatingAddressIsReserved(t *testing.T) {
+	s := lanScene(t)
+	s.addVerified(anAddress)
+	const unmet = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: anAddress + ":7946", Host: true, Level: Level}, unmet, text.FloatingAdvertised, anAddress)
+
+	onNetwork := func(name string, ports ...*logv1.PortForward) *logv1.VMSpec {
+		return statelessSpec(fields{"Networks": []*logv1.Interface{{Kind: &logv1.Interface_Network{Network: name}, Ports: ports}}})
+	}
+	s.accept(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "192.0.2.48/29", Bridge: "br0"}})
+	wantEqual(t, s.addVM("db", onNetwork("lan")).Attachments[0].Address, "192.0.2.51")
+	s.refuse(&logv1.AddFloatingAddressOp{Address: "192.0.2.51"}, unmet, text.FloatingInNetwork, "192.0.2.51")
+
+	s.addVM("web", onNetwork("default", &logv1.PortForward{Address: anAddress, HostPort: 8080, GuestPort: 80}))
+	s.refuse(&logv1.DeleteFloatingAddressOp{Address: anAddress}, unmet, text.FloatingHasPorts, anAddress, "web")
+	s.accept(&logv1.DeleteVMOp{Name: "web"})
+	s.accept(&logv1.DeleteFloatingAddressOp{Address: anAddress})
+	wantEqual(t, s.addVM("db2", onNetwork("lan")).Attachments[0].Address, anAddress)
+}

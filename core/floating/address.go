@@ -1,0 +1,124 @@
+package floating
+
+import (
+	"encoding/binary"
+	"iter"
+	"net/netip"
+	"slices"
+
+	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// MaxAddresses is the most floating addresses in a cluster.
+const MaxAddresses = 64
+
+// Site is the part of the state that the decisions depend on.
+type Site struct {
+	Addresses []*logv1.FloatingAddress
+	// Owners has the addresses of VMs, and their published ports.
+	Owners *ipam.Index
+	// Nodes yields all nodes by ascending id. Node returns one, or nil.
+	Nodes iter.Seq[*logv1.Node]
+	Node  func(id uint64) *logv1.Node
+	// IsHeldBack reports whether a host gets no table until a restored cluster has settled.
+	IsHeldBack func(*logv1.Node) bool
+}
+
+// Canonical returns an address as the state stores it, or an INVALID error.
+func Canonical(address string) (string, *logv1.Error) {
+	a, err := netip.ParseAddr(address)
+	if a = a.Unmap(); err != nil || !a.IsGlobalUnicast() || a.Zone() != "" {
+		return "", text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, "address", text.FloatingInvalid, address)
+	}
+	return a.String(), nil
+}
+
+// HostOf returns the host of HOST:PORT in the form of Canonical, or "" for a DNS name.
+func HostOf(hostPort string) string {
+	if a, err := netip.ParseAddrPort(hostPort); err == nil {
+		return a.Addr().Unmap().String()
+	}
+	return ""
+}
+
+// CheckAdd returns why an address can't be added, or nil. An address that was found in use may be added again.
+func (s Site) CheckAdd(address string) *logv1.Error {
+	if canonical, _ := Canonical(address); canonical == "" || canonical != address {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_INVALID, "address", text.FloatingInvalid, address)
+	}
+	switch old := s.find(address); {
+	case old != nil && old.UsedBy == "":
+		return text.Error(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "", text.FloatingExists, address)
+	case old == nil && len(s.Addresses) >= MaxAddresses:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.FloatingLimit, MaxAddresses)
+	case old == nil && s.Owners.IsTaken(address):
+		return refusal(text.FloatingInNetwork, address)
+	}
+	a, hasHost := netip.MustParseAddr(address), false
+	for n := range s.Nodes {
+		if !n.Lost && (HostOf(n.Address) == address || hasAddress(n, a)) {
+			return refusal(text.FloatingOfNode, address, n.Name)
+		}
+		if subnet, ok := subnetOf(n, a); ok && isReserved(a, subnet) {
+			return refusal(text.FloatingReserved, address, subnet.String())
+		}
+		hasHost = hasHost || rankOf(n, a) > unfit
+	}
+	if !hasHost {
+		return refusal(text.FloatingNoHost, address)
+	}
+	return nil
+}
+
+// CheckDelete returns why an address can't be deleted, or nil. uid may be empty.
+func (s Site) CheckDelete(address, uid string) *logv1.Error {
+	switch old, vm := s.find(address), s.Owners.PublisherAt(address); {
+	case old == nil:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.FloatingNotFound, address)
+	case uid != "" && uid != old.Uid:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.UIDDiffers, address, old.Uid, uid)
+	case vm != "" && old.Verified:
+		return refusal(text.FloatingHasPorts, address, vm)
+	}
+	return nil
+}
+
+func (s Site) find(address string) *logv1.FloatingAddress {
+	if i := slices.IndexFunc(s.Addresses, func(f *logv1.FloatingAddress) bool { return f.Address == address }); i >= 0 {
+		return s.Addresses[i]
+	}
+	return nil
+}
+
+func refusal(t *text.Template, args ...any) *logv1.Error {
+	return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, args...)
+}
+
+func hasAddress(n *logv1.Node, a netip.Addr) bool {
+	return slices.ContainsFunc(n.Host.GetNetwork().GetAddresses(), func(own string) bool {
+		p, _ := netip.ParsePrefix(own)
+		return p.Addr() == a
+	})
+}
+
+// subnetOf returns the narrowest subnet of a host that contains an address.
+func subnetOf(n *logv1.Node, a netip.Addr) (subnet netip.Prefix, ok bool) {
+	for _, own := range n.Host.GetNetwork().GetAddresses() {
+		if p, _ := netip.ParsePrefix(own); p.Contains(a) && p.Bits() > subnet.Bits() {
+			subnet = p.Masked()
+		}
+	}
+	return subnet, subnet.IsValid()
+}
+
+// isReserved reports whether an address is the first of its subnet, or the IPv4 broadcast address. A subnet
+// of two addresses has neither (RFC 3021, RFC 6164).
+func isReserved(a netip.Addr, subnet netip.Prefix) bool {
+	if a.BitLen()-subnet.Bits() < 2 {
+		return false
+	}
+	hostBits := ^uint32(0) >> subnet.Bits()
+	return a == subnet.Addr() || a.Is4() && binary.BigEndian.Uint32(a.AsSlice())&hostBits == hostBits
+}

@@ -1,0 +1,83 @@
+package api
+
+import (
+	"context"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/floating"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+type addressService struct{ editor }
+
+// NewAddressService returns AddressService of the public API.
+func NewAddressService(store backend.Store, changes *gate.Submitter) blixardv1connect.AddressServiceHandler {
+	return addressService{editor{store, changes}}
+}
+
+func (s addressService) AddAddress(ctx context.Context, req *blixardv1.AddAddressRequest) (*blixardv1.Address, error) {
+	address, invalid := floating.Canonical(req.Address)
+	if invalid != nil {
+		return nil, apierr.From(invalid)
+	}
+	op := &logv1.Command_AddFloatingAddress{AddFloatingAddress: &logv1.AddFloatingAddressOp{Address: address}}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: op}, s.addressOf(ctx))
+}
+
+func (s addressService) addressOf(ctx context.Context) func(*logv1.Response) *blixardv1.Address {
+	return func(resp *logv1.Response) *blixardv1.Address {
+		view, err := s.store.State(ctx, true)
+		if err != nil { // the change has succeeded, so the answer lacks only its host
+			view = cluster.New()
+		}
+		return addressIn(view, resp.GetFloatingAddress())
+	}
+}
+
+func addressIn(view *cluster.State, f *logv1.FloatingAddress) *blixardv1.Address {
+	return resource.Address(f, view.Node(f.NodeId))
+}
+
+func (s addressService) GetAddress(ctx context.Context, req *blixardv1.GetAddressRequest) (*blixardv1.Address, error) {
+	address, invalid := floating.Canonical(req.Address)
+	if invalid != nil {
+		return nil, apierr.From(invalid)
+	}
+	view, err := s.store.State(ctx, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	f := cluster.FloatingAddress(view, address)
+	if f == nil {
+		return nil, backend.NotFound(text.FloatingNotFound, address)
+	}
+	return addressIn(view, f), nil
+}
+
+func (s addressService) ListAddresses(ctx context.Context, req *blixardv1.ListAddressesRequest) (*blixardv1.ListAddressesResponse, error) {
+	view, err := s.store.State(ctx, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	resp := &blixardv1.ListAddressesResponse{Revision: view.Revision()}
+	for _, f := range cluster.FloatingAddresses(view) {
+		resp.Addresses = append(resp.Addresses, addressIn(view, f))
+	}
+	return resp, nil
+}
+
+func (s addressService) DeleteAddress(ctx context.Context, req *blixardv1.DeleteAddressRequest) (*blixardv1.Address, error) {
+	address, invalid := floating.Canonical(req.Address)
+	if invalid != nil {
+		return nil, apierr.From(invalid)
+	}
+	op := &logv1.Command_DeleteFloatingAddress{DeleteFloatingAddress: &logv1.DeleteFloatingAddressOp{Address: address}}
+	return submitChange(ctx, s.changes, req, &logv1.Command{IfUid: req.Uid, Op: op}, s.addressOf(ctx))
+}

@@ -1,0 +1,164 @@
+package kernel
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/holder"
+	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/network/neighbor"
+	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/shim/lease"
+)
+
+// keeper carries out the decisions of package holder. The keeper has its own timer, so that a slow change of the
+// tables lets no address expire.
+type keeper struct {
+	ctx   context.Context
+	log   *slog.Logger
+	start sync.Once
+
+	mu       sync.Mutex
+	holder   *holder.Holder
+	conns    map[netip.Addr]*neighbor.Conn
+	failures map[netip.Addr]error // of the last action
+}
+
+func newKeeper(ctx context.Context, env router.Env) *keeper {
+	return &keeper{ctx: ctx, log: env.Log, holder: holder.New(env.Node), conns: map[netip.Addr]*neighbor.Conn{}, failures: map[netip.Addr]error{}}
+}
+
+// update passes a change of the table or the lease. The first call starts the timer.
+func (k *keeper) update(s router.State) {
+	k.step(func(now int64) []holder.Action {
+		return k.holder.Update(now, s.Table.FloatingAddresses(), s.LeaseDeadline)
+	})
+	k.start.Do(func() { go k.run() })
+}
+
+func (k *keeper) run() {
+	for tick := time.Tick(time.Second); k.ctx.Err() == nil; <-tick {
+		k.step(func(now int64) []holder.Action {
+			held, err := links.FloatingAddresses()
+			if err != nil { // another change has interrupted the list
+				return nil
+			}
+			return k.holder.Tick(now, slices.Collect(maps.Keys(held)))
+		})
+	}
+}
+
+// step carries out one decision, and closes the sockets that are no longer needed.
+func (k *keeper) step(decide func(now int64) []holder.Action) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.ctx.Err() != nil {
+		return
+	}
+	for _, a := range decide(int64(lease.Now())) {
+		if k.failures[a.Address] = k.do(a); k.failures[a.Address] != nil {
+			k.holder.Fail(a)
+		}
+	}
+	claimed := k.holder.Addresses()
+	for a := range k.failures {
+		if !slices.Contains(claimed, a) {
+			k.disconnect(a)
+			delete(k.failures, a)
+		}
+	}
+}
+
+func (k *keeper) do(a holder.Action) error {
+	if a.Verb == holder.Release {
+		k.log.Info("releasing a floating address", "address", a.Address)
+		return links.ReleaseFloating(a.Address)
+	}
+	conn, err := k.connect(a.Address)
+	switch {
+	case err != nil:
+		return err
+	case a.Verb == holder.Renew:
+		return links.RenewFloating(conn.Link.Index, a.Address)
+	case a.Verb == holder.Announce:
+		return errors.Join(k.failures[a.Address], conn.Announce())
+	}
+	return conn.Probe()
+}
+
+// connect returns the socket for an address, on the link that has its subnet now.
+func (k *keeper) connect(a netip.Addr) (*neighbor.Conn, error) {
+	link, err := links.LinkFor(a)
+	if err != nil {
+		return nil, err
+	}
+	if conn := k.conns[a]; conn != nil && conn.Link.Index == link.Index && bytes.Equal(conn.Link.HardwareAddr, link.HardwareAddr) {
+		return conn, nil
+	}
+	k.disconnect(a)
+	conn, err := neighbor.Open(*link, a)
+	if err == nil {
+		k.conns[a] = conn
+		go k.readAnswers(a, conn)
+	}
+	return conn, err
+}
+
+func (k *keeper) disconnect(a netip.Addr) {
+	if conn := k.conns[a]; conn != nil {
+		conn.Close()
+		delete(k.conns, a)
+	}
+}
+
+// answerInterval limits the work that a flood of answers causes.
+const answerInterval = 10 * time.Millisecond
+
+func (k *keeper) readAnswers(a netip.Addr, conn *neighbor.Conn) {
+	defer context.AfterFunc(k.ctx, func() { conn.Close() })()
+	for mac, err := conn.ReadAnswer(); err == nil; mac, err = conn.ReadAnswer() {
+		if !isOwnMAC(mac) {
+			k.step(func(now int64) []holder.Action { return k.holder.Answer(now, a, mac.String()) })
+		}
+		time.Sleep(answerInterval)
+	}
+}
+
+// isOwnMAC reports whether an interface of this machine has a MAC address. Linux answers ARP on all of them.
+func isOwnMAC(mac net.HardwareAddr) bool {
+	all, _ := net.Interfaces() // without the list, the host yields, and takes the address again later
+	return slices.ContainsFunc(all, func(i net.Interface) bool { return bytes.Equal(i.HardwareAddr, mac) })
+}
+
+// report returns HostNetwork.floating, and the failures of the last actions.
+func (k *keeper) report() (_ []*logv1.FloatingReport, err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, a := range k.holder.Addresses() {
+		if k.failures[a] != nil {
+			err = errors.Join(err, fmt.Errorf("the floating address %s: %w", a, k.failures[a]))
+		}
+	}
+	return k.holder.Reports(), err
+}
+
+// releaseAll removes all floating addresses, after the context has ended.
+func (k *keeper) releaseAll() error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	held, err := links.FloatingAddresses()
+	for a := range held {
+		err = errors.Join(err, links.ReleaseFloating(a))
+	}
+	return err
+}

@@ -1,0 +1,97 @@
+package links
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/holder"
+)
+
+// A floating address has no subnet and no route, is deprecated, and expires soon. So the kernel never chooses it as
+// the source of a new connection, and each process can tell it from the machine's own addresses.
+
+func isFloating(a netlink.Addr) bool {
+	bits, size := a.Mask.Size()
+	return bits == size && a.Flags&unix.IFA_F_DEPRECATED != 0 && a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 && uint32(a.ValidLft) <= holder.LifetimeSeconds
+}
+
+func addressOf(a netlink.Addr) netip.Addr {
+	address, _ := netip.AddrFromSlice(a.IP)
+	return address.Unmap()
+}
+
+// IsFloating reports whether the machine holds an address as a floating one.
+func IsFloating(ip net.IP) bool {
+	all, _ := FloatingAddresses() // without the list, the address counts as the machine's own
+	_, held := all[addressOf(netlink.Addr{IPNet: &net.IPNet{IP: ip}})]
+	return held
+}
+
+// FloatingAddresses returns the floating addresses that the machine holds, with the indexes of their links.
+func FloatingAddresses() (map[netip.Addr]int, error) {
+	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	held := map[netip.Addr]int{}
+	for _, a := range all {
+		if isFloating(a) {
+			held[addressOf(a)] = a.LinkIndex
+		}
+	}
+	return held, err
+}
+
+// LinkFor returns the link whose subnet contains a floating address. The narrowest subnet wins. The machine must not
+// have the address as its own.
+func LinkFor(floating netip.Addr) (*net.Interface, error) {
+	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	if err != nil {
+		return nil, err
+	}
+	index, longest := 0, -1
+	for _, a := range all {
+		switch bits, _ := a.Mask.Size(); {
+		case isFloating(a):
+		case addressOf(a) == floating:
+			return nil, errors.New("this machine has it as its own address")
+		case bits > longest && netip.PrefixFrom(addressOf(a), bits).Contains(floating):
+			index, longest = a.LinkIndex, bits
+		}
+	}
+	if index == 0 {
+		return nil, errors.New("no interface is in its subnet")
+	}
+	link, err := net.InterfaceByIndex(index)
+	if err == nil && link.Flags&net.FlagRunning == 0 {
+		return nil, fmt.Errorf("the interface %s is down", link.Name)
+	}
+	return link, err
+}
+
+// RenewFloating adds a floating address to the link with an index, or restarts its lifetime.
+func RenewFloating(index int, address netip.Addr) error {
+	if err := netlink.AddrReplace(nil, floatingAddr(index, address)); err != nil {
+		return fmt.Errorf("add the address: %w", err)
+	}
+	return nil
+}
+
+// ReleaseFloating removes a floating address, if the machine holds it.
+func ReleaseFloating(address netip.Addr) error {
+	held, err := FloatingAddresses()
+	if index, ok := held[address]; ok {
+		err = netlink.AddrDel(nil, floatingAddr(index, address))
+	}
+	return err
+}
+
+// floatingAddr omits IPv6's duplicate address detection, which would fail while the previous holder answers.
+func floatingAddr(index int, address netip.Addr) *netlink.Addr {
+	return &netlink.Addr{
+		IPNet:     &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen(), address.BitLen())},
+		LinkIndex: index, Flags: unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD, ValidLft: holder.LifetimeSeconds, PreferedLft: 0,
+	}
+}

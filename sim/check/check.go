@@ -40,7 +40,7 @@ type checker interface{ subscribe(*env) }
 // Names lists all checkers.
 var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "boots", "capacity", "conditions", "contract", "convergence", "copies",
-	"delays", "devices", "disks", "drains", "drills", "effects", "events", "grace", "histories", "hostkeys", "images",
+	"delays", "devices", "disks", "drains", "drills", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
 	"quorum", "requests", "roots", "routes", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
 	"texts", "undisturbed", "updates", "volumes", "warmstarts", "watch", "witness",
@@ -59,6 +59,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
+		&floatingChecker{},
 	} {
 		c.subscribe(e)
 	}

@@ -198,6 +198,7 @@ func (w *env) listMismatches() (why []string) {
 		}
 		why = append(why, w.unusedPages(v, m)...)
 		why = append(why, w.tableMismatches(v, m)...)
+		why = append(why, w.floatingMismatches(v, m)...)
 		why = append(why, w.nixLeaks(v, m)...)
 		why = append(why, w.snapshotMismatches(v, m)...)
 		m.Dirs.Scan(func(uid string, d *world.Dir) bool {

@@ -75,7 +75,7 @@ func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	}
 	for i := range entry {
 		switch entry[i].Record.(type) {
-		case cluster.Resource, *logv1.Event, *logv1.Removed, *logv1.User, *logv1.Token, *logv1.Session:
+		case cluster.Resource, *logv1.FloatingAddress, *logv1.Event, *logv1.Removed, *logv1.User, *logv1.Token, *logv1.Session:
 			if idle {
 				w.FailRun(noEffect, "index %d: %s returns the error %v, and changes %q", n.Index, name, resp.Error, entry[i].Key)
 			}
@@ -178,6 +178,8 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 			resp.GetNetwork().Spec.Bridge == op.Spec.GetBridge() && resp.GetNetwork().Spec.Internal == op.Spec.GetInternal()
 	case *logv1.AllowHostPortsOp:
 		return op.Remove || slices.ContainsFunc(resp.GetNetwork().Spec.HostPorts, func(r *logv1.PortRange) bool { return r.Port == op.Ports[0].Port })
+	case *logv1.AddFloatingAddressOp:
+		return resp.GetFloatingAddress().GetAddress() == op.Address && !resp.GetFloatingAddress().Verified
 	case *logv1.CreateSnapshotOp:
 		return resp.GetSnapshot().Vm == op.Vm
 	case *logv1.TagOp:

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/clock"
 	"github.com/blixard/blixard/sim/mutant"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -304,7 +305,7 @@ func (c *client) finishOp(r *core.Reply) {
 // is planted.
 func (c *client) mutateRevision(revision uint64) uint64 {
 	if mutant.On("ClockInRequestID") && c.random {
-		return uint64((world.Epoch + c.w.Now + c.clockError) / int64(time.Millisecond))
+		return uint64((clock.Epoch + c.w.Now + c.clockError) / int64(time.Millisecond))
 	}
 	return revision
 }

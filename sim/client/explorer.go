@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/lan"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -58,36 +59,38 @@ const generatedPrefix = "job-"
 // vocabulary has valid values for string fields with a format, by the full or short name of the
 // field.
 var vocabulary = map[protoreflect.FullName][]string{
-	"blixard.log.v1.NetworkSpec.cidr":      {"10.7.0.0/29", "10.8.0.0/24"},
-	"blixard.log.v1.NetworkSpec.gateway":   {"10.7.0.2", "10.8.0.9"},
-	"blixard.log.v1.NetworkSpec.bridge":    {"br0", "br1"},
-	"blixard.log.v1.NetworkSpec.dns":       {"10.0.0.1", "9.9.9.9"},
-	"blixard.log.v1.Interface.address":     {"10.0.0.77", "10.0.0.78"},
-	"blixard.log.v1.PortForward.address":   {"127.0.0.1", "192.168.7.1", "0.0.0.0", "::", "10.0.0.1"},
-	"blixard.log.v1.Interface.network":     {"dmz", "dmz-1", vmspec.DefaultNetwork},
-	"blixard.log.v1.AllowHostPortsOp.name": {"dmz", "dmz-1", vmspec.DefaultNetwork},
-	"address":                              {"127.0.0.1", "10.0.0.1"},
-	"name_prefix":                          {generatedPrefix},
-	"store_path":                           {"/nix/store/a", "/nix/store/b"},
-	"host_paths":                           {"/srv/0", "/srv/1"},
-	"pci_devices":                          {"0000:01:00.0"},
-	"directory":                            {"/var/lib/microvms/old"},
-	"mac":                                  {"02:00:00:00:00:0a", "02:00:00:00:00:0b"},
-	"blixard.log.v1.HTTPProbe.host":        {"10.0.0.1"},
-	"blixard.log.v1.HTTPProbe.path":        {"/health"},
-	"source":                               {"/srv/0", "/srv/1"},
-	"mount_point":                          {"/mnt/a", "/mnt/b"},
-	"blixard.log.v1.DataVolume.path":       {"a.img", "b.img", "/srv/0/c.img"},
-	"blixard.log.v1.Flake.ref":             {"github:me/infra", "github:me/other"},
-	"blixard.log.v1.UpdateVMOp.fields":     {"vcpus", "memory_mib", "require.rack", "restart", "health.interval_ms"},
-	"blixard.log.v1.AnnounceOp.digest":     {File(FileName(0)).Digest, File(containerFile).Digest},
-	"blixard.log.v1.AddContainerOp.digest": {File(containerFile).Digest},
-	"blixard.log.v1.DeleteImageOp.name":    {"web:1", "db:latest", "sha256:" + File(containerFile).Digest},
-	"reference":                            {"web:1", "db"},
-	"references":                           {"web:1", "db:latest"},
-	"manifest_digest":                      {File("manifest").Digest},
-	"agent":                                {File("agent").Digest},
-	"working_dir":                          {"/srv", "/tmp"},
+	"blixard.log.v1.NetworkSpec.cidr":                {"10.7.0.0/29", "10.8.0.0/24"},
+	"blixard.log.v1.NetworkSpec.gateway":             {"10.7.0.2", "10.8.0.9"},
+	"blixard.log.v1.NetworkSpec.bridge":              {"br0", "br1"},
+	"blixard.log.v1.NetworkSpec.dns":                 {"10.0.0.1", "9.9.9.9"},
+	"blixard.log.v1.Interface.address":               {"10.0.0.77", "10.0.0.78"},
+	"blixard.log.v1.PortForward.address":             {"127.0.0.1", "192.168.7.1", "192.168.7.210", "0.0.0.0", "::", "10.0.0.1"},
+	"blixard.log.v1.Interface.network":               {"dmz", "dmz-1", vmspec.DefaultNetwork},
+	"blixard.log.v1.AllowHostPortsOp.name":           {"dmz", "dmz-1", vmspec.DefaultNetwork},
+	"address":                                        {"127.0.0.1", "10.0.0.1"},
+	"blixard.log.v1.AddFloatingAddressOp.address":    {"192.168.7.210", "192.168.7.210", "192.168.7.211", lan.PrinterAddress, "192.168.7.1"},
+	"blixard.log.v1.DeleteFloatingAddressOp.address": {"192.168.7.210", "192.168.7.211", lan.PrinterAddress},
+	"name_prefix":                                    {generatedPrefix},
+	"store_path":                                     {"/nix/store/a", "/nix/store/b"},
+	"host_paths":                                     {"/srv/0", "/srv/1"},
+	"pci_devices":                                    {"0000:01:00.0"},
+	"directory":                                      {"/var/lib/microvms/old"},
+	"mac":                                            {"02:00:00:00:00:0a", "02:00:00:00:00:0b"},
+	"blixard.log.v1.HTTPProbe.host":                  {"10.0.0.1"},
+	"blixard.log.v1.HTTPProbe.path":                  {"/health"},
+	"source":                                         {"/srv/0", "/srv/1"},
+	"mount_point":                                    {"/mnt/a", "/mnt/b"},
+	"blixard.log.v1.DataVolume.path":                 {"a.img", "b.img", "/srv/0/c.img"},
+	"blixard.log.v1.Flake.ref":                       {"github:me/infra", "github:me/other"},
+	"blixard.log.v1.UpdateVMOp.fields":               {"vcpus", "memory_mib", "require.rack", "restart", "health.interval_ms"},
+	"blixard.log.v1.AnnounceOp.digest":               {File(FileName(0)).Digest, File(containerFile).Digest},
+	"blixard.log.v1.AddContainerOp.digest":           {File(containerFile).Digest},
+	"blixard.log.v1.DeleteImageOp.name":              {"web:1", "db:latest", "sha256:" + File(containerFile).Digest},
+	"reference":                                      {"web:1", "db"},
+	"references":                                     {"web:1", "db:latest"},
+	"manifest_digest":                                {File("manifest").Digest},
+	"agent":                                          {File("agent").Digest},
+	"working_dir":                                    {"/srv", "/tmp"},
 }
 
 // numbers is the vocabulary of numeric fields.
@@ -125,6 +128,9 @@ func (c *client) explore() {
 	f := chance.Pick(c.choice, clientOps...)
 	if c.choice.IntN(5) == 0 { // these have most of the fields
 		f = f.ContainingMessage().Fields().ByName(chance.Pick[protoreflect.Name](c.choice, "create_vm", "update_vm", "update_vm"))
+	}
+	if c.choice.IntN(20) == 0 { // faults must find an address to disturb
+		f = f.ContainingMessage().Fields().ByName("add_floating_address")
 	}
 	if strings.HasPrefix(string(f.Name()), "delete_") && c.choice.IntN(3) > 0 { // fewer deletions, or few resources would exist
 		f = chance.Pick(c.choice, clientOps...)
@@ -210,7 +216,8 @@ func (d fieldDrawer) fillMessage(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
-		if f.Name() != "name" && f.Name() != "spec" && f.Name() != "key" && m.Descriptor().Name() != "HostKey" && d.IntN(2) == 0 {
+		if f.Name() != "name" && f.Name() != "spec" && f.Name() != "key" && m.Descriptor().Name() != "HostKey" &&
+			!strings.HasSuffix(string(d.op), "_floating_address") && d.IntN(2) == 0 {
 			continue
 		}
 		if f.Name() == "take_over" && nameOf(m) != "web-2" { // which is the flake: other VMs would be refused

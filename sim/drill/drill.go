@@ -388,8 +388,8 @@ func drillMigrations(w *env, r *rand.Rand) {
 	w.checkers.AwaitConvergence(requestsSucceed, "snapshots and moves")
 }
 
-// drillTeardown deletes all VMs, snapshots, volumes and networks. A network must be kept while a VM uses
-// it. No other request may be refused, and no record may remain.
+// drillTeardown deletes all VMs, snapshots, volumes, networks and floating addresses. A network must be kept while a VM
+// uses it. No other request may be refused, and no record may remain.
 //
 // A cluster of one machine also waits until its files are collected.
 func drillTeardown(w *env, _ *rand.Rand) {
@@ -419,6 +419,9 @@ func drillTeardown(w *env, _ *rand.Rand) {
 		}
 		return true
 	})
+	for _, f := range cluster.FloatingAddresses(node.View()) {
+		w.mustDelete(&logv1.DeleteFloatingAddressOp{Address: f.Address})
+	}
 	w.checkers.AwaitConvergence(noLeftovers, "the deletion of all resources")
 	node.View().Records(func(key string, _ []byte) {
 		if kind, _, _ := strings.Cut(key, "/"); !slices.Contains(lastingRecords, kind) && key != "w/"+vmspec.DefaultNetwork {

@@ -45,6 +45,7 @@ func NewInjector(w *world.World, clients *client.Pool, mix *Schedule, script []S
 			w.Arm(int64(s.At), world.Failpoint(f))
 		}
 	}
+	world.Observe(w, func(e world.NodeStepped) { countStaleMessage(w, e) })
 	if w.Config.Record {
 		world.Observe(w, func(e world.FailpointFired) { in.record(Failpoint(e.Failpoint)) })
 		world.Observe(w, func(e client.CallBegun) { in.record(Call(e.Call)) })

@@ -168,3 +168,23 @@ func (f BlockTunnel) inject(w *target) bool {
 	})
 	return true
 }
+
+// RouterCrash ends the router of a machine that holds or probes a floating address. The next router starts after
+// For, and the kernel may end the address before that.
+type RouterCrash struct {
+	Node world.Number
+	For  time.Duration
+}
+
+func (RouterCrash) draw(d drawer) Fault { return RouterCrash{d.drawNode(), d.drawDuration()} }
+
+func (f RouterCrash) inject(w *target) bool {
+	for i := range w.Machines { // few machines have such an address
+		if m := w.Machines[(int(f.Node)+i)%len(w.Machines)]; m.Floating.IsBusy() {
+			m.Floating.Crash()
+			w.undoAfter(f, f.For, m.Floating.Restart)
+			return true
+		}
+	}
+	return false
+}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/blixard/blixard/sim/lan"
 )
 
 // Network has the faults that are in effect on the links between machines.
@@ -20,6 +22,8 @@ type Network struct {
 	Throttled map[int]*Pipe
 	// Echo has the delay after which the messages of a machine are repeated, by its index.
 	Echo map[int]time.Duration
+	// Caches are the neighbour caches of the clients in the LAN.
+	Caches lan.Caches
 	// Proposals are the newest replicated entries.
 	Proposals     []Proposal
 	recordedIndex uint64
@@ -32,7 +36,7 @@ type Link struct{ From, To int }
 
 // New returns a network without faults.
 func New() *Network {
-	return &Network{Cut: map[Link]int{}, Clog: map[Link]int64{}, Throttled: map[int]*Pipe{}, Echo: map[int]time.Duration{}}
+	return &Network{Cut: map[Link]int{}, Clog: map[Link]int64{}, Throttled: map[int]*Pipe{}, Echo: map[int]time.Duration{}, Caches: lan.Caches{}}
 }
 
 // IsCut reports whether nothing passes from one machine to another.

@@ -199,9 +199,7 @@ func (d *Daemon) stepNode(in core.Input) {
 			return
 		}
 	}
-	if out.Network != nil {
-		d.applyTable(out.Network)
-	}
+	d.updateRouter(out)
 	for _, a := range out.Actions {
 		if m.crashesAt(crashpoint.Order.Before) {
 			return

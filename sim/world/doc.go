@@ -5,7 +5,7 @@
 //
 // A [World] is a queue, ordered by time and sequence number. The world pops the next item, adds it to
 // the trace hash and handles it, which may push further items. There are no goroutines and no real
-// clock. Times are nanoseconds of real time: the world's time, as opposed to the [Clock] of a machine.
+// clock. Times are nanoseconds of real time: the world's time, as opposed to the clock of a machine.
 //
 //	queue ──► World ──► Machine ──► Daemon ──► core.Node       the same code
 //	  ▲          │         ├──────► Dir ──► Shim ──► shim.Machine   as production

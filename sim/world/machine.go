@@ -12,7 +12,9 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/clock"
 	"github.com/blixard/blixard/sim/disk"
+	"github.com/blixard/blixard/sim/lan"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -34,7 +36,7 @@ type Machine struct {
 	BootID         string
 	DiskNearlyFull bool     // the disk that VMs are on is nearly full
 	takenPorts     []uint32 // by other programs
-	Clock          Clock
+	Clock          clock.Clock
 	Disk           *disk.Disk
 	IsMember       bool // its disk holds an identity
 	ID             uint64
@@ -107,7 +109,7 @@ func (w *World) newMachine(index int, server, host bool) *Machine {
 	if w.Config.Small {
 		m.Capacity.Vcpus, m.Capacity.MemoryMib = uint32(1+m.Rand.IntN(4)), uint64(1024<<m.Rand.IntN(3))
 	}
-	m.Labels = map[string]string{"name": m.Name}
+	m.Labels, m.Floating = map[string]string{"name": m.Name}, lan.NewHost(m.Name, m, w.Net.Caches)
 	return m
 }
 
@@ -129,8 +131,8 @@ func (m *Machine) PowerOn() {
 	m.Boots++
 	m.BootID = fmt.Sprintf("%08x-0000-4000-8000-%012x", m.Index, m.Boots)
 	r := float64(m.w.Settings.GetDriftPpm()) / 1e6
-	m.Clock = Clock{
-		booted: m.w.Now, start: chance.Uniform(m.Rand, time.Second, 30*time.Second),
+	m.Clock = clock.Clock{
+		Booted: m.w.Now, Start: chance.Uniform(m.Rand, time.Second, 30*time.Second),
 		Rate: chance.Pick(m.Rand, 1-r, 1, 1+r, 1-r+2*r*m.Rand.Float64()),
 		Wall: m.Clock.Wall,
 	}
@@ -165,14 +167,15 @@ func (m *Machine) PowerOff() {
 	clear(m.Pages)
 	clear(m.SavedBoots)
 	m.On, m.ShuttingDown, m.AsleepUntil, m.Table = false, false, 0, nil
+	m.Floating.Leave()
 	m.w.ProbePeers()
 }
 
 // BootTime returns the machine's CLOCK_BOOTTIME.
-func (m *Machine) BootTime() int64 { return m.Clock.bootTime(m.w.Now) }
+func (m *Machine) BootTime() int64 { return m.Clock.BootTime(m.w.Now) }
 
 func (m *Machine) coreTime() core.Time {
-	return core.Time{Boot: m.BootTime(), Wall: m.Clock.wallTime(m.w.Now)}
+	return core.Time{Boot: m.BootTime(), Wall: m.Clock.WallTime(m.w.Now)}
 }
 
 // hostFacts returns the facts that a daemon reports about this machine.
@@ -261,7 +264,8 @@ func (m *Machine) WipeDisk() {
 	m.setDisk(disk.New(m.Disk.Rand))
 	m.vmFiles = newVMFiles()
 	clear(m.SavedBoots)
-	m.IsMember, m.ID = false, 0
+	m.IsMember, m.ID, m.Table = false, 0, nil
+	m.Floating.Leave()
 }
 
 // IsOutdated reports whether the recorded start of a server was made with another disk.

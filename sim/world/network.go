@@ -124,7 +124,6 @@ func (w *World) receivePacket(m *Machine, p *network.Packet) {
 	in.Sender = p.Sender
 	w.mutateArrival(in.Envelope)
 	if in.Raft == nil {
-		w.countStaleMessage(m, in.Envelope)
 		w.LogEvent(m, p.Encoded)
 	}
 	m.Daemon.stepNode(in)

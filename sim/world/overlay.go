@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/lan"
 	"github.com/blixard/blixard/vmm/netplan"
 )
 
@@ -19,6 +20,7 @@ type router struct {
 	Table *netplan.Table
 	// TunnelBlocked is set while a firewall drops the machine's WireGuard packets.
 	TunnelBlocked bool
+	Floating      *lan.Host
 }
 
 // tablePageRows makes most tables arrive in several pages.
@@ -32,16 +34,53 @@ type TableApplied struct{ Machine *Machine }
 
 func (TableApplied) isEvent() {}
 
-// applyTable passes a change of the table to the router.
-func (d *Daemon) applyTable(change *logv1.NetworkTable) {
+// updateRouter passes the changes of the table and of the lease to the router.
+func (d *Daemon) updateRouter(out core.Output) {
 	m := d.Machine
-	if change.Full { // the machine may have become another node
-		m.Table = netplan.NewTable(m.ID)
+	if out.Network != nil {
+		if out.Network.Full { // the machine may have become another node
+			m.Table = netplan.NewTable(m.ID)
+		}
+		m.Table.Apply(out.Network)
+		m.Table.Plan.Settle()
+		Emit(m.w, TableApplied{m})
 	}
-	m.Table.Apply(change)
-	m.Table.Plan.Settle()
-	Emit(m.w, TableApplied{m})
-	m.reportNetwork()
+	if m.Table != nil && (out.Network != nil || out.LeaseDeadline != 0) {
+		m.Floating.Update(m.ID, m.Table.FloatingAddresses(), out.LeaseDeadline)
+	} else if m.Floating.IsBusy() && d.Node.Status().Removed {
+		m.Floating.Leave()
+	}
+	if out.Network != nil {
+		m.reportNetwork()
+	}
+}
+
+// HolderStepped follows each step of a machine's holder of floating addresses.
+type HolderStepped struct {
+	Machine *Machine
+	lan.Step
+}
+
+func (HolderStepped) isEvent() {}
+
+// HolderStepped implements lan.Machine.
+func (m *Machine) HolderStepped(step lan.Step) {
+	if Emit(m.w, HolderStepped{m, step}); len(step.Actions) > 0 || step.Answered.IsValid() {
+		m.reportNetwork()
+	}
+}
+
+// IsAsleep reports whether the machine is suspended.
+func (m *Machine) IsAsleep() bool { return m.AsleepUntil > m.w.Now }
+
+// Neighbours implements lan.Machine.
+func (m *Machine) Neighbours() (list []*lan.Host) {
+	for _, other := range m.w.Machines {
+		if other != m && !other.IsAsleep() && m.w.Net.IsConnected(m.Index, other.Index) {
+			list = append(list, other.Floating)
+		}
+	}
+	return list
 }
 
 // IsRootless reports whether the machine's daemon runs without root.
@@ -52,7 +91,7 @@ func (m *Machine) HostNetwork() *logv1.HostNetwork {
 	key := sha256.Sum256([]byte(m.Sender.Key))
 	r := &logv1.HostNetwork{
 		Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: key[:], Port: 7000,
-		Addresses: []string{fmt.Sprintf("192.168.7.%d/24", m.Index%200)}, Routes: []string{LAN},
+		Addresses: []string{fmt.Sprintf("192.168.7.%d/24", m.Index%200)}, Routes: []string{LAN}, Floating: m.Floating.Reports(),
 	}
 	if m.IsRootless() {
 		r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS

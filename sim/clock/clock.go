@@ -1,4 +1,5 @@
-package world
+// Package clock has the clocks of a simulated machine. Times are nanoseconds.
+package clock
 
 import (
 	"math"
@@ -10,8 +11,8 @@ import (
 // of the settings, the bound included. The wall clock may be wrong by years and
 // may jump either way; nothing may depend on it.
 type Clock struct {
-	booted int64 // real time at which BOOTTIME was start
-	start  int64
+	Booted int64 // real time at which BOOTTIME was Start
+	Start  int64
 	Rate   float64
 	Wall   int64 // offset from the true Unix time
 }
@@ -19,17 +20,19 @@ type Clock struct {
 // Epoch is the true Unix time at which every simulation starts.
 const Epoch = 1_800_000_000 * int64(time.Second)
 
-func (c *Clock) bootTime(real int64) int64 {
-	return c.start + int64(float64(real-c.booted)*c.Rate)
+// BootTime returns BOOTTIME at a real time.
+func (c *Clock) BootTime(real int64) int64 {
+	return c.Start + int64(float64(real-c.Booted)*c.Rate)
 }
 
 // RealTimeOf returns the first real time at which BOOTTIME is at least boot.
 func (c *Clock) RealTimeOf(boot int64) int64 {
-	real := c.booted + int64(math.Ceil(float64(boot-c.start)/c.Rate))
-	for c.bootTime(real) < boot {
+	real := c.Booted + int64(math.Ceil(float64(boot-c.Start)/c.Rate))
+	for c.BootTime(real) < boot {
 		real++
 	}
 	return real
 }
 
-func (c *Clock) wallTime(real int64) int64 { return Epoch + real + c.Wall }
+// WallTime returns the Unix time that the machine shows at a real time.
+func (c *Clock) WallTime(real int64) int64 { return Epoch + real + c.Wall }

@@ -33,7 +33,7 @@ func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) b
 	address := to.Addr().Unmap()
 	contains := func(p netip.Prefix) bool { return p.Contains(address) }
 	switch n, routed := t.Network(network); {
-	case !routed || n.Internal || slices.ContainsFunc(closedRanges, contains):
+	case !routed || n.Internal || slices.ContainsFunc(closedRanges, contains) || t.Plan.Bridged.Has(address):
 		return false
 	case containsFunc(&t.Plan.Networks, func(n Network) bool { return contains(n.Prefix) || contains(n.Prefix6) }):
 		return false
@@ -41,6 +41,18 @@ func (t *Table) MayLeave(network string, protocol Protocol, to netip.AddrPort) b
 		return t.AllowsHostPort(network, protocol, to.Port())
 	}
 	return !t.Plan.BlockLAN || !slices.ContainsFunc(privateRanges, contains) && !containsFunc(&t.Plan.Subnets, contains)
+}
+
+// OffersPortsAt reports whether this host leads its guests from a node's address to the published ports. A host could
+// report any address as its own. So such an address counts only in a subnet of this host, where a lie could also use ARP.
+func (t *Table) OffersPortsAt(address netip.Addr) bool {
+	if t.Plan.Advertised.Has(address) || t.Plan.Floating.Has(address) {
+		return true
+	}
+	return t.Plan.Nodes.Has(address) && slices.ContainsFunc(t.peers.byKey[t.self].GetAddresses(), func(own string) bool {
+		subnet, _ := netip.ParsePrefix(own)
+		return subnet.Contains(address)
+	})
 }
 
 // AllowsHostPort reports whether the guests of a network may connect to a port of the nodes.

@@ -31,6 +31,10 @@ type Plan struct {
 	Nodes Set[netip.Addr]
 	// Floating are the floating addresses that no other machine has.
 	Floating Set[netip.Addr]
+	// Advertised are the Nodes that are the address of a node in the state, and were not only reported by a host.
+	Advertised Set[netip.Addr]
+	// Bridged are the addresses of VMs in networks on a bridge, which are closed as all other networks are.
+	Bridged Set[netip.Addr]
 	// Subnets are the networks in which nodes have an address.
 	Subnets Set[netip.Prefix]
 	// BlockLAN closes Subnets and PrivateRanges to guests.
@@ -48,6 +52,8 @@ func (p *Plan) Settle() {
 	p.Forwards.settle()
 	p.Nodes.settle()
 	p.Floating.settle()
+	p.Advertised.settle()
+	p.Bridged.settle()
 	p.Subnets.settle()
 }
 
@@ -163,6 +169,7 @@ func (t *Table) planPeer(row *logv1.Peer, d direction) {
 	}
 	for _, a := range advertised {
 		t.Plan.Nodes.count(a, d)
+		t.Plan.Advertised.count(a, d)
 	}
 	if port = cmp.Or(uint16(row.Port), port); len(advertised) > 0 && port != 0 {
 		p.Endpoint = netip.AddrPortFrom(advertised[0], port)
@@ -192,7 +199,10 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 			Address: parseAddress(i.Address), Address6: parseAddress(i.Address6), First: index == 0,
 		}
 		t.indexInterface(row, i, d)
-		if !g.Address.Is4() || !g.Address6.Is6() { // an interface on a bridge
+		if !g.Address.Is4() || !g.Address6.Is6() {
+			if g.Address.Is4() {
+				t.Plan.Bridged.count(g.Address, d)
+			}
 			continue
 		}
 		switch row.NodeId {

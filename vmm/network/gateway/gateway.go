@@ -85,7 +85,7 @@ func (g Guest) isForGateway(ip header.IPv4) bool {
 // answerARP answers for every address except the guest's own, which guests probe for conflicts.
 func (g Guest) answerARP(request header.ARP) [][]byte {
 	if !request.IsValid() || request.Op() != header.ARPRequest || bytes.Equal(request.ProtocolAddressTarget(), g.IPv4.Addr().AsSlice()) ||
-		!bytes.Equal(request.ProtocolAddressSender(), g.IPv4.Addr().AsSlice()) {
+		net.IP(request.ProtocolAddressSender()).IsUnspecified() { // a guest may ask from the address of another of its interfaces
 		return nil
 	}
 	reply := make(header.ARP, header.ARPSize)

@@ -97,12 +97,13 @@ func TestWhichFramesAreAnswered(t *testing.T) {
 		frame    []byte
 		answered bool
 	}{
-		"ARP for a neighbour":      {arpFrame("10.211.0.5", "10.211.0.6"), true},
-		"probe for a conflict":     {arpFrame("0.0.0.0", "10.211.0.5"), false},
-		"announcement":             {arpFrame("10.211.0.5", "10.211.0.5"), false},
-		"ARP from another address": {arpFrame("10.211.0.6", "10.211.0.1"), false},
-		"DHCP from another MAC":    {sentBy(net.HardwareAddr{2, 0, 0, 0, 0, 6}, dhcpv4Frame(t, dhcpv4.MessageTypeDiscover)), false},
-		"DHCP release":             {dhcpv4Frame(t, dhcpv4.MessageTypeRelease), false},
+		"ARP for a neighbour":       {arpFrame("10.211.0.5", "10.211.0.6"), true},
+		"probe for a conflict":      {arpFrame("0.0.0.0", "10.211.0.5"), false},
+		"announcement":              {arpFrame("10.211.0.5", "10.211.0.5"), false},
+		"ARP from a second network": {arpFrame("10.210.0.6", "10.211.0.1"), true},
+		"an ARP probe":              {arpFrame("0.0.0.0", "10.211.0.1"), false},
+		"DHCP from another MAC":     {sentBy(net.HardwareAddr{2, 0, 0, 0, 0, 6}, dhcpv4Frame(t, dhcpv4.MessageTypeDiscover)), false},
+		"DHCP release":              {dhcpv4Frame(t, dhcpv4.MessageTypeRelease), false},
 	} {
 		if got := db.Answer(c.frame); len(got) > 0 != c.answered {
 			t.Errorf("%s: got %x", name, got)

@@ -15,16 +15,15 @@ import (
 
 // A guest that sends more questions than these limits allow fills only the queue of its own socket.
 const (
-	questionsPerSecond = 20
-	questionBurst      = 50
+	questionsPerSecond = 200
+	questionBurst      = 500
 )
 
 // maxFrame is the size of an Ethernet frame with the default MTU.
 const maxFrame = header.EthernetMinimumSize + 1500
 
-// ServeTap answers DHCP, DHCPv6 and router solicitations on the interface with an index, until ctx ends. The
-// kernel answers ARP and neighbour solicitations there. A packet socket needs CAP_NET_RAW, but no port, so
-// it works beside the host's own DHCP server and firewall.
+// ServeTap answers DHCP, DHCPv6, ARP and solicitations on the interface with an index, until ctx ends. A packet socket
+// needs CAP_NET_RAW, but no port, so it works beside the host's own DHCP server and firewall.
 func (g Guest) ServeTap(ctx context.Context, index int) error {
 	socket, err := listenForQuestions(index)
 	if err != nil {
@@ -75,24 +74,26 @@ func listenForQuestions(index int) (*os.File, error) {
 
 // questionFilter keeps all other traffic in the kernel. In the words of pcap-filter(7):
 //
-//	ip and udp dst port 67 or ip6 and (udp dst port 547 or icmp6[0] == 133)
+//	arp or ip and udp dst port 67 or ip6 and (udp dst port 547 or icmp6[0] == 133 or icmp6[0] == 135)
 var questionFilter = []bpf.Instruction{
 	bpf.LoadAbsolute{Off: 12, Size: 2},
+	bpf.JumpIf{Val: unix.ETH_P_ARP, SkipTrue: 15},
 	bpf.JumpIf{Val: unix.ETH_P_IP, SkipFalse: 5},
 	bpf.LoadAbsolute{Off: 14 + 9, Size: 1},
-	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 12},
+	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 13},
 	bpf.LoadMemShift{Off: 14},
 	bpf.LoadIndirect{Off: 14 + 2, Size: 2},
-	bpf.JumpIf{Val: dhcpv4ServerPort, SkipTrue: 8, SkipFalse: 9},
+	bpf.JumpIf{Val: dhcpv4ServerPort, SkipTrue: 9, SkipFalse: 10},
 
-	bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipFalse: 8},
+	bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipFalse: 9},
 	bpf.LoadAbsolute{Off: 14 + 6, Size: 1},
 	bpf.JumpIf{Val: unix.IPPROTO_UDP, SkipFalse: 2},
 	bpf.LoadAbsolute{Off: 14 + 40 + 2, Size: 2},
-	bpf.JumpIf{Val: dhcpv6ServerPort, SkipTrue: 3, SkipFalse: 4},
-	bpf.JumpIf{Val: unix.IPPROTO_ICMPV6, SkipFalse: 3},
+	bpf.JumpIf{Val: dhcpv6ServerPort, SkipTrue: 4, SkipFalse: 5},
+	bpf.JumpIf{Val: unix.IPPROTO_ICMPV6, SkipFalse: 4},
 	bpf.LoadAbsolute{Off: 14 + 40, Size: 1},
-	bpf.JumpIf{Val: uint32(header.ICMPv6RouterSolicit), SkipFalse: 1},
+	bpf.JumpIf{Val: uint32(header.ICMPv6RouterSolicit), SkipTrue: 1},
+	bpf.JumpIf{Val: uint32(header.ICMPv6NeighborSolicit), SkipFalse: 1},
 
 	bpf.RetConstant{Val: maxFrame},
 	bpf.RetConstant{Val: 0},

@@ -54,6 +54,8 @@ type Backend struct {
 	dnsPorts     map[netplan.Protocol]uint16
 	closeSockets context.CancelFunc
 
+	maxConnections uint32
+
 	checks     int
 	complete   bool       // the last reconcile has succeeded
 	staleFlows bool       // conntrack may have outdated entries
@@ -155,13 +157,10 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 			return err
 		}
 	}
-	if b.tunnel != nil {
-		errs = append(errs, b.tunnel.Update(s.Table))
-	}
 	guestsChanged := b.matchTaps(s) || plan.Guests.Changed()
 	changed := contents{}
-	if all || plan.Nodes.Changed() || plan.Floating.Changed() || plan.Peers.Changed() {
-		maps.Copy(changed, nodeContents(plan))
+	if all || plan.Nodes.Changed() || plan.Advertised.Changed() || plan.Floating.Changed() || plan.Bridged.Changed() || plan.Peers.Changed() {
+		maps.Copy(changed, nodeContents(s.Table))
 	}
 	if all || plan.Forwards.Changed() {
 		maps.Copy(changed, portContents(plan))
@@ -183,6 +182,9 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 		errs = append(errs, setRules(true), b.forwarding.enable())
 	}
 	errs = append(errs, b.setUpTaps(s.Table, repair), b.routes.change(b.wantedRoutes(plan), self.Address))
+	if b.tunnel != nil { // last, so that no packet of a peer arrives before its rules and routes
+		errs = append(errs, b.tunnel.Update(s.Table))
+	}
 	b.complete = true
 	return errors.Join(errs...)
 }
@@ -207,6 +209,7 @@ func (b *Backend) prepareHost(t *netplan.Table, self netplan.Peer, all bool) (er
 			return err
 		}
 	}
+	b.maxConnections = connectionLimit()
 	if b.routes, err = listRoutes(); err != nil {
 		return fmt.Errorf("list the routes: %w", err)
 	}
@@ -269,7 +272,7 @@ func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
 }
 
 func (b *Backend) policy(t *netplan.Table) policy {
-	p := policy{self: b.self, dnsPorts: b.dnsPorts, closed: netplan.ClosedRanges(), guard6: b.forwarding.IPv6}
+	p := policy{self: b.self, dnsPorts: b.dnsPorts, maxConnections: b.maxConnections, guard6: b.forwarding.IPv6}
 	used := map[string]bool{}
 	for g := range t.Plan.Guests.All() {
 		used[g.Network] = true
@@ -292,7 +295,7 @@ func (b *Backend) policy(t *netplan.Table) policy {
 		public := slices.DeleteFunc(slices.SortedFunc(t.Plan.Subnets.All(), netip.Prefix.Compare), func(subnet netip.Prefix) bool {
 			return subnet.IsSingleIP() || slices.ContainsFunc(private, func(r netip.Prefix) bool { return r.Bits() <= subnet.Bits() && r.Overlaps(subnet) })
 		})
-		p.closed = slices.Concat(p.closed, private, public)
+		p.lan = slices.Concat(private, public)
 	}
 	return p
 }

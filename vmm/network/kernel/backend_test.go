@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/network/gateway"
 	"github.com/blixard/blixard/vmm/network/listeners"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/network/router"
@@ -90,7 +92,8 @@ func TestForgedSourcesAreDropped(t *testing.T) {
 	w.reachesNone(forger.Namespace, victim.Address6, to6...)
 	w.reachesNone(forger.Namespace, h2.tunnelAddress(), to4...)
 
-	forger.Run("ip link set eth0 address %s; ip neigh replace fe80::1 dev eth0 lladdr 02:62:78:00:00:01", victim.Mac)
+	forger.Run("ip link set eth0 address %s; for a in fe80::1 10.210.0.1 %s %s; do ip neigh replace $a dev eth0 lladdr %s; done",
+		victim.Mac, near.Address, far.Address, gateway.MAC)
 	w.reachesNone(forger.Namespace, forger.Address, to4...)
 	w.reachesNone(forger.Namespace, forger.Address6, to6...)
 	w.talk(near, victim)
@@ -153,6 +156,70 @@ func TestOtherHostsAndLocalUsersReachNothing(t *testing.T) {
 	}
 }
 
+func TestGuestCannotFillTablesOfItsHost(t *testing.T) {
+	w := newWorld(t, 1)
+	h := w.hosts[0]
+	greedy, modest := h.addGuest("greedy", "default"), h.addGuest("modest", "default")
+	w.serveEcho(w.outside, "outside", at(internet, 7))
+	w.push()
+	w.talk(greedy, modest)
+	for i := 100; i < 105; i++ {
+		greedy.Run("ip neigh flush all; ip addr add 10.210.0.%d/16 dev eth0; ip addr add fe80::%d/64 dev eth0", i, i)
+		for from, to := range map[string]string{fmt.Sprint("10.210.0.", i): modest.Address, fmt.Sprintf("fe80::%d", i): "fe80::1"} {
+			conn, err := greedy.Dial("udp", &net.UDPAddr{IP: net.ParseIP(from), Zone: "2"}, at(strings.Replace(to, "::1", "::1%2", 1), 7), patience)
+			w.must(err)
+			conn.Write([]byte("?"))
+			conn.Close()
+		}
+	}
+	w.talk(modest, greedy)
+	if learned := h.Run("ip neigh show dev %s | grep -v PERMANENT || true", greedy.tap); learned != "" {
+		t.Errorf("the host has stored neighbours:\n%s", learned)
+	}
+
+	var socket net.PacketConn
+	w.must(greedy.Do(func() (err error) { socket, err = net.ListenPacket("udp4", greedy.Address+":0"); return err }))
+	defer socket.Close()
+	h.Run("echo 600 > /proc/sys/net/netfilter/nf_conntrack_udp_timeout")
+	const limit, tried = 16384, 18000
+	for port := range tried {
+		socket.WriteTo([]byte("?"), &net.UDPAddr{IP: net.ParseIP(internet), Port: 1000 + port})
+	}
+	if count, _ := strconv.Atoi(h.Run("cat /proc/sys/net/netfilter/nf_conntrack_count")); count < 1000 || count > limit+500 {
+		t.Errorf("the host tracks %d connections", count)
+	}
+	w.reaches(modest.Namespace, at(internet, 7), "outside")
+}
+
+func TestReportedAddressesOpenNothing(t *testing.T) {
+	w := newWorld(t, 2)
+	a := w.hosts[0].addGuest("a", "default")
+	w.hosts[1].addGuest("thief", "shop", publish("", 80)...)
+	w.serveEcho(w.outside, "outside", at(metadata, 7))
+	w.network("default").HostPorts = []*logv1.PortRange{{Port: 7}}
+	w.table.Peers[1].Addresses = append(w.table.Peers[1].Addresses, internet+"/32", metadata+"/32")
+	w.push()
+	w.reaches(a.Namespace, at(w.hosts[1].address6(), 80), "thief")
+	w.reachesNone(a.Namespace, "", at(internet, 80), at(metadata, 7))
+}
+
+func TestBridgedVMsAndContainersAreClosed(t *testing.T) {
+	w := newWorld(t, 1)
+	h := w.hosts[0]
+	a := h.addGuest("a", "default")
+	for i, bridge := range []string{"br-lan", "lab", "br-0123456789ab"} {
+		other := netnstest.New(t)
+		h.Run("ip link add %s up type bridge; ip addr add 172.20.%d.1/24 dev %[1]s; ip link add port%[2]d up master %[1]s type veth peer name eth0 netns %[3]s",
+			bridge, i, other.Path())
+		other.Run("ip link set eth0 up; ip addr add 172.20.%d.2/24 dev eth0", i)
+		w.serveEcho(other, bridge, ":7")
+	}
+	w.table.Endpoints = append(w.table.Endpoints, &logv1.Endpoint{Uid: "bridged", Interfaces: []*logv1.EndpointInterface{{Network: "lab", Address: "172.20.1.2"}}})
+	w.push()
+	w.reaches(a.Namespace, "172.20.0.2:7", "br-lan")
+	w.reachesNone(a.Namespace, "", "172.20.1.2:7", "172.20.2.2:7")
+}
+
 func TestGuestGetsItsConfiguration(t *testing.T) {
 	w := newWorld(t, 1)
 	g := w.hosts[0].addGuest("a", "default")
@@ -178,8 +245,8 @@ func TestGuestGetsItsConfiguration(t *testing.T) {
 }
 
 // sendsLoopbackTo makes a machine send its packets for 127.0.0.0/8 to another one.
-func sendsLoopbackTo(n *netnstest.Namespace, gateway string) {
-	n.Run("echo 1 > /proc/sys/net/ipv4/conf/all/route_localnet; ip addr del 127.0.0.1/8 dev lo; ip route add 127.0.0.0/8 via %s", gateway)
+func sendsLoopbackTo(n *netnstest.Namespace, other string) {
+	n.Run("echo 1 > /proc/sys/net/ipv4/conf/all/route_localnet; ip addr del 127.0.0.1/8 dev lo; ip route add 127.0.0.0/8 via %s", other)
 }
 
 func TestWayOut(t *testing.T) {
@@ -418,7 +485,7 @@ func TestDamageIsRepaired(t *testing.T) {
 	w.push()
 	w.talk(a, b)
 	listing := func() string {
-		return sortedWords(h1.Run("nft list ruleset; ip rule; ip -6 rule; ip route show table 7946"))
+		return sortedWords(h1.Run("nft list ruleset | grep -v 'ct count'; ip rule; ip -6 rule; ip route show table 7946"))
 	}
 	want := listing()
 	for _, damage := range []string{
@@ -430,7 +497,7 @@ func TestDamageIsRepaired(t *testing.T) {
 	} {
 		h1.Run("%s", damage)
 		w.eventually(damage, func() error {
-			if got, _ := h1.Try("nft list ruleset; ip rule; ip -6 rule; ip route show table 7946"); sortedWords(got) != want {
+			if got, _ := h1.Try("nft list ruleset | grep -v 'ct count'; ip rule; ip -6 rule; ip route show table 7946"); sortedWords(got) != want {
 				return fmt.Errorf("the tables are:\n%s", got)
 			}
 			return nil

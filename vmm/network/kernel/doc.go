@@ -5,7 +5,7 @@
 //	               └── NAT ── the outside
 //
 // There is no bridge. Each routed network has a route into the tunnel, and each guest of this host a more
-// specific route to its tap. All taps have one MAC address, and answer ARP for every address. So a guest
+// specific route to its tap. All taps have one MAC address, and the router answers ARP for every address. So a guest
 // notices nothing when it or another guest moves.
 //
 // No host has the gateway's address. Packets to it are translated to the host's tunnel address, where the

@@ -1,14 +1,24 @@
 package kernel
 
 import (
+	"cmp"
 	"errors"
 	"net/netip"
 	"slices"
+	"strconv"
 
 	"github.com/vishvananda/netlink"
 
 	"github.com/blixard/blixard/vmm/netplan"
 )
+
+// connectionLimit returns the share of conntrack's table for one address of a VM: a sixteenth, up to 16,384.
+// The kernel's time for counting grows with the number.
+func connectionLimit() uint32 {
+	const most = 16384
+	size, _ := strconv.ParseUint(sysctl("netfilter/nf_conntrack_max").get(), 10, 32) // missing until the module is loaded
+	return min(cmp.Or(uint32(size/16), most), most)
+}
 
 // flowFilter selects the entries of conntrack that the rules would no longer create. The kernel translates only the
 // first packet of a flow, and a UDP client that keeps sending would keep an outdated translation permanently.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -92,16 +93,22 @@ func (f *forwarding) restore(dir string) error {
 	return errors.Join(append(errs, os.RemoveAll(filepath.Join(dir, forwardingFile)))...)
 }
 
+// dockerBridge matches the names that Docker gives its networks. The exceptions in foreign.go would open them to guests.
+var dockerBridge = regexp.MustCompile(`^(docker0|docker_gwbridge|br-[0-9a-f]{12})$`)
+
 // contents returns the sets that keep other traffic from being forwarded. With the module br_netfilter, packets
 // that a bridge passes between its ports meet the same rules.
 func (f *forwarding) contents() contents {
-	c := contents{guarded: {}, bridges: {}}
-	if sysctl("bridge/bridge-nf-call-iptables").get() != "" {
-		all, _ := netlink.LinkList() // the next repair tries again
-		for _, link := range all {
-			if name := nameBytes(link.Attrs().Name); link.Type() == "bridge" {
-				c[bridges][element(name, name)] = ""
-			}
+	c := contents{guarded: {}, bridges: {}, containers: {}}
+	filtersBridges := sysctl("bridge/bridge-nf-call-iptables").get() != ""
+	all, _ := netlink.LinkList() // the next repair tries again
+	for _, link := range all {
+		name, isBridge := nameBytes(link.Attrs().Name), link.Type() == "bridge"
+		if isBridge && filtersBridges {
+			c[bridges][element(name, name)] = ""
+		}
+		if isBridge && dockerBridge.MatchString(link.Attrs().Name) {
+			c[containers][element(name)] = ""
 		}
 	}
 	for _, name := range f.Interfaces {

@@ -165,12 +165,11 @@ var (
 	isEthernet    = meta(nftables.TypeARPHRD, expr.MetaKeyIIFTYPE).is(binaryutil.NativeEndian.PutUint16(unix.ARPHRD_ETHER)...)
 	isSentByRoot  = meta(nftables.TypeUID, expr.MetaKeySKUID).is(native(0)...)
 	isEstablished = ctState.hasAny(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)
+	isNew         = ctState.hasAny(expr.CtStateBitNEW)
 	isInvalid     = ctState.hasAny(expr.CtStateBitINVALID)
 	isTranslated  = ctStatus.hasAny(statusDNAT)
 	isSYN         = slices.Concat(protocol(netplan.TCP), tcpFlags.masked([]byte{2}, expr.CmpOpNeq, []byte{0}))
 	isPing        = slices.Concat(ip.term, protocol(ip.icmp), icmpType.is(8))
-	// isNeighbourDiscovery matches solicitations and advertisements of neighbours, but not of routers.
-	isNeighbourDiscovery = slices.Concat(ip6.term, protocol(ip6.icmp), icmpType.between([]byte{135}, []byte{136}))
 )
 
 // Actions.
@@ -221,6 +220,8 @@ type set struct {
 	key    []field
 	// isMap is set if each element has an address and a port as its value.
 	isMap bool
+	// isDynamic is set if rules add the elements.
+	isDynamic bool
 }
 
 // words returns the number of 32-bit registers for a value.
@@ -256,8 +257,14 @@ func (s *set) dnat() term {
 		})
 }
 
+// countsOver adds the packet's connection to those of its key, and matches if they are more than limit.
+func (s *set) countsOver(limit uint32) term {
+	count := &expr.Connlimit{Count: limit, Flags: expr.NFT_CONNLIMIT_F_INV}
+	return append(s.loadKey(s.key), &expr.Dynset{SrcRegKey: unix.NFT_REG32_00, SetName: s.name, Operation: unix.NFT_DYNSET_OP_ADD, Exprs: []expr.Any{count}})
+}
+
 func (s *set) declaration(table *nftables.Table) *nftables.Set {
-	d := &nftables.Set{Table: table, Name: s.name, KeyType: s.key[0].kind, IsMap: s.isMap, Concatenation: len(s.key) > 1}
+	d := &nftables.Set{Table: table, Name: s.name, KeyType: s.key[0].kind, IsMap: s.isMap, Dynamic: s.isDynamic, Concatenation: len(s.key) > 1}
 	if d.Concatenation {
 		var kinds []nftables.SetDatatype
 		for _, f := range s.key {

@@ -18,8 +18,10 @@ type policy struct {
 	// networks are those with a guest on this host, and hostPorts their exceptions. Both are sorted.
 	networks  []netplan.Network
 	hostPorts []netplan.HostPorts
-	// closed are the outside ranges that guests don't reach.
-	closed []netip.Prefix
+	// lan are the ranges that the setting block_lan closes.
+	lan []netip.Prefix
+	// maxConnections limits those of one address of a VM.
+	maxConnections uint32
 	// guard6 is set if the host forwards IPv6 only because of Blixard.
 	guard6 bool
 }
@@ -55,7 +57,7 @@ var (
 
 // chains returns all chains. Their names don't depend on the policy.
 func (p policy) chains() []*chain {
-	return slices.Concat(p.sourceChains(), p.dnatChains(), p.forwardChains(), p.hostChains(), stoppedChains(), p.snatChains())
+	return slices.Concat(p.sourceChains(), p.limitChains(), p.dnatChains(), p.forwardChains(), p.hostChains(), stoppedChains(), p.snatChains())
 }
 
 // sourceChains check each packet before conntrack sees it. WireGuard has checked the sources in the tunnel.
@@ -69,9 +71,17 @@ func (p policy) sourceChains() []*chain {
 	for _, f := range families {
 		c.add(isEthernet, sources[f].has(), accept)
 	}
-	c.add(isNeighbourDiscovery, to(netip.MustParsePrefix("fe80::/10")), accept)
-	c.add(isNeighbourDiscovery, to(netip.MustParsePrefix("ff02::/16")), accept)
 	c.add(drop)
+	return []*chain{c}
+}
+
+// limitChains keep one guest from filling conntrack's table. The host would then drop all new connections, also its own.
+func (p policy) limitChains() []*chain {
+	c := baseChain("limits", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, priorityDNAT-late)
+	for _, f := range families {
+		c.add(fromInside, isNew, hosts[f].has(f.saddr), accept) // the clients of a published port
+		c.add(fromInside, isNew, connections[f].countsOver(p.maxConnections), drop)
+	}
 	return []*chain{c}
 }
 
@@ -106,7 +116,7 @@ func (p policy) dnatChains() []*chain {
 		guest.add(to(only(n.Gateway)), dnat(p.self.Address, 0))
 	}
 	for _, f := range families {
-		guest.add(nodes[f].has(), goTo(hairpin.Name))
+		guest.add(hairpins[f].has(), goTo(hairpin.Name))
 	}
 	guest.add(toThisHost, goTo(hairpin.Name))
 
@@ -156,16 +166,23 @@ func (p policy) forwardChains() []*chain {
 	out.add(fromTunnel, drop)
 	out.add(isInvalid, drop) // NAT would leave the guest's address in it
 	for _, n := range p.networks {
+		out.add(to(n.Prefix), drop) // another program has deleted the routes
+		out.add(to(n.Prefix6), drop)
 		if n.Internal {
 			out.add(from(n.Prefix), reject)
 			out.add(from(n.Prefix6), reject)
 		}
 	}
+	for _, r := range netplan.ClosedRanges() {
+		out.add(to(r), reject)
+	}
 	for _, f := range families {
+		out.add(bridged[f].has(), reject)
 		out.add(nodes[f].has(), goTo(hostPortsChain))
 	}
 	out.add(isTranslated, reject) // another program has redirected an address of the host
-	for _, r := range p.closed {
+	out.add(containers.has(), reject)
+	for _, r := range p.lan {
 		out.add(to(r), reject)
 	}
 
@@ -210,7 +227,6 @@ func (p policy) hostChains() []*chain {
 	inside.add(isEstablished, accept)
 	inside.add(to(only(p.self.Address)), isPing, accept) // to the gateway, or from a peer's prober
 	inside.add(fromTunnel, drop)
-	inside.add(isNeighbourDiscovery, accept)
 	for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
 		inside.add(to(only(p.self.Address)), toPort(proto, p.dnsPorts[proto]), accept)
 	}

@@ -19,7 +19,10 @@ func newSet(s set) *set {
 type setPair map[*family]*set
 
 func newSetPair(name string, isMap bool, key func(*family) []field) setPair {
-	return setPair{ip: newSet(set{name + "4", ip, key(ip), isMap}), ip6: newSet(set{name + "6", ip6, key(ip6), isMap})}
+	return setPair{
+		ip:  newSet(set{name: name + "4", family: ip, key: key(ip), isMap: isMap}),
+		ip6: newSet(set{name: name + "6", family: ip6, key: key(ip6), isMap: isMap}),
+	}
 }
 
 func (p setPair) of(a netip.Addr) *set { return p[familyOf(a)] }
@@ -46,6 +49,16 @@ var (
 	targets = newSetPair("targets", false, byAddressAndPort)
 	// stopped are the addresses of this host's VMs that have no process.
 	stopped = newSetPair("stopped", false, byAddress)
+	// hairpins are the nodes' addresses at which guests reach published ports, and bridged is Plan.Bridged.
+	hairpins = newSetPair("hairpins", false, byAddress)
+	bridged  = newSetPair("bridged", false, byAddress)
+	// connections counts those that each VM's address has opened.
+	connections = setPair{
+		ip:  newSet(set{name: "connections4", family: ip, key: []field{ip.saddr}, isDynamic: true}),
+		ip6: newSet(set{name: "connections6", family: ip6, key: []field{ip6.saddr}, isDynamic: true}),
+	}
+	// containers are Docker's bridges.
+	containers = newSet(set{name: "containers", key: []field{oifname}})
 	// guarded are the interfaces that forward IPv4 only because of Blixard.
 	guarded = newSet(set{name: "guarded", key: []field{iifname}})
 	// bridges has each bridge as input and output, if bridged packets pass the rules.
@@ -76,13 +89,18 @@ func portKey(all, at setPair, address netip.Addr, p netplan.Protocol, port uint1
 
 func targetValue(to netip.AddrPort) string { return element(to.Addr().AsSlice(), portBytes(to.Port())) }
 
-func nodeContents(plan *netplan.Plan) contents {
-	c := newContents(nodes, hosts, floating)
+func nodeContents(t *netplan.Table) contents {
+	plan, c := &t.Plan, newContents(nodes, hairpins, bridged, hosts, floating)
 	for a := range plan.Floating.All() {
 		c[floating.of(a)][element(a.AsSlice())] = ""
 	}
 	for a := range plan.Nodes.All() {
-		c[nodes.of(a)][element(a.AsSlice())] = ""
+		if c[nodes.of(a)][element(a.AsSlice())] = ""; t.OffersPortsAt(a) {
+			c[hairpins.of(a)][element(a.AsSlice())] = ""
+		}
+	}
+	for a := range plan.Bridged.All() {
+		c[bridged.of(a)][element(a.AsSlice())] = ""
 	}
 	for _, peers := range []*netplan.Set[netplan.Peer]{&plan.Self, &plan.Peers} {
 		for p := range peers.All() {

@@ -24,7 +24,7 @@ type tap struct {
 	guest netplan.Guest
 	index int
 	ready bool               // the interface is set up for guest
-	stop  context.CancelFunc // ends the answers to DHCP, if they have begun
+	stop  context.CancelFunc // ends the answers to ARP and DHCP, if they have begun
 }
 
 func (t *tap) stopServing() {
@@ -109,22 +109,23 @@ func (b *Backend) setUpTap(table *netplan.Table, name string, t *tap) error {
 		if a.Is6() && !hasIPv6() {
 			continue
 		}
-		if err := netlink.NeighSet(&netlink.Neigh{LinkIndex: t.index, State: netlink.NUD_PERMANENT, IP: a.AsSlice(), HardwareAddr: macOf(t.guest)}); err != nil {
+		neighbour := &netlink.Neigh{LinkIndex: t.index, State: netlink.NUD_PERMANENT, IP: a.AsSlice(), HardwareAddr: macOf(t.guest)}
+		if err := netlink.NeighSet(neighbour); err != nil {
 			return err
 		}
 	}
 	if t.stop == nil {
 		network, _ := table.Network(t.guest.Network)
-		t.stop = b.serveDHCP(gateway.GuestOf(t.guest, network), t.index)
+		t.stop = b.serveQuestions(gateway.GuestOf(t.guest, network), t.index)
 	}
 	return nil
 }
 
-func (b *Backend) serveDHCP(guest gateway.Guest, index int) (stop context.CancelFunc) {
+func (b *Backend) serveQuestions(guest gateway.Guest, index int) (stop context.CancelFunc) {
 	ctx, stop := context.WithCancel(b.ctx)
 	go func() {
 		if err := guest.ServeTap(ctx, index); err != nil && ctx.Err() == nil {
-			b.env.Log.Error("failed to answer DHCP", "vm", guest.Name, "error", err)
+			b.env.Log.Error("failed to answer ARP and DHCP", "vm", guest.Name, "error", err)
 		}
 	}()
 	return stop
@@ -138,17 +139,16 @@ func (b *Backend) configureGateway(link netlink.Link) error {
 			return err
 		}
 	}
-	if forwarding6(name).is("0") { // a guest drops a router whose neighbour advertisements lack the router flag
-		if err := keepingRouters(func() error { return forwarding6(name).set("1") }); err != nil {
+	// The kernel would store a neighbour for each address that a guest invents, in a table that the whole machine shares.
+	if link.Attrs().RawFlags&unix.IFF_NOARP == 0 {
+		if err := netlink.LinkSetARPOff(link); err != nil {
 			return err
 		}
 	}
 	return errors.Join(
-		sysctl("ipv4/conf/"+name+"/proxy_arp").set("1"),
-		sysctl("ipv4/neigh/"+name+"/proxy_delay").set("0"), // the default delays each answer by up to 0.8 s
 		// The check of the reverse path must be loose: see guestContents. The kernel makes it strict on an interface without an address.
 		sysctl("ipv4/conf/"+name+"/rp_filter").set("2"),
-		configureLink(link, boot.RoutedMTU, only(b.self.Address), netip.PrefixFrom(boot.Router, 64)),
+		configureLink(link, boot.RoutedMTU, only(b.self.Address)),
 	)
 }
 

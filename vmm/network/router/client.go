@@ -39,6 +39,8 @@ type Client struct {
 	cancel context.CancelFunc
 	worker sync.WaitGroup
 
+	fileMu sync.Mutex // for the table's file; taken before mu
+
 	inboxMu       sync.Mutex
 	inbox         []*logv1.NetworkTable
 	leaseDeadline int64
@@ -68,6 +70,7 @@ func Open(cfg Config) (*Client, error) {
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.report(&logv1.HostNetwork{}, nil)
 	c.worker.Go(c.run)
+	c.worker.Go(c.keepSaved)
 	return c, nil
 }
 
@@ -136,6 +139,8 @@ func (c *Client) HasVMAt(address netip.Addr) bool {
 
 // Leave makes the router remove everything that it has set up, and end. The client starts no other router.
 func (c *Client) Leave() error {
+	c.fileMu.Lock()
+	defer c.fileMu.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.left {
@@ -160,10 +165,20 @@ func (c *Client) Leave() error {
 func (c *Client) Close() {
 	c.cancel()
 	c.worker.Wait()
+	c.saveTable()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.disconnect()
-	c.saveTable()
+}
+
+func (c *Client) keepSaved() {
+	for tick := time.Tick(checkInterval); ; c.saveTable() {
+		select {
+		case <-c.ctx.Done():
+			return
+		case <-tick:
+		}
+	}
 }
 
 func (c *Client) run() {
@@ -202,7 +217,6 @@ func (c *Client) check() {
 	if c.ctx.Err() == nil {
 		c.logProblem(err)
 		c.report(report, err)
-		c.saveTable()
 	}
 }
 
@@ -291,12 +305,21 @@ func (c *Client) disconnect() {
 	}
 }
 
+// saveTable stores a table that has changed. The caller does not hold mu, so that a live move need not wait for the file.
 func (c *Client) saveTable() {
+	c.fileMu.Lock()
+	defer c.fileMu.Unlock()
+	var table *logv1.NetworkTable
+	c.mu.Lock()
 	if c.unsaved && !c.left {
-		c.unsaved = false
-		if err := c.state.saveTable(c.cfg.Dir); err != nil {
-			c.cfg.Log.Warn("failed to store the network table", "error", err)
-		}
+		table, c.unsaved = c.state.Table.Full(), false
+	}
+	c.mu.Unlock()
+	if table == nil {
+		return
+	}
+	if err := saveTable(c.cfg.Dir, table); err != nil {
+		c.cfg.Log.Warn("failed to store the network table", "error", err)
 	}
 }
 

@@ -32,8 +32,8 @@ func (s *State) load(dir string) error {
 	return nil
 }
 
-func (s State) saveTable(dir string) error {
-	b, err := proto.Marshal(s.Table.Full())
+func saveTable(dir string, table *logv1.NetworkTable) error {
+	b, err := proto.Marshal(table)
 	if err != nil {
 		return err
 	}

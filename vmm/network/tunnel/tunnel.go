@@ -73,7 +73,9 @@ func (t *Tunnel) changePeers(plan *netplan.Plan, all bool) (changes []wgtypes.Pe
 		if p.Endpoint.IsValid() {
 			updated[p.Node].Endpoint = net.UDPAddrFromAddrPort(p.Endpoint)
 		}
-		created[p.Node] = all || old[p.Node] != p.Key
+		if all || old[p.Node] != p.Key {
+			created[p.Node] = true
+		}
 	}
 	for node, key := range old {
 		if t.keys[node] != key {

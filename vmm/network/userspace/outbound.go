@@ -80,7 +80,7 @@ func (b *Backend) dialFor(g *attachedGuest, protocol netplan.Protocol, to netip.
 	defer cancel()
 	var published netip.AddrPort
 	b.env.View(func(t *netplan.Table) {
-		if n, _ := t.Network(g.Network); !n.Internal && (to.Addr() == g.Gateway || t.Plan.Nodes.Has(to.Addr())) {
+		if n, _ := t.Network(g.Network); !n.Internal && (to.Addr() == g.Gateway || t.OffersPortsAt(to.Addr())) {
 			published = publishedTarget(t, protocol, to)
 		}
 	})

@@ -59,7 +59,7 @@ func (h *Host) openRouter() error {
 }
 
 // endOldRouters ends the routers that have neither a daemon nor a VM. A machine that joins again with an empty data
-// directory is another host, and the router of the old one would keep the tunnel and its port.
+// directory is another host. The router of the old one would keep the tunnel and its port.
 func (h *Host) endOldRouters() {
 	hosts, _ := os.ReadDir(h.cfg.RunRoot)
 	for _, entry := range hosts {

@@ -134,6 +134,8 @@ func TestUnsupportedOptionsAreNamed(t *testing.T) {
 		{`socket = "control.socket"; shares = [ { source = "./a..b"; socket = null; } { source = builtins.storeDir + "/"; } ];`, ""},
 		{`graphics.enable = true;`, "microvm.graphics.enable"},
 		{`registerWithMachined = true;`, "microvm.registerWithMachined"},
+		{`mem = 2048;`, "use 2047 or 2049"},
+		{`qemu.extraArgs = [ "-smp" "8" ];`, "microvm.vcpu"},
 		{`user = "vm";`, "microvm.user"},
 		{`qemu.extraArgs = [ "-m" "8G" ];`, "use microvm.mem"},
 		{`hypervisor = "firecracker"; firecracker.extraConfig.machine-config.mem_size_mib = 8192;`, "use microvm.mem"},
@@ -164,6 +166,34 @@ func TestOnlyGuestWithoutWritableStorageIsStateless(t *testing.T) {
 		m, err := (&nixflake.Config{Hypervisor: "qemu", Store: "/nix/store", Writable: strings.Fields(writable)}).Record()
 		if m.GetStateless() != want || err != nil {
 			t.Errorf("with %q: stateless is %t (%v)", writable, m.GetStateless(), err)
+		}
+	}
+}
+
+func TestConfigCountsWhatTheRunnerUses(t *testing.T) {
+	cases := [][2]string{
+		{`extraArgsScript = ''printf %s "''${BLIXARD_QEMU_ARGS:-}"''; qemu.extraArgs = [ "-name" "a" ];`, "512 MiB, stateless true, []"},
+		{`extraArgsScript = "./args";`, "512 MiB, stateless false, []"},
+		{`qemu.extraArgs = [ "-drive" "file=a" ]; vsock.cid = 7;`, "512 MiB, stateless false, [vsock7]"},
+		{`hypervisor = "cloud-hypervisor"; cloud-hypervisor.extraArgs = [ "--disk" "path=a" ]; vsock.cid = 7;`, "512 MiB, stateless false, []"},
+		{`hypervisor = "firecracker"; firecracker.extraConfig.drives = [ { path_on_host = "a"; } ];`, "512 MiB, stateless false, []"},
+		{`hypervisor = "cloud-hypervisor"; mem = 4096; hotplugMem = 1024;`, "2048 MiB, stateless true, []"},
+		{`mem = 4096; hotplugMem = 1024;`, "5120 MiB, stateless true, []"},
+	}
+	file, _ := filepath.Abs("modules/user-flake.nix")
+	expr := ""
+	for _, c := range cases {
+		expr += fmt.Sprintf(`((import %s { nixosConfigurations.a.config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 512; declaredRunner = null; } // { %s }; }
+			"x86_64-linux").describe "a" "a").config `, nixflake.Quote(file), c[0])
+	}
+	var configs []*nixflake.Config
+	if err := json.Unmarshal(nixEval(t, findNix(t), "["+expr+"]"), &configs); err != nil {
+		t.Fatal(err)
+	}
+	for i, c := range cases {
+		m, err := configs[i].Record()
+		if got := fmt.Sprintf("%d MiB, stateless %t, %v", m.GetMemoryMib(), m.GetStateless(), m.GetHostInterfaces()); err != nil || got != c[1] {
+			t.Errorf("%s: %s, %v; want %s", c[0], got, err, c[1])
 		}
 	}
 }

@@ -12,7 +12,7 @@ let
   sockets = filter isString ([ microvm.socket or null ] ++ map (s: s.socket or null) shares);
   machine = microvm.firecracker.extraConfig.machine-config or { };
   uncounted = {
-    qemu = any (arg: elem arg [ "-m" "--m" ]) microvm.qemu.extraArgs or [ ];
+    qemu = any (arg: elem arg [ "-m" "--m" "-smp" "--smp" ]) microvm.qemu.extraArgs or [ ];
     cloud-hypervisor = any (matches "--memory.*") microvm.cloud-hypervisor.extraArgs or [ ];
     firecracker = machine ? mem_size_mib || machine ? vcpu_count;
   };
@@ -26,6 +26,8 @@ concatLists [
     "microvm.user is set, and the hypervisor already runs as the user microvm: remove the option")
   (when uncounted.${hypervisor} or false
     "the extra settings of microvm.${hypervisor} change the memory or the vCPUs, which the cluster counts: use microvm.mem and microvm.vcpu")
+  (when (hypervisor == "qemu" && microvm.mem or 0 == 2048 && microvm.qemu.machine or "microvm" == "microvm")
+    "microvm.mem is 2048, at which QEMU's microvm machine hangs: use 2047 or 2049")
   (when (hypervisor == "firecracker" && vcpu > 32)
     "microvm.vcpu is ${toString vcpu}, and Firecracker supports at most 32")
   (when (hypervisor == "firecracker" && vcpu > 1 && vcpu / 2 * 2 != vcpu && machine.smt or true)

@@ -63,7 +63,17 @@ let
       volumes = microvm.volumes or [ ];
       hotplug = microvm.hotplugMem or 0;
       # Under cloud-hypervisor, the runner passes hotplugMem also as the size of the boot memory.
-      boot = if microvm.hypervisor == "cloud-hypervisor" && hotplug > microvm.mem then hotplug else microvm.mem;
+      boot = if microvm.hypervisor == "cloud-hypervisor" && hotplug > 0 then hotplug else microvm.mem;
+      # The settings that may give the guest other disks.
+      extraStorage = {
+        qemu = filter (matches "--?(drive|blockdev|hd[a-d]|pflash|fsdev|virtfs|object|readconfig)") microvm.qemu.extraArgs or [ ];
+        cloud-hypervisor = filter (matches "--(disk|fs|pmem|device).*") microvm.cloud-hypervisor.extraArgs or [ ];
+        firecracker = map (d: d.path_on_host) (filter (d: ! d.is_read_only or false) microvm.firecracker.extraConfig.drives or [ ]);
+      }.${microvm.hypervisor} or [ ] ++ (if isOwnScript microvm.extraArgsScript or null then [ "extraArgsScript" ] else [ ]);
+      isOwnScript = script: script != null && ! matches ''printf %s "[$][{]BLIXARD_QEMU_ARGS:-}"'' script;
+      matches = pattern: text: builtins.match pattern text != null;
+      # QEMU's guests share the vsock addresses of their host, so an address is reserved like the name of a tap.
+      vsock = if microvm.hypervisor == "qemu" && microvm.vsock.cid or null != null then [ "vsock${toString microvm.vsock.cid}" ] else [ ];
     in
     {
       inherit (microvm) hypervisor;
@@ -74,9 +84,9 @@ let
       # A credential that is not a string is a path, which Nix copies to the store.
       paths = map (v: v.image) volumes ++ map (s: s.source) microvm.shares or [ ] ++ filter isString (attrValues microvm.credentialFiles or { });
       writable = map (v: v.image or v.source) (filter (v: ! v.readOnly or false) (volumes ++ microvm.shares or [ ]))
-        ++ map (d: d.path) microvm.devices or [ ];
+        ++ map (d: d.path) microvm.devices or [ ] ++ extraStorage;
       host_volumes = filter absolute (map (v: v.image) (filter (v: ! v.readOnly or false) volumes));
-      host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]);
+      host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]) ++ vsock;
       pci_devices = map (d: d.path) (filter (d: d.bus == "pci") microvm.devices or [ ]);
       ports = map (p: { host = p.host.port; guest = p.guest.port; udp = p.proto == "udp"; })
         (filter (p: p.from == "host") microvm.forwardPorts or [ ]);

@@ -61,14 +61,6 @@ in
 
     assertions = [
       {
-        assertion = cfg.hypervisor == "qemu" -> cfg.memory != 2048;
-        message = "VM ${hostName}: QEMU hangs at exactly 2048 MiB; use 2047 or 2049.";
-      }
-      {
-        assertion = cfg.hypervisor == "firecracker" -> cfg.vcpus <= 32;
-        message = "VM ${hostName}: Firecracker takes at most 32 vcpus, not ${toString cfg.vcpus}.";
-      }
-      {
         assertion = cfg.accounted ->
           config.microvm.mem == cfg.memory
           && config.microvm.vcpu == cfg.vcpus

@@ -112,7 +112,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why += "; " + text.LeavesInTurn.With()
 	case vm.GetStatus().GetReason() == diskFull:
 		why += "; " + text.PausedBecause.With(vm.Status.Message)
-	case vm.GetStatus().GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != "":
+	case vm.GetStatus().GetReason() == "DiskMissing", vm.Status.GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != "":
 		why += "; " + text.But.With(vm.Status.Message)
 	case describeCrashLoop(vm) != "":
 		why += "; " + describeCrashLoop(vm)

@@ -90,5 +90,10 @@ func TestFlakeVMWaitsForShareThatHasDisappeared(t *testing.T) {
 		t.Fatal("the share was not created: ", err)
 	}
 	c.Await("web", time.Minute, "waits for its share", func(vm *logv1.VM, _ string) bool { return vm.GetStatus().GetReason() == "DiskMissing" })
-	c.expectOutput(`this host had the share `+share, "vm", "get", "web")
+	c.Await("web", time.Minute, "has tried again", func(vm *logv1.VM, _ string) bool { return vm.Status.Failures >= 3 })
+	for _, command := range []string{"get", "explain"} {
+		if out := c.Must("vm", command, "web"); !strings.Contains(out, "this host had the share "+share) || strings.Contains(strings.ToLower(out), "crash") {
+			t.Errorf("vm %s prints %s", command, out)
+		}
+	}
 }

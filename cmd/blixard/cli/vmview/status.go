@@ -41,9 +41,9 @@ func healthText(v *blixardv1.VM) string {
 	return output.CamelCase(v.GetStatus().GetHealth().String(), "HEALTH_STATE_")
 }
 
-// isCrashLooping reports whether a VM that should run fails repeatedly.
+// isCrashLooping reports whether a VM that should run fails repeatedly. A VM without its disk only waits.
 func isCrashLooping(v *blixardv1.VM) bool {
-	return ShouldRun(v) && v.GetStatus().GetFailureCount() >= cluster.CrashLoops
+	return ShouldRun(v) && v.GetStatus().GetFailureCount() >= cluster.CrashLoops && v.GetStatus().GetReason() != "DiskMissing"
 }
 
 func hypervisorText(v *blixardv1.VM) string {

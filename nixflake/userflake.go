@@ -100,6 +100,7 @@ type Config struct {
 	MemoryMiB      uint64   `json:"memory_mib"`
 	DiskMiB        uint64   `json:"disk_mib"`
 	HostVolumes    []string `json:"host_volumes"`
+	HasInterfaces  bool     `json:"has_interfaces"`
 	HostInterfaces []string `json:"host_interfaces"`
 	PCIDevices     []string `json:"pci_devices"`
 	Ports          []port   `json:"ports"`
@@ -118,20 +119,21 @@ func IsHostPath(name, store string) bool {
 }
 
 type port struct {
-	Host  uint32 `json:"host"`
-	Guest uint32 `json:"guest"`
-	UDP   bool   `json:"udp"`
+	Address string `json:"address"`
+	Host    uint32 `json:"host"`
+	Guest   uint32 `json:"guest"`
+	UDP     bool   `json:"udp"`
 }
 
 func configOf(m *logv1.MicrovmConfig) Config {
 	list := func(s []string) []string { return append([]string{}, s...) } // nil would be null
 	c := Config{
 		Hypervisor: strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(m.Hypervisor.String(), "HYPERVISOR_")), "_", "-"),
-		VCPUs:      m.Vcpus, MemoryMiB: m.MemoryMib, DiskMiB: m.DiskMib, Ports: []port{},
+		VCPUs:      m.Vcpus, MemoryMiB: m.MemoryMib, DiskMiB: m.DiskMib, Ports: []port{}, HasInterfaces: m.HasInterfaces,
 		HostVolumes: list(m.HostVolumes), HostInterfaces: list(m.HostInterfaces), PCIDevices: list(m.PciDevices),
 	}
 	for _, p := range m.Ports {
-		c.Ports = append(c.Ports, port{p.HostPort, p.GuestPort, p.Protocol == logv1.Protocol_PROTOCOL_UDP})
+		c.Ports = append(c.Ports, port{p.Address, p.HostPort, p.GuestPort, p.Protocol == logv1.Protocol_PROTOCOL_UDP})
 	}
 	return c
 }
@@ -144,7 +146,7 @@ func (c *Config) Record() (*logv1.MicrovmConfig, error) {
 	m := &logv1.MicrovmConfig{
 		Hypervisor: logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
 		Vcpus:      c.VCPUs, MemoryMib: c.MemoryMiB, DiskMib: c.DiskMiB,
-		HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices,
+		HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices, HasInterfaces: c.HasInterfaces,
 		// No guest can write to the store.
 		Stateless: !slices.ContainsFunc(c.Writable, func(p string) bool { return !path.IsAbs(p) || IsHostPath(p, c.Store) }),
 	}
@@ -157,7 +159,7 @@ func (c *Config) Record() (*logv1.MicrovmConfig, error) {
 		return nil, fmt.Errorf("microvm.hypervisor is %.40q, and Blixard supports cloud-hypervisor, firecracker and qemu", c.Hypervisor)
 	}
 	for _, p := range c.Ports {
-		forward := &logv1.PortForward{HostPort: p.Host, GuestPort: p.Guest, Protocol: logv1.Protocol_PROTOCOL_TCP}
+		forward := &logv1.PortForward{Address: p.Address, HostPort: p.Host, GuestPort: p.Guest, Protocol: logv1.Protocol_PROTOCOL_TCP}
 		if p.UDP {
 			forward.Protocol = logv1.Protocol_PROTOCOL_UDP
 		}

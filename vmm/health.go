@@ -43,33 +43,14 @@ func (u *Unit) healthCheck() *logv1.Health {
 	if h.GetAgent() == nil && h.GetTcp() == nil && h.GetHttp() == nil {
 		return nil
 	}
-	return resolveProbe(h, spec, u.Want.GetInterfaces())
+	return resolveProbe(h, u.Want.GetInterfaces())
 }
 
 // resolveProbe returns h with the address at which this host reaches the guest. A probe without an
-// address uses the host port that is forwarded to the guest port, or else the first interface on a network.
-func resolveProbe(h *logv1.Health, spec *logv1.VMSpec, interfaces []*logv1.InterfaceConfig) *logv1.Health {
+// address uses the first interface whose address the cluster has chosen.
+func resolveProbe(h *logv1.Health, interfaces []*logv1.InterfaceConfig) *logv1.Health {
 	if h.GetAgent() != nil || h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != "" {
 		return h
-	}
-	port := h.GetTcp().GetPort() + h.GetHttp().GetPort() // only one is set
-	for _, i := range spec.GetNetworks() {
-		for _, p := range i.GetPorts() {
-			if i.GetNetwork() != "" || p.GuestPort != port || p.Protocol == logv1.Protocol_PROTOCOL_UDP {
-				continue
-			}
-			h = proto.CloneOf(h)
-			host := p.Address
-			if a, err := netip.ParseAddr(host); err != nil || a.IsUnspecified() {
-				host = "127.0.0.1"
-			}
-			if t := h.GetTcp(); t != nil {
-				t.Host, t.Port = host, p.HostPort
-			} else {
-				h.GetHttp().Host, h.GetHttp().Port = host, p.HostPort
-			}
-			return h
-		}
 	}
 	for _, c := range interfaces {
 		if a, err := netip.ParsePrefix(c.Address); err == nil {

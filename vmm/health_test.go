@@ -7,30 +7,18 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-func TestProbeWithoutAddressUsesForwardedPort(t *testing.T) {
-	spec := &logv1.VMSpec{Networks: []*logv1.Interface{
-		{Ports: []*logv1.PortForward{
-			{HostPort: 5353, GuestPort: 80, Protocol: logv1.Protocol_PROTOCOL_UDP},
-			{HostPort: 8080, GuestPort: 80},
-			{HostPort: 8443, GuestPort: 443, Address: "192.0.2.7"},
-			{HostPort: 8022, GuestPort: 22, Address: "0.0.0.0"},
-		}},
-	}}
-	for _, c := range []struct {
-		host string
-		port uint32
-		want string
-		at   uint32
-	}{{"", 80, "127.0.0.1", 8080}, {"", 443, "192.0.2.7", 8443}, {"", 22, "127.0.0.1", 8022}, {"192.0.2.1", 80, "192.0.2.1", 80}, {"", 81, "", 81}} {
-		tcp := &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: c.host, Port: c.port}}}
-		if got := resolveProbe(tcp, spec, nil).GetTcp(); got.Host != c.want || got.Port != c.at {
-			t.Errorf("tcp %s %d: asked at %s %d", c.host, c.port, got.Host, got.Port)
+func TestProbeWithoutAddressUsesThatOfTheGuest(t *testing.T) {
+	interfaces := []*logv1.InterfaceConfig{{Bridge: "br0"}, {Address: "10.210.0.5/16"}, {Address: "10.211.0.5/22"}}
+	for host, want := range map[string]string{"": "10.210.0.5", "192.0.2.1": "192.0.2.1"} {
+		tcp := &logv1.Health{Probe: &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: host, Port: 80}}}
+		if got := resolveProbe(tcp, interfaces).GetTcp(); got.Host != want || got.Port != 80 {
+			t.Errorf("tcp %q: got %v", host, got)
 		}
-		http := &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: c.host, Port: c.port, Path: "/x"}}}
-		if got := resolveProbe(http, spec, nil).GetHttp(); got.Host != c.want || got.Port != c.at || got.Path != "/x" {
-			t.Errorf("http %s %d: asked at %s %d", c.host, c.port, got.Host, got.Port)
+		http := &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: host, Port: 80, Path: "/x"}}}
+		if got := resolveProbe(http, interfaces).GetHttp(); got.Host != want || got.Port != 80 || got.Path != "/x" {
+			t.Errorf("http %q: got %v", host, got)
 		}
-		if tcp.GetTcp().Host != c.host || http.GetHttp().Host != c.host {
+		if tcp.GetTcp().Host != host || http.GetHttp().Host != host {
 			t.Error("the spec was changed")
 		}
 	}

@@ -35,7 +35,7 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 	if resp := tx.checkImages(op.Spec); resp != nil {
 		return resp
 	}
-	spec := tx.withDefaults(op.Spec)
+	spec := tx.withDefaults(vmspec.AsRequest(op.Spec))
 	node, resp := tx.hostForUpload(spec, op)
 	if resp != nil {
 		return resp

@@ -196,7 +196,7 @@ func TestUploadNeedsItsHypervisorAndSpaceForAClone(t *testing.T) {
 		s.refuse(uploadOp("snap", "ant", imageSpec()), codePrecondition, text.MemoryNeedsHypervisor, "QEMU 8.2", "ant")
 
 		spec := snapshotSpec()
-		spec.Networks = []*logv1.Interface{userInterface(8080)}
+		spec.Networks = []*logv1.Interface{defaultInterface(8080)}
 		s.runVM("web", onHost("bee", clone(spec))) // a clone does not need the port
 		op := uploadOp("snap", host, spec)
 		if s.setFreeDisk(s.bee, 182); host == "" {

@@ -22,8 +22,11 @@ func TestAssignmentConfiguresEachInterface(t *testing.T) {
 	s := newSite(t)
 	dns := []string{"9.9.9.9"}
 	s.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "10.1.2.0/25", Gateway: "10.1.2.7", Bridge: "br0", Dns: dns})
-	vm := s.accept(createCmd("web", imageSpec(userInterface(), fixedInterface("", "02:00:00:00:00:AB")))).GetVm()
-	wantList(t, s.wantAssigned("web").Interfaces, &logv1.InterfaceConfig{Mac: vm.Attachments[0].Mac}, &logv1.InterfaceConfig{
+	vm := s.accept(createCmd("web", imageSpec(defaultInterface(), fixedInterface("", "02:00:00:00:00:AB")))).GetVm()
+	wantList(t, s.wantAssigned("web").Interfaces, &logv1.InterfaceConfig{
+		Mac: vm.Attachments[0].Mac, Network: "default", Address: "10.210.0.2/16", Address6: vm.Attachments[0].Address6 + "/64",
+		Gateway: "10.210.0.1", Dns: []string{"10.210.0.1"},
+	}, &logv1.InterfaceConfig{
 		Mac: "02:00:00:00:00:ab", Network: "lan", Bridge: "br0", BridgeAddress: "10.1.2.7/25", Address: "10.1.2.1/25", Gateway: "10.1.2.7", Dns: dns,
 	})
 }
@@ -43,7 +46,7 @@ func TestUpdateReusesMatchingAttachment(t *testing.T) {
 		{fixedInterface("", ""), fixedInterface("", mac), false},
 		{fixedInterface(address, ""), fixedInterface("", ""), false},
 		{fixedInterface("", mac), fixedInterface("", ""), false},
-		{userInterface(), fixedInterface("", ""), false},
+		{defaultInterface(), fixedInterface("", ""), false},
 	} {
 		s := newSite(t)
 		s.addNetwork("lan", "10.1.2.0/24")
@@ -101,7 +104,7 @@ func TestDerivedMACAvoidsFixedOnes(t *testing.T) {
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.createWithInterfaces("web")
 	derive := func(others ...*logv1.Interface) string {
-		spec := imageSpec(append([]*logv1.Interface{userInterface()}, others...)...)
+		spec := imageSpec(append([]*logv1.Interface{defaultInterface()}, others...)...)
 		return s.accept(&logv1.UpdateVMOp{Name: "web", Spec: spec, ValidateOnly: true}).GetVm().Attachments[0].Mac
 	}
 	mac := derive()
@@ -121,14 +124,13 @@ func TestLastAttachmentIsAccepted(t *testing.T) {
 	for i := range ipam.MaxAttachments {
 		s.accept(updateCmd("web", imageSpec(fixedInterface(fmt.Sprint("10.1.2.", 10+i), ""))))
 	}
-	s.refuse(updateCmd("web", imageSpec(userInterface())), codePrecondition, text.TooManyAddresses, "web", ipam.MaxAttachments+1, ipam.MaxAttachments)
+	s.refuse(updateCmd("web", imageSpec(defaultInterface())), codePrecondition, text.TooManyAddresses, "web", ipam.MaxAttachments+1, ipam.MaxAttachments)
 }
 
 func TestHostPortsAreSortedAndUnique(t *testing.T) {
 	const tcp, udp = logv1.Protocol_PROTOCOL_TCP, logv1.Protocol_PROTOCOL_UDP
 	want := []*logv1.HostPort{{Port: 53, Protocol: tcp}, {Port: 90, Protocol: tcp}, {Port: 53, Protocol: udp}}
 	ports := []*logv1.PortForward{{HostPort: 90, GuestPort: 9}, {HostPort: 53, Protocol: udp}, {HostPort: 53}}
-	wantList(t, hostPorts(imageSpec(&logv1.Interface{Ports: ports})), want...)
 	wantList(t, hostPorts(flakeSpec(&logv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)
 	wantList(t, unionPorts(want[1:], want[:2]), want...)
 }

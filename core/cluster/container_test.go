@@ -231,7 +231,7 @@ func (s site) addImage(digit string, config *logv1.ContainerConfig) *logv1.Artif
 }
 
 func containerSpec(c *logv1.ContainerImage) *logv1.VMSpec {
-	return &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: c}}
+	return &logv1.VMSpec{Source: &logv1.VMSpec_Container{Container: c}, Networks: noInterfaces()}
 }
 
 func referenceSpec(reference string) *logv1.VMSpec {

@@ -565,9 +565,9 @@ func TestReplaceableVMPrefersItsOldDisks(t *testing.T) {
 	s.fence("ant", epochFenced)
 	s.apply(s.bootOf("ant", "boot-ant"))
 	s.fork().accept(&logv1.RemoveNodeOp{Name: "ant"})
-	s.addVM("load", statelessSpec(forwarding(8080)))
+	s.addVM("load", statelessSpec())
 	blocked := s.fork()
-	blocked.accept(updateCmd("web", edited(withDisks(replace, "data"), forwarding(8080))))
+	blocked.accept(updateCmd("web", edited(withDisks(replace, "data"), onlyOn("bee"))))
 	blocked.requestStart("web")
 	blocked.wantHost("web", "bee")
 

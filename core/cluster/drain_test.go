@@ -198,7 +198,7 @@ func TestDrainsDoNotClaimResourceTwice(t *testing.T) {
 	}
 	for why, spec := range map[string]*logv1.VMSpec{
 		text.HostMemory.With(3192, 5000, ""):       statelessSpec(fields{"MemoryMib": 5000}),
-		text.HostPortTaken.With("8080/tcp", "web"): statelessSpec(forwarding(8080)),
+		text.HostPortTaken.With("8080/tcp", "web"): forwardingSpec(8080),
 		text.HostDevices.With(2, 3, "gpu"):         withDevices(statelessSpec(), "gpu=3"),
 	} {
 		s := newScene(t)
@@ -208,7 +208,7 @@ func TestDrainsDoNotClaimResourceTwice(t *testing.T) {
 		s.addVM("web", spec)
 		s.addVM("db", spec)
 		s.requestCordon("cat", true)
-		s.addVM("small", withDevices(imageSpec(userInterface(9090)), "gpu=1"))
+		s.addVM("small", withDevices(imageSpec(), "gpu=1"))
 		s.accept(&logv1.DeleteVMOp{Name: "small"})
 		s.requestDrain("ant")
 		s.requestDrain("bee")
@@ -221,7 +221,7 @@ func TestDrainsDoNotClaimResourceTwice(t *testing.T) {
 func TestPlanPredictsPlacement(t *testing.T) {
 	s := newScene(t, "ant")
 	for i, mib := range []int{2000, 500, 1000, 500, 700, 300, 900} {
-		s.addVM(fmt.Sprint("vm", i), edited(imageSpec(userInterface(8080+uint32(i))), fields{"MemoryMib": mib}))
+		s.addVM(fmt.Sprint("vm", i), edited(imageSpec(), fields{"MemoryMib": mib}))
 	}
 	for _, host := range []string{"bee", "cat", "dog"} {
 		s.addHost(host)

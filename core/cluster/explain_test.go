@@ -11,7 +11,7 @@ import (
 )
 
 func TestVerdictsIgnoreOwnReservation(t *testing.T) {
-	spec := statefulSpec(forwarding(8080))
+	spec := flakeWithPorts(3, 300, 100, 8080)
 	s := webScene(t, spec)
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{VcpuOvercommitMilli: 1000}})
 	s.addVM("db", statefulSpec(onlyOn("ant")))

@@ -10,7 +10,7 @@ import (
 )
 
 func flakeSpec(c *logv1.MicrovmConfig) *logv1.VMSpec {
-	c.Hypervisor, c.Vcpus, c.MemoryMib = logv1.Hypervisor_HYPERVISOR_FIRECRACKER, 1, 96
+	c.Hypervisor, c.Vcpus, c.MemoryMib, c.HasInterfaces = logv1.Hypervisor_HYPERVISOR_FIRECRACKER, 1, 96, true
 	return &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}, Config: c}}}
 }
 

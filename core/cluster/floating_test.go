@@ -116,7 +116,7 @@ func TestFloatingAddressIsReserved(t *testing.T) {
 	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: anAddress + ":7946", Host: true, Level: Level}, unmet, text.FloatingAdvertised, anAddress)
 
 	onNetwork := func(name string, ports ...*logv1.PortForward) *logv1.VMSpec {
-		return statelessSpec(fields{"Networks": []*logv1.Interface{{Kind: &logv1.Interface_Network{Network: name}, Ports: ports}}})
+		return statelessSpec(fields{"Networks": []*logv1.Interface{{Network: name, Ports: ports}}})
 	}
 	s.accept(&logv1.CreateNetworkOp{Name: "lan", Spec: &logv1.NetworkSpec{Cidr: "192.0.2.48/29", Bridge: "br0"}})
 	wantEqual(t, s.addVM("db", onNetwork("lan")).Attachments[0].Address, "192.0.2.51")

@@ -52,7 +52,7 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 	}
 	// A loopback address reaches an image VM only through a forwarded port.
 	forward := func(p *logv1.PortForward) []*logv1.Interface {
-		return []*logv1.Interface{{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: []*logv1.PortForward{p}}}
+		return []*logv1.Interface{{Ports: []*logv1.PortForward{p}}}
 	}
 	for i, c := range []struct {
 		host     string
@@ -61,7 +61,7 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 		refused  string
 	}{
 		{"127.0.0.1", 8080, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80}), ""},
-		{"127.0.0.1", 80, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeNeedsNoAddress"},
+		{"127.0.0.1", 80, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
 		{"127.0.0.1", 81, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80}), "ProbeReachesHost"},
 		{"127.0.0.1", 8080, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80, Protocol: logv1.Protocol_PROTOCOL_UDP}), "ProbeReachesHost"},
 		{"127.0.0.1", 8080, forward(&logv1.PortForward{HostPort: 8080, GuestPort: 80, Address: "127.0.0.2"}), "ProbeReachesHost"},
@@ -89,10 +89,6 @@ func TestHealthIsValidatedAndRecorded(t *testing.T) {
 	agent.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
 	if err := vmspec.ValidateVM("a", agent); err != nil {
 		t.Errorf("agent under Firecracker: %v", err)
-	}
-	image := &logv1.VMSpec{Networks: []*logv1.Interface{{Ports: []*logv1.PortForward{{HostPort: 8080, GuestPort: 80}, {HostPort: 53, GuestPort: 53, Protocol: logv1.Protocol_PROTOCOL_UDP}}}}}
-	if !vmspec.ForwardsToGuestPort(image, 80) || vmspec.ForwardsToGuestPort(image, 8080) || vmspec.ForwardsToGuestPort(image, 53) {
-		t.Error("which port leads to which is not as the spec says")
 	}
 	d := newDriver()
 	d.bootHost(FirstID)

@@ -77,6 +77,7 @@ func TestPlacementRequiresCapableHypervisor(t *testing.T) {
 		d := newDriver()
 		d.bootHost(1)
 		d.reportHypervisors(c.usable, c.has...)
+		fixture{d, t}.reportNetwork(1, rootNetwork("n1"))
 		d.applyNext(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{
 			Digest: "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", Size: 1000, NodeId: 1,
 		}}})

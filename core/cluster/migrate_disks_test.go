@@ -45,10 +45,10 @@ func TestOfflineMoveNeedsAllDataInDirectory(t *testing.T) {
 }
 
 func TestOfflineMoveNeedsRoomForWholePlacement(t *testing.T) {
-	s := webScene(t, edited(systemSpec("db.img"), forwarding(8080, 8081)))
-	s.accept(updateCmd("web", edited(systemSpec("db.img"), forwarding(8080), fields{"Vcpus": 1, "MemoryMib": 400})))
+	s := webScene(t, flakeWithPorts(3, 600, 40, 8080, 8081))
+	s.accept(updateCmd("web", flakeWithPorts(1, 400, 40, 8080)))
 	s.observe("web", fields{"SpecGeneration": 1})
-	s.addVM("db", statelessSpec(forwarding(8080, 8081)))
+	s.addVM("db", flakeWithPorts(3, 300, 70, 8080, 8081))
 	s.changeFacts("bee", fields{"Capacity": &logv1.Resources{Vcpus: 1, MemoryMib: 899, DiskMib: 75}})
 	why := strings.Join([]string{
 		text.HostPortTaken.With("8080/tcp", "db"), text.HostPortTaken.With("8081/tcp", "db"),

@@ -300,7 +300,7 @@ func TestResizedVMMigratesWithRunningSize(t *testing.T) {
 	d.reportRunning("web")
 	update := func(change func(*logv1.VMSpec)) {
 		t.Helper()
-		spec := clone(d.VM("web").Spec)
+		spec := vmspec.AsRequest(clone(d.VM("web").Spec))
 		change(spec)
 		if r := d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "web", Spec: spec}}}); r.Error != nil {
 			t.Fatal(r.Error)
@@ -649,7 +649,7 @@ func (s scene) advanceTo(state logv1.MigrationState) {
 }
 
 func TestLiveMigrationRecordsEachStep(t *testing.T) {
-	s := webScene(t, statelessSpec(forwarding(8080)))
+	s := webScene(t, statelessSpec())
 	source := s.VM("web").Placement
 	wantFields(t, s.ignore(&logv1.MigrateVMOp{Name: "web", ValidateOnly: true}).GetVm(), fields{"Migration.To": "bee"})
 	s.accept(&logv1.MigrateVMOp{Name: "web"})
@@ -872,8 +872,8 @@ func TestRefusalOfLiveMigrationNamesAlternative(t *testing.T) {
 }
 
 func TestLiveTargetMustMatchSource(t *testing.T) {
-	image, system := webScene(t, statelessSpec(forwarding(8080))), webScene(t, systemSpec())
-	image.accept(updateCmd("web", statelessSpec(forwarding(8080), fields{"Vcpus": 1, "MemoryMib": 64}))) // the running size counts
+	image, system := webScene(t, statelessSpec()), webScene(t, systemSpec())
+	image.accept(updateCmd("web", statelessSpec(fields{"Vcpus": 1, "MemoryMib": 64}))) // the running size counts
 	version := func(v string) fields { return fields{"Hypervisors.1.Version": v} }
 	kvm, space := func(usable bool) fields { return fields{"Kvm.Usable": usable} }, fields{"PortSpace": "one"}
 	advice := clauses(text.FreeResources.With("web"), text.MoveOffline.With("web"))
@@ -887,8 +887,8 @@ func TestLiveTargetMustMatchSource(t *testing.T) {
 		{image, kvm(true), kvm(true), ""},
 		{image, kvm(true), nil, ""},
 		{image, nil, kvm(true), ""},
-		{image, space, space, text.PortStillForwarded.With("ant", "8080/tcp")},
-		{image, space, fields{"PortSpace": "two"}, ""},
+		{webScene(t, forwardingSpec(8080)), space, space, text.PortStillForwarded.With("ant", "8080/tcp")},
+		{webScene(t, forwardingSpec(8080)), space, fields{"PortSpace": "two"}, ""},
 		{image, nil, fields{"Hypervisors.1.Hypervisor": kindFirecracker}, text.HostHasNo.With("QEMU")},
 		{image, nil, fields{"Capacity": &logv1.Resources{MemoryMib: 299, DiskMib: 69}}, text.HostCPUs.With(0, 3, "") + ", " + text.HostMemory.With(299, 300, "") + ", " + text.HostDisk.With(69, 70, "")},
 		{webScene(t, statelessSpec()), nil, fields{"Hypervisors.1.Capabilities": vmspec.Wanted(statelessSpec()).List()}, text.HostHypervisorHasNo.With(hypervisor.Name(logv1.Capability_CAPABILITY_MIGRATE), "QEMU")},
@@ -911,7 +911,7 @@ func TestLiveTargetMustMatchSource(t *testing.T) {
 
 func TestOfflineMoveEndsOnBestRemainingHost(t *testing.T) {
 	base := newScene(t, "ant", "bee", "cat")
-	base.runVM("web", statelessSpec(forwarding(8080)))
+	base.runVM("web", forwardingSpec(8080))
 	wantFields(t, base.ignore(&logv1.MigrateVMOp{Name: "web", To: "cat", Offline: true, ValidateOnly: true}).GetVm(), fields{"Migration.To": "cat"})
 	for _, c := range []struct{ to, taken, host, message string }{
 		{"", "", "bee", ""},
@@ -927,7 +927,7 @@ func TestOfflineMoveEndsOnBestRemainingHost(t *testing.T) {
 		})
 		s.wantEvents(event{"VMMigrating", "web", "ant", text.VMMigratingOffline.With()})
 		for host := range strings.FieldsSeq(c.taken) {
-			s.addVM("on-"+host, statelessSpec(forwarding(8080), onlyOn(host)))
+			s.addVM("on-"+host, edited(forwardingSpec(8080), onlyOn(host)))
 		}
 		s.observe("web", asRemoved)
 		s.wantEvent("VMReleased", "web", "ant", text.HasLeft.With("ant", text.ToStartElsewhere.With()))

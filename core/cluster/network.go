@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -47,7 +46,7 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 			return
 		}
 		tx.Nodes(func(n *logv1.Node) bool {
-			return n.Lost || yield(n.Name, slices.Concat(n.Host.GetFacts().GetSubnets(), n.Host.GetNetwork().GetRoutes()))
+			return n.Lost || yield(n.Name, n.Host.GetNetwork().GetRoutes())
 		})
 	}
 	spec, err := ipam.NewNetwork(op.Name, op.Spec, ipam.Site{ClusterID: tx.meta.ClusterId, Networks: tx.Networks, Routes: routes})
@@ -136,4 +135,14 @@ func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 		}
 	}
 	tx.retryPending()
+}
+
+// mayHaveRoot reports whether a host has root, or no host has reported that it lacks root.
+func (s *State) mayHaveRoot() bool {
+	best := logv1.NetworkMode_NETWORK_MODE_UNSPECIFIED
+	s.Nodes(func(n *logv1.Node) bool {
+		best = max(best, n.GetHost().GetNetwork().GetMode())
+		return best != logv1.NetworkMode_NETWORK_MODE_ROOT
+	})
+	return best == logv1.NetworkMode_NETWORK_MODE_ROOT || best == logv1.NetworkMode_NETWORK_MODE_UNSPECIFIED
 }

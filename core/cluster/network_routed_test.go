@@ -94,7 +94,7 @@ func TestPublishedPortIsRefusedWithItsReason(t *testing.T) {
 		codePrecondition, field+".address", text.PortAddressUnknown, "192.168.1.7")
 	for network, reason := range map[string]*text.Template{"inner": text.PortsOnInternal, "lan": text.PortsOnBridge} {
 		spec := publishedSpec(tcpPort(80))
-		spec.Networks[0].Kind = networkInterface(network).Kind
+		spec.Networks[0].Network = network
 		s.refuseField(createCmd("web", spec), codePrecondition, field, reason, network)
 	}
 	s.accept(&logv1.DeleteVMOp{Name: "db"}) // its host has not removed it yet

@@ -21,7 +21,7 @@ var aKernel = &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
 func newNetworkCluster(cidr string) *driver {
 	d := newDriver()
 	f := defaultFacts()
-	f.Capacity, f.Bridges = &logv1.Resources{Vcpus: 64, MemoryMib: 1 << 20, DiskMib: 1 << 20}, true
+	f.Capacity, f.Bridges, f.Nix, f.HoldsForks = &logv1.Resources{Vcpus: 64, MemoryMib: 1 << 20, DiskMib: 1 << 20}, true, true, true
 	f.Hypervisors = append(f.Hypervisors, &logv1.HypervisorFact{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU})
 	d.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f}}})
 	d.sendRequest(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: aKernel.Digest, Size: 1, NodeId: 1}}})
@@ -34,18 +34,24 @@ func (d *driver) requestNetwork(name string, spec *logv1.NetworkSpec) *logv1.Res
 	return d.sendRequest(&logv1.Command{Op: &logv1.Command_CreateNetwork{CreateNetwork: &logv1.CreateNetworkOp{Name: name, Spec: spec}}})
 }
 
+// imageSpec returns a spec with exactly these interfaces.
 func imageSpec(list ...*logv1.Interface) *logv1.VMSpec {
+	if len(list) == 0 {
+		list = noInterfaces()
+	}
 	return &logv1.VMSpec{
 		MemoryMib: 64, Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: aKernel}}, Networks: list,
 	}
 }
 
+func noInterfaces() []*logv1.Interface { return []*logv1.Interface{{Network: vmspec.NoNetwork}} }
+
 func networkInterface(network string) *logv1.Interface {
-	return &logv1.Interface{Kind: &logv1.Interface_Network{Network: network}}
+	return &logv1.Interface{Network: network}
 }
 
-func userInterface(ports ...uint32) *logv1.Interface {
-	i := &logv1.Interface{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}}
+func defaultInterface(ports ...uint32) *logv1.Interface {
+	i := &logv1.Interface{Network: vmspec.DefaultNetwork}
 	for _, p := range ports {
 		i.Ports = append(i.Ports, &logv1.PortForward{HostPort: p, GuestPort: 80})
 	}
@@ -257,7 +263,7 @@ func TestAttachmentsPerVMAreLimited(t *testing.T) {
 
 func TestMACsAreUniqueInCluster(t *testing.T) {
 	d := newNetworkCluster("10.1.0.0/24")
-	w := userInterface()
+	w := defaultInterface()
 	w.Mac = "02:00:00:00:00:0A"
 	if err := d.createWithInterfaces("a", w).GetError(); err != nil || d.VM("a").Attachments[0].Mac != "02:00:00:00:00:0a" {
 		t.Fatal(err, d.VM("a").Attachments)
@@ -271,11 +277,11 @@ func TestMACsAreUniqueInCluster(t *testing.T) {
 func TestPortsArePlaced(t *testing.T) {
 	d := newNetworkCluster("10.1.0.0/24")
 	where := func(vm string) uint64 { return d.VM(vm).GetPlacement().GetNodeId() }
-	d.createWithInterfaces("a", userInterface(8080, 8081))
-	udp := userInterface(8080)
-	udp.Ports[0].Protocol = logv1.Protocol_PROTOCOL_UDP
-	d.createWithInterfaces("udp", udp)
-	d.createWithInterfaces("b", userInterface(8081))
+	d.sendRequest(createCmd("a", flakeWithPorts(1, 64, 0, 8080, 8081)))
+	udp := flakeWithPorts(1, 64, 0, 8080)
+	udp.GetFlake().Config.Ports[0].Protocol = logv1.Protocol_PROTOCOL_UDP
+	d.sendRequest(createCmd("udp", udp))
+	d.sendRequest(createCmd("b", flakeWithPorts(1, 64, 0, 8081)))
 	if where("a") != 1 || where("udp") != 1 || where("b") != 0 {
 		t.Fatal(where("a"), where("udp"), where("b"))
 	}
@@ -286,9 +292,9 @@ func TestPortsArePlaced(t *testing.T) {
 		t.Error("its own ports are in its way: ", x.Verdicts[0].Reasons)
 	}
 	update := func(vm string, ports ...uint32) *logv1.Error {
-		return d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: vm, Spec: imageSpec(userInterface(ports...))}}}).GetError()
+		return d.sendRequest(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: vm, Spec: flakeWithPorts(1, 64, 0, ports...)}}}).GetError()
 	}
-	d.createWithInterfaces("c", userInterface(9000))
+	d.sendRequest(createCmd("c", flakeWithPorts(1, 64, 0, 9000)))
 	if err := update("c", 8081); err == nil || !strings.Contains(err.Message, "already forwards its port 8081/tcp to the VM a") {
 		t.Error(err)
 	}
@@ -326,20 +332,20 @@ func TestPortsOfOneMachineArePlacedOnce(t *testing.T) {
 	f.PortSpace = "here"
 	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: 1, BootId: "b", Epoch: d.Node(1).Host.Epoch, Facts: f}}})
 	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "n2:1", Host: true, Level: Level}}})
-	d.createWithInterfaces("a", userInterface(8080))
+	d.sendRequest(createCmd("a", flakeWithPorts(1, 64, 0, 8080)))
 	second("here")
-	d.createWithInterfaces("b", userInterface(8080))
+	d.sendRequest(createCmd("b", flakeWithPorts(1, 64, 0, 8080)))
 	const why = "no host can run it: n1 already forwards its port 8080/tcp to the VM a; n2 has the same address as n1, which forwards port 8080/tcp to the VM a"
 	if st := d.VM("b").Status; d.VM("b").Placement != nil || st.Reason != NoHostCan || text.Sentence(st.Message) != why {
 		t.Fatal(d.VM("b").Placement, st)
 	}
-	d.createWithInterfaces("other", userInterface(8081))
+	d.sendRequest(createCmd("other", flakeWithPorts(1, 64, 0, 8081)))
 	if d.VM("other").GetPlacement() == nil {
 		t.Error("another port is taken, too")
 	}
 	// A VM that is being deleted will release its port, so waiting helps.
 	d.sendRequest(&logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "a"}}})
-	d.createWithInterfaces("c", userInterface(8080))
+	d.sendRequest(createCmd("c", flakeWithPorts(1, 64, 0, 8080)))
 	if st := d.VM("c").Status; d.VM("c").Placement != nil || st.Reason != "NoHostFits" {
 		t.Error(st)
 	}
@@ -362,10 +368,13 @@ func TestNoLiveMoveWithinTheSamePorts(t *testing.T) {
 	}
 	space("n1", "here")
 	space("n2", "here")
-	d.createWithInterfaces("a", userInterface(8080))
-	d.createWithInterfaces("b", userInterface())
-	d.reportRunning("a")
-	d.reportRunning("b")
+	d.sendRequest(createCmd("a", flakeWithPorts(1, 64, 0, 8080)))
+	d.sendRequest(createCmd("b", flakeWithPorts(1, 64, 0)))
+	for _, name := range []string{"a", "b"} {
+		o := observationOf(d.VM(name), logv1.Phase_PHASE_RUNNING)
+		o.SpecGeneration, o.BuiltGeneration, o.Runner = 1, 1, &logv1.Runner{StorePath: "/nix/store/" + name, Hypervisor: kindQEMU}
+		d.sendReport(d.VM(name).Placement.NodeId, o)
+	}
 	from, to := d.VM("a").Placement.Node, "n2"
 	if from == to {
 		to = "n1"
@@ -396,8 +405,8 @@ func TestNetworkRequiresHostWithBridges(t *testing.T) {
 	if x, _ := d.Explain("a"); len(x.Verdicts[0].Reasons) != 1 || !strings.Contains(x.Verdicts[0].Reasons[0], "can't attach VMs to bridges") {
 		t.Error(x.Verdicts[0].Reasons)
 	}
-	if d.createWithInterfaces("b", userInterface()); d.VM("b").Placement == nil {
-		t.Error("a user interface needs no bridge")
+	if d.createWithInterfaces("b"); d.VM("b").Placement == nil {
+		t.Error("a VM without interfaces needs no bridge")
 	}
 }
 
@@ -415,25 +424,15 @@ func TestInvalidNetworksAreRefused(t *testing.T) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
-	pinned := userInterface()
-	pinned.Address = "10.0.2.15"
 	for want, list := range map[string][]*logv1.Interface{
-		"InterfaceUnattached": {{}},
-		"UserNetworkAddress":  {pinned},
-		"PortForwardedTwice":  {userInterface(80, 80)},
-		"OutOfRange":          {userInterface(0)},
-		"MACInvalid":          {{Kind: userInterface().Kind, Mac: "01:00:00:00:00:01"}},
-		"TooMany":             slices.Repeat([]*logv1.Interface{userInterface()}, 9),
-		"SecondUserNetwork":   {userInterface(), userInterface()},
+		"PortForwardedTwice": {defaultInterface(80, 80)},
+		"OutOfRange":         {defaultInterface(0)},
+		"MACInvalid":         {{Mac: "01:00:00:00:00:01"}},
+		"TooMany":            slices.Repeat([]*logv1.Interface{defaultInterface()}, 9),
 	} {
 		if err := vmspec.ValidateVM("a", imageSpec(list...)); err.GetReason() != want {
 			t.Errorf("%s: %v", want, err)
 		}
-	}
-	s := imageSpec(userInterface())
-	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_FIRECRACKER
-	if err := vmspec.ValidateVM("a", s); err.GetReason() != "HypervisorUnable" {
-		t.Error(err)
 	}
 	d := newNetworkCluster("10.1.0.0/24")
 	if err := d.requestNetwork("more", &logv1.NetworkSpec{Cidr: "10.1.0.128/25", Bridge: d.Network("lan").Spec.Bridge}).GetError(); err == nil || !strings.Contains(err.Message, "overlaps") {
@@ -447,10 +446,9 @@ func TestInvalidNetworksAreRefused(t *testing.T) {
 // Overlap with another network or with a host's own subnet would make the host's routes ambiguous.
 func TestOverlappingNetworksAreRefused(t *testing.T) {
 	d := newNetworkCluster("10.1.0.0/24")
-	f := defaultFacts()
-	f.Subnets = []string{"192.168.7.0/24", "no range"}
+	report := &logv1.HostNetwork{Routes: []string{"192.168.7.0/24"}}
 	n := d.Node(FirstID)
-	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Facts: f}}})
+	d.applyNext(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Network: report}}})
 	for i, c := range []struct {
 		cidr, bridge, why string
 	}{
@@ -506,7 +504,7 @@ func TestOverlapNamesTheFirstNetworkOrHost(t *testing.T) {
 	s.addNetwork("lan", "10.1.2.0/24")
 	s.addNetwork("wan", "10.1.3.0/24")
 	for _, host := range []uint64{s.ant, s.bee} {
-		s.changeFacts(host, func(f *logv1.HostFacts) { f.Subnets = []string{"invalid", "10.1.4.7/24", "192.168.0.7/24"} })
+		s.reportNetwork(host, &logv1.HostNetwork{Routes: []string{"10.1.4.0/24", "192.168.0.0/24"}})
 	}
 	s.refuse(networkOp("new", "10.1.0.0/16"), codePrecondition, text.NetworkOverlaps, "10.1.0.0/16", "lan", "10.1.2.0/24")
 	op := networkOp("new", "10.1.4.0/25")

@@ -16,7 +16,7 @@ func TestNixosIsCompleted(t *testing.T) {
 		`{"onHostLoss":"ON_HOST_LOSS_REPLACE","nixos":{"volumes":[{"data":{}}]}}`:            false,
 		`{"nixos":{"shares":[{"tag":"t","source":"/s","mountPoint":"/d","readOnly":true}]}}`: false,
 	} {
-		s := (&State{}).withDefaults(specOf(t, spec))
+		s := New().withDefaults(specOf(t, spec))
 		if vmspec.WaitsForHost(s) != want || s.Hypervisor != logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR || s.MemoryMib != 512 {
 			t.Errorf("%s: %v", spec, s)
 		}

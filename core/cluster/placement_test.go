@@ -94,7 +94,7 @@ func TestDescribeHostsAbbreviates(t *testing.T) {
 
 func TestPlacementRecordsHostResourcesAndLease(t *testing.T) {
 	s := newScene(t, "ant", "bee")
-	s.addVM("web", statelessSpec(forwarding(8080)))
+	s.addVM("web", edited(flakeWithPorts(3, 300, 70, 8080), fields{"OnHostLoss": replace}))
 	s.wantStatus("web", vmPending, "Placed", text.PlacedUnreported.With("ant"))
 	wantProto(t, s.VM("web").Placement, &logv1.Placement{
 		NodeId: s.id("ant"), Node: "ant", Epoch: 2, Incarnation: &logv1.Incarnation{Generation: 7, Index: s.index}, Hypervisor: kindQEMU,
@@ -152,10 +152,11 @@ func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {
 }
 
 func TestPortsAndInterfacesAreTakenUntilVMIsRemoved(t *testing.T) {
-	udp := fields{"Networks.0.Ports.0.Protocol": logv1.Protocol_PROTOCOL_UDP}
+	udp := forwardingSpec(8080)
+	udp.GetFlake().Config.Ports[0].Protocol = logv1.Protocol_PROTOCOL_UDP
 	for why, spec := range map[string]*logv1.VMSpec{
-		text.HostPortTaken.With("8080/tcp", "web"):  statelessSpec(forwarding(8080)),
-		text.HostPortTaken.With("8080/udp", "web"):  statelessSpec(forwarding(8080), udp),
+		text.HostPortTaken.With("8080/tcp", "web"):  forwardingSpec(8080),
+		text.HostPortTaken.With("8080/udp", "web"):  udp,
 		text.HostInterfaceTaken.With("tap7", "web"): flakeSpec(&logv1.MicrovmConfig{HostInterfaces: []string{"tap7"}}),
 	} {
 		s := newScene(t, "ant")
@@ -248,11 +249,11 @@ func TestVMIsNotPlacedBesideItsStandby(t *testing.T) {
 }
 
 func TestStoppedVMKeepsItsReservation(t *testing.T) {
-	s := webScene(t, statelessSpec(forwarding(8080)))
+	s := webScene(t, forwardingSpec(8080))
 	s.accept(&logv1.PowerOp{Name: "web"})
 	s.observe("web", fields{"Phase": vmStopped})
 	s.wantNode("ant", fields{"Host.Allocated.Vcpus": 3, "Host.Allocated.MemoryMib": 300})
-	s.addVM("rival", statelessSpec(forwarding(8080), onlyOn("ant")))
+	s.addVM("rival", edited(forwardingSpec(8080), onlyOn("ant")))
 	s.wantHost("rival", "")
 }
 

@@ -8,18 +8,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A hypervisor's user network opens ports on its own host only, so placement accounts them for each host. Package
+// A flake's microvm.forwardPorts are open on its own host only, so placement accounts them for each host. Package
 // ipam accounts the ports that networks publish on all hosts.
 
-// hostPorts returns the host ports that the user network of a spec forwards, sorted.
+// hostPorts returns the host ports that the flake of a spec forwards, sorted.
 func hostPorts(spec *logv1.VMSpec) (list []*logv1.HostPort) {
-	forwards := spec.GetFlake().GetConfig().GetPorts()
-	for _, w := range spec.GetNetworks() {
-		if w.GetNetwork() == "" {
-			forwards = append(slices.Clip(forwards), w.Ports...)
-		}
-	}
-	for _, p := range forwards {
+	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
 		list = append(list, &logv1.HostPort{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)})
 	}
 	return unionPorts(list)

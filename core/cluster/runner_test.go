@@ -92,9 +92,7 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 
 func TestHostWithRunnerNeedsFreePort(t *testing.T) {
 	d := newFleet(t)
-	spec := inlineSpec("{ }", 100)
-	spec.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
-	spec.Networks = []*logv1.Interface{{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: []*logv1.PortForward{{HostPort: 80, GuestPort: 80}}}}
+	spec := flakeWithPorts(1, 100, 0, 80)
 	d.must(t, createCmd("first", spec))
 	taken := d.VM("first").Placement.NodeId
 	second := &logv1.VM{Uid: "1-99", Spec: d.VM("first").Spec, Runner: &logv1.Runner{Nodes: []uint64{taken}}}
@@ -205,7 +203,7 @@ func TestPinsApplyToNewSystems(t *testing.T) {
 func TestPrebuildHostHasFreeInterfacesAndPorts(t *testing.T) {
 	tap := systemSpec()
 	tap.GetNixos().Networks = []*logv1.Network{{Kind: &logv1.Network_Tap{Tap: &logv1.Tap{Id: "tap0"}}}}
-	for _, spec := range []*logv1.VMSpec{tap, edited(systemSpec(), forwarding(80))} {
+	for _, spec := range []*logv1.VMSpec{tap, forwardingSpec(80)} {
 		s := newScene(t, "ant", "bee", "cat")
 		for _, host := range []string{"ant", "cat"} { // the VM's own port is not a conflict
 			s.changeFacts(host, fields{"PortSpace": "shared"})

@@ -124,9 +124,22 @@ func systemSpec(paths ...string) *logv1.VMSpec {
 
 func onlyOn(host string) fields { return fields{"Require": map[string]string{"host": host}} }
 
-func forwarding(ports ...uint32) fields {
-	return fields{"Networks": []*logv1.Interface{userInterface(ports...)}}
+// flakeWithPorts returns a flake under QEMU that has microvm.forwardPorts.
+func flakeWithPorts(vcpus uint32, memoryMiB, diskMiB uint64, ports ...uint32) *logv1.VMSpec {
+	config := &logv1.MicrovmConfig{Hypervisor: kindQEMU, Vcpus: vcpus, MemoryMib: memoryMiB, DiskMib: diskMiB, HasInterfaces: true}
+	for _, p := range ports {
+		config.Ports = append(config.Ports, &logv1.PortForward{HostPort: p, GuestPort: 80})
+	}
+	flake := &logv1.Flake{From: &logv1.Flake_Ref{Ref: "github:me/infra"}, Config: config}
+	spec := &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: flake}}
+	if diskMiB == 0 {
+		spec.OnHostLoss = replace
+	}
+	return spec
 }
+
+// forwardingSpec returns such a flake with 3 vCPUs, 300 MiB of memory and no disk.
+func forwardingSpec(ports ...uint32) *logv1.VMSpec { return flakeWithPorts(3, 300, 0, ports...) }
 
 func clauses(list ...string) string { return strings.Join(list, "; ") }
 

@@ -31,7 +31,7 @@ func (s *State) Unsettled(vm *logv1.VM) bool {
 		return false
 	}
 	return !strings.HasPrefix(vm.Uid, strconv.FormatUint(s.meta.Generation, 10)+"-") ||
-		slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return a.Network != "" && !ipam.IsRouted(a) })
+		slices.ContainsFunc(vm.Attachments, func(a *logv1.Attachment) bool { return !ipam.IsRouted(a) })
 }
 
 // Earlier reports whether the cluster is unsettled and a host is of the generation before.

@@ -21,9 +21,9 @@ func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
 	s.wantSummary("web", text.MayRunSinceRestore.With(), until)
 	revision := s.index
 	s.addHost("cat")
-	vm := s.addVM("new", statelessSpec(forwarding(8080)))
+	vm := s.addVM("new", statelessSpec())
 	s.wantHost("new", "cat")
-	wantEqual(t, s.Unsettled(edited(vm, fields{"Attachments.0.Network": "lan"})), true)
+	wantEqual(t, s.Unsettled(edited(vm, fields{"Attachments": []*logv1.Attachment{{Network: "lan"}}})), true)
 	s.accept(&logv1.DrainOp{Name: "bee"})
 	s.wantNode("bee", fields{"Drain.Done": false})
 

@@ -52,7 +52,7 @@ func (d *driver) mustRefuse(t *testing.T, cmd *logv1.Command, words string) {
 }
 
 func inlineSpec(inline string, memory uint64) *logv1.VMSpec {
-	return &logv1.VMSpec{MemoryMib: memory, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{
+	return &logv1.VMSpec{MemoryMib: memory, Networks: noInterfaces(), Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{
 		Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_Inline{Inline: inline}}},
 	}}}
 }
@@ -132,7 +132,7 @@ func TestUpdateAndRollback(t *testing.T) {
 	}
 
 	// An update that does not affect the build keeps the runner and the pins.
-	labelled := clone(vm.Spec)
+	labelled := vmspec.AsRequest(clone(vm.Spec))
 	labelled.Labels = map[string]string{"a": "b"}
 	vm = d.must(t, updateCmd("web", labelled))
 	if vm.SpecGeneration != 2 || vm.Runner.GetStorePath() != "/nix/store/a" || vm.Pins.Lock.Digest != lock1 {
@@ -314,7 +314,7 @@ func TestUpdateRefusals(t *testing.T) {
 	s.refuseField(&logv1.UpdateVMOp{Name: "web", Merge: true, Fields: []string{"*"}}, codeInvalid, "revision", text.RevisionMissing)
 	renew := s.Settings().RenewMs
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{LeaseMs: 3*renew - 1}}, codeInvalid, text.LeaseTooShort, 3*renew-1, renew, 3*renew)
-	s.accept(updateCmd("web", imageSpec(userInterface())))
+	s.accept(updateCmd("web", imageSpec(defaultInterface())))
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, Uid: "3-4"}, codePrecondition, text.VMChanged, "web", text.WasRecreated.With())
 	s.refuse(&logv1.UpdateVMOp{Name: "web", Merge: true, SpecGeneration: 5}, codePrecondition, text.VMChanged, "web", text.HasOtherGeneration.With(2, 5))
 	s.refuse(rollbackCmd("web", 5), codeNotFound, text.GenerationNotFound, "web", 5)
@@ -328,7 +328,7 @@ func TestUpdateRefusals(t *testing.T) {
 	s.removedFrom(s.VM("web"))
 	s.accept(&logv1.MigrateVMOp{Name: "web", Offline: true})
 	s.refuse(updateCmd("web", snapshotSpec()), codePrecondition, text.WaitWhileLeaving, "web", "ant")
-	s.accept(updateCmd("web", imageSpec(userInterface())))
+	s.accept(updateCmd("web", imageSpec(defaultInterface())))
 	s.accept(&logv1.DeleteVMOp{Name: "web"})
 	refuseAll(codePrecondition, text.VMDeleting, "web")
 }
@@ -379,8 +379,8 @@ func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
 
 func TestIdenticalSpecCreatesNoGeneration(t *testing.T) {
 	s := newSite(t)
-	vm := s.runVM("web", imageSpec())
-	wantProto(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: imageSpec(), Restart: true}).GetVm(), vm)
+	vm := s.runVM("web", imageSpec(defaultInterface()))
+	wantProto(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: imageSpec(defaultInterface()), Restart: true}).GetVm(), vm)
 	wantAccepted(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: vm.Spec, ValidateOnly: true}))
 	s.accept(updateCmd("web", vm.Spec))
 	wantFields(t, s.VM("web"), fields{"WrittenSpec": vm.Spec, "SpecGeneration": 1, "AssignmentRevision": vm.AssignmentRevision})
@@ -409,7 +409,7 @@ func TestUpdateMayUseTheWholeHost(t *testing.T) {
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{VcpuOvercommitMilli: 1000}})
 	sized := func(vcpus uint32, memory, disk uint64) *logv1.VMSpec {
 		spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: disk})
-		spec.Vcpus, spec.MemoryMib, spec.Networks = vcpus, memory, []*logv1.Interface{userInterface(8080)}
+		spec.Vcpus, spec.MemoryMib, spec.Networks = vcpus, memory, []*logv1.Interface{defaultInterface(8080)}
 		return spec
 	}
 	s.runVM("web", sized(3, 500, 70))

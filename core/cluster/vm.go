@@ -100,14 +100,7 @@ func (s *State) withDefaults(spec *logv1.VMSpec) *logv1.VMSpec {
 			d.SizeMib = s.sourceDiskMiB(d)
 		}
 	}
-	if vmspec.HasNoNetwork(spec) {
-		spec.Networks = nil
-	}
-	for _, n := range spec.GetNetworks() {
-		for _, p := range n.Ports {
-			p.Protocol = vmspec.ProtocolOf(p)
-		}
-	}
+	vmspec.CompleteInterfaces(spec, s.mayHaveRoot)
 	for _, m := range spec.GetVolumes() {
 		m.Disk = vmspec.DiskOf(m)
 	}

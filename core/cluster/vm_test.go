@@ -15,10 +15,10 @@ import (
 
 func TestCreateFillsInDefaults(t *testing.T) {
 	s := newScene(t, "ant")
-	spec := statelessSpec(forwarding(8080), fields{"Vcpus": 0, "MemoryMib": 0, "Labels": map[string]string{"tier": "front"}})
+	spec := statelessSpec(fields{"Networks": []*logv1.Interface{defaultInterface(8080)}, "Vcpus": 0, "MemoryMib": 0, "Labels": map[string]string{"tier": "front"}})
 	spec.GetImage().Disks[0].SizeMib = 0
-	for validate, send := range map[bool]func(proto.Message) *logv1.Response{true: s.ignore, false: s.accept} {
-		vm := send(&logv1.CreateVMOp{NamePrefix: "web-", Spec: spec, ValidateOnly: validate}).GetVm()
+	for i, send := range []func(proto.Message) *logv1.Response{s.ignore, s.accept} {
+		vm := send(&logv1.CreateVMOp{NamePrefix: "web-", Spec: spec, ValidateOnly: i == 0}).GetVm()
 		wantFields(t, vm, fields{
 			"Uid": fmt.Sprint("7-", s.index), "RunGeneration": 1, "CreateTime": s.wallTime(), "Revision": s.index, "SpecRevision": s.index,
 			"Tags.Labels": spec.Labels, "WrittenSpec.Vcpus": 0,
@@ -32,7 +32,7 @@ func TestCreateFillsInDefaults(t *testing.T) {
 	}
 	own := fields{"StopGraceMs": 7, "OnUpdate": logv1.OnUpdate_ON_UPDATE_RESTART, "Restart": logv1.RestartPolicy_RESTART_POLICY_NEVER}
 	s.accept(&logv1.CreateVMOp{Name: "db", NamePrefix: "web-", Spec: statelessSpec(own)})
-	s.wantVM("db", fields{"Spec": statelessSpec(own)})
+	s.wantVM("db", fields{"Spec": statelessSpec(own, fields{"Networks": nil})})
 }
 
 func TestCreateNeedsFreeNameAndThreeRenewalsInLease(t *testing.T) {

@@ -491,14 +491,11 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	spec := clone(p.Spec)
 	for _, n := range spec.Networks {
 		n.Address, n.Mac, n.Ports, n.Aliases = "", "", nil, nil
-		if op.Memory && n.GetNetwork() != "" {
+		if op.Memory && tx.Network(n.Network).GetSpec().GetBridge() != "" { // a routed network drops packets with the old addresses
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CloneSharesAddresses, p.Name, n.GetNetwork())
 		}
 	}
-	if h := spec.Health; h.GetTcp().GetHost() == "" && h.GetHttp().GetHost() == "" && (h.GetTcp() != nil || h.GetHttp() != nil) {
-		spec.Health = nil // the check used a forwarded port
-	}
-	return tx.createFrom(&logv1.CreateVMOp{Name: op.Vm, Spec: spec},
+	return tx.createFrom(&logv1.CreateVMOp{Name: op.Vm, Spec: vmspec.AsRequest(spec)},
 		&logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: op.Memory, NodeId: p.NodeId, Clone: true})
 }
 

@@ -32,7 +32,7 @@ func newSnapshotBench(t *testing.T) snapshotBench {
 	b.applyNext(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: 1, BootId: "b", Facts: f}}})
 	kernel := strings.Repeat("a", 64)
 	b.applyNext(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: kernel, Size: 5, NodeId: 1}}})
-	b.must(t, createCmd("web", &logv1.VMSpec{MemoryMib: 100, Source: &logv1.VMSpec_Image{Image: &logv1.Image{
+	b.must(t, createCmd("web", &logv1.VMSpec{MemoryMib: 100, Networks: noInterfaces(), Source: &logv1.VMSpec_Image{Image: &logv1.Image{
 		Kernel: &logv1.Artifact{Digest: kernel, Size: 5}, Disks: []*logv1.Disk{{Name: "data", SizeMib: 50}},
 	}}}))
 	b.reportSnapshots(nil)
@@ -208,7 +208,7 @@ func TestSnapshotChecksRunningSpec(t *testing.T) {
 	vm.Spec.Volumes = []*logv1.VolumeMount{{Volume: "data"}}
 	b.lastTx().putRecord(vmKey("web"), vm)
 	spec := clone(vm.Spec)
-	spec.Volumes = nil
+	spec.Volumes, spec.Networks = nil, noInterfaces()
 	b.mustAccept(&logv1.Command{Op: &logv1.Command_UpdateVm{UpdateVm: &logv1.UpdateVMOp{Name: "web", Spec: spec}}})
 	if vm := b.VM("web"); len(vm.Spec.Volumes) != 0 || vm.Status.SpecGeneration == vm.SpecGeneration {
 		t.Fatal(vm)
@@ -618,28 +618,23 @@ func TestOnlyAReadableSnapshotIsRestoredOrCloned(t *testing.T) {
 
 func TestCloneGetsItsOwnAddresses(t *testing.T) {
 	s := newSite(t)
-	s.addNetwork("lan", "10.1.2.0/24")
-	s.runVM("web", imageSpec(userInterface(8080), fixedInterface("10.1.2.9", "02:00:00:00:00:09")))
+	s.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "10.1.2.0/24", Bridge: "br0"})
+	s.runVM("web", imageSpec(defaultInterface(8080), fixedInterface("10.1.2.9", "02:00:00:00:00:09")))
 	p := s.takeSnapshot("snap", "web")
 	s.refuse(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}, codePrecondition, text.CloneSharesAddresses, "snap", "lan")
 	vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy"}).GetVm()
-	wantList(t, vm.Spec.Networks, userInterface(), networkInterface("lan"))
+	wantList(t, vm.Spec.Networks, defaultInterface(), networkInterface("lan"))
 	wantProto(t, vm.Restore, &logv1.RestoreFrom{Uid: p.Uid, Name: "snap", Index: s.index, NodeId: s.ant, Clone: true})
 }
 
-func TestCloneLosesHealthCheckOfForwardedPort(t *testing.T) {
-	for probe, kept := range map[string]bool{
-		`"tcp":{"port":80}`: false, `"http":{"port":80,"path":"/up"}`: false,
-		`"tcp":{"host":"10.0.0.9","port":80}`: true, `"http":{"host":"10.0.0.9","port":80}`: true, `"process":{}`: true,
-	} {
+func TestCloneWithMemoryHasTheNetworksOfItsOriginal(t *testing.T) {
+	for _, want := range [][]*logv1.Interface{nil, {defaultInterface()}} {
 		s := newSite(t)
-		spec := imageSpec(userInterface(8080))
-		spec.Health = specOf(t, `{"health":{`+probe+`}}`).Health
-		s.runVM("web", spec)
+		s.runVM("web", imageSpec(want...))
 		s.takeSnapshot("snap", "web")
-		if vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}).GetVm(); (vm.Spec.Health != nil) != kept || !vm.Restore.Memory {
-			t.Errorf("%s: the clone is %v", probe, vm)
-		}
+		vm := s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "copy", Memory: true}).GetVm()
+		wantList(t, vm.Spec.Networks, want...)
+		wantEqual(t, vm.Restore.Memory, true)
 	}
 }
 

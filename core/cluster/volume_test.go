@@ -770,7 +770,7 @@ func TestLostHostLosesItsVolumes(t *testing.T) {
 func TestUploadedVolumeRequiresValidSpecOfItsVM(t *testing.T) {
 	s := newSite(t)
 	for field, spec := range map[string]*logv1.VMSpec{
-		"spec.networks[0].ports[0].host_port": imageSpec(userInterface(1 << 16)),
+		"spec.networks[0].ports[0].host_port": imageSpec(defaultInterface(1 << 16)),
 		"spec.image.disks[0].size_mib":        specWithDisks(&logv1.Disk{Name: "root", SizeMib: 1<<64 - 60000}), // the sum with the volume is 0
 	} {
 		s.refuseInvalid(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 60000}, Written: true, Beside: spec}, field)

@@ -92,9 +92,6 @@ func (x *Index) newAttachment(vm *logv1.VM, i int, own []*logv1.Attachment, netw
 	for try := 0; a.Mac == "" || isTaken(a.Mac); try++ {
 		a.Mac = deriveMAC(vm.Uid, i, try)
 	}
-	if a.Network == "" {
-		return a, nil
-	}
 	n := networks(a.Network)
 	switch {
 	case n == nil:

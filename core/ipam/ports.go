@@ -19,7 +19,7 @@ import (
 //
 // Hosts forward them by their table, and no instance holds them. So an update or a deletion releases them at once.
 func Published(vm *logv1.VM, w *logv1.Interface) []*logv1.PortForward {
-	if vm.Deleting || w.GetNetwork() == "" {
+	if vm.Deleting {
 		return nil
 	}
 	return w.Ports

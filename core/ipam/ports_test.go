@@ -12,7 +12,7 @@ import (
 )
 
 func publishing(name string, p *logv1.PortForward) *logv1.VM {
-	w := &logv1.Interface{Kind: &logv1.Interface_Network{Network: "default"}, Ports: []*logv1.PortForward{p}}
+	w := &logv1.Interface{Network: "default", Ports: []*logv1.PortForward{p}}
 	return &logv1.VM{Name: name, Spec: &logv1.VMSpec{Networks: []*logv1.Interface{w}}}
 }
 

@@ -69,9 +69,6 @@ func isStopped(vm *logv1.VM) bool {
 func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 	var list []*logv1.EndpointInterface
 	for i, a := range vm.GetAttachments() {
-		if a.Network == "" {
-			continue
-		}
 		row := &logv1.EndpointInterface{Network: a.Network, Mac: a.Mac, Address: a.Address, Address6: a.Address6, Detached: true}
 		if current := vm.Spec.GetNetworks(); i < len(current) {
 			row.Aliases, row.Ports, row.Detached = current[i].Aliases, ipam.Published(vm, current[i]), false

@@ -2,9 +2,8 @@ package text
 
 // The sentences about routed networks and published ports.
 var (
-	AHost              = define("AHost", "a host", "")
-	AliasesNeedNetwork = define("AliasesNeedNetwork", "only an interface on a network can have aliases", "write network: default, or remove them")
-	BridgeNetworkOnly  = define("BridgeNetworkOnly",
+	AHost             = define("AHost", "a host", "")
+	BridgeNetworkOnly = define("BridgeNetworkOnly",
 		"only a network with a bridge can have this field",
 		"remove it: hosts answer for the names of a routed network")
 	DefaultNetworkKept     = define("DefaultNetworkKept", "the default network can't be deleted", "to keep a VM off it, give it another network, or none")
@@ -61,5 +60,4 @@ var (
 		"remove one of them")
 	InternalHasNoHostPorts = define("InternalHasNoHostPorts", "an internal network reaches no port of a host", "remove one of them")
 	Range6IsChosen         = define("Range6IsChosen", "the cluster chooses the IPv6 range", "remove it")
-	UserNetworkPorts       = define("UserNetworkPorts", "the user network forwards only single ports, over IPv4", "publish them on the network default")
 )

@@ -47,7 +47,6 @@ var (
 	InterfaceNameInvalid  = define("InterfaceNameInvalid",
 		"%[1]q is not a valid name of an interface",
 		"use 1 to 15 characters A-Z a-z 0-9 _ -, not beginning with '-'")
-	InterfaceUnattached   = define("InterfaceUnattached", "the interface is not attached to a network", "write user: {}, or network: NAME")
 	InterfaceValueTaken   = define("InterfaceValueTaken", "another interface has the same value", "use another, or remove it")
 	KernelArgumentInvalid = define("KernelArgumentInvalid",
 		"%[1]q is not a single kernel argument",
@@ -72,8 +71,6 @@ var (
 		"use 1 to 63 lower-case letters, digits and '-', with a letter or digit at both ends")
 	NetworkKindMissing = define("NetworkKindMissing", "the network is neither a tap nor a user network", "write tap: {} or user: {}")
 	NetworksNeedImage  = define("NetworksNeedImage", "only VMs with image, boot or nixos can have interfaces", "remove them")
-	NetworksOfFlake    = define("NetworksOfFlake", "the flake defines the user interfaces of its VM", "use a network, or microvm.interfaces there")
-	NetworksOfNixOS    = define("NetworksOfNixOS", "a NixOS VM can have only one interface with ports", "put all ports into one user interface")
 	NetworksOfProcess  = define("NetworksOfProcess",
 		"a program uses the network of its host",
 		"remove the interfaces; the program can open ports on its host itself")
@@ -83,19 +80,18 @@ var (
 	PathInvalid = define("PathInvalid",
 		"%[1]q is not a plain absolute path",
 		"begin it with '/', without '.', '..' or '//', and use A-Z a-z 0-9 . _ / + @ -")
-	PortForwardedTwice    = define("PortForwardedTwice", "port %[1]s of the host is published twice", "use another port of the host")
-	PrebuildNeedsNix      = define("PrebuildNeedsNix", "only VMs that Nix builds can be prepared on other hosts", "remove it")
-	PrefixOutOfRange      = define("PrefixOutOfRange", "/%[1]s is out of range", "use /8 to /30")
-	ProbePortNotForwarded = define("ProbePortNotForwarded",
-		"the host can't reach port %[1]s of the guest", "publish the port with -p, or give the probe the guest's address as its host")
+	PortForwardedTwice = define("PortForwardedTwice", "port %[1]s of the host is published twice", "use another port of the host")
+	PrebuildNeedsNix   = define("PrebuildNeedsNix", "only VMs that Nix builds can be prepared on other hosts", "remove it")
+	PrefixOutOfRange   = define("PrefixOutOfRange", "/%[1]s is out of range", "use /8 to /30")
+	ProbeNeedsNetwork  = define("ProbeNeedsNetwork",
+		"the host can't reach port %[1]s of a guest that is on no network", "add --network default, or give the probe the guest's address as its host")
 	ProbeAddressInvalid = define("ProbeAddressInvalid",
 		"%[1]q is not an IP address",
-		"use the address at which the host reaches the VM, or remove it and publish the port on a user interface")
-	ProbeNeedsNoAddress = define("ProbeNeedsNoAddress", "port %[2]s of the host at %[1]s is not the VM's", "remove the address: the port is published")
-	ProbePathInvalid    = define("ProbePathInvalid", "%[1]q is not a valid path", "begin it with '/', and use printable ASCII without spaces")
-	ProbeReachesHost    = define("ProbeReachesHost",
+		"remove it: the probe then uses the VM's own address")
+	ProbePathInvalid = define("ProbePathInvalid", "%[1]q is not a valid path", "begin it with '/', and use printable ASCII without spaces")
+	ProbeReachesHost = define("ProbeReachesHost",
 		"port %[2]s of the host at %[1]s is not the VM's",
-		"use the VM's own address, or remove the address and publish the port on a user interface")
+		"remove the address: the probe then uses the VM's own")
 	ProgramMissing    = define("ProgramMissing", "the program is missing", "use the absolute path of a program on the host, with its arguments")
 	ProgramNeedsAgent = define("ProgramNeedsAgent", "a program needs an initrd with Blixard's agent", "add the initrd, or use a container image")
 	ProgramNeedsDisk  = define("ProgramNeedsDisk",
@@ -121,7 +117,7 @@ var (
 		"use a name such as nginx:1.29 or ghcr.io/me/app:latest")
 	RootImageReserved = define("RootImageReserved", "root.img is the image of the root volume", "use another name")
 	SecondRootVolume  = define("SecondRootVolume", "a VM can have only one root disk", "use other mount points for the others")
-	SecondUserNetwork = define("SecondUserNetwork", "a VM can have only one user network", "put all ports into one")
+	SecondUserNetwork = define("SecondUserNetwork", "a VM can have only one user network", "remove one")
 	ShareMountPoint   = define("ShareMountPoint",
 		"only NixOS VMs get their shares mounted",
 		"remove the mount point, and run in the guest: mount -t virtiofs %[1]s %[2]s")
@@ -135,12 +131,10 @@ var (
 	TooManyDevices  = define("TooManyDevices",
 		"the VM has %[1]s disks, volumes, networks and shares, more than QEMU's microvm machine supports",
 		"use at most %[2]s, or machine: q35")
-	TooManyVCPUs         = define("TooManyVCPUs", "%[1]s supports at most %[2]s vCPUs, not %[3]s", "use fewer, or another hypervisor")
-	Unknown              = define("Unknown", "%[1]s is not a known value", "use %[2]s")
-	UserNetworkAddress   = define("UserNetworkAddress", "an interface of the user network gets its address from the hypervisor", "remove the address")
-	UserNetworkUnlimited = define("UserNetworkUnlimited", "the user network has no bandwidth limits", "remove the limit, or attach the interface to a network")
-	VariableNameInvalid  = define("VariableNameInvalid", "%[1]q is not a name of a variable", "use a name without '='")
-	VolumeImageInvalid   = define("VolumeImageInvalid",
+	TooManyVCPUs        = define("TooManyVCPUs", "%[1]s supports at most %[2]s vCPUs, not %[3]s", "use fewer, or another hypervisor")
+	Unknown             = define("Unknown", "%[1]s is not a known value", "use %[2]s")
+	VariableNameInvalid = define("VariableNameInvalid", "%[1]q is not a name of a variable", "use a name without '='")
+	VolumeImageInvalid  = define("VolumeImageInvalid",
 		"%[1]q is not a valid name of a volume's image",
 		"use a name like db.img in the VM's directory, or an absolute path")
 	VolumeKindMissing = define("VolumeKindMissing", "the volume is neither root nor data", "add a path or the mount point /")

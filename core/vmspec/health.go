@@ -65,25 +65,28 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
+// probesOwnAddress reports whether a spec has a health check that connects to the VM's first address.
+func probesOwnAddress(s *logv1.VMSpec) bool {
+	tcp, http := s.GetHealth().GetTcp(), s.GetHealth().GetHttp()
+	return s.GetProcess() == nil && (tcp != nil || http != nil) && tcp.GetHost()+http.GetHost() == ""
+}
+
 func checkProbeAddress(s *logv1.VMSpec, field, host string, port uint32) *logv1.Error {
 	if port == 0 || port > 65535 {
 		return invalidField(field+".port", text.OutOfRange, port, 1, 65535)
 	}
-	if host == "" && (s.GetProcess() != nil || ForwardsToGuestPort(s, port)) {
+	if host == "" && (s.GetProcess() != nil || JoinsDefaultNetwork(s) || len(s.Networks) > 0 && !HasNoNetwork(s)) {
 		return nil
 	}
 	a, err := netip.ParseAddr(host)
 	switch {
 	case host == "":
-		return invalidField(field+".port", text.ProbePortNotForwarded, port)
+		return invalidField(field+".port", text.ProbeNeedsNetwork, port)
 	case err != nil || a.Zone() != "":
 		return invalidField(field+".host", text.ProbeAddressInvalid, host)
 	case s.GetProcess() != nil || s.GetFlake() != nil: // a process uses the host's addresses, and a flake's networks are not in the spec
 		return nil
 	case (a.IsLoopback() || a.IsUnspecified()) && !isForwardedHostPort(s, a, port):
-		if ForwardsToGuestPort(s, port) {
-			return invalidField(field+".host", text.ProbeNeedsNoAddress, host, port)
-		}
 		return invalidField(field+".host", text.ProbeReachesHost, host, port)
 	}
 	return nil
@@ -95,7 +98,7 @@ func isForwardedHostPort(s *logv1.VMSpec, a netip.Addr, port uint32) bool {
 		return slices.ContainsFunc(i.GetPorts(), func(p *logv1.PortForward) bool {
 			at, err := netip.ParseAddr(p.Address)
 			everywhere := err != nil || at.IsUnspecified()
-			return p.HostPort == port && p.Protocol != logv1.Protocol_PROTOCOL_UDP &&
+			return p.HostPort <= port && port <= LastPort(HostPorts(p)) && p.Protocol != logv1.Protocol_PROTOCOL_UDP &&
 				(everywhere && a.Unmap().Is4() || at == a.Unmap())
 		})
 	})

@@ -34,7 +34,7 @@ func TestHealthCheckNeedsUsableProbe(t *testing.T) {
 }
 
 func TestProbeAddressMustReachGuest(t *testing.T) {
-	const forwards = image + `networks {user {} ports: [
+	const forwards = image + `networks {ports: [
 		{host_port: 8080 guest_port: 80}, {host_port: 8081 guest_port: 81 address: "0.0.0.0"},
 		{host_port: 8082 guest_port: 82 address: "127.0.0.2"}, {host_port: 8053 guest_port: 53 protocol: PROTOCOL_UDP}]}`
 	for _, c := range []struct {
@@ -49,9 +49,10 @@ func TestProbeAddressMustReachGuest(t *testing.T) {
 		{image, "fe80::1%eth0", 80, text.ProbeAddressInvalid},
 		{image, "0.0.0.0", 80, text.ProbeReachesHost},
 		{forwards, "", 80, nil},
-		{forwards, "", 8080, text.ProbePortNotForwarded},
-		{forwards, "", 53, text.ProbePortNotForwarded},
-		{forwards, "127.0.0.1", 80, text.ProbeNeedsNoAddress},
+		{image, "", 80, nil},
+		{image + `networks {network: "none"}`, "", 80, text.ProbeNeedsNetwork},
+		{flake, "", 80, text.ProbeNeedsNetwork},
+		{forwards, "127.0.0.1", 80, text.ProbeReachesHost},
 		{forwards, "127.0.0.1", 8080, nil},
 		{forwards, "127.0.0.1", 8081, nil},
 		{forwards, "127.0.0.2", 8082, nil},
@@ -61,7 +62,7 @@ func TestProbeAddressMustReachGuest(t *testing.T) {
 	} {
 		for _, probe := range []string{"tcp", "http"} {
 			field := ".host"
-			if c.reason == text.ProbePortNotForwarded {
+			if c.reason == text.ProbeNeedsNetwork {
 				field = ".port"
 			}
 			f := vmForm(t, ".health."+probe+field, fmt.Sprintf("%s health {%s {port: %d host: %%q}}", c.spec, probe, c.port))
@@ -70,7 +71,7 @@ func TestProbeAddressMustReachGuest(t *testing.T) {
 				f.wantValid(c.host)
 			case text.ProbeAddressInvalid:
 				f.wantInvalid(c.reason, c.host)
-			case text.ProbePortNotForwarded:
+			case text.ProbeNeedsNetwork:
 				f.wantError(c.host, c.reason, c.port)
 			default:
 				f.wantError(c.host, c.reason, c.host, c.port)

@@ -65,15 +65,8 @@ func requiredCapabilities(s *logv1.VMSpec) (list []want) {
 			add(logv1.Capability_CAPABILITY_USER_NETWORK, fmt.Sprintf("spec.nixos.networks[%d].user", i))
 		}
 	}
-	for i, n := range s.GetNetworks() {
-		switch n.GetKind().(type) {
-		case *logv1.Interface_Network:
-			if !HasNoNetwork(s) {
-				add(logv1.Capability_CAPABILITY_NETWORKS, fmt.Sprintf("spec.networks[%d].network", i))
-			}
-		case *logv1.Interface_User:
-			add(logv1.Capability_CAPABILITY_USER_NETWORK, fmt.Sprintf("spec.networks[%d].user", i))
-		}
+	if len(s.GetNetworks()) > 0 && !HasNoNetwork(s) {
+		add(logv1.Capability_CAPABILITY_NETWORKS, "spec.networks")
 	}
 	return list
 }

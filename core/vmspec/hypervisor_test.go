@@ -16,7 +16,7 @@ func TestEachFeatureRequiresItsCapability(t *testing.T) {
 		`image {program {} disks {}}`:  "image: hypervisor, agent: image.program, volumes: image.disks",
 		`nixos {volumes {} shares {}}`: "nixos: hypervisor, volumes: nixos.volumes, shares: nixos.shares",
 		`nixos {networks: [{tap {}}, {user {}}]}`: "nixos: hypervisor, networks: nixos.networks[0].tap, user network: nixos.networks[1].user",
-		`networks: [{user {}}, {network: "a"}]`:   "user network: networks[0].user, networks: networks[1].network",
+		`networks: [{}, {network: "a"}]`:          "networks: networks",
 		`volumes {} devices {}`:                   "volumes: volumes, devices: devices",
 		`shares {} health {agent {}}`:             "shares: shares, agent: health.agent",
 		`machine: MACHINE_MICROVM warm: true`:     "machine types: machine, warm start: warm",

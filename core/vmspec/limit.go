@@ -24,8 +24,6 @@ func checkBandwidths(field string, w *logv1.Interface) *logv1.Error {
 		}
 		f, rate, burst := field+"."+d.name, d.b.GetBytesPerSecond(), d.b.GetBurstBytes()
 		switch {
-		case w.GetNetwork() == "":
-			return invalidField(f, text.UserNetworkUnlimited)
 		case rate < minRate || rate > maxRate:
 			return invalidField(f+".bytes_per_second", text.OutOfRange, rate, minRate, maxRate)
 		case burst != 0 && (burst < minBurst || burst > maxBurst || burst > 60*rate):

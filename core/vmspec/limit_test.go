@@ -9,7 +9,6 @@ import (
 func TestBandwidthHasLimits(t *testing.T) {
 	for _, way := range []string{"receive", "send"} {
 		nic := vmForm(t, ".networks[0]."+way, image+"networks {%s}")
-		nic.wantError("user {} "+way+" {bytes_per_second: 9000}", text.UserNetworkUnlimited)
 		f := nic.subForm("", `network: "lan" `+way+" {%s}")
 		f.subForm(".bytes_per_second", "bytes_per_second: %d").wantRange(text.OutOfRange, 8192, 1<<40)
 		f.atField(".bytes_per_second").wantError("", text.OutOfRange, 0, 8192, 1<<40)

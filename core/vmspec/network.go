@@ -112,15 +112,44 @@ func parseIPv4(field, addr string) (netip.Addr, *logv1.Error) {
 	return a, nil
 }
 
-// OnlyPorts reports whether an interface is a user interface with ports and no other setting. A VM that
-// Nix builds can have one, in addition to the interfaces of its configuration.
-func OnlyPorts(i *logv1.Interface) bool {
-	return len(i.GetPorts()) > 0 && proto.Equal(i, &logv1.Interface{Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: i.Ports})
-}
-
 // HasNoNetwork reports whether a spec asks for no interface, with the network none.
 func HasNoNetwork(s *logv1.VMSpec) bool {
-	return len(s.GetNetworks()) == 1 && proto.Equal(s.Networks[0], &logv1.Interface{Kind: &logv1.Interface_Network{Network: NoNetwork}})
+	return len(s.GetNetworks()) == 1 && proto.Equal(s.Networks[0], &logv1.Interface{Network: NoNetwork})
+}
+
+// JoinsDefaultNetwork reports whether a spec leaves the choice of its interfaces to the cluster. The configuration of a
+// guest with interfaces of its own may not expect another one, and a flake that is only a runner may not accept one.
+func JoinsDefaultNetwork(s *logv1.VMSpec) bool {
+	if len(s.GetNetworks()) > 0 || s.GetProcess() != nil || len(s.GetNixos().GetNetworks()) > 0 {
+		return false
+	}
+	return s.GetFlake() == nil || s.GetFlake().Config != nil && !s.GetFlake().Config.HasInterfaces
+}
+
+// CompleteInterfaces fills in the interfaces of a valid spec. mayHaveRoot reports whether the cluster has or may get a
+// host with root. Without one, only QEMU can join a network, so another hypervisor gets none unless the spec needs it.
+func CompleteInterfaces(s *logv1.VMSpec, mayHaveRoot func() bool) {
+	isQEMU := cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) == logv1.Hypervisor_HYPERVISOR_QEMU
+	if HasNoNetwork(s) {
+		s.Networks = nil
+	} else if JoinsDefaultNetwork(s) && (isQEMU || probesOwnAddress(s) || mayHaveRoot()) {
+		s.Networks = []*logv1.Interface{{}}
+	}
+	for _, w := range s.Networks {
+		w.Network = cmp.Or(w.Network, DefaultNetwork)
+		for _, p := range w.Ports {
+			p.Protocol = ProtocolOf(p)
+		}
+	}
+}
+
+// AsRequest returns a spec that CompleteInterfaces turns into the complete spec s. The result may be s.
+func AsRequest(s *logv1.VMSpec) *logv1.VMSpec {
+	if s != nil && JoinsDefaultNetwork(s) {
+		s = proto.CloneOf(s)
+		s.Networks = []*logv1.Interface{{Network: NoNetwork}}
+	}
+	return s
 }
 
 // CheckInterfaces checks spec.networks.
@@ -129,15 +158,9 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 	if len(list) == 0 || HasNoNetwork(s) {
 		return nil
 	}
-	// The configuration of a VM that Nix builds has its own taps and user interfaces.
-	configured := slices.ContainsFunc(list, func(w *logv1.Interface) bool { return w.GetNetwork() == "" && !OnlyPorts(w) })
 	switch {
-	case s.GetNixos() != nil && configured:
-		return invalidField("spec.networks", text.NetworksOfNixOS)
 	case s.GetProcess() != nil:
 		return invalidField("spec.networks", text.NetworksOfProcess)
-	case s.GetFlake() != nil && configured:
-		return invalidField("spec.networks", text.NetworksOfFlake)
 	case s.GetImage() == nil && !NixBuilt(s):
 		return invalidField("spec.networks", text.NetworksNeedImage)
 	case len(list) > maxInterfaces:
@@ -146,7 +169,6 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 	if most := maxCmdline - cmdlinePerInterface*(len(list)-1); len(s.GetImage().GetCmdline()) > most {
 		return invalidField("spec.image.cmdline", text.CmdlineWithInterfaces, len(s.GetImage().GetCmdline()), len(list), most)
 	}
-	users := 0
 	var ports []*logv1.PortForward
 	macs, addresses := map[string]bool{}, map[string]bool{}
 	for i, w := range list {
@@ -154,19 +176,13 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 		if err := checkAttached(field, w); err != nil {
 			return err
 		}
-		if w.GetUser() != nil {
-			users++
-		}
-		if users > 1 {
-			return invalidField(field+".user", text.SecondUserNetwork)
-		}
 		for j, p := range w.Ports {
 			if i := slices.IndexFunc(ports, func(o *logv1.PortForward) bool { return ForwardsOverlap(o, p) }); i >= 0 {
 				return invalidField(fmt.Sprintf("%s.ports[%d]", field, j), text.PortForwardedTwice, max(p.HostPort, ports[i].HostPort))
 			}
 			ports = append(ports, p)
 		}
-		mac, address := strings.ToLower(w.Mac), w.GetNetwork()+" "+w.Address
+		mac, address := strings.ToLower(w.Mac), cmp.Or(w.Network, DefaultNetwork)+" "+w.Address
 		if mac != "" && macs[mac] {
 			return invalidField(field+".mac", text.InterfaceValueTaken)
 		}
@@ -179,38 +195,26 @@ func CheckInterfaces(s *logv1.VMSpec) *logv1.Error {
 }
 
 func checkAttached(field string, w *logv1.Interface) *logv1.Error {
-	switch w.GetKind().(type) {
-	case *logv1.Interface_User:
-		if w.Address != "" {
-			return invalidField(field+".address", text.UserNetworkAddress)
-		}
-		if len(w.Aliases) > 0 {
-			return invalidField(field+".aliases", text.AliasesNeedNetwork)
-		}
-	case *logv1.Interface_Network:
-		if err := ValidateName(w.GetNetwork()); err != nil {
-			err.Field = field + ".network"
+	if err := ValidateName(cmp.Or(w.GetNetwork(), DefaultNetwork)); err != nil {
+		err.Field = field + ".network"
+		return err
+	}
+	if w.GetNetwork() == NoNetwork {
+		return invalidField(field, text.NoneIsAlone)
+	}
+	if len(w.Aliases) > maxAliases {
+		return invalidField(field+".aliases", text.TooMany, len(w.Aliases), maxAliases)
+	}
+	for i, alias := range w.Aliases {
+		if err := ValidateName(alias); err != nil {
+			err.Field = fmt.Sprintf("%s.aliases[%d]", field, i)
 			return err
 		}
-		if w.GetNetwork() == NoNetwork {
-			return invalidField(field, text.NoneIsAlone)
+	}
+	if w.Address != "" {
+		if _, err := parseIPv4(field+".address", w.Address); err != nil {
+			return err
 		}
-		if len(w.Aliases) > maxAliases {
-			return invalidField(field+".aliases", text.TooMany, len(w.Aliases), maxAliases)
-		}
-		for i, alias := range w.Aliases {
-			if err := ValidateName(alias); err != nil {
-				err.Field = fmt.Sprintf("%s.aliases[%d]", field, i)
-				return err
-			}
-		}
-		if w.Address != "" {
-			if _, err := parseIPv4(field+".address", w.Address); err != nil {
-				return err
-			}
-		}
-	default:
-		return invalidField(field, text.InterfaceUnattached)
 	}
 	if err := checkBandwidths(field, w); err != nil {
 		return err
@@ -222,7 +226,7 @@ func checkAttached(field string, w *logv1.Interface) *logv1.Error {
 		return invalidField(field+".ports", text.TooMany, n, maxForwards)
 	}
 	for i, p := range w.Ports {
-		if err := checkPort(fmt.Sprintf("%s.ports[%d]", field, i), w, p); err != nil {
+		if err := checkPort(fmt.Sprintf("%s.ports[%d]", field, i), p); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,8 @@
 package vmspec
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
@@ -40,23 +42,54 @@ func TestNetworkNeedsUsableRange(t *testing.T) {
 	f.atField(".dns[1]").wantError(`dns: ["10.0.0.1", "ns"]`, text.AddressInvalid, "ns")
 }
 
-func TestOnlyImagesHaveArbitraryInterfaces(t *testing.T) {
-	const ports = "networks {user {} ports {host_port: 8080 guest_port: 80}} "
+func TestOnlyGuestsHaveInterfaces(t *testing.T) {
+	const ports = "networks {ports {host_port: 8080 guest_port: 80}} "
 	f := vmForm(t, ".networks", qemu+"%s")
 	f.wantValid(image+ports, nixos+ports, flake+ports)
 	const lan, none = `networks {network: "lan" ports {host_port: 80 guest_port: 80}} `, `networks {network: "none"} `
 	f.wantValid(nixos+lan, flake+lan+ports, image+none, flake+none)
 	f.atField("[0]").wantError(image+none+lan, text.NoneIsAlone)
 	f.atField("[0]").wantError(image+`networks {network: "none" aliases: "db"}`, text.NoneIsAlone)
-	f.atField("[0].aliases").wantError(image+`networks {user {} aliases: "db"}`, text.AliasesNeedNetwork)
 	f.atField("[0].aliases[0]").wantError(image+`networks {network: "lan" aliases: "d.b"}`, text.NameInvalid, "d.b")
 	f.wantError(process+ports, text.NetworksOfProcess)
 	f.wantError(ports, text.NetworksNeedImage)
-	for _, other := range []string{"networks {user {}}", "networks {user {restrict: true} ports {}}"} {
-		f.wantError(nixos+other, text.NetworksOfNixOS)
-		f.wantError(flake+other, text.NetworksOfFlake)
-	}
 	f.subForm("", image+"%s").wantAtMost(8, `networks {network: "lan"}`)
+}
+
+func TestWhichVMsJoinTheDefaultNetwork(t *testing.T) {
+	const firecracker = "hypervisor: HYPERVISOR_FIRECRACKER "
+	const configured = `flake {ref: "a" config {hypervisor: HYPERVISOR_QEMU %s}}`
+	for _, c := range []struct {
+		spec string
+		root bool
+		want string
+	}{
+		{image, false, "default"},
+		{image + `networks: [{network: "shop"}, {aliases: "db"}]`, false, "shop default"},
+		{image + `networks {network: "none"}`, true, ""},
+		{process, true, ""},
+		{qemu + nixos, false, "default"},
+		{qemu + "nixos {networks {user {}}}", true, ""},
+		{flake, true, ""},
+		{fmt.Sprintf(configured, ""), true, "default"},
+		{fmt.Sprintf(configured, "has_interfaces: true"), true, ""},
+		{firecracker + image, true, "default"},
+		{firecracker + image, false, ""},
+		{firecracker + image + "health {tcp {port: 80}}", false, "default"},
+	} {
+		spec := parseSpec(t, c.spec)
+		for _, step := range []string{"request", "complete spec as a request"} {
+			CompleteInterfaces(spec, func() bool { return c.root })
+			var names []string
+			for _, w := range spec.Networks {
+				names = append(names, w.Network)
+			}
+			if got := strings.Join(names, " "); got != c.want {
+				t.Errorf("%s, root %t, %s: got %q, want %q", c.spec, c.root, step, got, c.want)
+			}
+			spec, c.root = AsRequest(spec), true
+		}
+	}
 }
 
 func TestFurtherInterfacesShortenCmdline(t *testing.T) {
@@ -67,11 +100,8 @@ func TestFurtherInterfacesShortenCmdline(t *testing.T) {
 }
 
 func TestInterfacesHaveUniqueAddresses(t *testing.T) {
-	f := vmForm(t, ".networks[2]", image+`networks: [{user {}}, {network: "lan" address: "10.1.0.5" mac: "02:00:00:00:00:0a"}, {%s}]`)
+	f := vmForm(t, ".networks[2]", image+`networks: [{}, {network: "lan" address: "10.1.0.5" mac: "02:00:00:00:00:0a"}, {%s}]`)
 	f.wantValid(`network: "dmz" address: "10.1.0.5"`, `network: "lan" address: "10.1.0.6"`)
-	f.wantError("", text.InterfaceUnattached)
-	f.atField(".user").wantError("user {}", text.SecondUserNetwork)
-	f.atField(".address").wantError(`user {} address: "10.1.0.6"`, text.UserNetworkAddress)
 	f.atField(".network").wantError(`network: "LAN"`, text.NameInvalid, "LAN")
 
 	f = f.subForm("", `network: "lan" %s`)
@@ -85,7 +115,7 @@ func TestInterfacesHaveUniqueAddresses(t *testing.T) {
 }
 
 func TestHostPortIsForwardedOncePerProtocol(t *testing.T) {
-	f := vmForm(t, ".networks[0].ports", image+"networks {user {} %s}")
+	f := vmForm(t, ".networks[0].ports", image+"networks {%s}")
 	f.wantAtMost(32, "ports {host_port: # guest_port: 80}")
 	f = f.subForm("[1]", "ports {host_port: 8080 guest_port: 80} ports {%s}")
 	f.subForm(".host_port", "guest_port: 81 host_port: %d").wantPositive(text.OutOfRange, 65535)
@@ -94,8 +124,6 @@ func TestHostPortIsForwardedOncePerProtocol(t *testing.T) {
 	f.wantValid(`protocol: PROTOCOL_UDP address: "127.0.0.1"`)
 	f.wantError("protocol: PROTOCOL_TCP", text.PortForwardedTwice, 8080)
 	f.atField(".protocol").wantError("protocol: 3", text.Unknown, 3, "PROTOCOL_TCP or PROTOCOL_UDP")
-	f.wantError(`address: "::1"`, text.UserNetworkPorts)
-	f.wantError(`count: 2`, text.UserNetworkPorts)
 }
 
 func TestPublishedPortsOfOneVMDoNotOverlap(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
@@ -19,15 +18,6 @@ func ProtocolOf(p *logv1.PortForward) logv1.Protocol {
 
 // PortNumber returns one number for protocol and port, as a key.
 func PortNumber(p *logv1.HostPort) uint32 { return uint32(p.Protocol)<<16 | p.Port }
-
-// ForwardsToGuestPort reports whether a port of the host is forwarded to this TCP port of the guest.
-func ForwardsToGuestPort(s *logv1.VMSpec, port uint32) bool {
-	return slices.ContainsFunc(s.GetNetworks(), func(i *logv1.Interface) bool {
-		return slices.ContainsFunc(i.GetPorts(), func(p *logv1.PortForward) bool {
-			return p.GuestPort == port && p.Protocol != logv1.Protocol_PROTOCOL_UDP
-		})
-	})
-}
 
 // HostPorts returns the ports of the hosts that p forwards, with the defaults filled in.
 func HostPorts(p *logv1.PortForward) *logv1.PortRange {
@@ -90,20 +80,15 @@ func checkRange(field, name string, r *logv1.PortRange) *logv1.Error {
 	return nil
 }
 
-// checkPort checks a forward of the interface w.
-func checkPort(field string, w *logv1.Interface, p *logv1.PortForward) *logv1.Error {
+func checkPort(field string, p *logv1.PortForward) *logv1.Error {
 	if err := cmp.Or(
 		checkRange(field, "host_port", &logv1.PortRange{Port: p.GetHostPort(), Count: p.GetCount(), Protocol: p.GetProtocol()}),
 		checkRange(field, "guest_port", &logv1.PortRange{Port: p.GetGuestPort(), Count: p.GetCount()}),
 	); err != nil {
 		return err
 	}
-	a, err := netip.ParseAddr(p.Address)
-	switch {
-	case p.Address != "" && (err != nil || a.Unmap().WithZone("").String() != p.Address):
+	if a, err := netip.ParseAddr(p.Address); p.Address != "" && (err != nil || a.Unmap().WithZone("").String() != p.Address) {
 		return invalidField(field+".address", text.PortAddressInvalid, p.Address)
-	case w.GetUser() != nil && (a.Is6() || p.Count > 1):
-		return invalidField(field, text.UserNetworkPorts)
 	}
 	return nil
 }

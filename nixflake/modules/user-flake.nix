@@ -86,9 +86,10 @@ let
       writable = map (v: v.image or v.source) (filter (v: ! v.readOnly or false) (volumes ++ microvm.shares or [ ]))
         ++ map (d: d.path) microvm.devices or [ ] ++ extraStorage;
       host_volumes = filter absolute (map (v: v.image) (filter (v: ! v.readOnly or false) volumes));
+      has_interfaces = microvm.interfaces or [ ] != [ ];
       host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]) ++ vsock;
       pci_devices = map (d: d.path) (filter (d: d.bus == "pci") microvm.devices or [ ]);
-      ports = map (p: { host = p.host.port; guest = p.guest.port; udp = p.proto == "udp"; })
+      ports = map (p: { address = p.host.address; host = p.host.port; guest = p.guest.port; udp = p.proto == "udp"; })
         (filter (p: p.from == "host") microvm.forwardPorts or [ ]);
     };
 in

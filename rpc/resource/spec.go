@@ -80,8 +80,11 @@ func SpecRecord(s *blixardv1.VMSpec, nixos bool) (*logv1.VMSpec, *logv1.Error) {
 	}
 	if s.GetNixos() == nil && (!nixos || s.Source != nil) {
 		for i, n := range s.Interfaces {
-			if n.GetTap() != nil {
-				return nil, vmspec.Invalid(fmt.Sprintf("spec.interfaces[%d].tap", i), "only NixOS VMs have interfaces of the host", "use a network")
+			switch field := fmt.Sprintf("spec.interfaces[%d]", i); {
+			case n.GetTap() != nil:
+				return nil, vmspec.Invalid(field+".tap", "only NixOS VMs have interfaces of the host", "use a network")
+			case n.GetUser() != nil:
+				return nil, vmspec.Invalid(field+".user", "only NixOS VMs have a user network", "remove user: the interface is then on the network default")
 			}
 		}
 		return out, nil
@@ -115,7 +118,7 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 	networks := out.Networks
 	n.Shares, out.Shares, out.Networks = out.Shares, nil, nil
 	for i, p := range s.Interfaces {
-		if _, onNetwork := p.Kind.(*blixardv1.Interface_Network); onNetwork || vmspec.OnlyPorts(networks[i]) {
+		if p.GetTap() == nil && p.GetUser() == nil {
 			out.Networks = append(out.Networks, networks[i])
 			continue
 		}
@@ -128,7 +131,7 @@ func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 		}
 		if !proto.Equal(nixosInterface(network), p) {
 			return vmspec.Invalid(fmt.Sprintf("spec.interfaces[%d]", i),
-				"a tap or user interface of a NixOS VM has only a mac, or only ports", "remove the other fields, or use a network")
+				"a tap or user interface of a NixOS VM has only a mac", "remove the other fields, or use a network")
 		}
 		n.Networks = append(n.Networks, network)
 	}

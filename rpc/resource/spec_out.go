@@ -134,11 +134,8 @@ func networkInterface(n *logv1.Interface) *blixardv1.Interface {
 		Address: n.Address, Mac: n.Mac, Receive: convertBandwidth(n.Receive), Send: convertBandwidth(n.Send),
 		Ports: Each(n.Ports, portForward), Aliases: n.Aliases,
 	}
-	switch k := n.Kind.(type) {
-	case *logv1.Interface_User:
-		out.Kind = &blixardv1.Interface_User{User: &blixardv1.UserInterface{Restrict: k.User.Restrict}}
-	case *logv1.Interface_Network:
-		out.Kind = &blixardv1.Interface_Network{Network: k.Network}
+	if n.Network != "" {
+		out.Kind = &blixardv1.Interface_Network{Network: n.Network}
 	}
 	return out
 }
@@ -154,7 +151,7 @@ func microvmConfig(c *logv1.MicrovmConfig) *blixardv1.MicrovmConfig {
 	return &blixardv1.MicrovmConfig{
 		Hypervisor: blixardv1.Hypervisor(c.Hypervisor), Vcpus: c.Vcpus, MemoryBytes: c.MemoryMib * mib, DiskBytes: c.DiskMib * mib,
 		HostPaths: c.HostPaths, HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PciDevices, Ports: Each(c.Ports, portForward),
-		Stateless: c.Stateless,
+		Stateless: c.Stateless, HasInterfaces: c.HasInterfaces,
 	}
 }
 

@@ -92,12 +92,17 @@ func TestSpecsSurviveTheirRecords(t *testing.T) {
 			accepted[fmt.Sprintf("%T", spec.Source)]++
 			if spec.GetNixos() != nil { // the interfaces that NixOS does not configure are returned last
 				rank := func(w *blixardv1.Interface) int {
-					if _, onNetwork := w.Kind.(*blixardv1.Interface_Network); onNetwork {
+					if w.GetTap() == nil && w.GetUser() == nil {
 						return 1
 					}
-					return min(len(w.Ports), 1)
+					return 0
 				}
 				slices.SortStableFunc(spec.Interfaces, func(a, b *blixardv1.Interface) int { return rank(a) - rank(b) })
+			}
+			for _, w := range spec.Interfaces {
+				if named, ok := w.Kind.(*blixardv1.Interface_Network); ok && named.Network == "" {
+					w.Kind = nil // both mean the default network
+				}
 			}
 			if got := Spec(record); !proto.Equal(got, spec) {
 				t.Fatalf("the spec\n%v\nreturns as\n%v", prototext.Format(spec), prototext.Format(got))

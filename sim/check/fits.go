@@ -95,7 +95,7 @@ func hasFeatures(n *logv1.Node, vm *logv1.VM) bool {
 
 func isRouted(a *logv1.Attachment) bool { return a.Address6 != "" }
 
-func isBridged(a *logv1.Attachment) bool { return a.Network != "" && !isRouted(a) }
+func isBridged(a *logv1.Attachment) bool { return !isRouted(a) }
 
 func canRoute(n *logv1.Node, needsRoot bool) bool {
 	mode := n.GetHost().GetNetwork().GetMode()
@@ -125,13 +125,6 @@ func hasFreePortsAndDevices(v *cluster.State, n *logv1.Node, vm *logv1.VM) bool 
 	var ports []uint32
 	for _, p := range vm.Spec.GetFlake().GetConfig().GetPorts() {
 		ports = append(ports, p.HostPort)
-	}
-	for _, w := range vm.Spec.Networks {
-		for _, p := range w.Ports {
-			if w.GetUser() != nil {
-				ports = append(ports, p.HostPort)
-			}
-		}
 	}
 	ok := true
 	for _, beside := range nodesSharingPorts(v, n) {

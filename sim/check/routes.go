@@ -112,7 +112,7 @@ func peersOf(plan *netplan.Plan) (ids []uint64) {
 func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
 	for i, w := range vm.Spec.Networks {
 		for _, p := range w.Ports {
-			if w.GetUser() != nil || vm.Deleting {
+			if vm.Deleting {
 				continue
 			}
 			ports := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.HostPort), Last: uint16(p.HostPort + max(p.Count, 1) - 1)}

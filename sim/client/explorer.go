@@ -323,7 +323,7 @@ func (d fieldDrawer) contendForPorts(s *logv1.VMSpec) {
 		HostPort: uint32(7999 + d.IntN(3)), GuestPort: 80, Count: uint32(d.IntN(3)), Address: chance.Pick(d.Rand, "", "", "::", "127.0.0.1"),
 	}}
 	if d.IntN(4) == 0 {
-		w.Kind = &logv1.Interface_Network{Network: chance.Pick(d.Rand, explored["network"]...)}
+		w.Network = chance.Pick(d.Rand, explored["network"]...)
 	}
 }
 

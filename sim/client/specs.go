@@ -36,7 +36,7 @@ func MakeNixMigratable(s *logv1.VMSpec, name string) {
 // NetworkName is the bridge that image VMs use, in worlds with files.
 const NetworkName = "lan"
 
-// drawImage makes s boot the first file, with random interfaces, host ports and devices that other
+// drawImage makes s boot the first file, with random interfaces and devices that other
 // VMs compete for.
 func drawImage(r *rand.Rand, s *logv1.VMSpec) {
 	s.Source = &logv1.VMSpec_Image{Image: &logv1.Image{
@@ -44,18 +44,29 @@ func drawImage(r *rand.Rand, s *logv1.VMSpec) {
 	}}
 	s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU
 	for range r.IntN(3) {
-		s.Networks = append(s.Networks, &logv1.Interface{Kind: &logv1.Interface_Network{Network: NetworkName}})
+		s.Networks = append(s.Networks, &logv1.Interface{Network: NetworkName})
 	}
 	if r.IntN(3) == 0 {
 		s.Devices = append(s.Devices, &logv1.DeviceRequest{Kind: world.DeviceKind, Count: uint32(1 + r.IntN(2))})
 	}
-	if r.IntN(4) > 0 { // only two ports, to provoke conflicts
-		port := &logv1.PortForward{HostPort: uint32(8000 + r.IntN(2)), GuestPort: 80}
-		s.Networks = append(s.Networks, &logv1.Interface{
-			Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: []*logv1.PortForward{port},
-		})
-	}
 }
+
+// drawFlake makes s a flake with a user network, whose host port other VMs compete for.
+func drawFlake(r *rand.Rand, s *logv1.VMSpec) {
+	if s.Hypervisor = logv1.Hypervisor_HYPERVISOR_QEMU; s.MemoryMib == 2048 { // microvm.nix's QEMU hangs with exactly 2048 MiB
+		s.MemoryMib--
+	}
+	s.Source = &logv1.VMSpec_Flake{Flake: &logv1.Flake{
+		From: &logv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", r.IntN(3))},
+		Config: &logv1.MicrovmConfig{
+			Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, HasInterfaces: true,
+			Ports: []*logv1.PortForward{{HostPort: uint32(8000 + r.IntN(4)/3), GuestPort: 80}},
+		},
+	}}
+}
+
+// isFlake reports whether the VM with this name is a flake.
+func isFlake(name string) bool { return strings.HasSuffix(name, "4") || strings.HasSuffix(name, "6") }
 
 // isImage reports whether the VM with this name boots an uploaded file.
 func isImage(name string, files int) bool { return files > 0 && (name[len(name)-1]-'0')%4 == 1 }
@@ -104,6 +115,9 @@ func DrawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Workload
 		s.Source = &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{Modules: modules}}
 		s.Hypervisor = logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR
 		s.Prebuild = uint32(r.IntN(3))
+	}
+	if isFlake(name) {
+		drawFlake(r, s)
 	}
 	if isImage(name, files) {
 		drawImage(r, s)
@@ -205,9 +219,12 @@ func drawWarm(s *logv1.VMSpec, name string, mark uint64, mx *Workload) {
 func drawRouted(s *logv1.VMSpec, name string, mark uint64) {
 	lot := chance.Scramble(mark ^ 0x3c3c)
 	if s.GetProcess() != nil || lot%3 == 0 {
+		if vmspec.JoinsDefaultNetwork(s) && lot>>8&1 == 0 {
+			s.Networks = []*logv1.Interface{{Network: vmspec.NoNetwork}}
+		}
 		return
 	}
-	w := &logv1.Interface{Kind: &logv1.Interface_Network{Network: vmspec.DefaultNetwork}}
+	w := &logv1.Interface{Network: vmspec.DefaultNetwork}
 	if lot>>8&1 == 0 {
 		w.Aliases = []string{"service"}
 	}

@@ -396,7 +396,7 @@ func drillTeardown(w *env, _ *rand.Rand) {
 	n := &w.Newest
 	for _, vm := range world.SortedValues(n.VMs) {
 		for _, a := range n.VMs[vm.Name].GetAttachments() {
-			if a.Network != "" && w.clients.Do(client.NewOperation(&logv1.DeleteNetworkOp{Name: a.Network})).Error == nil && n.VMs[vm.Name] != nil {
+			if w.clients.Do(client.NewOperation(&logv1.DeleteNetworkOp{Name: a.Network})).Error == nil && n.VMs[vm.Name] != nil {
 				w.FailRun("what lives has its address", "the network %s is deleted, and %s is attached to it", a.Network, vm.Name)
 			}
 		}

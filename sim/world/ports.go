@@ -7,19 +7,15 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Another program may use a port that a starting VM forwards: during one start (PortBusy), or
+// Another program may use a port that the flake of a starting VM forwards: during one start (PortBusy), or
 // permanently (PortTaken). Healing doesn't release a port. The cluster has no record of such programs.
 
 // ReasonPortTaken is the exit reason of that start.
 const ReasonPortTaken = "PortTaken"
 
 func forwardedPorts(spec *logv1.VMSpec) (ports []uint32) {
-	for _, n := range spec.GetNetworks() {
-		for _, p := range n.Ports {
-			if n.GetUser() != nil {
-				ports = append(ports, p.HostPort)
-			}
-		}
+	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
+		ports = append(ports, p.HostPort)
 	}
 	return ports
 }

@@ -17,6 +17,9 @@ type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
 // CheckHealth runs one agent, TCP or HTTP check, and returns nil if the guest is healthy.
 func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string, dial Dialer) error {
+	if (h.GetTcp() != nil || h.GetHttp() != nil) && h.GetTcp().GetHost()+h.GetHttp().GetHost() == "" { // which would mean this host
+		return errors.New("the cluster has not chosen the VM's address: give the health check a host")
+	}
 	switch p := h.GetProbe().(type) {
 	case *logv1.Health_Agent:
 		return a.Ping(ctx, run)

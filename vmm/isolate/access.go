@@ -1,19 +1,15 @@
 package isolate
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shimproc"
 )
@@ -49,24 +45,6 @@ func WithAccess(u shim.User, needs Needs) *shim.User {
 func hasClosedParent(path string, u *shim.User) bool {
 	dir := filepath.Dir(path)
 	return dir != path && (shimproc.Denies(dir, u, unix.X_OK) || hasClosedParent(dir, u))
-}
-
-// HasLowPorts reports whether a VM publishes a port that only root can open.
-func HasLowPorts(spec *logv1.VMSpec) bool {
-	first := uint64(1024)
-	if b, err := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start"); err == nil {
-		if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 16); err == nil {
-			first = n
-		}
-	}
-	for _, n := range spec.GetNetworks() {
-		for _, p := range n.GetPorts() {
-			if uint64(p.HostPort) < first && n.GetUser() != nil {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // OutputAs runs a command as a user, which may be nil. The command ends with the daemon.

@@ -16,61 +16,34 @@ type NIC struct {
 	MAC string
 	// Tap is the host's interface. Without root, Socket is the path at which QEMU listens for the router instead.
 	Tap, Socket string
-	// User is set for an interface behind the hypervisor's own NAT.
-	User     bool
-	Restrict bool
-	Ports    []*logv1.PortForward
 	// GuestConfig is passed to the guest on the kernel command line.
 	GuestConfig guestboot.Net
-}
-
-// userNet is the guest's configuration behind QEMU's NAT.
-var userNet = guestboot.Net{
-	Addr: netip.MustParsePrefix("10.0.2.15/24"), Gateway: netip.MustParseAddr("10.0.2.2"), DNS: [2]netip.Addr{netip.MustParseAddr("10.0.2.3")},
 }
 
 // NICsOf returns the interfaces of an assignment, and validates them, because another version of
 // Blixard may have accepted the spec. Only the first interface gets a default route.
 func NICsOf(a *logv1.Assignment) (list []NIC, err error) {
-	specs, configs := a.GetSpec().GetNetworks(), a.GetInterfaces()
-	if len(specs) != len(configs) || len(specs) > guestboot.MaxNets {
-		return nil, fmt.Errorf("the spec has %d interfaces, and the cluster has sent the configuration of %d: upgrade blixard on all nodes",
-			len(specs), len(configs))
+	if n := len(a.GetInterfaces()); n > guestboot.MaxNets {
+		return nil, fmt.Errorf("the VM has %d interfaces, and this host supports %d", n, guestboot.MaxNets)
 	}
-	for i, s := range specs {
-		c := configs[i]
+	for i, c := range a.GetInterfaces() {
 		hw, err := net.ParseMAC(c.Mac)
 		if err != nil || len(hw) != 6 {
 			return nil, fmt.Errorf("interface %d: %.40q is not a MAC address", i, c.Mac)
 		}
-		n := NIC{MAC: hw.String(), Ports: s.Ports}
-		switch k := s.Kind.(type) {
-		case *logv1.Interface_User:
-			n.User, n.Restrict, n.GuestConfig = true, k.User.GetRestrict(), userNet
-			if n.Restrict {
-				n.GuestConfig.Gateway = netip.Addr{}
-			}
-		case *logv1.Interface_Network:
-			if n.GuestConfig, err = parseGuestNet(c); err != nil {
-				return nil, fmt.Errorf("interface %d: %w", i, err)
-			}
-		default:
-			return nil, fmt.Errorf("interface %d has a kind that this host does not support: upgrade it", i)
+		n := NIC{MAC: hw.String()}
+		if n.GuestConfig, err = parseGuestNet(c); err != nil {
+			return nil, fmt.Errorf("interface %d: %w", i, err)
 		}
 		if n.GuestConfig.Device, n.GuestConfig.MAC = fmt.Sprintf("eth%d", i), n.MAC; i > 0 {
 			n.GuestConfig.Gateway = netip.Addr{}
-		}
-		for _, p := range s.Ports {
-			if err := checkForward(p); err != nil {
-				return nil, fmt.Errorf("interface %d: %w", i, err)
-			}
 		}
 		list = append(list, n)
 	}
 	return list, nil
 }
 
-// parseGuestNet returns the guest's configuration for an interface on a network.
+// parseGuestNet returns the guest's configuration for an interface.
 func parseGuestNet(c *logv1.InterfaceConfig) (n guestboot.Net, err error) {
 	if c.Bridge != "" && c.Address == "" { // the guest asks the DHCP server of the bridge's network
 		return n, nil
@@ -103,9 +76,6 @@ func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
 		return nil, nil
 	}
 	for i, c := range a.GetInterfaces() {
-		if c.Network == "" {
-			continue
-		}
 		if len(c.Bridge) > 15 || strings.ContainsAny(c.Bridge, "/ \t\n:") {
 			return nil, fmt.Errorf("interface %d: %.40q is not a valid name of a bridge", i, c.Bridge)
 		}
@@ -120,16 +90,4 @@ func PlugsOf(a *logv1.Assignment) (list []links.Plug, err error) {
 
 func rateOf(b *logv1.Bandwidth) links.Rate {
 	return links.Rate{BytesPerSecond: b.GetBytesPerSecond(), BurstBytes: b.GetBurstBytes()}
-}
-
-func checkForward(p *logv1.PortForward) error {
-	if _, err := netip.ParseAddr(p.Address); err != nil && p.Address != "" || strings.Contains(p.Address, "%") {
-		return fmt.Errorf("%.40q is not an IP address", p.Address)
-	}
-	for _, n := range []uint32{p.HostPort, p.GuestPort} {
-		if n < 1 || n > 65535 {
-			return fmt.Errorf("%d is not a valid port", n)
-		}
-	}
-	return nil
 }

@@ -17,19 +17,14 @@ import (
 // The cluster tracks the ports of VMs, but not those of other programs. So the host checks the ports
 // before a start. QEMU would only report "could not set up host forwarding rule".
 
-// CheckPortsFree returns an error if a forwarded host port cannot be opened. The error names the
+// CheckPortsFree returns an error if a port of a flake's microvm.forwardPorts cannot be opened. The error names the
 // program that uses the port.
 func CheckPortsFree(spec *logv1.VMSpec) error {
-	for _, n := range spec.GetNetworks() {
-		if n.GetUser() == nil {
-			continue
-		}
-		for _, p := range n.Ports {
-			if err := tryPort(p); errors.Is(err, syscall.EADDRINUSE) {
-				return fmt.Errorf("%s of its host is in use by %s: stop that program, or publish another port (vm update --port)", portText(p), portOwner(p))
-			} else if err != nil {
-				return fmt.Errorf("%s of its host can't be opened: %w", portText(p), err)
-			}
+	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
+		if err := tryPort(p); errors.Is(err, syscall.EADDRINUSE) {
+			return fmt.Errorf("%s of its host is in use by %s: stop that program, or change microvm.forwardPorts", portText(p), portOwner(p))
+		} else if err != nil {
+			return fmt.Errorf("%s of its host can't be opened: %w", portText(p), err)
 		}
 	}
 	return nil

@@ -23,9 +23,7 @@ func TestPortInUseErrorNamesProcess(t *testing.T) {
 	}
 	defer u.Close()
 	spec := func(p *logv1.PortForward) *logv1.VMSpec {
-		return &logv1.VMSpec{Networks: []*logv1.Interface{{
-			Kind: &logv1.Interface_User{User: &logv1.UserInterface{}}, Ports: []*logv1.PortForward{p},
-		}}}
+		return &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{Config: &logv1.MicrovmConfig{Ports: []*logv1.PortForward{p}}}}}
 	}
 	tcp, udp := uint32(l.Addr().(*net.TCPAddr).Port), uint32(u.LocalAddr().(*net.UDPAddr).Port)
 	me := fmt.Sprintf("(pid %d)", os.Getpid())
@@ -33,7 +31,7 @@ func TestPortInUseErrorNamesProcess(t *testing.T) {
 		port  *logv1.PortForward
 		words []string
 	}{
-		{&logv1.PortForward{HostPort: tcp}, []string{fmt.Sprintf("TCP port %d of its host", tcp), me, "vm update --port"}},
+		{&logv1.PortForward{HostPort: tcp}, []string{fmt.Sprintf("TCP port %d of its host", tcp), me, "microvm.forwardPorts"}},
 		{&logv1.PortForward{HostPort: tcp, Address: "127.0.0.3"}, []string{fmt.Sprintf("TCP port %d at 127.0.0.3", tcp), me}},
 		{&logv1.PortForward{HostPort: udp, Protocol: logv1.Protocol_PROTOCOL_UDP}, []string{fmt.Sprintf("UDP port %d", udp), me}},
 		{&logv1.PortForward{HostPort: tcp, Address: "127.0.0.4"}, nil},

@@ -16,16 +16,6 @@ func StartsAgent(runner string) bool {
 // the same bus, or the guest could find it before the runner's own disks.
 func UsesPCI(runner string) bool { return scriptContains(runner, "virtio-rng-pci") }
 
-var userNetdev = regexp.MustCompile(`-netdev'? '?user,id=([\w-]+)`)
-
-// UserNetdev returns QEMU's id of the first user network of a runner, or "".
-func UserNetdev(runner string) string {
-	if m := userNetdev.FindSubmatch(readScript(runner)); m != nil {
-		return string(m[1])
-	}
-	return ""
-}
-
 // BridgeHelper is the program with which QEMU creates the interfaces of the type "bridge".
 const BridgeHelper = "/run/wrappers/bin/qemu-bridge-helper"
 

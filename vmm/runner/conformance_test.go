@@ -81,7 +81,6 @@ var conformance = []scenario{
 	{"volume", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testOwnDisks},
 	{"volumes of the cluster", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testVolumes},
 	{"power cut", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testPowerCut},
-	{"user network", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_USER_NETWORK}, testUserNetwork},
 	{"network", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_NETWORKS}, testNetwork},
 }
 
@@ -600,23 +599,30 @@ func testVolumes(t *testing.T, r rig) {
 	r.awaitExit(i, driver.Killed)
 }
 
-// userNetwork adds a user interface to a VM, and returns the host port that is forwarded to guest
-// port 7.
-func userNetwork(t *testing.T, a *logv1.Assignment) (port int) {
-	port = unusedPort(t)
-	a.Spec.Networks = []*logv1.Interface{{
-		Kind:  &logv1.Interface_User{User: &logv1.UserInterface{Restrict: true}},
-		Ports: []*logv1.PortForward{{Address: "127.0.0.1", HostPort: uint32(port), GuestPort: 7}},
-	}}
-	a.Interfaces = []*logv1.InterfaceConfig{{Mac: "02:00:00:00:00:07"}}
-	return port
+// publishEcho puts a VM on a routed network, as the cluster would, and returns the address at which the host publishes
+// the guest's port 7. The guest has the address 10.210.0.2.
+func (r rig) publishEcho(a *logv1.Assignment) string {
+	const mac = "02:00:00:00:00:07"
+	port := unusedPort(r.t)
+	prefix6 := fmt.Sprintf("fd00:%x::", port) // differs between tests, as it does between clusters
+	a.Interfaces = []*logv1.InterfaceConfig{{Mac: mac, Network: "default", Address: "10.210.0.2/16", Address6: prefix6 + "2/64", Gateway: "10.210.0.1"}}
+	r.h.ApplyNetworkTable(&logv1.NetworkTable{
+		Full: true, Revision: 1,
+		Networks: []*logv1.ClusterNetwork{{Name: "default", Spec: &logv1.NetworkSpec{Cidr: "10.210.0.0/16", Cidr6: prefix6 + "/64", Gateway: "10.210.0.1"}}},
+		Peers:    []*logv1.Peer{{NodeId: 1, TunnelAddress: "10.210.255.1", TunnelAddress6: prefix6 + "ff"}},
+		Endpoints: []*logv1.Endpoint{{Uid: a.Uid, Name: a.Name, NodeId: 1, Interfaces: []*logv1.EndpointInterface{{
+			Network: "default", Mac: mac, Address: "10.210.0.2", Address6: prefix6 + "2",
+			Ports: []*logv1.PortForward{{Address: "127.0.0.1", HostPort: uint32(port), GuestPort: 7}},
+		}}}},
+	})
+	return fmt.Sprint("127.0.0.1:", port)
 }
 
 var portCount atomic.Uint32
 
 // unusedPort returns another free port on each call. The ports are below the ephemeral range, so the
 // kernel does not assign them while a guest boots.
-func unusedPort(t *testing.T) int {
+func unusedPort(t testing.TB) int {
 	t.Helper()
 	for range 1000 {
 		port := 30_000 + int(uint32(os.Getpid())*16+portCount.Add(1))%2_700
@@ -627,34 +633,6 @@ func unusedPort(t *testing.T) int {
 	}
 	t.Fatal("no free port from 30000 to 32699 on loopback")
 	return 0
-}
-
-// A host port is forwarded to the guest, and closed after its exit.
-func testUserNetwork(t *testing.T, r rig) {
-	i, a := newInstance("c-user", 1), r.vm("c-user", "")
-	port := userNetwork(t, a)
-	r.must(vmm.Start, i, a)
-	r.awaitConsole(i.UID, "net eth0 10.0.2.15/24")
-	address := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
-	if err := checkEcho(address); err != nil {
-		t.Error(err)
-	}
-	r.must(vmm.Kill, i, nil)
-	r.awaitExit(i, driver.Killed)
-	if err := checkEcho(address); err == nil {
-		t.Error("somebody answers still")
-	}
-	// The error for a port in use names the process.
-	l, err := net.Listen("tcp4", address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	i.Attempt = 2
-	if err := r.doVerb(vmm.Start, i, a); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("(pid %d)", os.Getpid())) {
-		t.Error(err)
-	}
-	r.must(vmm.Remove, i, nil)
 }
 
 // networkCount counts the calls of uniqueNetwork.
@@ -678,7 +656,7 @@ func testNetwork(t *testing.T, r rig) {
 	var vms []*logv1.Assignment
 	for k, uid := range []string{"c-net-a", "c-net-b"} {
 		a := r.vm(uid, "")
-		a.Spec.Networks = []*logv1.Interface{{Kind: &logv1.Interface_Network{Network: "lan"}}}
+		a.Spec.Networks = []*logv1.Interface{{Network: "lan"}}
 		a.Interfaces = []*logv1.InterfaceConfig{{
 			Mac: fmt.Sprintf("02:00:00:00:%02x:%02x", n, k), Network: "lan", Bridge: bridge, BridgeAddress: fmt.Sprintf("10.213.%d.1/24", n),
 			Address: addresses[k] + "/24", Gateway: fmt.Sprintf("10.213.%d.1", n),

@@ -10,7 +10,6 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/microvm"
-	"github.com/blixard/blixard/vmm/isolate"
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/console"
@@ -40,7 +39,6 @@ func (v *vm) spawnShim(ctx context.Context, a vmm.Action, c driver.Command) erro
 	}
 	if v.rec.User != nil && !c.Jailed {
 		c.User = v.h.withAccess(*v.rec.User, c.Argv[0], v.rec.Plugs > 0)
-		c.User.LowPorts = isolate.HasLowPorts(a.Assignment.GetSpec())
 	}
 	if err := v.dirWithUser().CreatePipes(c); err != nil {
 		v.releaseResources()

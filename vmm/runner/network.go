@@ -130,7 +130,6 @@ func (v *vm) nicsOf(a *logv1.Assignment) ([]network.NIC, error) {
 	nics, err := network.NICsOf(a)
 	for i, n := range nics {
 		switch {
-		case n.User:
 		case n.GuestConfig.Network == "" || v.h.networkMode == modeRoot:
 			nics[i].Tap = v.h.links.Tap(v.uid, i)
 		case a.Hypervisor == logv1.Hypervisor_HYPERVISOR_QEMU:
@@ -155,7 +154,7 @@ func (v *vm) attachNetworks(a *logv1.Assignment, plugs []links.Plug) error {
 	}
 	var routed []router.Attachment
 	for i, c := range a.GetInterfaces() {
-		if c.Network != "" && c.Bridge == "" {
+		if c.Bridge == "" {
 			routed = append(routed, v.h.attachmentOf(v.uid, v.paths.Run, i, c.Mac))
 		}
 	}

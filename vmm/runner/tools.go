@@ -12,7 +12,6 @@ import (
 	"github.com/blixard/blixard/vmm/driver/firecracker"
 	"github.com/blixard/blixard/vmm/driver/kvm"
 	"github.com/blixard/blixard/vmm/hypervisor"
-	"github.com/blixard/blixard/vmm/network/links"
 )
 
 // tools is what a host has found of KVM, programs and kernel features. A value is never modified.
@@ -160,13 +159,7 @@ func (h *Host) describeTools(t *tools, f *logv1.HostFacts) {
 	if f.Shares, f.SharesWhy = t.sharesErr == nil, ""; !f.Shares {
 		f.SharesWhy = t.sharesErr.Error()
 	}
-	if f.Bridges = t.bridgesErr == nil; f.Bridges {
-		if subnets, err := links.Subnets(); err == nil { // a booting machine may not have its addresses yet
-			f.Subnets = subnets
-		} else {
-			h.cfg.Log.Warn("failed to list the networks of this host", "err", err)
-		}
-	}
+	f.Bridges = t.bridgesErr == nil
 	fc := t.hypervisors[logv1.Hypervisor_HYPERVISOR_FIRECRACKER]
 	if f.Isolation.Jailer, f.Isolation.JailerWhy = "", fc.jailerWhy; fc.jailer != nil {
 		f.Isolation.Jailer = fc.jailer.Version

@@ -203,7 +203,7 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 		{"vcpus", func() { b.VCPUs = 2 }},
 		{"memory", func() { b.MemoryMiB = 256 }},
 		{"cmdline", func() { b.Image.Cmdline = "b" }},
-		{"nic", func() { b.NICs = []network.NIC{{MAC: "52:54:00:00:00:01", User: true}} }},
+		{"nic", func() { b.NICs = []network.NIC{{MAC: "52:54:00:00:00:01"}} }},
 		{"kernel", func() { image.Kernel.Digest = "k2" }},
 		{"initrd", func() { image.Initrd.Digest = "i2" }},
 		{"disk", func() { image.Disks[0].Source.Digest = "d2" }},

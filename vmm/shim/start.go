@@ -122,8 +122,6 @@ type User struct {
 	Paths []string `json:"paths,omitempty"`
 	// Devices can be opened by the program, whatever their mode is.
 	Devices []string `json:"devices,omitempty"`
-	// LowPorts lets the program listen on privileged ports.
-	LowPorts bool `json:"lowPorts,omitempty"`
 }
 
 const (

@@ -206,7 +206,7 @@ func TestRolesGrantAndRefuseRights(t *testing.T) {
 	c.Fails(failure.ExitDenied, nil, "vm", "list")
 }
 
-// A web page after DNS rebinding, and a guest through 10.0.2.2, reach the port from loopback as these requests do.
+// A web page after DNS rebinding, and the guest of a flake with a user network, reach the port from loopback as these requests do.
 func TestStrangersGetNothing(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).Node(1)
@@ -324,11 +324,12 @@ func TestRunGuestGetsNothingFromItsHost(t *testing.T) {
 	address := freeAddress(t)
 	c.Must("cluster", "init")
 	c.invite("--advertise", address)
-	c.expectOutput(`^400\n401\n$`, "run", "--rm", registry.Image("python:3.13"), "python", "-c", `
-import socket, ssl, sys
-for wrap in lambda s: s, ssl._create_unverified_context().wrap_socket:
-    s = wrap(socket.create_connection((b"10.0.2.2", int(sys.argv[1]))))
-    s.sendall(b"GET /v1/watch?kind=vm HTTP/1.0\r\n\r\n")
-    print(int(s.recv(100).split()[1]))
+	c.expectOutput(`^ConnectionRefusedError\n$`, "run", "--rm", registry.Image("python:3.13"), "python", "-c", `
+import socket, sys
+gateway = open("/etc/resolv.conf").read().split()[1]
+try:
+    socket.create_connection((gateway.encode(), int(sys.argv[1])))
+except OSError as e:
+    print(type(e).__name__)
 `, strings.TrimPrefix(address, "127.0.0.1:"))
 }

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -27,8 +29,12 @@ func TestRunFlakeVMWithOwnUserNetwork(t *testing.T) {
 func checkFlakeGuest(t *testing.T, settings ...string) {
 	settings = append(settings, bootingLines(t)...)
 	c, address := startNixCluster(t, 1), fmt.Sprint("127.0.0.1:", freePort(t))
-	flake := c.writeFlake("one", append(settings, `append="$append ip=10.0.2.15::10.0.2.2:255.255.255.0::eth0:off"`)...)
-	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", flake, "-p", address+":7", "--health", "agent")
+	const mac = "02:00:00:00:00:07" // the test guest has no DHCP client, so its addresses are fixed
+	gateway := netip.MustParseAddr(regexp.MustCompile(`"gateway":\s*"(.*?)"`).FindStringSubmatch(c.Must("network", "get", "default", "-o", "json"))[1])
+	own := gateway.Next()
+	flake := c.writeFlake("one", append(settings, fmt.Sprintf(`append="$append ip=%s::%s:255.255.0.0::ours:off ifname=ours:%s"`, own, gateway, mac))...)
+	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", flake, "--health", "agent",
+		"--set", fmt.Sprintf("interfaces=[{mac: %q, address: %s, ports: ['%s:7']}]", mac, own, address))
 	c.Await("web", bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))
 	c.expectOutput(`blixard-agent`, "exec", "web", "ls", "/run")
 	c.expectOutput(`web-one`, "cp", "web:/proc/sys/kernel/hostname", "-")

@@ -58,8 +58,6 @@ func TestImageCommands(t *testing.T) {
 	c.Prints([]string{app, "KiB", "web"}, "image", "list")
 	c.Prints([]string{"/one", "amd64", "web"}, "image", "inspect", app)
 	c.Fails(failure.ExitConflict, []string{"web"}, "image", "delete", app)
-	c.Fails(failure.ExitUsage, []string{"user network", "Firecracker"},
-		"vm", "create", "other", "--image", app, "--hypervisor", "firecracker", "-p", "8080:80")
 	c.Fails(failure.ExitNotFound, []string{"does not have the image"}, "image", "pull", r.Host+"/none")
 
 	version := strings.TrimSpace(c.Must("kernel", "list", "-o", "name"))

@@ -1,8 +1,6 @@
 package e2e
 
 import (
-	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,7 +9,6 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
@@ -110,18 +107,5 @@ func TestUnavailableResourcesAreExplained(t *testing.T) {
 		t.Fatal(r)
 	}
 	c.Fails(failure.ExitConflict, []string{"the network tiny has no free address", "network get tiny"}, image("two")...)
-	// If another program has the host port, the error names the port, the program and the remedy.
-	l, err := net.Listen("tcp4", "127.0.0.5:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	port := l.Addr().(*net.TCPAddr).Port
-	c.Must("--no-wait", "vm", "create", "port", "--kernel", "kernel", "-p", fmt.Sprintf("%d:80", port))
-	c.Await("port", 30*time.Second, "says whose its port is", func(v *logv1.VM, _ string) bool {
-		f := v.GetStatus().GetLastFailure()
-		return f.GetReason() == "PortTaken" && strings.Contains(f.GetMessage(), fmt.Sprintf("TCP port %d of its host is in use by", port)) &&
-			strings.Contains(f.GetMessage(), fmt.Sprintf("(pid %d)", os.Getpid())) && strings.Contains(f.GetMessage(), "vm update --port")
-	})
-	c.Fails(failure.ExitUsage, []string{"port 80 of the host at 127.0.0.1 is not the VM's", "use the VM's own address"}, image("three", "--health", "tcp://127.0.0.1:80")...)
+	c.Fails(failure.ExitUsage, []string{"port 80 of the host at 127.0.0.1 is not the VM's", "remove the address"}, image("three", "--health", "tcp://127.0.0.1:80")...)
 }

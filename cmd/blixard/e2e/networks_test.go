@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/cmd/blixard/failure"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/links"
 )
 
@@ -51,7 +49,7 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	}
 	port := freePort(t)
 	c.Must(create("a", "--network", "lan")...)
-	c.Must(create("b", "--network", "user", "--network", "lan", "-p", fmt.Sprintf("127.0.0.1:%d:7", port), "--cmdline", "blixard.tick=1s blixard.dial="+subnet+".2:7")...)
+	c.Must(create("b", "--network", "default", "--network", "lan", "-p", fmt.Sprintf("127.0.0.1:%d:7", port), "--cmdline", "blixard.tick=1s blixard.dial="+subnet+".2:7")...)
 	reached := func() int { return strings.Count(c.Run("vm", "logs", "b").out, "reached "+subnet+".2:7") }
 	c.Eventually(90*time.Second, "b reaches a", func() error {
 		if reached() == 0 {
@@ -73,12 +71,7 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	if r := c.Run("network", "delete", "lan"); r.code == 0 || !strings.Contains(r.err, "lan is in use by 2 interfaces") {
 		t.Errorf("network delete: %v", r)
 	}
-	// The port and the address of b are in use.
-	c.Must(create("c", "-p", fmt.Sprintf("%d:7", port), "--no-wait")...)
-	if out := c.Must("vm", "explain", "c"); !strings.Contains(out, fmt.Sprintf("already forwards its port %d/tcp to the VM b", port)) || strings.Contains(out, "vm explain c") {
-		t.Errorf("explain says\n%s", out)
-	}
-	c.Must("vm", "delete", "-y", "c")
+	// The address of b is in use.
 	if r := c.Run(create("d", "--network", "lan,"+subnet+".3")...); r.code == 0 || !strings.Contains(r.err, "used by the VM b") {
 		t.Errorf("an address that b has: %v", r)
 	}
@@ -86,9 +79,9 @@ func TestNetworkConnectsVMsAndHost(t *testing.T) {
 	n := c.Node(1)
 	own := links.New("", n.Identity())
 	var mine []string
-	for _, name := range []string{"a", "b"} {
+	for index, name := range []string{"a", "b"} {
 		vm, _ := c.VM(name)
-		mine = append(mine, own.Tap(vm.GetUid(), 0))
+		mine = append(mine, own.Tap(vm.GetUid(), index))
 	}
 	mine = append(mine, bridge)
 	there := linkNames(t)
@@ -166,24 +159,4 @@ func checkEcho(address string) error {
 		return fmt.Errorf("heard %q: %w", b, err)
 	}
 	return nil
-}
-
-// Nodes on one machine share its ports. Creating a second VM with the same port reports the owner at
-// once. The VM is placed when the port is free.
-func TestNodesOfOneMachineShareHostPorts(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 2)
-	create := pushGuest(c)
-	port := fmt.Sprint(freePort(t))
-	c.Must(create("web", "-p", port+":7", "--no-wait")...)
-	c.Fails(failure.ExitConflict, []string{"no host can run it", "already forwards its port " + port + "/tcp to the VM web", "has the same address as"}, create("again", "-p", port+":7")...)
-	// A live migration would need the port on both nodes at once. An offline migration works.
-	c.Await("web", 90*time.Second, "runs", isRunning)
-	_, was := c.VM("web")
-	c.Fails(failure.ExitConflict, []string{"has the same address as " + was, "forwards port " + port + "/tcp to the VM until it has left", "--offline"}, "vm", "migrate", "web")
-	c.Must("vm", "migrate", "--offline", "web")
-	c.Await("web", 90*time.Second, "runs elsewhere", func(v *logv1.VM, node string) bool { return node != was && isRunning(v, node) })
-	c.Eventually(30*time.Second, "its port leads to it", func() error { return checkEcho("127.0.0.1:" + port) })
-	c.Must("vm", "delete", "-y", "web")
-	c.Await("again", 20*time.Second, "is placed", func(v *logv1.VM, _ string) bool { return v.GetPlacement() != nil })
 }

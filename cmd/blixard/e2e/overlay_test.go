@@ -19,10 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 )
 
-var onDefault = []string{"--network", "default"}
-
-func withPorts(ports ...string) []string {
-	flags := slices.Clone(onDefault)
+func withPorts(ports ...string) (flags []string) {
 	for _, p := range ports {
 		flags = append(flags, "-p", p)
 	}
@@ -33,7 +30,7 @@ func TestOverlayNamesAndPublishedPorts(t *testing.T) {
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
 	o.run(o.Node(1), "db", withPorts("80:7", "80:7/udp")...)
-	o.run(o.Node(2), "web", onDefault...)
+	o.run(o.Node(2), "web")
 	db := o.addressesOf("db")
 	if got := []string{o.guestReaches("web", "tcp4", "db:7"), o.guestReaches("web", "tcp6", "db.default.blixard.internal:7")}; !slices.Equal(got, db) {
 		t.Errorf("the name db leads to %v, want %v", got, db)
@@ -84,7 +81,7 @@ func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
 	o.run(o.Node(1), "db", withPorts("80:7")...)
-	o.run(o.Node(1), "web", "--network", "default", "--cmdline", "blixard.tick=200ms blixard.hold=db:7")
+	o.run(o.Node(1), "web", "--cmdline", "blixard.tick=200ms blixard.hold=db:7")
 	talkers := []*talker{o.talk(netnstest.Address(2) + ":80"), o.talk("[" + netnstest.Address6(3) + "]:80")}
 	survives := func(when string) {
 		t.Helper()
@@ -128,8 +125,8 @@ func TestOverlayIsClosedByDefault(t *testing.T) {
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
 	o.Must("network", "create", "shop")
-	o.run(o.Node(1), "db", onDefault...)
-	o.run(o.Node(2), "web", onDefault...)
+	o.run(o.Node(1), "db")
+	o.run(o.Node(2), "web")
 	o.run(o.Node(1), "other", "--network", "shop")
 	for _, n := range o.nodes {
 		serveEcho(o.machines[n].Listen("127.0.0.1:25"))
@@ -183,8 +180,8 @@ func TestOverlayCutsOffFencedInstance(t *testing.T) {
 	t.Parallel()
 	o := startOverlay(t, &logv1.Settings{LeaseMs: 120_000, RenewMs: 1000}, threeHosts...)
 	lost := o.Node(3)
-	o.run(o.Node(1), "db", onDefault...)
-	o.run(lost, "web", "--network", "default", "--cmdline", "blixard.tick=200ms blixard.dial=db:7")
+	o.run(o.Node(1), "db")
+	o.run(lost, "web", "--cmdline", "blixard.tick=200ms blixard.dial=db:7")
 	o.guestReaches("web", "tcp4", "db:7")
 	vm, _ := o.VM("web")
 	addresses := o.addressesOf("web")

@@ -170,7 +170,13 @@ func checkWebServer(c *Cluster, image string) {
 	c.Fails(failure.ExitNotRun, []string{port}, "run", "--rm", "-p", port+":80", image)
 	taken := orPanic(net.Listen("tcp4", "127.0.0.1:0"))
 	defer taken.Close()
-	c.Fails(failure.ExitNotRun, []string{"is in use by"}, "run", "--rm", "-p", taken.Addr().String()+":80", image)
+	c.Must("vm", "update", "web", "-p", taken.Addr().String()+":80")
+	c.Eventually(time.Minute, "ps names the program at the port", func() error {
+		if r := c.Run("ps"); !strings.Contains(r.out+r.err, fmt.Sprintf("(pid %d) uses it", os.Getpid())) {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
 	c.Must("stop", "web")
 	logs.expectExit("", 0)
 	c.expectOutput(`^[^\n]*GET /site/[^\n]*\n$`, "logs", "-n", "1", "web")
@@ -181,13 +187,13 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 	t.Parallel()
 	l := newLocal(t)
 	for args, want := range map[string]string{
-		"--privileged x":                      "unknown flag --privileged",
-		"-it x":                               "not a terminal",
-		"-m lots x":                           "not a size",
-		"-v ./site:/site x":                   "blixard cp",
-		"-v data x":                           "NAME:/PATH",
-		"--rm --restart always x":             "--rm can't be combined",
-		"--hypervisor firecracker -p 80:80 x": "user network",
+		"--privileged x":            "unknown flag --privileged",
+		"-it x":                     "not a terminal",
+		"-m lots x":                 "not a size",
+		"-v ./site:/site x":         "blixard cp",
+		"-v data x":                 "NAME:/PATH",
+		"--rm --restart always x":   "--rm can't be combined",
+		"--network none -p 80:80 x": "--network none can't be combined",
 	} {
 		l.Fails(failure.ExitNotRun, []string{want}, strings.Fields("run "+args)...)
 	}

@@ -19,7 +19,7 @@ func TestWarmVMRestartsFromSavedBoot(t *testing.T) {
 	c := startCluster(t, 1)
 	create := pushGuest(c)
 	c.Fails(failure.ExitUsage, []string{"warm: ", "data"}, create("web", "--warm", "--disk", "name=data,size=8")...)
-	if out := c.Must(create("web", "--warm", "--network", "user", "--cmdline", "blixard.tick=100ms")...); strings.Contains(out, "Started") {
+	if out := c.Must(create("web", "--warm", "--cmdline", "blixard.tick=100ms")...); strings.Contains(out, "Started") {
 		t.Errorf("create says what only get is asked for:\n%s", out)
 	}
 	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Started cold: with a normal boot") {

@@ -109,9 +109,7 @@ func testConformance(m machine) {
 		out := m.run("cd /var/tmp; GOMAXPROCS=2 BLIXARD_KVM=yes BLIXARD_VMMS=/usr/local/bin BLIXARD_CACHE=/var/tmp " +
 			"./runner.test -test.v -test.parallel 1 -test.run '^TestConformance$/^" + name + "$'")
 		for _, skipped := range regexp.MustCompile(`--- SKIP: TestConformance/(\S+)`).FindAllStringSubmatch(out, -1) {
-			if name == "qemu" || skipped[1] != name+"/user_network" { // only QEMU has a user network
-				m.t.Errorf("%s was skipped", skipped[1])
-			}
+			m.t.Errorf("%s was skipped", skipped[1])
 		}
 		passed := strings.Count(out, "--- PASS: TestConformance/"+name+"/")
 		if passed == 0 {

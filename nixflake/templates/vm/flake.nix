@@ -21,7 +21,6 @@
     blixard.vms.web = {
       hypervisor = "qemu";
       memory = 1024;
-      networks = [ { user = { }; } ];
       modules = [
         inputs.blixard.nixosModules.webserver
         {

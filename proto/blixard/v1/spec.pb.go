@@ -363,8 +363,8 @@ type VMSpec struct {
 	//	*VMSpec_Nixos
 	//	*VMSpec_Flake
 	Source isVMSpec_Source `protobuf_oneof:"source"`
-	// Network interfaces, at most 8. With nixos, a user interface with ports has no other fields,
-	// and is returned last. With flake, only such an interface is allowed.
+	// Network interfaces, at most 8 (default: one on the network default, unless the VM is a process or
+	// its flake has interfaces). Those on networks are returned last.
 	Interfaces []*Interface `protobuf:"bytes,8,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
 	// Volumes, which the guest sees as disks. Only with image or boot. At most 16, with the VM's own
 	// disks. The VM runs on the host that has them.
@@ -1670,7 +1670,9 @@ type MicrovmConfig struct {
 	Stateless bool           `protobuf:"varint,20,opt,name=stateless,proto3" json:"stateless,omitempty"`
 	Ports     []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The writable volumes with an absolute path. The VM does not start if one has disappeared.
-	HostVolumes   []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
+	HostVolumes []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
+	// microvm.interfaces is not empty. The VM then joins only the networks that its spec names.
+	HasInterfaces bool `protobuf:"varint,10,opt,name=has_interfaces,json=hasInterfaces,proto3" json:"has_interfaces,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1773,6 +1775,13 @@ func (x *MicrovmConfig) GetHostVolumes() []string {
 		return x.HostVolumes
 	}
 	return nil
+}
+
+func (x *MicrovmConfig) GetHasInterfaces() bool {
+	if x != nil {
+		return x.HasInterfaces
+	}
+	return false
 }
 
 // Interface is a network interface of a VM.
@@ -1911,13 +1920,13 @@ type isInterface_Kind interface {
 }
 
 type Interface_User struct {
-	// Connected through the hypervisor's NAT. Others reach the guest only through ports.
+	// Connected through QEMU's NAT. Only with NixOS.
 	User *UserInterface `protobuf:"bytes,1,opt,name=user,proto3,oneof"`
 }
 
 type Interface_Network struct {
-	// The name of a network of the cluster. A single interface with the name none stands for no
-	// interface.
+	// The name of a network of the cluster (default: default). A single interface with the name none
+	// stands for no interface.
 	Network string `protobuf:"bytes,2,opt,name=network,proto3,oneof"`
 }
 
@@ -1932,11 +1941,9 @@ func (*Interface_Network) isInterface_Kind() {}
 
 func (*Interface_Tap) isInterface_Kind() {}
 
-// UserInterface reaches everything that the host reaches.
+// UserInterface reaches everything that the host reaches, including its loopback address.
 type UserInterface struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The guest reaches nothing. Ports are still forwarded.
-	Restrict      bool `protobuf:"varint,1,opt,name=restrict,proto3" json:"restrict,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1969,13 +1976,6 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *UserInterface) GetRestrict() bool {
-	if x != nil {
-		return x.Restrict
-	}
-	return false
 }
 
 // TapInterface is an interface of the host.
@@ -2615,7 +2615,7 @@ func (*AgentProbe) Descriptor() ([]byte, []int) {
 // TCPProbe succeeds when a port accepts a connection of the host.
 type TCPProbe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An IP address (default: 127.0.0.1, where the port is forwarded to the guest).
+	// An IP address (default: the VM's first address, or 127.0.0.1 for a process).
 	Host          string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
 	Port          uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2867,7 +2867,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x121\n" +
 	"\x06config\x18\x06 \x01(\v2\x19.blixard.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xf8\x02\n" +
+	"\x04from\"\x9f\x03\n" +
 	"\rMicrovmConfig\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -2883,7 +2883,9 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"pciDevices\x12\x1c\n" +
 	"\tstateless\x18\x14 \x01(\bR\tstateless\x12-\n" +
 	"\x05ports\x18\b \x03(\v2\x17.blixard.v1.PortForwardR\x05ports\x12!\n" +
-	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\"\xdf\x02\n" +
+	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\x12%\n" +
+	"\x0ehas_interfaces\x18\n" +
+	" \x01(\bR\rhasInterfaces\"\xdf\x02\n" +
 	"\tInterface\x12/\n" +
 	"\x04user\x18\x01 \x01(\v2\x19.blixard.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
 	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12,\n" +
@@ -2894,9 +2896,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\areceive\x18\a \x01(\v2\x15.blixard.v1.BandwidthR\areceive\x12)\n" +
 	"\x04send\x18\b \x01(\v2\x15.blixard.v1.BandwidthR\x04send\x12\x18\n" +
 	"\aaliases\x18\t \x03(\tR\aaliasesB\x06\n" +
-	"\x04kind\"+\n" +
-	"\rUserInterface\x12\x1a\n" +
-	"\brestrict\x18\x01 \x01(\bR\brestrict\":\n" +
+	"\x04kind\"\x0f\n" +
+	"\rUserInterface\":\n" +
 	"\fTapInterface\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06bridge\x18\x02 \x01(\tR\x06bridge\"V\n" +

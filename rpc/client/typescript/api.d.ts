@@ -879,6 +879,8 @@ export interface MicrovmConfig {
   ports?: PortForward[];
   /** The writable volumes with an absolute path. The VM does not start if one has disappeared. */
   hostVolumes?: string[];
+  /** microvm.interfaces is not empty. The VM then joins only the networks that its spec names. */
+  hasInterfaces?: boolean;
 }
 
 /** PortForward forwards a port of the host to a port of the guest. */
@@ -937,8 +939,8 @@ export interface VMSpec {
   process?: Process;
   nixos?: Nixos;
   flake?: Flake;
-  /** Network interfaces, at most 8. With nixos, a user interface with ports has no other fields,
-   * and is returned last. With flake, only such an interface is allowed. */
+  /** Network interfaces, at most 8 (default: one on the network default, unless the VM is a process or
+   * its flake has interfaces). Those on networks are returned last. */
   interfaces?: Interface[];
   /** Volumes, which the guest sees as disks. Only with image or boot. At most 16, with the VM's own
    * disks. The VM runs on the host that has them. */
@@ -1106,10 +1108,10 @@ export interface Kernel {
 
 /** Interface is a network interface of a VM. */
 export interface Interface {
-  /** Connected through the hypervisor's NAT. Others reach the guest only through ports. */
+  /** Connected through QEMU's NAT. Only with NixOS. */
   user?: UserInterface;
-  /** The name of a network of the cluster. A single interface with the name none stands for no
-   * interface. */
+  /** The name of a network of the cluster (default: default). A single interface with the name none
+   * stands for no interface. */
   network?: string;
   /** An interface of the host. Only with NixOS. */
   tap?: TapInterface;
@@ -1127,10 +1129,8 @@ export interface Interface {
   aliases?: string[];
 }
 
-/** UserInterface reaches everything that the host reaches. */
+/** UserInterface reaches everything that the host reaches, including its loopback address. */
 export interface UserInterface {
-  /** The guest reaches nothing. Ports are still forwarded. */
-  restrict?: boolean;
 }
 
 /** TapInterface is an interface of the host. */
@@ -1211,7 +1211,7 @@ export interface AgentProbe {
 
 /** TCPProbe succeeds when a port accepts a connection of the host. */
 export interface TCPProbe {
-  /** An IP address (default: 127.0.0.1, where the port is forwarded to the guest). */
+  /** An IP address (default: the VM's first address, or 127.0.0.1 for a process). */
   host?: string;
   port?: number;
 }

@@ -10,12 +10,11 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
 	"github.com/blixard/blixard/vmm/guest/agent"
-	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// The agent and forwarded ports are added when a runner starts, so changing them needs no build.
+// The agent is added when a runner starts, so an upgrade of it needs no build.
 // The runner splits nix.ArgsEnv at spaces, which none of these arguments contains.
 
 // runnerVsock is microvm.nix's name for the vsock socket of cloud-hypervisor and Firecracker.
@@ -59,19 +58,4 @@ func (d *Driver) attachAgent(p driver.Dir, runner string) ([]string, error) {
 		"-chardev", "socket,id=blixard-agent,server=on,wait=off,path=" + driver.AgentSocket,
 		"-device", "virtserialport,bus=blixard-serial.0,chardev=blixard-agent,name=" + agent.Port.Name,
 	}, linkSocket(p, driver.AgentSocket, driver.AgentSocket)
-}
-
-// forwardPorts returns the arguments for the ports of a spec. The ports are added to the runner's user
-// network, or to a new interface if it has none.
-func forwardPorts(nics []network.NIC, runner string) (args []string, err error) {
-	if !nix.TakesArgs(runner) {
-		return nil, errors.New("ports can't be added to this runner: use microvm.forwardPorts, or QEMU without a microvm.extraArgsScript")
-	}
-	if id := nix.UserNetdev(runner); id != "" {
-		for _, p := range nics[0].Ports {
-			args = append(args, "-set", "netdev."+id+"."+qemu.HostForward(p))
-		}
-		return args, nil
-	}
-	return qemu.InterfaceArgs(nix.UsesPCI(runner), "blixard", nics[0]), nil
 }

@@ -118,12 +118,12 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 		return driver.Command{}, err
 	}
 	agentArgs, agentErr := d.attachAgent(p, runner)
-	portArgs, portErr := addInterfaces(&c, p, runner, b.NICs)
+	networkArgs, networkErr := addInterfaces(&c, p, runner, b.NICs)
 	emulationArgs, emulationErr := d.emulationArgs(p, runner)
-	if err := errors.Join(agentErr, portErr, emulationErr); err != nil {
+	if err := errors.Join(agentErr, networkErr, emulationErr); err != nil {
 		return driver.Command{}, err
 	}
-	return c, d.addQMPSocket(b, &c, runner, slices.Concat(agentArgs, portArgs, emulationArgs)...)
+	return c, d.addQMPSocket(b, &c, runner, slices.Concat(agentArgs, networkArgs, emulationArgs)...)
 }
 
 // stepsOf returns the programs of a runner that run before, beside and after its hypervisor.

@@ -27,8 +27,6 @@ func addInterfaces(c *driver.Command, p driver.Dir, runner string, nics []networ
 	switch h := hypervisorOf(runner); {
 	case len(nics) == 0:
 		return nil, nil
-	case nics[0].User:
-		return forwardPorts(nics, runner)
 	case h == logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
 		return nil, changeScript(c, func(script string) (string, error) { return withNetOption(script, nics), nil })
 	case h == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:

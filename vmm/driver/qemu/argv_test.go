@@ -57,7 +57,7 @@ func TestCommandLine(t *testing.T) {
 		t.Errorf("with KVM: %s %v", line, err)
 	}
 	b := drivertest.SampleBoot()
-	b.Q35, b.NICs = true, []network.NIC{{MAC: "02:00:00:00:00:01", User: true}}
+	b.Q35, b.NICs = true, []network.NIC{{MAC: "02:00:00:00:00:01", Tap: "t"}}
 	argv, err = Machine{Program: "q"}.buildArgv(b)
 	line = strings.Join(argv, " ")
 	if n := strings.Count(line, "-pci"); err != nil || n != 6 || !strings.Contains(line, "-M q35,") || strings.Contains(line, "-mmio") || regexp.MustCompile(`virtio-[a-z]+-device`).MatchString(line) {
@@ -66,39 +66,34 @@ func TestCommandLine(t *testing.T) {
 }
 
 func TestCommandLineHasInterfaces(t *testing.T) {
-	user := &logv1.Interface_User{User: &logv1.UserInterface{}}
-	port := func(host, guest uint32) *logv1.PortForward {
-		return &logv1.PortForward{HostPort: host, GuestPort: guest}
-	}
-	udp := port(53, 5353)
-	udp.Address, udp.Protocol = "10.0.0.1", logv1.Protocol_PROTOCOL_UDP
-	a := &logv1.Assignment{
-		Spec:       &logv1.VMSpec{Networks: []*logv1.Interface{{Kind: user, Ports: []*logv1.PortForward{port(8080, 80), udp}}}},
-		Interfaces: []*logv1.InterfaceConfig{{Mac: "02:00:00:00:00:0A"}},
-	}
+	a := &logv1.Assignment{Interfaces: []*logv1.InterfaceConfig{
+		{Mac: "02:00:00:00:00:0A", Network: "shop", Address: "10.211.0.5/22", Address6: "fd00::5/64", Gateway: "10.211.0.1", Dns: []string{"10.211.0.1"}},
+		{Mac: "02:00:00:00:00:0B", Network: "lan", Bridge: "br0"},
+	}}
 	b := drivertest.SampleBoot()
 	var err error
 	if b.NICs, err = network.NICsOf(a); err != nil {
 		t.Fatal(err)
 	}
+	b.NICs[0].Socket, b.NICs[1].Tap = "/r/a,b/net0", "t1"
 	argv, err := Machine{Program: "q"}.buildArgv(b)
 	if err != nil {
 		t.Fatal(err)
 	}
 	line := strings.Join(argv, " ")
 	for _, want := range []string{
-		"-netdev user,id=n0,ipv6=off,hostfwd=tcp::8080-:80,hostfwd=udp:10.0.0.1:53-:5353 -device virtio-net-device,netdev=n0,mac=02:00:00:00:00:0a",
-		"ip=10.0.2.15::10.0.2.2:255.255.255.0:web:eth0:off:10.0.2.3 ifname=eth0:02:00:00:00:00:0a",
+		"-netdev stream,id=n0,server=on,addr.type=unix,addr.path=/r/a,,b/net0 -device virtio-net-device,netdev=n0,mac=02:00:00:00:00:0a,host_mtu=1420 ",
+		"-netdev tap,id=n1,ifname=t1,script=no,downscript=no -device virtio-net-device,netdev=n1,mac=02:00:00:00:00:0b ",
+		"ip=10.211.0.5::10.211.0.1:255.255.252.0:web:eth0:off:10.211.0.1 ifname=eth0:02:00:00:00:00:0a blixard.routed=eth0,fd00::5/64,shop ifname=eth1:",
 	} {
 		if !strings.Contains(line, want) {
 			t.Errorf("no %s in %s", want, line)
 		}
 	}
 	for want, spoil := range map[string]func(){
-		"not a MAC address": func() { a.Interfaces[0].Mac = "x,y" },
-		"not an IP address": func() { a.Spec.Networks[0].Ports[1].Address = "1,hostfwd=" },
-		"not a valid port":  func() { a.Spec.Networks[0].Ports[0].HostPort = 1 << 16 },
-		"on all nodes":      func() { a.Interfaces = nil },
+		"not a MAC address":         func() { a.Interfaces[0].Mac = "x,y" },
+		"not an IPv6 address":       func() { a.Interfaces[0].Address6 = "::1 init=/x" },
+		"not the name of a network": func() { a.Interfaces[0].Network = "a init=/x" },
 	} {
 		kept := proto.CloneOf(a)
 		spoil()
@@ -136,22 +131,6 @@ func TestCommandLineEscapesUserInput(t *testing.T) {
 	b.Name, b.Image.Cmdline = "web", strings.Repeat("x", 2000)
 	if _, err := (Machine{}).buildArgv(b); err == nil || !strings.Contains(err.Error(), "shorten") {
 		t.Error(err)
-	}
-}
-
-func TestRestrictsUserNetworkOnRequest(t *testing.T) {
-	for _, restrict := range []bool{false, true} {
-		a, b := &logv1.Assignment{Spec: &logv1.VMSpec{}}, drivertest.SampleBoot()
-		a.Spec.Networks = []*logv1.Interface{{Kind: &logv1.Interface_User{User: &logv1.UserInterface{Restrict: restrict}}}}
-		a.Interfaces = []*logv1.InterfaceConfig{{Mac: "02:00:00:00:00:01"}}
-		var err error
-		if b.NICs, err = network.NICsOf(a); err != nil {
-			t.Fatal(err)
-		}
-		argv, err := Machine{Program: "q"}.buildArgv(b)
-		if line := strings.Join(argv, " "); err != nil || strings.Contains(line, ",restrict=on") != restrict {
-			t.Errorf("with restrict %t: %s, %v", restrict, line, err)
-		}
 	}
 }
 

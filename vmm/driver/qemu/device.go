@@ -3,7 +3,6 @@ package qemu
 import (
 	"fmt"
 
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/network"
 )
@@ -33,26 +32,7 @@ func netdevArg(n network.NIC, id string) string {
 	if n.Tap != "" {
 		return "tap,id=" + id + ",ifname=" + n.Tap + ",script=no,downscript=no"
 	}
-	if n.Socket != "" {
-		return "stream,id=" + id + ",server=on,addr.type=unix,addr.path=" + escapeCommas(n.Socket)
-	}
-	text := "user,id=" + id + ",ipv6=off"
-	if n.Restrict {
-		text += ",restrict=on"
-	}
-	for _, dir := range n.Ports {
-		text += "," + HostForward(dir)
-	}
-	return text
-}
-
-// HostForward returns the option of QEMU's user network for a port.
-func HostForward(dir *logv1.PortForward) string {
-	protocol := "tcp"
-	if dir.Protocol == logv1.Protocol_PROTOCOL_UDP {
-		protocol = "udp"
-	}
-	return fmt.Sprintf("hostfwd=%s:%s:%d-:%d", protocol, dir.Address, dir.HostPort, dir.GuestPort)
+	return "stream,id=" + id + ",server=on,addr.type=unix,addr.path=" + escapeCommas(n.Socket)
 }
 
 // InterfaceShapes returns the entries of a shape for interfaces. Only a tap offers a guest checksum offloading.

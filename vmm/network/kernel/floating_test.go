@@ -109,9 +109,8 @@ func TestFloatingAddressIsNotTheHostsOwn(t *testing.T) {
 	h := w.hosts[0]
 	w.must(h.Do(func() error {
 		addresses, _ := links.Addresses()
-		subnets, _ := links.Subnets()
 		routes, _ := links.Routes()
-		if all := fmt.Sprint(addresses, subnets, routes); strings.Contains(all, "50/") || !strings.Contains(all, h.address()+"/") {
+		if all := fmt.Sprint(addresses, routes); strings.Contains(all, "50/") || !strings.Contains(all, h.address()+"/") {
 			return fmt.Errorf("the host reports %s", all)
 		}
 		return nil

@@ -24,7 +24,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/vishvananda/netlink"
@@ -157,30 +156,6 @@ func (l *Links) Check() error {
 		}
 		return errors.Join(err, netlink.LinkDel(b))
 	})
-}
-
-// Subnets returns the IPv4 ranges of this host, except those of loopback and of the bridges that
-// this package created.
-func Subnets() (list []string, err error) {
-	all, err := netlink.LinkList()
-	if err != nil {
-		return nil, err
-	}
-	for _, link := range all {
-		if link.Attrs().Flags&net.FlagLoopback != 0 || isMarked(link) {
-			continue
-		}
-		addrs, err := netlink.AddrList(link, netlink.FAMILY_V4)
-		if err != nil {
-			return nil, err
-		}
-		for _, a := range slices.DeleteFunc(addrs, isFloating) {
-			ones, _ := a.Mask.Size()
-			list = append(list, fmt.Sprintf("%s/%d", a.IP.Mask(a.Mask), ones))
-		}
-	}
-	slices.Sort(list)
-	return slices.Compact(list), nil
 }
 
 // IsUp reports whether an interface exists and is up.

@@ -216,6 +216,9 @@ func TestProgramKeepsItsPort(t *testing.T) {
 	if c := r.check(1).PortConflicts; len(c) != 1 || c[0].VmUid != "web" || !strings.HasSuffix(c[0].Program, fmt.Sprintf("(pid %d)", os.Getpid())) {
 		t.Errorf("got %v", c)
 	}
+	if c, err := net.Dial("tcp", fmt.Sprint("[::1]:", port)); err == nil {
+		t.Errorf("the VM has the port at %s", c.RemoteAddr())
+	}
 	program.Close()
 	if c := r.check(1).PortConflicts; len(c) > 0 {
 		t.Errorf("after the program's end: got %v", c)

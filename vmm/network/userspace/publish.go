@@ -38,6 +38,15 @@ type publishedPort struct {
 	at, target netip.AddrPort
 }
 
+// portNumber identifies a published port in all families.
+type portNumber struct {
+	uid      string
+	protocol netplan.Protocol
+	port     uint16
+}
+
+func (p publishedPort) number() portNumber { return portNumber{p.uid, p.protocol, p.at.Port()} }
+
 // listener is an open port, or the reason why it is not open.
 type listener struct {
 	socket   io.Closer
@@ -60,12 +69,23 @@ func (p *publisher) update(ctx context.Context, t *netplan.Table) {
 	if p.ports == nil {
 		p.ports = map[publishedPort]*listener{}
 	}
-	for port := range wanted {
-		if p.ports[port] == nil {
-			p.ports[port] = new(listener)
+	// A port is offered in both families or in none. Otherwise a client of localhost could reach the VM instead of the program.
+	taken := map[portNumber]bool{}
+	for _, retry := range []bool{true, false} {
+		for port := range wanted {
+			if p.ports[port] == nil {
+				p.ports[port] = new(listener)
+			}
+			if l := p.ports[port]; l.socket == nil && retry == (l.conflict != "") && (retry || !taken[port.number()]) {
+				l.open(ctx, port, p.dial)
+				taken[port.number()] = taken[port.number()] || l.conflict != ""
+			}
 		}
-		if l := p.ports[port]; l.socket == nil {
-			l.open(ctx, port, p.dial)
+	}
+	for port, l := range p.ports {
+		if l.socket != nil && taken[port.number()] {
+			l.socket.Close()
+			l.socket = nil
 		}
 	}
 }

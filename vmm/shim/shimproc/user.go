@@ -63,9 +63,6 @@ func PrepareUser(u *shim.User, attr *syscall.SysProcAttr) error {
 		return nil
 	}
 	attr.Credential = &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: u.Groups}
-	if u.LowPorts {
-		attr.AmbientCaps = []uintptr{unix.CAP_NET_BIND_SERVICE}
-	}
 	if !NeedsMounts(u) {
 		return nil
 	}

@@ -312,7 +312,7 @@ func TestProgramWithOwnMountsEndsWithItsShim(t *testing.T) {
 	h := newHost(t)
 	start := h.program("sleep", "300")
 	start.Dir = "/"
-	start.User = &shim.User{UID: 65534, GID: 65533, Paths: []string{t.TempDir()}, LowPorts: true}
+	start.User = &shim.User{UID: 65534, GID: 65533, Paths: []string{t.TempDir()}}
 	st := h.status(h.spawn(start))
 	if !vmdir.Alive(st.VM) {
 		t.Fatal("the program has ended")

@@ -31,7 +31,7 @@ type SpecFlags struct {
 	Initrd     string            `placeholder:"WHAT" help:"Initial ramdisk: a file, sha256:DIGEST or an image name." predictor:"image"`
 	Cmdline    *string           `placeholder:"TEXT" help:"Additional kernel arguments."`
 	Disk       []string          `sep:"none" placeholder:"name=N,size=SIZE" help:"Disk of the VM: name=N[,source=IMAGE][,size=SIZE][,ro]. Repeatable."`
-	Network    []string          `sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network to attach, none, or user for the hypervisor's NAT. Repeatable."`
+	Network    []string          `sep:"none" placeholder:"NAME[,ADDRESS]" help:"Network to attach, or none (default: default). Repeatable."`
 	Alias      []string          `name:"network-alias" placeholder:"NAME" help:"Additional name of the VM in its networks; none removes them. Repeatable."`
 	Port       []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Ports to publish; none removes them. Repeatable."`
 	Volume     []string          `sep:"none" placeholder:"NAME[:ro]" help:"Volume to attach as a disk. Repeatable."`
@@ -174,7 +174,7 @@ func healthFlag(text string, old *blixardv1.Health) (*blixardv1.Health, error) {
 	var port uint64
 	if u.Scheme == "tcp" || u.Scheme == "http" {
 		if port, err = strconv.ParseUint(cmp.Or(u.Port(), map[string]string{"http": "80"}[u.Scheme]), 10, 16); err != nil {
-			return nil, failure.Usagef("--health %s: want a port, as in %s://127.0.0.1:8080", text, u.Scheme)
+			return nil, failure.Usagef("--health %s: want a port, as in %s://:8080", text, u.Scheme)
 		}
 	}
 	switch {
@@ -187,7 +187,7 @@ func healthFlag(text string, old *blixardv1.Health) (*blixardv1.Health, error) {
 	case u.Scheme == "http":
 		h.Probe = &blixardv1.Health_Http{Http: &blixardv1.HTTPProbe{Host: u.Hostname(), Port: uint32(port), Path: u.RequestURI()}}
 	default:
-		return nil, failure.Usagef("--health %s: want agent, tcp://HOST:PORT, http://HOST:PORT/PATH or process", text)
+		return nil, failure.Usagef("--health %s: want agent, tcp://[HOST]:PORT, http://[HOST]:PORT/PATH or process", text)
 	}
 	return h, nil
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/blixard/blixard/rpc/specfile"
 )
 
-// The values of --network that are not the names of networks.
+// The names of networks that have a meaning.
 const (
-	userNetwork = "user" // the hypervisor's NAT
-	noNetwork   = "none"
+	defaultNetwork = "default"
+	noNetwork      = "none"
 )
 
 // applyNetworks applies --network, --port and --network-alias. A VM that changes its networks keeps its ports and
@@ -41,11 +41,14 @@ func (c *SpecFlags) applyNetworks(s *blixardv1.VMSpec) error {
 	if len(c.Alias) > 0 {
 		aliases = slices.DeleteFunc(slices.Clone(c.Alias), func(alias string) bool { return alias == "none" })
 	}
+	if len(ports)+len(aliases) > 0 && !slices.ContainsFunc(s.Interfaces, isOnNetwork) {
+		s.Interfaces = append(s.Interfaces, parseInterfaces([]string{defaultNetwork})...)
+	}
 	if len(c.Network)+len(c.Port) > 0 {
 		setPorts(s, ports)
 	}
 	if len(c.Network)+len(c.Alias) > 0 {
-		return setAliases(s, slices.Compact(slices.Sorted(slices.Values(aliases))))
+		setAliases(s, slices.Compact(slices.Sorted(slices.Values(aliases))))
 	}
 	return nil
 }
@@ -53,11 +56,7 @@ func (c *SpecFlags) applyNetworks(s *blixardv1.VMSpec) error {
 func parseInterfaces(flags []string) (list []*blixardv1.Interface) {
 	for _, text := range flags {
 		name, address, _ := strings.Cut(text, ",")
-		n := &blixardv1.Interface{Kind: &blixardv1.Interface_Network{Network: name}, Address: address}
-		if name == userNetwork {
-			n.Kind = &blixardv1.Interface_User{User: &blixardv1.UserInterface{}}
-		}
-		list = append(list, n)
+		list = append(list, &blixardv1.Interface{Kind: &blixardv1.Interface_Network{Network: name}, Address: address})
 	}
 	return list
 }
@@ -76,36 +75,28 @@ func parsePorts(flags []string) (list []*blixardv1.PortForward, err error) {
 	return list, nil
 }
 
+func isOnNetwork(n *blixardv1.Interface) bool { return n.GetTap() == nil && n.GetUser() == nil }
+
 // setPorts replaces all ports of a spec. The new ones go to the interface that has ports, or else to the first
-// one that can have some, which is added if it is missing.
+// one on a network.
 func setPorts(s *blixardv1.VMSpec, ports []*blixardv1.PortForward) {
 	i := slices.IndexFunc(s.Interfaces, func(n *blixardv1.Interface) bool { return len(n.Ports) > 0 })
 	if i < 0 {
-		i = slices.IndexFunc(s.Interfaces, func(n *blixardv1.Interface) bool {
-			return n.GetNetwork() != "" || n.GetUser() != nil && s.GetNixos() == nil // a NixOS VM has a separate interface for ports
-		})
+		i = slices.IndexFunc(s.Interfaces, isOnNetwork)
 	}
 	for _, n := range s.Interfaces {
 		n.Ports = nil
 	}
-	switch {
-	case i >= 0:
+	if i >= 0 {
 		s.Interfaces[i].Ports = ports
-	case len(ports) > 0:
-		s.Interfaces = append(s.Interfaces, &blixardv1.Interface{Kind: &blixardv1.Interface_User{User: &blixardv1.UserInterface{}}, Ports: ports})
 	}
 }
 
 // setAliases replaces the aliases of each interface on a network.
-func setAliases(s *blixardv1.VMSpec, aliases []string) error {
-	used := len(aliases) == 0
+func setAliases(s *blixardv1.VMSpec, aliases []string) {
 	for _, n := range s.Interfaces {
-		if n.GetNetwork() != "" {
-			n.Aliases, used = aliases, true
+		if isOnNetwork(n) {
+			n.Aliases = aliases
 		}
 	}
-	if !used {
-		return failure.Usagef("the alias %s needs a network: use --network NAME, or --network-alias none", aliases[0])
-	}
-	return nil
 }

@@ -57,11 +57,13 @@ func TestShareFlagSetsShares(t *testing.T) {
 	}
 }
 
-func TestPortFlagAddsUserInterface(t *testing.T) {
-	spec := &blixardv1.VMSpec{}
-	flags := SpecFlags{Network: []string{"lan,10.1.0.5"}, Port: []string{"8080:80"}}
-	if err := flags.applyNetworks(spec); err != nil || len(spec.Interfaces) != 2 || spec.Interfaces[0].Address != "10.1.0.5" || spec.Interfaces[1].GetUser() == nil || spec.Interfaces[1].Ports[0].HostPort != 8080 {
-		t.Error(err, spec.Interfaces)
+func TestPortsGoToTheFirstNetwork(t *testing.T) {
+	for want, networks := range map[string][]string{"default": nil, "shop": {"shop,10.1.0.5"}} {
+		spec := &blixardv1.VMSpec{}
+		err := (&SpecFlags{Network: networks, Port: []string{"8080:80"}}).applyNetworks(spec)
+		if err != nil || len(spec.Interfaces) != 1 || spec.Interfaces[0].GetNetwork() != want || spec.Interfaces[0].Ports[0].HostPort != 8080 {
+			t.Error(err, spec.Interfaces)
+		}
 	}
 }
 

@@ -81,6 +81,9 @@ func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1
 // names of these volumes.
 func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []string) {
 	spec := proto.CloneOf(h.GetSpec())
+	if len(spec.Interfaces) == 0 { // a backup has the effective spec
+		spec.Interfaces = parseInterfaces([]string{noNetwork})
+	}
 	readOnly, mountPoints := map[string]bool{}, map[string]string{}
 	for _, d := range spec.GetBoot().GetDisks() {
 		readOnly[d.GetName()] = d.GetReadOnly()

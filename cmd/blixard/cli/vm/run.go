@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -41,11 +42,11 @@ type RunCmd struct {
 	Size       specfile.Size     `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
 	Pull       string            `enum:"missing,always,never" default:"missing" placeholder:"WHEN" help:"${run_pull_help}"`
 	Restart    string            `enum:"no,never,on-failure,always,unless-stopped" default:"no" placeholder:"POLICY" help:"${run_restart_help}"`
-	Network    []string          `sep:"none" placeholder:"NAME" help:"${run_network_help}" predictor:"network"`
+	Network    []string          `sep:"none" placeholder:"NAME" help:"Network to attach, or none (default: default). Repeatable." predictor:"network"`
 	Alias      []string          `name:"network-alias" placeholder:"NAME" help:"Additional name of the VM in its networks. Repeatable."`
 	Label      map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Label of the VM. Repeatable."`
 	Require    map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
-	Health     string            `placeholder:"PROBE" help:"Health check: agent, tcp://HOST:PORT or http://HOST:PORT/PATH."`
+	Health     string            `placeholder:"PROBE" help:"Health check: agent, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH."`
 	OnHostLoss string            `placeholder:"WHAT" help:"${run_on_host_loss_help}"`
 	StopGrace  time.Duration     `default:"10s" placeholder:"TIME" help:"Time to shut down before the VM is killed (default 10s)."`
 	Hypervisor string            `placeholder:"NAME" help:"Hypervisor: qemu, cloud-hypervisor or firecracker (default: any suitable one)."`
@@ -82,10 +83,13 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 	if err == nil && (s.Flags.Wait || !c.Detach) {
 		vm, err = c.awaitStart(s, vm)
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case c.Detach:
+	}
+	for _, note := range vmview.NetworkWarnings(vm) {
+		fmt.Fprintf(s.Err, "Warning: %s.\n", note)
+	}
+	if c.Detach {
 		return showDetached(s, vm)
 	}
 	return c.runInForeground(s, vm)
@@ -101,12 +105,9 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 		return nil, err
 	}
 	restart := strings.NewReplacer("no", "never", "unless-stopped", "always").Replace(c.Restart)
-	offline := slices.Equal(c.Network, []string{"none"})
 	switch {
 	case c.Rm && restart != "never":
 		return nil, failure.Usagef("--rm can't be combined with --restart %s", c.Restart)
-	case offline && len(c.Publish) > 0:
-		return nil, failure.Usagef("--network none can't be combined with --publish")
 	case !(c.Cpus >= 0 && c.Cpus <= 256):
 		return nil, failure.Usagef("--cpus %v: want 1 to 256", c.Cpus)
 	}
@@ -115,16 +116,7 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 		Source: &blixardv1.VMSpec_Image{Image: image}, DeleteAfterEnd: c.Rm, MemoryBytes: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
 	}
 	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Port: c.Publish, Alias: c.Alias, Label: c.Label, Require: c.Require,
-		OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace}
-	switch {
-	case offline:
-	case len(c.Network) > 0:
-		flags.Network = c.Network
-	case len(c.Publish) == 0 && (c.Hypervisor == "cloud-hypervisor" || c.Hypervisor == "firecracker"):
-		fmt.Fprintf(t.Err, "The VM has no network, because %s has no user network (see --network).\n", c.Hypervisor)
-	default:
-		flags.Network = []string{"user"}
-	}
+		Network: c.Network, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace}
 	if c.Rm && len(c.Volume) == 0 {
 		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")
 	}

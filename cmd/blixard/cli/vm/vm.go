@@ -42,11 +42,10 @@ var LongHelp = kong.Vars{
 	"create_file_help":      "YAML file with one or more VM specs, or - for standard input. Repeatable.",
 	"update_file_help":      "YAML file with complete new specs, or - for standard input. Repeatable.",
 	"spec_flake_help":       "Flake that defines the VM: a local directory (./infra#web) or a reference that every host can reach.",
-	"spec_health_help":      "Health check: agent, process, tcp://HOST:PORT or http://HOST:PORT/PATH. Unhealthy VMs are restarted.",
+	"spec_health_help":      "Health check: agent, process, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH. Unhealthy VMs are restarted.",
 	"spec_share_help":       "Host directory to share with the guest (mount -t virtiofs TAG DIR); none removes all. Repeatable.",
 	"spec_set_help":         "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
 	"run_pull_help":         "When to pull the image: missing, always or never (default missing).",
 	"run_restart_help":      "Restart the program after its end: no, on-failure or always (default no).",
-	"run_network_help":      "Network to attach: its name, none, or user for NAT (default: user, or none with a hypervisor without it). Repeatable.",
 	"run_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm).",
 }

@@ -74,16 +74,14 @@ func migrationText(m *blixardv1.VMMigration) string {
 
 // networkNotes returns a line with the addresses and ports of each interface of a VM.
 func networkNotes(vm *blixardv1.VM) (notes []string) {
-	for i, w := range vm.GetEffectiveSpec().GetInterfaces() {
+	onNetworks := slices.DeleteFunc(slices.Clone(vm.GetEffectiveSpec().GetInterfaces()), func(w *blixardv1.Interface) bool { return w.GetNetwork() == "" })
+	for i, w := range onNetworks {
 		if i >= len(vm.GetStatus().GetInterfaces()) {
 			break
 		}
 		a := vm.GetStatus().GetInterfaces()[i]
 		addresses := cmp.Or(strings.Join(strings.Fields(a.GetAddress()+" "+a.GetAddress6()), " and "), "DHCP")
 		note := fmt.Sprintf("eth%d: %s on network %s, %s", i, addresses, a.GetNetwork(), a.GetMac())
-		if w.GetUser() != nil {
-			note = fmt.Sprintf("eth%d: user network, %s", i, a.GetMac())
-		}
 		if len(w.GetAliases()) > 0 {
 			note += "; also named " + strings.Join(w.GetAliases(), ", ")
 		}
@@ -95,7 +93,17 @@ func networkNotes(vm *blixardv1.VM) (notes []string) {
 		}
 		notes = append(notes, note)
 	}
-	return append(notes, PortConflicts(vm)...)
+	return append(notes, NetworkWarnings(vm)...)
+}
+
+// NetworkWarnings returns a line for each part of a VM's networking that a user may expect, and the VM lacks.
+func NetworkWarnings(vm *blixardv1.VM) []string {
+	spec, flake := vm.GetEffectiveSpec(), vm.GetEffectiveSpec().GetFlake()
+	joins := spec.GetBoot() != nil || spec.GetImage() != nil || spec.GetNixos() != nil || flake.GetConfig() != nil && !flake.Config.HasInterfaces
+	if joins && len(vm.GetSpec().GetInterfaces())+len(spec.GetInterfaces()) == 0 {
+		return []string{"the VM has no network, because no host has root, and only QEMU can join a network without it"}
+	}
+	return PortConflicts(vm)
 }
 
 // PortConflicts returns a line for each host that does not offer a published port of a VM.

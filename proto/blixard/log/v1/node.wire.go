@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4239) + uint(4239-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4213) + uint(4213-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -77,9 +77,6 @@ func (x *HostFacts) sizeWire() (n int) {
 	}
 	for _, v := range x.UnusableHypervisors {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
-	}
-	for _, v := range x.Subnets {
-		n += 2 + protowire.SizeBytes(len(v))
 	}
 	if x.Bridges {
 		n += 2 + 1
@@ -157,10 +154,6 @@ func (x *HostFacts) writeWire(b []byte, i int) int {
 	if x.Bridges {
 		i = putBool(b, i, x.Bridges)
 		i = putVarint(b, i, 640)
-	}
-	for k := len(x.Subnets) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Subnets[k])
-		i = putVarint(b, i, 562)
 	}
 	for k := len(x.UnusableHypervisors) - 1; k >= 0; k-- {
 		{

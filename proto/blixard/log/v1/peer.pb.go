@@ -1702,10 +1702,9 @@ func (x *VolumeConfig) GetLimit() *DiskLimit {
 
 // InterfaceConfig describes one network interface to the host.
 type InterfaceConfig struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Mac   string                 `protobuf:"bytes,1,opt,name=mac,proto3" json:"mac,omitempty"`
-	// Empty: a user interface.
-	Network string `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Mac     string                 `protobuf:"bytes,1,opt,name=mac,proto3" json:"mac,omitempty"`
+	Network string                 `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
 	// The bridge that the tap is attached to; empty: the network is routed. A host that creates the
 	// bridge gives it bridge_address, which includes the prefix length.
 	Bridge        string `protobuf:"bytes,3,opt,name=bridge,proto3" json:"bridge,omitempty"`

@@ -2177,7 +2177,9 @@ type MicrovmConfig struct {
 	Stateless bool           `protobuf:"varint,20,opt,name=stateless,proto3" json:"stateless,omitempty"`
 	Ports     []*PortForward `protobuf:"bytes,8,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The writable volumes with an absolute path. The VM does not start if one has disappeared.
-	HostVolumes   []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
+	HostVolumes []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
+	// microvm.interfaces is not empty. The VM then joins only the networks that its spec names.
+	HasInterfaces bool `protobuf:"varint,10,opt,name=has_interfaces,json=hasInterfaces,proto3" json:"has_interfaces,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2282,6 +2284,13 @@ func (x *MicrovmConfig) GetHostVolumes() []string {
 	return nil
 }
 
+func (x *MicrovmConfig) GetHasInterfaces() bool {
+	if x != nil {
+		return x.HasInterfaces
+	}
+	return false
+}
+
 // VMSpec is the desired configuration of a VM.
 type VMSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2317,7 +2326,7 @@ type VMSpec struct {
 	Prebuild uint32 `protobuf:"varint,16,opt,name=prebuild,proto3" json:"prebuild,omitempty"`
 	// Unset: the VM is healthy while its hypervisor runs.
 	Health *Health `protobuf:"bytes,60,opt,name=health,proto3" json:"health,omitempty"`
-	// At most 8. A VM that Nix builds can only have one user interface with ports here.
+	// At most 8. Empty in a request: see vmspec.CompleteInterfaces.
 	Networks []*Interface `protobuf:"bytes,80,rep,name=networks,proto3" json:"networks,omitempty"`
 	// PCI devices of the host, for exclusive use. Only for image; at most 8 kinds.
 	Devices []*DeviceRequest `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
@@ -3097,8 +3106,8 @@ func (*AgentProbe) Descriptor() ([]byte, []int) {
 // TCPProbe opens a connection, from the VM's host.
 type TCPProbe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An IP address that the host can reach. Empty: 127.0.0.1 for a process, and the forwarded host
-	// port for an image.
+	// An IP address that the host can reach. Empty: 127.0.0.1 for a process, and otherwise
+	// the VM's first address.
 	Host          string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
 	Port          uint32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3275,15 +3284,12 @@ func (x *BootReport) GetFailedUnits() []string {
 	return nil
 }
 
-// Interface is one network interface of an image VM. NixOS VMs use Nixos.networks.
+// Interface connects a VM to a network of the cluster. A NixOS VM may also have those of Nixos.networks.
 type Interface struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Kind:
-	//
-	//	*Interface_User
-	//	*Interface_Network
-	Kind isInterface_Kind `protobuf_oneof:"kind"`
-	// With network: one of its addresses; empty: the lowest free one. A VM keeps its address until it
+	// Empty: default. A single interface with the name none stands for no interface; VM.spec then has none.
+	Network string `protobuf:"bytes,2,opt,name=network,proto3" json:"network,omitempty"`
+	// An address of the network; empty: the lowest free one. A VM keeps its address until it
 	// is completely removed.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// As 02:00:00:00:00:01, unique in the cluster; empty: one is derived.
@@ -3291,10 +3297,10 @@ type Interface struct {
 	// The published ports, at most 32 ranges. With a routed network, each host forwards them to the
 	// guest, and a change takes effect at once.
 	Ports []*PortForward `protobuf:"bytes,5,rep,name=ports,proto3" json:"ports,omitempty"`
-	// With network: the limits for receiving and sending; unset: no limit.
+	// The limits for receiving and sending; unset: no limit.
 	Receive *Bandwidth `protobuf:"bytes,150,opt,name=receive,proto3" json:"receive,omitempty"`
 	Send    *Bandwidth `protobuf:"bytes,151,opt,name=send,proto3" json:"send,omitempty"`
-	// With network: more names of the VM in that network, at most 16. Several VMs may share one.
+	// More names of the VM in that network, at most 16. Several VMs may share one.
 	Aliases       []string `protobuf:"bytes,6,rep,name=aliases,proto3" json:"aliases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3330,27 +3336,9 @@ func (*Interface) Descriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
-func (x *Interface) GetKind() isInterface_Kind {
-	if x != nil {
-		return x.Kind
-	}
-	return nil
-}
-
-func (x *Interface) GetUser() *UserInterface {
-	if x != nil {
-		if x, ok := x.Kind.(*Interface_User); ok {
-			return x.User
-		}
-	}
-	return nil
-}
-
 func (x *Interface) GetNetwork() string {
 	if x != nil {
-		if x, ok := x.Kind.(*Interface_Network); ok {
-			return x.Network
-		}
+		return x.Network
 	}
 	return ""
 }
@@ -3396,25 +3384,6 @@ func (x *Interface) GetAliases() []string {
 	}
 	return nil
 }
-
-type isInterface_Kind interface {
-	isInterface_Kind()
-}
-
-type Interface_User struct {
-	// The hypervisor's NAT. Incoming connections need a forwarded port.
-	User *UserInterface `protobuf:"bytes,1,opt,name=user,proto3,oneof"`
-}
-
-type Interface_Network struct {
-	// The name of a network of the cluster. A single interface with the name none stands for no
-	// interface; VM.spec then has none.
-	Network string `protobuf:"bytes,2,opt,name=network,proto3,oneof"`
-}
-
-func (*Interface_User) isInterface_Kind() {}
-
-func (*Interface_Network) isInterface_Kind() {}
 
 // Bandwidth bounds one direction of an interface.
 type Bandwidth struct {
@@ -3526,53 +3495,6 @@ func (x *DiskLimit) GetOpsPerSecond() uint64 {
 	return 0
 }
 
-// UserInterface reaches whatever QEMU can reach on its host, the host's own
-// loopback (10.0.2.2) included.
-type UserInterface struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Blocks outgoing connections. Forwarded ports still work.
-	Restrict      bool `protobuf:"varint,1,opt,name=restrict,proto3" json:"restrict,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UserInterface) Reset() {
-	*x = UserInterface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UserInterface) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UserInterface) ProtoMessage() {}
-
-func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
-func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
-}
-
-func (x *UserInterface) GetRestrict() bool {
-	if x != nil {
-		return x.Restrict
-	}
-	return false
-}
-
 // PortForward forwards a host port to a guest port. Only one VM can use the port.
 type PortForward struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3590,7 +3512,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +3524,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +3537,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3670,7 +3592,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3604,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3617,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PortConflict) GetVmUid() string {
@@ -3744,7 +3666,7 @@ type HostPort struct {
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3756,7 +3678,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3769,7 +3691,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -3788,11 +3710,10 @@ func (x *HostPort) GetProtocol() Protocol {
 
 // Attachment holds the addresses of an interface until its VM is completely removed.
 type Attachment struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: a user interface, which needs no address.
-	Network string `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
-	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Mac     string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Network string                 `protobuf:"bytes,1,opt,name=network,proto3" json:"network,omitempty"`
+	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Mac     string                 `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
 	// The spec requires exactly this address, or this mac.
 	FixedAddress bool `protobuf:"varint,4,opt,name=fixed_address,json=fixedAddress,proto3" json:"fixed_address,omitempty"`
 	FixedMac     bool `protobuf:"varint,5,opt,name=fixed_mac,json=fixedMac,proto3" json:"fixed_mac,omitempty"`
@@ -3804,7 +3725,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3816,7 +3737,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3829,7 +3750,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -3892,7 +3813,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3904,7 +3825,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3917,7 +3838,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -3982,7 +3903,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3994,7 +3915,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4007,7 +3928,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -4089,7 +4010,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4101,7 +4022,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4114,7 +4035,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -4179,7 +4100,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4112,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4125,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -4262,7 +4183,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4274,7 +4195,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4287,7 +4208,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -4351,7 +4272,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4284,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4297,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -4565,7 +4486,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4577,7 +4498,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4590,7 +4511,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -4751,7 +4672,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4763,7 +4684,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4776,7 +4697,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -4904,7 +4825,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4916,7 +4837,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4929,7 +4850,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *VM) GetName() string {
@@ -5238,7 +5159,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5250,7 +5171,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5263,7 +5184,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -5294,7 +5215,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5306,7 +5227,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5319,7 +5240,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -5363,7 +5284,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5375,7 +5296,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5388,7 +5309,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -5425,7 +5346,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5437,7 +5358,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5450,7 +5371,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -5505,7 +5426,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5517,7 +5438,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5530,7 +5451,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *VMDisk) GetName() string {
@@ -5649,7 +5570,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5661,7 +5582,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5674,7 +5595,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -5831,7 +5752,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5843,7 +5764,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5856,7 +5777,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -5897,7 +5818,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5909,7 +5830,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5922,7 +5843,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -5981,7 +5902,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5993,7 +5914,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6006,7 +5927,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -6148,7 +6069,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x125\n" +
 	"\x06config\x18\x06 \x01(\v2\x1d.blixard.log.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xf8\x02\n" +
+	"\x04from\"\x9f\x03\n" +
 	"\rMicrovmConfig\x12:\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
@@ -6164,7 +6085,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"pciDevices\x12\x1c\n" +
 	"\tstateless\x18\x14 \x01(\bR\tstateless\x121\n" +
 	"\x05ports\x18\b \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x12!\n" +
-	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\"\x98\n" +
+	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\x12%\n" +
+	"\x0ehas_interfaces\x18\n" +
+	" \x01(\bR\rhasInterfaces\"\x98\n" +
 	"\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
@@ -6251,26 +6174,22 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12/\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x19.blixard.log.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xc3\x02\n" +
-	"\tInterface\x123\n" +
-	"\x04user\x18\x01 \x01(\v2\x1d.blixard.log.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
-	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12\x18\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\x84\x02\n" +
+	"\tInterface\x12\x18\n" +
+	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03mac\x18\x04 \x01(\tR\x03mac\x121\n" +
 	"\x05ports\x18\x05 \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x124\n" +
 	"\areceive\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.BandwidthR\areceive\x12.\n" +
 	"\x04send\x18\x97\x01 \x01(\v2\x19.blixard.log.v1.BandwidthR\x04send\x12\x18\n" +
-	"\aaliases\x18\x06 \x03(\tR\aaliasesB\x06\n" +
-	"\x04kind\"V\n" +
+	"\aaliases\x18\x06 \x03(\tR\aaliases\"V\n" +
 	"\tBandwidth\x12(\n" +
 	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12\x1f\n" +
 	"\vburst_bytes\x18\x02 \x01(\x04R\n" +
 	"burstBytes\"[\n" +
 	"\tDiskLimit\x12(\n" +
 	"\x10bytes_per_second\x18\x01 \x01(\x04R\x0ebytesPerSecond\x12$\n" +
-	"\x0eops_per_second\x18\x02 \x01(\x04R\fopsPerSecond\"+\n" +
-	"\rUserInterface\x12\x1a\n" +
-	"\brestrict\x18\x01 \x01(\bR\brestrict\"\xaf\x01\n" +
+	"\x0eops_per_second\x18\x02 \x01(\x04R\fopsPerSecond\"\xaf\x01\n" +
 	"\vPortForward\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1b\n" +
 	"\thost_port\x18\x02 \x01(\rR\bhostPort\x12\x1d\n" +
@@ -6623,7 +6542,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -6669,48 +6588,47 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*Interface)(nil),             // 41: blixard.log.v1.Interface
 	(*Bandwidth)(nil),             // 42: blixard.log.v1.Bandwidth
 	(*DiskLimit)(nil),             // 43: blixard.log.v1.DiskLimit
-	(*UserInterface)(nil),         // 44: blixard.log.v1.UserInterface
-	(*PortForward)(nil),           // 45: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 46: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 47: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 48: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 49: blixard.log.v1.Pins
-	(*Runner)(nil),                // 50: blixard.log.v1.Runner
-	(*Generation)(nil),            // 51: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 52: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 53: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 54: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 55: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 56: blixard.log.v1.Failure
-	(*VM)(nil),                    // 57: blixard.log.v1.VM
-	(*HostLoss)(nil),              // 58: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 59: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 60: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 61: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 62: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 63: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 64: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 65: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 66: blixard.log.v1.Explanation
-	nil,                           // 67: blixard.log.v1.Program.EnvEntry
-	nil,                           // 68: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 69: blixard.log.v1.Process.EnvEntry
-	nil,                           // 70: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 71: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 72: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 73: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 74: google.protobuf.Timestamp
+	(*PortForward)(nil),           // 44: blixard.log.v1.PortForward
+	(*PortConflict)(nil),          // 45: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 46: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 47: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 48: blixard.log.v1.Pins
+	(*Runner)(nil),                // 49: blixard.log.v1.Runner
+	(*Generation)(nil),            // 50: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 51: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 52: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 53: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 54: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 55: blixard.log.v1.Failure
+	(*VM)(nil),                    // 56: blixard.log.v1.VM
+	(*HostLoss)(nil),              // 57: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 58: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 59: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 60: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 61: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 62: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 63: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 64: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 65: blixard.log.v1.Explanation
+	nil,                           // 66: blixard.log.v1.Program.EnvEntry
+	nil,                           // 67: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 68: blixard.log.v1.Process.EnvEntry
+	nil,                           // 69: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 70: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 71: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 72: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 73: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
 	12,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
 	16,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
 	14,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	67,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	68,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	66,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	67,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
 	12,  // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
 	43,  // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	69,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	68,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
 	19,  // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
 	22,  // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
 	25,  // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
@@ -6725,7 +6643,7 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 20: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
 	29,  // 21: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
 	0,   // 22: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	45,  // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	44,  // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
 	0,   // 24: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
 	13,  // 25: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
 	17,  // 26: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
@@ -6734,8 +6652,8 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	15,  // 29: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
 	3,   // 30: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
 	4,   // 31: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	70,  // 32: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	71,  // 33: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	69,  // 32: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	70,  // 33: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
 	5,   // 34: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
 	35,  // 35: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
 	41,  // 36: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
@@ -6749,67 +6667,66 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	38,  // 44: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
 	39,  // 45: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
 	9,   // 46: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	44,  // 47: blixard.log.v1.Interface.user:type_name -> blixard.log.v1.UserInterface
-	45,  // 48: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	42,  // 49: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	42,  // 50: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	10,  // 51: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 52: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 53: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	12,  // 54: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 55: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	30,  // 56: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	49,  // 57: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	50,  // 58: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	74,  // 59: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	30,  // 60: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	53,  // 61: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,   // 62: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,   // 63: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 64: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	47,  // 65: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	32,  // 66: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	7,   // 67: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	74,  // 68: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 69: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	40,  // 70: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	56,  // 71: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	74,  // 72: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	30,  // 73: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	54,  // 74: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	55,  // 75: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	74,  // 76: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	49,  // 77: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	50,  // 78: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	48,  // 79: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	34,  // 80: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	52,  // 81: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	63,  // 82: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	62,  // 83: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	53,  // 84: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	60,  // 85: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	30,  // 86: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	61,  // 87: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	58,  // 88: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	59,  // 89: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	46,  // 90: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	74,  // 91: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	72,  // 92: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	73,  // 93: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	53,  // 94: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	11,  // 95: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	54,  // 96: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	64,  // 97: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	74,  // 98: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	74,  // 99: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	40,  // 100: blixard.log.v1.Migration.boot:type_name -> blixard.log.v1.BootReport
-	57,  // 101: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	65,  // 102: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	103, // [103:103] is the sub-list for method output_type
-	103, // [103:103] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	44,  // 47: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	42,  // 48: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	42,  // 49: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	10,  // 50: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 51: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 52: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	12,  // 53: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,   // 54: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	30,  // 55: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	48,  // 56: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	49,  // 57: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	73,  // 58: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	30,  // 59: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	52,  // 60: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,   // 61: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,   // 62: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,   // 63: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	46,  // 64: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	32,  // 65: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	7,   // 66: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	73,  // 67: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,   // 68: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	40,  // 69: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	55,  // 70: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	73,  // 71: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	30,  // 72: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	53,  // 73: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	54,  // 74: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	73,  // 75: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	48,  // 76: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	49,  // 77: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	47,  // 78: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	34,  // 79: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	51,  // 80: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	62,  // 81: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	61,  // 82: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	52,  // 83: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	59,  // 84: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	30,  // 85: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	60,  // 86: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	57,  // 87: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	58,  // 88: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	45,  // 89: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	73,  // 90: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	71,  // 91: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	72,  // 92: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	52,  // 93: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	11,  // 94: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	53,  // 95: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	63,  // 96: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	73,  // 97: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	73,  // 98: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	40,  // 99: blixard.log.v1.Migration.boot:type_name -> blixard.log.v1.BootReport
+	56,  // 100: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	64,  // 101: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	102, // [102:102] is the sub-list for method output_type
+	102, // [102:102] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -6848,17 +6765,13 @@ func file_blixard_log_v1_vm_proto_init() {
 		(*Health_Tcp)(nil),
 		(*Health_Http)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[29].OneofWrappers = []any{
-		(*Interface_User)(nil),
-		(*Interface_Network)(nil),
-	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   62,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

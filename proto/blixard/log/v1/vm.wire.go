@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15349) + uint(15349-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15280) + uint(15280-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -873,6 +873,9 @@ func (x *MicrovmConfig) sizeWire() (n int) {
 	for _, v := range x.HostVolumes {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
+	if x.HasInterfaces {
+		n += 1 + 1
+	}
 	if x.Stateless {
 		n += 2 + 1
 	}
@@ -888,6 +891,10 @@ func (x *MicrovmConfig) writeWire(b []byte, i int) int {
 	if x.Stateless {
 		i = putBool(b, i, x.Stateless)
 		i = putVarint(b, i, 160)
+	}
+	if x.HasInterfaces {
+		i = putBool(b, i, x.HasInterfaces)
+		i = putVarint(b, i, 80)
 	}
 	for k := len(x.HostVolumes) - 1; k >= 0; k-- {
 		i = putString(b, i, x.HostVolumes[k])
@@ -1565,6 +1572,9 @@ func (x *Interface) sizeWire() (n int) {
 	if x == nil {
 		return 0
 	}
+	if len(x.Network) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Network))
+	}
 	if len(x.Address) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Address))
 	}
@@ -1583,12 +1593,6 @@ func (x *Interface) sizeWire() (n int) {
 	if x.Send != nil {
 		n += 2 + protowire.SizeBytes(x.Send.sizeWire())
 	}
-	switch o := x.Kind.(type) {
-	case *Interface_User:
-		n += 1 + protowire.SizeBytes(o.User.sizeWire())
-	case *Interface_Network:
-		n += 1 + protowire.SizeBytes(len(o.Network))
-	}
 	return n + len(x.unknownFields)
 }
 
@@ -1598,18 +1602,6 @@ func (x *Interface) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
-	switch o := x.Kind.(type) {
-	case *Interface_User:
-		{
-			end := i
-			i = o.User.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 10)
-	case *Interface_Network:
-		i = putString(b, i, o.Network)
-		i = putVarint(b, i, 18)
-	}
 	if x.Send != nil {
 		{
 			end := i
@@ -1645,6 +1637,10 @@ func (x *Interface) writeWire(b []byte, i int) int {
 	if len(x.Address) > 0 {
 		i = putString(b, i, x.Address)
 		i = putVarint(b, i, 26)
+	}
+	if len(x.Network) > 0 {
+		i = putString(b, i, x.Network)
+		i = putVarint(b, i, 18)
 	}
 	return i
 }
@@ -1704,29 +1700,6 @@ func (x *DiskLimit) writeWire(b []byte, i int) int {
 	}
 	if x.BytesPerSecond != 0 {
 		i = putVarint(b, i, uint64(x.BytesPerSecond))
-		i = putVarint(b, i, 8)
-	}
-	return i
-}
-
-func (x *UserInterface) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.Restrict {
-		n += 1 + 1
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *UserInterface) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	if x.Restrict {
-		i = putBool(b, i, x.Restrict)
 		i = putVarint(b, i, 8)
 	}
 	return i

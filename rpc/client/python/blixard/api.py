@@ -916,6 +916,8 @@ class MicrovmConfig(TypedDict, total=False):
     ports: list[PortForward]
     # The writable volumes with an absolute path. The VM does not start if one has disappeared.
     hostVolumes: list[str]
+    # microvm.interfaces is not empty. The VM then joins only the networks that its spec names.
+    hasInterfaces: bool
 
 
 class PortForward(TypedDict, total=False):
@@ -974,8 +976,8 @@ class VMSpec(TypedDict, total=False):
     process: Process
     nixos: Nixos
     flake: Flake
-    # Network interfaces, at most 8. With nixos, a user interface with ports has no other fields,
-    # and is returned last. With flake, only such an interface is allowed.
+    # Network interfaces, at most 8 (default: one on the network default, unless the VM is a process or
+    # its flake has interfaces). Those on networks are returned last.
     interfaces: list[Interface]
     # Volumes, which the guest sees as disks. Only with image or boot. At most 16, with the VM's own
     # disks. The VM runs on the host that has them.
@@ -1143,10 +1145,10 @@ class Kernel(TypedDict, total=False):
 
 class Interface(TypedDict, total=False):
     """Interface is a network interface of a VM."""
-    # Connected through the hypervisor's NAT. Others reach the guest only through ports.
+    # Connected through QEMU's NAT. Only with NixOS.
     user: UserInterface
-    # The name of a network of the cluster. A single interface with the name none stands for no
-    # interface.
+    # The name of a network of the cluster (default: default). A single interface with the name none
+    # stands for no interface.
     network: str
     # An interface of the host. Only with NixOS.
     tap: TapInterface
@@ -1165,9 +1167,7 @@ class Interface(TypedDict, total=False):
 
 
 class UserInterface(TypedDict, total=False):
-    """UserInterface reaches everything that the host reaches."""
-    # The guest reaches nothing. Ports are still forwarded.
-    restrict: bool
+    """UserInterface reaches everything that the host reaches, including its loopback address."""
 
 
 class TapInterface(TypedDict, total=False):
@@ -1248,7 +1248,7 @@ class AgentProbe(TypedDict, total=False):
 
 class TCPProbe(TypedDict, total=False):
     """TCPProbe succeeds when a port accepts a connection of the host."""
-    # An IP address (default: 127.0.0.1, where the port is forwarded to the guest).
+    # An IP address (default: the VM's first address, or 127.0.0.1 for a process).
     host: str
     port: int
 

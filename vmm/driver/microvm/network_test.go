@@ -1,0 +1,55 @@
+package microvm
+
+import (
+	"cmp"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/network"
+)
+
+func TestRunnersGetInterfacesAfterTheirOwn(t *testing.T) {
+	store, outside := t.TempDir(), filepath.Join(t.TempDir(), "secret.json")
+	config := filepath.Join(store, "firecracker.json")
+	for _, path := range []string{config, outside} {
+		if err := os.WriteFile(path, []byte(`{"machine-config": {"mem_size_mib": 1048576}, "network-interfaces": [{"iface_id": "own"}]}`), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const firecracker = `run() { cat "$2"; }; run '--config-file' '%s' --api-sock s ${runtime_args:-}`
+	for _, c := range []struct{ hypervisor, script, want string }{
+		{"cloud-hypervisor", "exec echo --net tap=own ${runtime_args:-}\n", "--net tap=own --net tap=t0,mac=02:00:00:00:00:01\n"},
+		{
+			"firecracker", strings.Replace(firecracker, "%s", config, 1),
+			`{"machine-config":{"mem_size_mib":1048576},"network-interfaces":[{"iface_id":"own"},` +
+				`{"guest_mac":"02:00:00:00:00:01","host_dev_name":"t0","iface_id":"blixard0"}]}`,
+		},
+		{"firecracker", strings.Replace(firecracker, "%s", outside, 1), "is not a file in the Nix store"},
+		{"qemu", "exec qemu", "accepts no arguments"},
+	} {
+		runner, err := os.MkdirTemp(store, "runner")
+		dir, script := driver.Dir{State: t.TempDir()}, filepath.Join(runner, "microvm-run")
+		if err := cmp.Or(err, os.MkdirAll(runner+"/share/microvm", 0o700), os.Mkdir(dir.WorkDir(), 0o700),
+			os.WriteFile(runner+"/share/microvm/hypervisor", []byte(c.hypervisor), 0o600),
+			os.WriteFile(script, []byte("#!/bin/sh -e\n"+c.script+"\n"), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		command := driver.Command{Argv: []string{script}}
+		var out []byte
+		if _, err = addInterfaces(&command, dir, runner, []network.NIC{{MAC: "02:00:00:00:00:01", Tap: "t0"}}); err == nil {
+			cmd := exec.Command(command.Argv[0], command.Argv[1:]...)
+			cmd.Dir = dir.WorkDir()
+			out, err = cmd.CombinedOutput()
+		}
+		if err != nil {
+			out = []byte(err.Error())
+		}
+		if !strings.Contains(string(out), c.want) {
+			t.Errorf("%s: got %s, want %s", c.hypervisor, out, c.want)
+		}
+	}
+}

@@ -54,6 +54,7 @@ func (s *Server) Serve(parent context.Context, udp net.PacketConn, tcp net.Liste
 		"tcp": {Listener: limitedListener{tcp, &s.connections}},
 	} {
 		server.Handler = dns.HandlerFunc(func(w dns.ResponseWriter, request *dns.Msg) {
+			defer func() { _ = recover() }() // a bug in a parser must not let one guest end the network of its host
 			if reply := s.answer(ctx, transport, addressOf(w.RemoteAddr()), request); reply != nil {
 				_ = w.WriteMsg(reply) // the guest asks again
 			}

@@ -53,7 +53,12 @@ func GuestOf(g netplan.Guest, n netplan.Network) Guest {
 // Answer returns the Ethernet frames that answer a frame of the guest. The result is empty for a frame
 // that is not a question to the gateway, is malformed, or has another source than the guest's MAC.
 func (g Guest) Answer(frame []byte) [][]byte {
-	if len(frame) < header.EthernetMinimumSize || !bytes.Equal([]byte(header.Ethernet(frame).SourceAddress()), g.MAC) {
+	defer func() { _ = recover() }() // a bug in a parser must not let one guest end the network of its host
+	return g.answer(frame)
+}
+
+func (g Guest) answer(frame []byte) [][]byte {
+	if len(frame) < header.EthernetMinimumSize || len(frame) > maxFrame || !bytes.Equal([]byte(header.Ethernet(frame).SourceAddress()), g.MAC) {
 		return nil
 	}
 	switch packet := frame[header.EthernetMinimumSize:]; header.Ethernet(frame).Type() {

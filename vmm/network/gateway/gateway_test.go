@@ -117,7 +117,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Add(arpFrame("10.211.0.5", "10.211.0.6"))
 	f.Add(sentBy(db.MAC, db.Frame(ndpPacket(netip.IPv6LinkLocalAllNodes(), header.ICMPv6NeighborSolicit, make([]byte, 20)))))
 	f.Fuzz(func(t *testing.T, frame []byte) {
-		for _, reply := range db.Answer(frame) {
+		for _, reply := range db.answer(frame) {
 			if !bytes.Equal(reply[6:12], MAC) {
 				t.Errorf("the reply %x is not from the gateway", reply)
 			}

@@ -58,6 +58,8 @@ type attachedGuest struct {
 	gateway.Guest
 	uid  string
 	link *link
+	// published are the ports of the guest that hosts forward to.
+	published []netplan.Ports
 }
 
 // Open returns a backend without guests. resolvers returns the host's name servers: see dns.HostResolvers.
@@ -68,7 +70,7 @@ func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Ba
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.local.Store(&localView{})
-	b.ports = publisher{dial: b.dialGuest}
+	b.ports = publisher{dial: b.dialGuest, total: map[netplan.Protocol]limit{netplan.TCP: make(limit, maxClients), netplan.UDP: make(limit, maxClients)}}
 	var err error
 	if b.stack, err = newNetStack(b.forwardTCP, b.forwardUDP); err != nil {
 		return nil, err
@@ -93,7 +95,7 @@ func (b *Backend) Update(s router.State) error {
 	for g := range s.Table.Plan.Guests.All() {
 		attachment := s.Attachments[g.MAC]
 		if n, routed := s.Table.Network(g.Network); routed && attachment.UID == g.UID {
-			attached := &attachedGuest{gateway.GuestOf(g, n), g.UID, b.links[attachment]}
+			attached := &attachedGuest{gateway.GuestOf(g, n), g.UID, b.links[attachment], publishedPorts(s.Table, g.Address)}
 			view.guests[g.Address], view.guests[g.Address6], view.byLink[attached.link] = attached, attached, attached
 		}
 	}
@@ -128,16 +130,34 @@ func (b *Backend) Leave() error {
 	return err
 }
 
+func publishedPorts(t *netplan.Table, guest netip.Addr) (list []netplan.Ports) {
+	m, _ := t.MemberAt(guest)
+	for _, p := range m.Interface.GetPorts() {
+		r := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.GuestPort), Last: uint16(p.GuestPort + max(p.Count, 1) - 1)}
+		if p.Protocol == logv1.Protocol_PROTOCOL_UDP {
+			r.Protocol = netplan.UDP
+		}
+		list = append(list, r)
+	}
+	return list
+}
+
 func (b *Backend) updateLinks(attachments map[string]router.Attachment) {
+	flows := map[string]limit{} // by VM
 	for a, l := range b.links {
 		if attachments[a.MAC] != a {
 			l.close()
 			delete(b.links, a)
+		} else {
+			flows[a.UID] = l.flows
 		}
 	}
 	for a := range maps.Values(attachments) {
 		if b.links[a] == nil {
-			l := newLink(b.ctx)
+			if flows[a.UID] == nil {
+				flows[a.UID] = make(limit, maxFlows)
+			}
+			l := newLink(b.ctx, flows[a.UID])
 			b.links[a] = l
 			b.workers.Go(func() { l.run(b.dialHypervisor, a.Socket, b.routeFromGuest) })
 		}

@@ -262,3 +262,40 @@ func TestHostsProbeEachOther(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
+
+func TestOtherHostsReachOnlyPublishedPorts(t *testing.T) {
+	r := newRig(t)
+	closed := r.addGuest("closed", "vault", 1)
+	open := r.addGuest("open", "shop", 1, &logv1.PortForward{HostPort: freePort(t), GuestPort: 7})
+	for _, g := range []*guest{closed, open} {
+		c, err := r.hosts[2].dialGuest(t.Context(), netplan.UDP, netip.AddrPortFrom(g.address, 9))
+		r.must(err)
+		defer c.Close()
+		_, _ = io.WriteString(c, "from another host")
+	}
+	r.must(echo(r.hosts[2].dialGuest(t.Context(), netplan.TCP, netip.AddrPortFrom(open.address, 7)))) // the tunnel keeps the order
+	for _, g := range []*guest{closed, open} {
+		c, err := r.hosts[1].dialGuest(t.Context(), netplan.UDP, netip.AddrPortFrom(g.address, 9))
+		r.must(err)
+		defer c.Close()
+		if _, _ = io.WriteString(c, "from its own host"); <-g.received != "from its own host" {
+			t.Errorf("another host has reached a port of %s that is not published", g.row.Name)
+		}
+	}
+}
+
+func TestClientsOfOneVMLeaveRoomForOthers(t *testing.T) {
+	r := newRig(t)
+	busy, other := freePort(t), freePort(t)
+	g := r.addGuest("busy", "shop", 1, &logv1.PortForward{HostPort: busy, GuestPort: 7})
+	r.addGuest("other", "shop", 1, &logv1.PortForward{HostPort: other, GuestPort: 7})
+	for port, l := range r.hosts[1].ports.ports {
+		for port.uid == "busy" && l.clients.acquire() {
+		}
+	}
+	if echo(net.Dial("tcp", fmt.Sprint("127.0.0.1:", busy))) == nil {
+		t.Error("a client beyond the limit has got an answer")
+	}
+	r.must(echo(net.Dial("tcp", fmt.Sprint("127.0.0.1:", other))))
+	r.must(echo(Dial(t.Context(), r.hosts[1].env.Dir, netip.AddrPortFrom(g.address, 7))))
+}

@@ -14,7 +14,7 @@ const (
 	maxFrame = 4096 + 65536
 	// queueLength is how many packets wait for a guest, the tunnel or the router. Further ones are lost, as in a switch.
 	queueLength = 1024
-	// maxFlows limits the sockets that one interface makes the router open.
+	// maxFlows limits the sockets that one VM makes the router open.
 	maxFlows = 2048
 )
 
@@ -24,11 +24,11 @@ type link struct {
 	ctx   context.Context // ends when the interface is detached
 	close context.CancelFunc
 	out   chan []byte
-	flows chan struct{} // a semaphore
+	flows limit // shared by the links of a VM
 }
 
-func newLink(ctx context.Context) *link {
-	l := &link{out: make(chan []byte, queueLength), flows: make(chan struct{}, maxFlows)}
+func newLink(ctx context.Context, flows limit) *link {
+	l := &link{out: make(chan []byte, queueLength), flows: flows}
 	l.ctx, l.close = context.WithCancel(ctx)
 	return l
 }
@@ -43,17 +43,30 @@ func (l *link) send(frame []byte) {
 
 // startFlow runs flow in the background, and reports whether the guest's limit has allowed that.
 func (l *link) startFlow(flow func()) bool {
+	if !l.flows.acquire() {
+		return false
+	}
+	go func() {
+		defer l.flows.release()
+		flow()
+	}()
+	return true
+}
+
+// limit counts up to its capacity.
+type limit chan struct{}
+
+// acquire reports whether the limit is not reached, and if so counts one more.
+func (l limit) acquire() bool {
 	select {
-	case l.flows <- struct{}{}:
-		go func() {
-			defer func() { <-l.flows }()
-			flow()
-		}()
+	case l <- struct{}{}:
 		return true
 	default:
 		return false
 	}
 }
+
+func (l limit) release() { <-l }
 
 // run connects to each hypervisor that listens at path, and passes its frames to receive, which must not keep them.
 func (l *link) run(dial Dialer, path string, receive func(*link, []byte)) {

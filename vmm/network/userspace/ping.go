@@ -19,8 +19,12 @@ func (p packet) isEchoRequest() bool { return p.isICMP(header.ICMPv4Echo, header
 
 func (p packet) isEchoReply() bool { return p.isICMP(header.ICMPv4EchoReply, header.ICMPv6EchoReply) }
 
+func (p packet) isICMPError() bool {
+	return p.isICMP(header.ICMPv4DstUnreachable, header.ICMPv6DstUnreachable) || p.isICMP(header.ICMPv4TimeExceeded, header.ICMPv6PacketTooBig)
+}
+
 func (p packet) isICMP(v4 header.ICMPv4Type, v6 header.ICMPv6Type) bool {
-	return len(p.payload) >= header.ICMPv4MinimumSize &&
+	return !p.laterFragment && len(p.payload) >= header.ICMPv4MinimumSize &&
 		(p.protocol == header.ICMPv4ProtocolNumber && p.payload[0] == byte(v4) || p.protocol == header.ICMPv6ProtocolNumber && p.payload[0] == byte(v6))
 }
 

@@ -21,15 +21,26 @@ import (
 // maxConflicts is the limit of HostNetwork.port_conflicts.
 const maxConflicts = 64
 
+// Each client of a published port uses one of the 49,000 ports of the host's tunnel address. The limits count for each
+// protocol, and leave ports for other VMs and for health probes.
+const (
+	maxClients      = 32768
+	maxClientsPerVM = 8192
+)
+
 // publisher listens on the published ports of the cluster.
 type publisher struct {
 	dial  dialFunc
 	claim claim
 	ports map[publishedPort]*listener
+	total map[netplan.Protocol]limit
 }
 
 // dialFunc connects to a VM.
 type dialFunc func(context.Context, netplan.Protocol, netip.AddrPort) (net.Conn, error)
+
+// connectFunc calls serve with a new connection to the VM of a port, unless that fails or the port has too many clients.
+type connectFunc func(serve func(guest net.Conn))
 
 // publishedPort is one port in one address family.
 type publishedPort struct {
@@ -47,9 +58,13 @@ type portNumber struct {
 
 func (p publishedPort) number() portNumber { return portNumber{p.uid, p.protocol, p.at.Port()} }
 
+// owner identifies the VM and the protocol of a port.
+func (p publishedPort) owner() portNumber { return portNumber{uid: p.uid, protocol: p.protocol} }
+
 // listener is an open port, or the reason why it is not open.
 type listener struct {
 	socket   io.Closer
+	clients  limit  // shared by the ports of a VM and a protocol
 	conflict string // PortConflict.program
 }
 
@@ -70,14 +85,20 @@ func (p *publisher) update(ctx context.Context, t *netplan.Table) {
 		p.ports = map[publishedPort]*listener{}
 	}
 	// A port is offered in both families or in none. Otherwise a client of localhost could reach the VM instead of the program.
-	taken := map[portNumber]bool{}
+	taken, clients := map[portNumber]bool{}, map[portNumber]limit{}
+	for port, l := range p.ports {
+		clients[port.owner()] = l.clients
+	}
 	for _, retry := range []bool{true, false} {
 		for port := range wanted {
+			if clients[port.owner()] == nil {
+				clients[port.owner()] = make(limit, maxClientsPerVM)
+			}
 			if p.ports[port] == nil {
-				p.ports[port] = new(listener)
+				p.ports[port] = &listener{clients: clients[port.owner()]}
 			}
 			if l := p.ports[port]; l.socket == nil && retry == (l.conflict != "") && (retry || !taken[port.number()]) {
-				l.open(ctx, port, p.dial)
+				l.open(ctx, port, p.dial, p.total[port.protocol])
 				taken[port.number()] = taken[port.number()] || l.conflict != ""
 			}
 		}
@@ -128,15 +149,23 @@ func (p *publisher) closeExcept(wanted map[publishedPort]bool) {
 	}
 }
 
-func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc) {
+func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, total limit) {
 	network := protocolName(port.protocol) + "6"
 	if port.at.Addr().Is4() {
 		network = protocolName(port.protocol) + "4"
 	}
-	connect := func() (net.Conn, error) {
+	connect := func(serve func(guest net.Conn)) {
+		for _, limit := range []limit{l.clients, total} {
+			if !limit.acquire() {
+				return
+			}
+			defer limit.release()
+		}
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
-		return dial(ctx, port.protocol, port.target)
+		if guest, err := dial(ctx, port.protocol, port.target); err == nil {
+			serve(guest)
+		}
 	}
 	listen := listenTCP
 	if port.protocol == netplan.UDP {
@@ -158,17 +187,14 @@ func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc) 
 }
 
 // listenTCP relays each connection to a new one from connect. Go listens with the longest queue that the kernel allows.
-func listenTCP(ctx context.Context, network string, at netip.AddrPort, connect func() (net.Conn, error)) (io.Closer, error) {
+func listenTCP(ctx context.Context, network string, at netip.AddrPort, connect connectFunc) (io.Closer, error) {
 	l, err := net.ListenTCP(network, net.TCPAddrFromAddrPort(at))
 	if err != nil {
 		return nil, err
 	}
 	go acceptAll(l, func(client net.Conn) {
-		if guest, err := connect(); err != nil {
-			reset(client)
-		} else {
-			relay(ctx, client, guest)
-		}
+		connect(func(guest net.Conn) { relay(ctx, client, guest) })
+		reset(client) // no effect after a relay
 	})
 	return l, nil
 }

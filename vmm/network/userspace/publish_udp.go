@@ -16,7 +16,7 @@ import (
 // udpPort gives each client of a published UDP port its own flow to the guest.
 type udpPort struct {
 	socket  *net.UDPConn
-	connect func() (net.Conn, error)
+	connect connectFunc
 
 	mu    sync.Mutex
 	flows map[netip.AddrPort]*udpClient
@@ -33,7 +33,7 @@ type udpClient struct {
 	close   func()
 }
 
-func listenUDP(ctx context.Context, network string, at netip.AddrPort, connect func() (net.Conn, error)) (io.Closer, error) {
+func listenUDP(ctx context.Context, network string, at netip.AddrPort, connect connectFunc) (io.Closer, error) {
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { // one of them fails in each family
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
@@ -86,9 +86,7 @@ func (p *udpPort) clientAt(ctx context.Context, address netip.AddrPort, control 
 	c.close = sync.OnceFunc(func() { close(c.closed) })
 	p.flows[address] = c
 	go func() {
-		if guest, err := p.connect(); err == nil {
-			relayDatagrams(ctx, c, guest)
-		}
+		p.connect(func(guest net.Conn) { relayDatagrams(ctx, c, guest) })
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.flows[address] == c {

@@ -140,7 +140,7 @@ func (r *rig) addGuest(name, network string, node uint64, ports ...*logv1.PortFo
 	n, number := networkNumbers[network], len(r.rows.Endpoints)+2
 	g := &guest{
 		address: netip.AddrFrom4([4]byte{10, byte(n), 0, byte(number)}), address6: netip.MustParseAddr(r.address6(n, number)),
-		mac: net.HardwareAddr{2, 0, 0, 0, 0, byte(number)}, link: newLink(r.Context()), received: make(chan string, 100),
+		mac: net.HardwareAddr{2, 0, 0, 0, 0, byte(number)}, link: newLink(r.Context(), nil), received: make(chan string, 100),
 	}
 	g.row = &logv1.Endpoint{Uid: name, Name: name, NodeId: node, Interfaces: []*logv1.EndpointInterface{
 		{Network: network, Mac: g.mac.String(), Address: g.address.String(), Address6: g.address6.String(), Ports: ports},

@@ -2,7 +2,9 @@ package userspace
 
 import (
 	"bytes"
+	"encoding/binary"
 	"net/netip"
+	"slices"
 
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
@@ -16,6 +18,8 @@ type packet struct {
 	from, to netip.Addr
 	protocol tcpip.TransportProtocolNumber
 	payload  []byte
+	// laterFragment is set if the payload does not begin with the header of the protocol.
+	laterFragment bool
 }
 
 func parsePacket(data []byte) (p packet, valid bool) {
@@ -28,7 +32,12 @@ func parsePacket(data []byte) (p packet, valid bool) {
 	default:
 		return p, false
 	}
-	p = packet{data, fromStackAddress(ip.SourceAddress()), fromStackAddress(ip.DestinationAddress()), ip.TransportProtocol(), ip.Payload()}
+	p = packet{data, fromStackAddress(ip.SourceAddress()), fromStackAddress(ip.DestinationAddress()), ip.TransportProtocol(), ip.Payload(), false}
+	if fragment := header.IPv6Fragment(p.payload); p.to.Is4() {
+		p.laterFragment = header.IPv4(data).FragmentOffset() != 0
+	} else if p.protocol == header.IPv6FragmentHeader && fragment.IsValid() {
+		p.protocol, p.payload, p.laterFragment = fragment.TransportProtocol(), fragment.Payload(), fragment.FragmentOffset() != 0
+	}
 	// A socket would treat ::ffff:127.0.0.1 as IPv4. A connection to a metadata address gets a reset, so that cloud-init does not wait.
 	return p, p.to.IsGlobalUnicast() && !p.to.Is4In6() || p.to.Is4() && p.to.IsLinkLocalUnicast()
 }
@@ -56,8 +65,10 @@ func (b *Backend) routeFromGuest(l *link, frame []byte) {
 	case network == source.Network:
 		b.deliver(view, p)
 	case network != "":
-	case view.peers[p.to]: // an answer to a published port of that host, which accepts nothing else
-		b.tun.send(p.data)
+	case view.peers[p.to]:
+		if source.publishes(p, sourcePort) {
+			b.tun.send(p.data)
+		}
 	case !p.isEchoRequest():
 		b.stack.inject(p.data)
 	case p.to == source.Gateway:
@@ -79,7 +90,7 @@ func (b *Backend) routeFromTunnel(data []byte) {
 		b.tun.send(p.echoReply())
 	case view.isSelf(p.to):
 		b.stack.inject(data)
-	case g != nil && (view.peers[p.from] || b.networkOf(p.from) == g.Network):
+	case g != nil && (view.peers[p.from] && g.publishes(p, destinationPort) || b.networkOf(p.from) == g.Network):
 		g.link.send(g.Frame(data))
 	}
 }
@@ -98,6 +109,23 @@ func (b *Backend) deliver(view *localView, p packet) {
 	} else {
 		b.tun.send(p.data)
 	}
+}
+
+// The offsets of the ports in the headers of TCP and UDP.
+const (
+	sourcePort      = 0
+	destinationPort = 2
+)
+
+// publishes reports whether a packet between the guest and another host may belong to a published port. The guest's
+// port is at an offset of the payload. ICMP errors and later fragments have no port, and begin no connection.
+func (g *attachedGuest) publishes(p packet, offset int) bool {
+	if p.laterFragment || p.isICMPError() {
+		return len(g.published) > 0
+	}
+	return len(p.payload) >= offset+2 && slices.ContainsFunc(g.published, func(r netplan.Ports) bool {
+		return r.Contains(netplan.Protocol(p.protocol), binary.BigEndian.Uint16(p.payload[offset:]))
+	})
 }
 
 // networkOf returns the network in which a VM has an address, or "".

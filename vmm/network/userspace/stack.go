@@ -38,7 +38,7 @@ func newNetStack(handleTCP func(*tcp.ForwarderRequest), handleUDP func(*udp.Forw
 		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
 	})}
-	const maxHandshakes = 4 * maxFlows // so that one guest can't use all
+	const maxHandshakes = 16 * maxFlows // so that one VM can't use all
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcp.NewForwarder(s.Stack, 0, maxHandshakes, handleTCP).HandlePacket)
 	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s.Stack, handleUDP).HandlePacket)
 	s.SetRouteTable([]tcpip.Route{{Destination: header.IPv4EmptySubnet, NIC: nic}, {Destination: header.IPv6EmptySubnet, NIC: nic}})

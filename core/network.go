@@ -77,7 +77,7 @@ const tablePushCost = milli / 20
 // tablePushBurst is the sum of pauses that the leader may skip. A small cluster then never waits.
 const tablePushBurst = 10 * milli
 
-// pushNetworkTable sends the hosts the changes of the table without waiting for their next Sync, because a VM
+// pushNetworkTable sends the hosts the changes of the table without waiting for their next Sync. A VM
 // that has moved is unreachable until they arrive.
 func (l *leader) pushNetworkTable() {
 	revision := l.state.Meta().NetworkRevision

@@ -5,7 +5,7 @@
 //	                          └───── cursor ─────┘
 //
 // Each record notes the revision at which its row last changed. A page has the current version of the rows that
-// changed after a cursor, so its size does not depend on the size of the cluster. Any leader can continue from
+// changed after a cursor. The size of the cluster does not matter. Any leader can continue from
 // any cursor. Pages may be lost, repeated and reordered.
 //
 // In the other direction, hosts report their keys, routes and problems. [CleanReport] bounds such a report.

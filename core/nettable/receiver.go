@@ -22,8 +22,8 @@ func (r *Receiver) IsComplete() bool { return isComplete(r.cursor) }
 
 // Receive adds a page, which may be nil, and reports whether the host should ask for the next one.
 //
-// A page fits if it begins at or before the cursor, and ends after it. Its rows are the newest ones, so an overlap
-// does no harm.
+// A page fits if it begins at or before the cursor, and ends after it. A page has the newest version of each row,
+// so an overlap does no harm.
 func (r *Receiver) Receive(p *logv1.NetworkPage) (more bool) {
 	if p.GetTable() == nil {
 		return false
@@ -41,7 +41,7 @@ func (r *Receiver) Receive(p *logv1.NetworkPage) (more bool) {
 	return !isComplete(r.cursor)
 }
 
-// Take returns the change since its last result. The result is nil if there is none, or while pages are missing.
+// Take returns the change since its last result. The result is nil without a change, and while pages are missing.
 func (r *Receiver) Take() (change *logv1.NetworkTable) {
 	if isComplete(r.cursor) {
 		change, r.pending = r.pending, nil

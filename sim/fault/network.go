@@ -147,7 +147,7 @@ func (f Capacity) inject(w *target) bool {
 	return true
 }
 
-// BlockTunnel drops the WireGuard packets of a machine. Its daemon still reaches the cluster.
+// BlockTunnel drops the WireGuard packets of a machine. The daemon still reaches the cluster.
 type BlockTunnel struct {
 	Node world.Number
 	For  time.Duration

@@ -202,7 +202,7 @@ func (s *server) tickStart() {
 		return
 	}
 	if s.leading != nil {
-		s.leading.proposeStart(s.id.ID, s.cfg.Address, st.numbers)
+		s.leading.proposeStart(s.id.ID, &logv1.Hello{Address: s.cfg.Address, Starts: st.numbers, MachineAddresses: s.cfg.MachineAddresses})
 		return
 	}
 	servers := s.servers
@@ -216,7 +216,9 @@ func (s *server) tickStart() {
 	if st.namedLeader != nil {
 		servers = append(slices.Clip(servers), st.namedLeader)
 	}
-	s.sendHellos(servers, &logv1.Hello{Address: s.ownAddress(), Starts: st.numbers, Revision: s.state.Revision(), Waiting: st.wait != 0})
+	s.sendHellos(servers, &logv1.Hello{
+		Address: s.ownAddress(), Starts: st.numbers, Revision: s.state.Revision(), Waiting: st.wait != 0, MachineAddresses: s.cfg.MachineAddresses,
+	})
 }
 
 // sendHellos tries each address that each server may have. The network delivers a message only
@@ -261,7 +263,7 @@ func (s *server) handleHello(from uint64, h *logv1.Hello) {
 	case h.Waiting && n.Start == h.Starts[len(h.Starts)-1]:
 		l.sendAdmission(n)
 	case !h.Waiting || l.canReplace(from):
-		l.proposeStart(from, h.Address, h.Starts)
+		l.proposeStart(from, h)
 	}
 }
 
@@ -278,14 +280,15 @@ func (l *leader) canReplace(id uint64) bool {
 }
 
 // proposeStart proposes the last of a disk's numbers, if the log ends with one of the others.
-func (l *leader) proposeStart(id uint64, address string, numbers []uint64) {
+func (l *leader) proposeStart(id uint64, h *logv1.Hello) {
+	address, numbers := h.Address, h.Starts
 	c, previous, last := l.contactOf(id), l.lastStart(id), len(numbers)-1
 	if l.now.Boot < c.nextProposal || previous == numbers[last] || !slices.Contains(numbers, previous) {
 		return
 	}
 	c.nextProposal = l.now.Boot + hostProposalRetry
 	l.propose(&logv1.Command{Op: &logv1.Command_SetAddress{SetAddress: &logv1.SetAddressOp{
-		NodeId: id, Address: address, Start: numbers[last], PreviousStart: previous,
+		NodeId: id, Address: address, Start: numbers[last], PreviousStart: previous, MachineAddresses: h.MachineAddresses,
 	}}})
 }
 

@@ -44,7 +44,7 @@ func (l *leader) unrecordedNetwork(m *logv1.Sync) *logv1.HostNetwork {
 		return nil
 	}
 	n := l.state.Node(m.NodeId)
-	if report := nettable.CleanReport(n, m.Network, l.state.Nodes); !proto.Equal(report, n.Host.Network) {
+	if report := nettable.CleanReport(n, m.Network, cluster.Site(l.state)); !proto.Equal(report, n.Host.Network) {
 		return report
 	}
 	return nil

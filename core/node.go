@@ -59,6 +59,8 @@ type Config struct {
 	BootID string
 	// Address is where the node listens now. Empty: where it listened when it joined.
 	Address string
+	// MachineAddresses are the addresses of a server that is not a host, as in Node.machine_addresses. Guests can't reach them.
+	MachineAddresses []string
 	// Moved is the operator's statement that this disk is not a copy. A server at a new address then
 	// takes part in Raft if the others have no leader.
 	Moved bool

@@ -52,7 +52,7 @@ func copyNode(n *logv1.Node) *logv1.Node {
 		Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server, Cordoned: n.Cordoned,
 		CreateTime: n.CreateTime, Revision: n.Revision, Level: n.Level, Drain: n.Drain, Lost: n.Lost,
 		Tags: n.Tags, ChangeRevision: n.ChangeRevision, Key: n.Key, ServerSince: n.ServerSince, Standby: n.Standby, Start: n.Start,
-		PeerRevision: n.PeerRevision,
+		PeerRevision: n.PeerRevision, MachineAddresses: slices.Clone(n.MachineAddresses),
 	}
 	if h := n.Host; h != nil {
 		c.Host = &logv1.HostState{

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/floating"
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/nettable"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -48,6 +49,9 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	if op.Server && tx.countServers() >= MaxServers {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, MaxServers)
 	}
+	if err := ipam.CheckRoutes(name, ipam.JoiningRanges(op), tx.Networks); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	n := &logv1.Node{Id: tx.index, Name: name, Address: op.Address, CreateTime: tx.wallTime(), Revision: tx.index, Level: op.Level, Key: op.Key}
 	if tx.cmd.GetInit() != nil {
 		n.Id = FirstID
@@ -60,7 +64,7 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	}
 	if op.Host {
 		address, err := tx.addresses.HostAddress(tx.Network(vmspec.DefaultNetwork))
-		if err = cmp.Or(ipam.CheckRoutes(name, op.Routes, tx.Networks), err); err != nil {
+		if err != nil {
 			return &logv1.Response{Error: err}
 		}
 		n.Host = &logv1.HostState{TunnelAddress: address}
@@ -142,6 +146,9 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 	}
 	n := copyNode(old)
 	n.Address, n.Start = cmp.Or(op.Address, n.Address), cmp.Or(op.Start, n.Start)
+	if op.Start != 0 {
+		n.MachineAddresses = nettable.CleanAddresses(op.MachineAddresses, nil, Site(tx.State))
+	}
 	switch owner := tx.NodeAt(n.Address); {
 	case n.Address == old.Address:
 	case owner != nil && !IsServer(n): // the host releases its old address, so that two hosts can swap theirs

@@ -27,6 +27,11 @@ func (s *State) Networks(f func(*logv1.ClusterNetwork) bool) { ascendRecords(s, 
 // Addresses returns the owners of addresses and published ports. The caller must not update the index.
 func (s *State) Addresses() *ipam.Index { return &s.addresses }
 
+// Site returns the parts of a state that ranges, addresses and ports must not collide with.
+func Site(s *State) ipam.Site {
+	return ipam.Site{ClusterID: s.meta.ClusterId, Networks: s.Networks, Nodes: s.Nodes}
+}
+
 func networkKey(name string) string { return networkPrefix + name }
 
 func noNetwork(name string) *logv1.Response {
@@ -41,15 +46,12 @@ func (tx *tx) createNetwork(op *logv1.CreateNetworkOp) *logv1.Response {
 	if tx.Network(op.Name) != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NetworkExists, op.Name)
 	}
-	routes := func(yield func(string, []string) bool) {
-		if founder := tx.cmd.GetInit().GetNode(); founder != nil && !yield(founder.Name, founder.Routes) {
-			return
-		}
-		tx.Nodes(func(n *logv1.Node) bool {
-			return n.Lost || yield(n.Name, n.Host.GetNetwork().GetRoutes())
-		})
+	site := Site(tx.State)
+	site.Founder = tx.cmd.GetInit().GetNode()
+	spec, err := ipam.NewNetwork(op.Name, op.Spec, site)
+	if err == nil {
+		err = tx.addresses.CheckHostPorts(spec.HostPorts)
 	}
-	spec, err := ipam.NewNetwork(op.Name, op.Spec, ipam.Site{ClusterID: tx.meta.ClusterId, Networks: tx.Networks, Routes: routes})
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -65,6 +67,9 @@ func (tx *tx) allowHostPorts(op *logv1.AllowHostPortsOp) *logv1.Response {
 		return noNetwork(op.Name)
 	}
 	n, err := ipam.AllowHostPorts(old, op)
+	if err == nil && !op.Remove {
+		err = tx.addresses.CheckHostPorts(op.Ports)
+	}
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -94,7 +99,7 @@ func (tx *tx) deleteNetwork(op *logv1.DeleteNetworkOp) *logv1.Response {
 // attachInterfaces gives the interfaces in the VM's spec their addresses, and checks its published ports. The caller
 // must store the modified vm.
 func (s *State) attachInterfaces(vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
-	rules := ipam.PortRules{Networks: s.Network, Nodes: s.Nodes, IsFloating: func(address string) bool {
+	rules := ipam.PortRules{Network: s.Network, Site: Site(s), IsFloating: func(address string) bool {
 		return FloatingAddress(s, address).GetVerified()
 	}}
 	if caller != nil && s.Principal(caller).Role < logv1.Role_ROLE_ADMIN {
@@ -128,7 +133,7 @@ func NetworkTable(s *State) nettable.Source {
 // recordHostNetwork stores a host's report in n, which the caller stores.
 func (tx *tx) recordHostNetwork(n *logv1.Node, report *logv1.HostNetwork) {
 	old := n.Host.Network
-	n.Host.Network = nettable.CleanReport(n, report, tx.Nodes)
+	n.Host.Network = nettable.CleanReport(n, report, Site(tx.State))
 	for _, uid := range nettable.ChangedConflicts(old, n.Host.Network) {
 		if vm := tx.VMByUID(uid); vm != nil { // watchers must see it, although the record has no conflicts
 			tx.putRecord(vmKey(vm.Name), copyVM(vm))

@@ -48,6 +48,19 @@ func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
 	wantEqual(t, s.accept(join).GetNode().Host.TunnelAddress, "10.210.255.252")
 }
 
+func TestNoRangeCoversTheAddressOfANode(t *testing.T) {
+	s := newSite(t)
+	join := &logv1.AddNodeOp{Name: "witness", Address: "10.210.0.9:7946", Server: true, Level: Level}
+	s.refuse(join, codePrecondition, text.RouteOverlaps, "witness", "10.210.0.9/32", "default", "10.210.0.0/16")
+	join.Address = "10.20.0.5:7946"
+	id := s.accept(join).GetNode().Id
+	s.refuse(networkOp("shop", "10.20.0.0/16"), codePrecondition, text.HostRangeOverlaps, "10.20.0.0/16", "10.20.0.5/32", "witness")
+
+	s.apply(&logv1.SetAddressOp{NodeId: id, Start: 1, MachineAddresses: []string{"10.211.0.7/16", "2001:db8::7/64"}})
+	wantValues(t, s.tableSince(s.index - 1).Peers[0].Addresses, "10.211.0.7/16", "2001:db8::7/64")
+	wantEqual(t, s.addNetwork("shop", "").Spec.Cidr, "10.211.4.0/22")
+}
+
 func TestTableHasOnlyChangedRows(t *testing.T) {
 	s := newSite(t)
 	s.runVM("db", publishedSpec())
@@ -114,6 +127,14 @@ func TestLowPortNeedsAnAdminOrTheSetting(t *testing.T) {
 	s.accept(asEditor(updateCmd("web", publishedSpec(tcpPort(80), tcpPort(1024)))))
 	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{UnprivilegedPortStart: 443}})
 	s.accept(asEditor(createCmd("tls", publishedSpec(tcpPort(443)))))
+
+	many := func(first, count uint32) *logv1.VMSpec {
+		return publishedSpec(&logv1.PortForward{HostPort: first, GuestPort: first, Count: count})
+	}
+	const denied = logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED
+	s.refuse(asEditor(createCmd("calls", many(2000, 1001))), denied, text.TooManyPorts, 1001, 1004, 1000, 10_000)
+	s.accept(createCmd("calls", many(2000, 9997)))
+	s.refuse(asEditor(createCmd("more", many(20_000, 1))), denied, text.TooManyPorts, 1, 10_001, 1000, 10_000)
 }
 
 func TestVMShowsHostsThatLeaveOutItsPort(t *testing.T) {
@@ -137,6 +158,10 @@ func TestHostPortsAreAllowedAndClosed(t *testing.T) {
 	op := &logv1.AllowHostPortsOp{Name: "default", Ports: []*logv1.PortRange{{Port: 5432}, {Port: 5432, Count: 1}}}
 	s.accept(op)
 	wantList(t, s.tableSince(s.index - 1).Networks[0].Spec.HostPorts, &logv1.PortRange{Port: 5432, Count: 1, Protocol: logv1.Protocol_PROTOCOL_TCP})
+	s.refuseField(createCmd("db", publishedSpec(tcpPort(5432))), codePrecondition, "spec.networks[0].ports[0]", text.PortIsAllowed, "5432/tcp", "default")
+	s.accept(createCmd("web", publishedSpec(tcpPort(8080))))
+	s.refuse(&logv1.AllowHostPortsOp{Name: "default", Ports: []*logv1.PortRange{{Port: 8000, Count: 100}}},
+		codePrecondition, text.PortIsPublished, "8080/tcp", "web")
 	op.Remove = true
 	s.refuse(op, codePrecondition, text.HostPortNotAllowed, "default", "5432/tcp")
 	op.Ports = op.Ports[:1]
@@ -150,6 +175,13 @@ func TestVMsOfANetworkAreNotSeparated(t *testing.T) {
 	s.runVM("db", publishedSpec())
 	s.runVM("far", publishedSpec())
 	wantEqual(t, s.VM("far").Placement.GetNode(), "bee")
+	cat := s.addHost("cat")
+	s.changeNetwork(cat, func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.bee} })
+	s.runVM("near", publishedSpec()) // cat is empty, and reaches half of the network
+	wantEqual(t, s.VM("near").Placement.Node, "ant")
+	s.deleteAndAck("near")
+	s.accept(&logv1.CordonOp{Name: "cat", Cordoned: true})
+
 	s.changeNetwork(s.ant, func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.bee} })
 	s.changeNetwork(s.bee, func(r *logv1.HostNetwork) { r.UnreachablePeers = []uint64{s.ant} })
 	s.runVM("either", onHost("bee", publishedSpec())) // the network is separated already

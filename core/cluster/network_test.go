@@ -454,7 +454,7 @@ func TestOverlappingNetworksAreRefused(t *testing.T) {
 	}{
 		{"10.1.0.128/25", "", "overlaps the network lan (10.1.0.0/24"},
 		{"10.0.0.0/12", "br9", "overlaps the network lan (10.1.0.0/24"},
-		{"192.168.7.0/24", "", "overlaps 192.168.7.0/24, to which the host n1 has a route"},
+		{"192.168.7.0/24", "", "overlaps 192.168.7.0/24, to which the node n1 has a route"},
 		{"192.168.0.0/16", "", "overlaps 192.168.7.0/24"},
 		{"192.168.7.64/26", "br0", ""}, // the operator's bridge may be attached to that subnet
 		{"10.2.0.0/24", "", ""},

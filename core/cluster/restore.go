@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -148,6 +149,9 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	}
 	if n := tx.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && tx.cmd.Credential != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
+	}
+	if err := ipam.CheckRoutes(old.Name, ipam.JoiningRanges(op.Node), tx.Networks); err != nil {
+		return &logv1.Response{Error: err}
 	}
 	n := clone(old)
 	n.Address, n.Level, n.Revision = op.Node.GetAddress(), op.Node.GetLevel(), tx.index

@@ -97,7 +97,7 @@ func refusal(t *text.Template, args ...any) *logv1.Error {
 }
 
 func hasAddress(n *logv1.Node, a netip.Addr) bool {
-	return slices.ContainsFunc(n.Host.GetNetwork().GetAddresses(), func(own string) bool {
+	return slices.ContainsFunc(ipam.MachineAddresses(n), func(own string) bool {
 		p, _ := netip.ParsePrefix(own)
 		return p.Addr() == a
 	})

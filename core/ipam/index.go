@@ -24,6 +24,7 @@ type Index struct {
 	published btree.Map[string, publication]           // by portKey
 	conflicts btree.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
 	members   btree.Map[string, int]                   // by memberKey -> number of placed VMs
+	portCount int                                      // of all published ranges
 }
 
 // Owner is the VM or the host that has an address, or the cluster for a floating one.
@@ -36,13 +37,13 @@ type Owner struct {
 
 // Copy returns an independent copy in constant time.
 func (x *Index) Copy() Index {
-	return Index{*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy()}
+	return Index{*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy(), x.portCount}
 }
 
 // String returns all entries, for comparisons in tests.
 func (x *Index) String() string {
 	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.runs.Keys(), x.runs.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
-		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values())
+		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount)
 }
 
 // UpdateVM replaces the entries of the record old with those of now. Either may be nil.

@@ -1,6 +1,7 @@
 package ipam
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"net/netip"
@@ -50,6 +51,7 @@ func portKey(protocol logv1.Protocol, address string, port uint32) string {
 }
 
 func (x *Index) updatePorts(old, now *logv1.VM) {
+	x.portCount += countPorts(allPublished(now)) - countPorts(allPublished(old))
 	for _, p := range allPublished(old) {
 		x.published.Delete(portKey(p.Protocol, p.Address, p.HostPort))
 	}
@@ -105,22 +107,32 @@ func (x *Index) publishedAddresses(protocol logv1.Protocol) iter.Seq[string] {
 
 // PortRules holds the parts of the state that limit which ports may be published.
 type PortRules struct {
-	Networks Networks
-	Nodes    iter.Seq[*logv1.Node]
+	Site
+	Network Networks
 	// IsFloating reports whether an address is a floating address of the cluster.
 	IsFloating func(address string) bool
-	// Lowest is the lowest port that the caller may publish.
+	// Lowest is the lowest port that the caller may publish. 0: the caller is an admin, and has no limits.
 	Lowest uint32
 }
+
+// Each published port costs each host entries or sockets. Only admins may exceed these numbers of ports.
+const (
+	maxPortsOfVM      = 1_000
+	maxPortsOfCluster = 10_000
+)
 
 // CheckPorts returns an error if the VM can't publish the ports of its spec. old is the VM's stored record, or
 // nil. Ports that old has published are not checked again, so that they don't prevent other changes.
 func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 	had := allPublished(old)
+	if count, more := countPorts(allPublished(vm)), countPorts(allPublished(vm))-countPorts(had); more > 0 && rules.Lowest != 0 &&
+		(count > maxPortsOfVM || x.portCount+more > maxPortsOfCluster) {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TooManyPorts, count, x.portCount+more, maxPortsOfVM, maxPortsOfCluster)
+	}
 	for i, w := range vm.Spec.GetNetworks() {
 		for j, p := range Published(vm, w) {
 			field := fmt.Sprintf("%s.ports[%d]", interfaceField(i), j)
-			switch spec := rules.Networks(w.GetNetwork()).GetSpec(); {
+			switch spec := rules.Network(w.GetNetwork()).GetSpec(); {
 			case spec.GetBridge() != "":
 				return errState(field, text.PortsOnBridge, w.GetNetwork())
 			case spec.GetInternal():
@@ -131,15 +143,54 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, p.HostPort, rules.Lowest)
 			}
 			if o, taken := x.findOverlap(p, vm.Name); taken {
-				shared := &logv1.PortRange{Port: max(p.HostPort, o.ports.HostPort), Protocol: p.Protocol}
-				return errState(field, text.PortIsPublished, vmspec.FormatPorts(shared), o.vm)
+				return errPublished(field, p, o)
 			}
-			if err := rules.checkNodes(field, p); err != nil {
+			if err := cmp.Or(rules.checkNodes(field, p), rules.checkAllowed(field, p)); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+func countPorts(list []*logv1.PortForward) (n int) {
+	for _, p := range list {
+		n += int(max(p.Count, 1))
+	}
+	return n
+}
+
+// forwardOf returns a forward of ports at all addresses.
+func forwardOf(r *logv1.PortRange) *logv1.PortForward {
+	return &logv1.PortForward{HostPort: r.Port, Count: r.Count, Protocol: max(r.Protocol, logv1.Protocol_PROTOCOL_TCP)}
+}
+
+// checkAllowed refuses a port of the hosts that a network may connect to. The VM would get the connections that are
+// meant for the hosts' programs.
+func (r PortRules) checkAllowed(field string, p *logv1.PortForward) *logv1.Error {
+	for n := range r.Networks {
+		for _, allowed := range n.Spec.HostPorts {
+			if vmspec.ForwardsOverlap(forwardOf(allowed), p) {
+				return errState(field, text.PortIsAllowed, vmspec.FormatPorts(allowed), n.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// CheckHostPorts returns an error if a VM has published one of the valid ports that a network is to connect to.
+func (x *Index) CheckHostPorts(ranges []*logv1.PortRange) *logv1.Error {
+	for _, r := range ranges {
+		if o, taken := x.findOverlap(forwardOf(r), ""); taken {
+			return errPublished("", forwardOf(r), o)
+		}
+	}
+	return nil
+}
+
+func errPublished(field string, p *logv1.PortForward, o publication) *logv1.Error {
+	shared := &logv1.PortRange{Port: max(p.HostPort, o.ports.HostPort), Protocol: p.Protocol}
+	return errState(field, text.PortIsPublished, vmspec.FormatPorts(shared), o.vm)
 }
 
 func sameHostPorts(a, b *logv1.PortForward) bool {

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -24,12 +25,55 @@ var searchedRanges = []string{
 	"10.210.0.0/15", "10.212.0.0/14", "10.216.0.0/13", "10.128.0.0/10", "172.24.0.0/13", "100.80.0.0/12", "198.18.0.0/15", "192.168.128.0/17",
 }
 
-// Site holds the ranges that a new network must not overlap.
+// Site holds the networks and the nodes of a cluster.
 type Site struct {
 	ClusterID string
 	Networks  iter.Seq[*logv1.ClusterNetwork]
-	// Routes yields the name of each host with the destinations of its routes.
-	Routes iter.Seq2[string, []string]
+	Nodes     iter.Seq[*logv1.Node]
+	// Founder is the first node, while it is not among Nodes.
+	Founder *logv1.AddNodeOp
+}
+
+// IsRouted reports whether hosts route an address to VMs.
+func (s Site) IsRouted(a netip.Addr) bool {
+	for n := range s.Networks {
+		if n.Spec.Bridge == "" && netip.MustParsePrefix(n.Spec.Cidr).Contains(a) {
+			return true
+		}
+	}
+	return Prefix6(s.ClusterID).Contains(a)
+}
+
+// JoiningRanges returns the prefixes of a joining node that no routed network may overlap.
+func JoiningRanges(op *logv1.AddNodeOp) []string {
+	return append(slices.Clip(op.GetRoutes()), advertisedRange(op.GetAddress())...)
+}
+
+// NodeRanges returns the prefixes of a member that no routed network may overlap. Hosts would send the packets
+// for one of its addresses into the tunnel, and lose their contact with that node.
+func NodeRanges(n *logv1.Node) []string {
+	list := slices.Concat(n.Host.GetNetwork().GetRoutes(), advertisedRange(n.Address))
+	for _, own := range MachineAddresses(n) {
+		address, _, _ := strings.Cut(own, "/")
+		list = append(list, address+"/32")
+	}
+	return list
+}
+
+// MachineAddresses returns the addresses that a node has reported, with their prefix lengths.
+func MachineAddresses(n *logv1.Node) []string {
+	if n.Host != nil {
+		return n.Host.Network.GetAddresses()
+	}
+	return n.MachineAddresses
+}
+
+// advertisedRange returns the IPv4 address in HOST:PORT as a prefix, or nil for a name.
+func advertisedRange(address string) []string {
+	if a, _ := netip.ParseAddrPort(address); a.Addr().Is4() {
+		return []string{a.Addr().String() + "/32"}
+	}
+	return nil
 }
 
 // usedRange is the range of a network, or the route of a host.
@@ -41,7 +85,7 @@ type usedRange struct {
 // NewNetwork validates the spec of a new network, and returns a copy with its ranges and its gateway.
 //
 // A range must not overlap that of another network, because a host has one route for an address. Neither may
-// it overlap a host's route, unless the network is a bridge, which may be attached to that subnet.
+// it overlap the NodeRanges, unless the network is a bridge, which may be attached to that subnet.
 func NewNetwork(name string, given *logv1.NetworkSpec, site Site) (*logv1.NetworkSpec, *logv1.Error) {
 	if err := vmspec.ValidateNetwork(name, given); err != nil {
 		return nil, err
@@ -86,12 +130,15 @@ func (s Site) usedRanges(withRoutes bool) (list []usedRange) {
 			list = append(list, usedRange{Prefix: netip.MustParsePrefix(n.Spec.Cidr), network: n.Name})
 		}
 	}
-	if withRoutes {
-		for host, routes := range s.Routes {
-			list = append(list, parseRoutes(host, routes)...)
+	if !withRoutes {
+		return list
+	}
+	for n := range s.Nodes {
+		if !n.Lost {
+			list = append(list, parseRoutes(n.Name, NodeRanges(n))...)
 		}
 	}
-	return list
+	return append(list, parseRoutes(s.Founder.GetName(), JoiningRanges(s.Founder))...)
 }
 
 // parseRoutes leaves out routes that are shorter than any network, such as the halves of a VPN's default route.

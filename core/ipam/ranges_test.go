@@ -2,7 +2,6 @@ package ipam
 
 import (
 	"cmp"
-	"maps"
 	"net/netip"
 	"slices"
 	"testing"
@@ -11,7 +10,7 @@ import (
 )
 
 func siteWith(routes []string, networks ...*logv1.ClusterNetwork) Site {
-	return Site{ClusterID: "c", Networks: slices.Values(networks), Routes: maps.All(map[string][]string{"ant": routes})}
+	return Site{ClusterID: "c", Networks: slices.Values(networks), Nodes: slices.Values([]*logv1.Node{}), Founder: &logv1.AddNodeOp{Name: "ant", Routes: routes}}
 }
 
 func TestChosenRangeOverlapsNoRoute(t *testing.T) {

@@ -40,8 +40,9 @@ func (x *Index) countMember(vm *logv1.VM, delta int) {
 	}
 }
 
-// IsCutOff reports whether a host reaches fewer of the other VMs of a network than it can't reach. So VMs that
-// reach each other are never separated, and VMs that are separated already still find hosts.
+// IsCutOff reports whether a VM would not reach the other VMs of a network from a host. If those are separated
+// from each other already, a host is cut off only if it can't reach most of them. So one broken host can't rule
+// out all others.
 //
 // The VM to be placed is not counted; it may be nil. The VMs of unresponsive hosts are not counted either, because
 // no host reaches them.
@@ -54,16 +55,23 @@ func (x *Index) IsCutOff(network string, host uint64, vm *logv1.VM, nodes func(i
 		}
 		return n
 	}
-	reached, missed := others(allHosts), 0
-	for _, peer := range report.GetUnreachablePeers() {
-		if reached -= others(peer); others(peer) > 0 && !isUnresponsive(nodes(peer)) {
-			missed += others(peer)
-		}
+	// missedBy returns the responsive hosts with VMs that a node can't reach.
+	missedBy := func(node uint64) []uint64 {
+		return slices.DeleteFunc(slices.Clone(nodes(node).GetHost().GetNetwork().GetUnreachablePeers()), func(peer uint64) bool {
+			return others(peer) == 0 || isUnresponsive(nodes(peer))
+		})
 	}
 	if len(report.GetPublicKey()) == 0 { // the host has no tunnel
-		reached, missed = others(host), missed+reached-others(host)
+		return others(allHosts) > 2*others(host)
 	}
-	return missed > reached || missed > 0 && len(report.GetUnreachablePeers()) == MaxUnreachablePeers
+	reached, missed, separated := others(allHosts), 0, others(host) > 0
+	for _, peer := range report.UnreachablePeers {
+		reached -= others(peer)
+	}
+	for _, peer := range missedBy(host) {
+		missed, separated = missed+others(peer), separated || len(missedBy(peer)) > 0
+	}
+	return missed > 0 && (!separated || missed > reached || len(report.UnreachablePeers) == MaxUnreachablePeers)
 }
 
 // MaxUnreachablePeers limits HostNetwork.unreachable_peers. A host with a full list may reach no peer at all.

@@ -26,16 +26,16 @@ const (
 // CleanReport returns a copy of a host's report without the parts that are invalid or too large. Hosts are not
 // trusted, and parts of a report reach all other hosts.
 //
-// A key that one of nodes has already is left out, because WireGuard identifies a peer by its key.
-func CleanReport(host *logv1.Node, r *logv1.HostNetwork, nodes iter.Seq[*logv1.Node]) *logv1.HostNetwork {
+// A key that another node has already is left out, because WireGuard identifies a peer by its key.
+func CleanReport(host *logv1.Node, r *logv1.HostNetwork, site ipam.Site) *logv1.HostNetwork {
 	out := &logv1.HostNetwork{
 		Mode: r.Mode, Detail: cleanText(r.Detail, maxDetail), Port: r.Port & 0xffff,
-		Addresses: cleanPrefixes(r.Addresses, maxEntries), Routes: CleanRoutes(r.Routes),
+		Addresses: CleanAddresses(r.Addresses, host.Host.GetNetwork().GetAddresses(), site), Routes: CleanRoutes(r.Routes),
 	}
 	if _, known := logv1.NetworkMode_name[int32(r.Mode)]; !known {
 		out.Mode = logv1.NetworkMode_NETWORK_MODE_NONE
 	}
-	if len(r.PublicKey) == keyBytes && (bytes.Equal(r.PublicKey, host.Host.GetNetwork().GetPublicKey()) || !isKeyUsed(r.PublicKey, nodes)) {
+	if len(r.PublicKey) == keyBytes && (bytes.Equal(r.PublicKey, host.Host.GetNetwork().GetPublicKey()) || !isKeyUsed(r.PublicKey, site.Nodes)) {
 		out.PublicKey = r.PublicKey
 	}
 	peers := slices.Compact(slices.Sorted(slices.Values(r.UnreachablePeers)))
@@ -61,6 +61,15 @@ func isKeyUsed(key []byte, nodes iter.Seq[*logv1.Node]) bool {
 		}
 	}
 	return false
+}
+
+// CleanAddresses returns the reported addresses that a machine can have. All hosts treat them as those of a node, so
+// the address of a VM or of a metadata service must not be among them. Those in accepted were checked before.
+func CleanAddresses(reported, accepted []string, site ipam.Site) []string {
+	return slices.DeleteFunc(cleanPrefixes(reported, maxEntries), func(text string) bool {
+		p := netip.MustParsePrefix(text)
+		return !slices.Contains(accepted, text) && (!p.Addr().IsGlobalUnicast() || p.Addr().Is4In6() || site.IsRouted(p.Addr()))
+	})
 }
 
 // CleanRoutes returns the valid ones among the first routes of a host.

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/ipam"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -15,10 +16,14 @@ func TestReportOfAHostIsBounded(t *testing.T) {
 	key := bytes.Repeat([]byte{1}, keyBytes)
 	owner := &logv1.Node{Id: 1, Host: &logv1.HostState{Network: &logv1.HostNetwork{PublicKey: key}}}
 	host := &logv1.Node{Id: 2, Host: &logv1.HostState{}}
-	nodes := slices.Values([]*logv1.Node{owner, host})
+	site := ipam.Site{
+		Nodes:    slices.Values([]*logv1.Node{owner, host}),
+		Networks: slices.Values([]*logv1.ClusterNetwork{{Spec: &logv1.NetworkSpec{Cidr: "10.210.0.0/16"}}}),
+	}
 	report := &logv1.HostNetwork{
-		Mode: 9, Detail: "\x1b[2J" + strings.Repeat("ä", 1000), PublicKey: key, Addresses: []string{"web", "10.0.0.2/24"},
-		Routes: slices.Repeat([]string{"10.0.0.0/24"}, 1000), UnreachablePeers: []uint64{3, 2, 0, 1, 3},
+		Mode: 9, Detail: "\x1b[2J" + strings.Repeat("ä", 1000), PublicKey: key,
+		Addresses: []string{"web", "10.0.0.2/24", "10.210.0.5/32", "::ffff:10.210.0.5/128", "169.254.169.254/32", ipam.Prefix6("").String()},
+		Routes:    slices.Repeat([]string{"10.0.0.0/24"}, 1000), UnreachablePeers: []uint64{3, 2, 0, 1, 3},
 		PortConflicts: []*logv1.PortConflict{{VmUid: "7-1", Port: 80, Program: "a\nb", Node: "other"}},
 	}
 	want := &logv1.HostNetwork{
@@ -27,14 +32,14 @@ func TestReportOfAHostIsBounded(t *testing.T) {
 		PortConflicts: []*logv1.PortConflict{{VmUid: "7-1", Port: 80, Protocol: logv1.Protocol_PROTOCOL_TCP, Program: "ab"}},
 	}
 	for _, r := range []*logv1.HostNetwork{report, want} { // the leader cleans a report, and Apply does so again
-		if got := CleanReport(host, r, nodes); !proto.Equal(got, want) {
+		if got := CleanReport(host, r, site); !proto.Equal(got, want) {
 			t.Errorf("got %v\nwant %v", got, want)
 		}
 	}
-	if CleanReport(owner, report, nodes).PublicKey == nil {
+	if CleanReport(owner, report, site).PublicKey == nil {
 		t.Error("the owner has lost its key")
 	}
-	if owner.Lost = true; CleanReport(host, report, nodes).PublicKey == nil {
+	if owner.Lost = true; CleanReport(host, report, site).PublicKey == nil {
 		t.Error("the key of a lost node is not free")
 	}
 }

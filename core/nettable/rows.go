@@ -57,7 +57,8 @@ func samePeer(a, b *logv1.Node) bool {
 	if a.Host.GetTunnelAddress() != b.Host.GetTunnelAddress() {
 		return false
 	}
-	return a.Host.GetNetwork() == b.Host.GetNetwork() && a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost ||
+	return a.Host.GetNetwork() == b.Host.GetNetwork() && a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost &&
+		slices.Equal(a.MachineAddresses, b.MachineAddresses) ||
 		proto.Equal(peerOf(a, nil), peerOf(b, nil))
 }
 
@@ -84,10 +85,11 @@ func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 // peerOf returns the row of a node. Without the default network, the row has no tunnel addresses.
 func peerOf(n *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
 	report := n.Host.GetNetwork()
-	p := &logv1.Peer{NodeId: n.Id, Name: n.Name, Address: n.Address, Addresses: report.GetAddresses()}
+	p := &logv1.Peer{NodeId: n.Id, Name: n.Name, Address: n.Address}
 	if n.Lost {
 		return p
 	}
+	p.Addresses = ipam.MachineAddresses(n)
 	p.Mode, p.PublicKey, p.Port = report.GetMode(), report.GetPublicKey(), report.GetPort()
 	if a := n.Host.GetTunnelAddress(); a != "" && defaultNetwork != nil {
 		p.TunnelAddress, p.TunnelAddress6 = a, ipam.HostAddress6(defaultNetwork, a)

@@ -20,7 +20,7 @@ var (
 	HostPortsClosed     = define("HostPortsClosed", "the network %[1]s may no longer connect to %[2]s of the hosts", "")
 	HostPortsUnfiltered = define("HostPortsUnfiltered",
 		"ports of the hosts can't be opened to the network %[1]s, because it is internal or a bridge",
-		"use a network that was created without --internal and --bridge")
+		"use a routed network; 'blixard network list' shows the kind of each")
 	HostWithoutNetworking = define("HostWithoutNetworking", "can't connect VMs to networks ('blixard node get' shows why)", "")
 	HostWithoutRoot       = define("HostWithoutRoot", "runs without root, which %[1]s requires on a network", "")
 	ABandwidthLimit       = define("ABandwidthLimit", "a bandwidth limit", "")
@@ -30,13 +30,19 @@ var (
 		"remove the address: the guest asks the DHCP server on the bridge")
 	NoFreeRange = define("NoFreeRange",
 		"found no private /%[1]s that overlaps no network and no route of a host",
-		"name a range: 'blixard network create NAME CIDR', or --network-cidr for a new cluster")
+		"name a range: 'blixard network create NAME CIDR', or 'blixard cluster init --network-cidr CIDR'")
 	NoneIsAlone        = define("NoneIsAlone", "a VM with the network none can't have ports, addresses or other interfaces", "remove them, or use a network")
 	PortAddressUnknown = define("PortAddressUnknown",
 		"no host has the address %[1]s, and it is not a floating address",
 		"use an address that 'blixard node get' shows, or add it with 'blixard address add %[1]s'")
 	PortAddressInvalid = define("PortAddressInvalid", "%[1]q is not an IP address in its shortest form", "write it like 127.0.0.1 or fd00::1")
-	PortIsPrivileged   = define("PortIsPrivileged",
+	TooManyPorts       = define("TooManyPorts",
+		"the VM would publish %[1]s ports, and the cluster %[2]s; only admins may exceed %[3]s and %[4]s",
+		"publish fewer ports, or ask an admin")
+	PortIsAllowed = define("PortIsAllowed",
+		"the network %[2]s may connect to programs of the hosts at %[1]s",
+		"use another port, or ask an admin for 'blixard network allow %[2]s %[1]s --remove'")
+	PortIsPrivileged = define("PortIsPrivileged",
 		"only admins may publish port %[1]s, because it is below %[2]s",
 		"use a higher port, or ask an admin for 'blixard cluster settings set --unprivileged-port-start %[1]s'")
 	PortIsPublished = define("PortIsPublished",
@@ -54,7 +60,7 @@ var (
 	RootDiffers   = define("RootDiffers", "and %[1]s connect guests differently, because only one of them has root", "")
 	RouteOverlaps = define("RouteOverlaps",
 		"%[1]s has a route to %[2]s, which overlaps the network %[3]s (%[4]s)",
-		"remove that route, or use another range: delete the network, or create the cluster with --network-cidr")
+		"remove that route, or delete the network; 'blixard cluster init --network-cidr CIDR' sets the range of the default one")
 	RoutedNetworkOnly = define("RoutedNetworkOnly",
 		"a network with a bridge can't have this field, because Blixard does not filter bridges",
 		"remove one of them")

@@ -51,8 +51,8 @@ var (
 		"pull or import an image: the server then stores its kernel")
 	GuestKernelNotFound = define("GuestKernelNotFound", "the cluster has no kernel %[1]s", "'blixard kernel list' shows the existing ones")
 	HostRangeOverlaps   = define("HostRangeOverlaps",
-		"%[1]s overlaps %[2]s, to which the host %[3]s has a route",
-		"use another range, or name none and let Blixard choose; to join that network, use --bridge")
+		"%[1]s overlaps %[2]s, to which the node %[3]s has a route",
+		"use another range, or let Blixard choose one; 'blixard network create NAME --bridge BRIDGE' joins an existing network")
 	HostReturned     = define("HostReturned", "%[1]s has returned in the meantime", "'blixard node get %[1]s' shows its state")
 	HostUnfitForMove = define("HostUnfitForMove", "%[1]s can't run the VM %[2]s: it %[3]s", "%[4]s")
 	ImageInUse       = define("ImageInUse", "the image %[1]s is used by %[2]s", "delete these VMs first")

@@ -21,7 +21,7 @@ import (
 //   - A host accepts no packet from a placement that had ended at the revision of its table, and none from a
 //     host that was removed as lost.
 //   - No two VMs publish the same port.
-//   - No VM is placed on a host that reaches none of the other VMs of its network.
+//   - No placement separates the VMs of a network that all reach each other.
 //
 // tableMismatches adds that the plans of a healed world equal the state. The checker derives its expectations
 // from the records of VMs and nodes.
@@ -148,22 +148,27 @@ func checkNotSeparated(w *env, n *newest.State, vm *logv1.VM) {
 	if vm.Placement.GetIncarnation().GetIndex() != n.Index {
 		return
 	}
-	unreachable := n.Nodes[vm.Placement.NodeId].Host.Network.GetUnreachablePeers()
+	misses := func(from, to uint64) bool {
+		return slices.Contains(n.Nodes[from].Host.Network.GetUnreachablePeers(), to)
+	}
 	for _, a := range vm.Attachments[:len(vm.Spec.Networks)] {
-		reached, missed := 0, 0
+		var hosts []uint64 // of the other VMs
+		missed := ""
 		for _, other := range world.SortedValues(n.VMs) {
 			p := other.Placement
-			switch {
-			case other == vm || p == nil || !slices.ContainsFunc(other.Spec.Networks, func(i *logv1.Interface) bool { return i.GetNetwork() == a.Network }):
-			case !slices.Contains(unreachable, p.NodeId):
-				reached++
-			case responds(n.Nodes[p.NodeId]) && p.Incarnation.Index != n.Index:
-				missed++
+			if other == vm || p == nil || !slices.ContainsFunc(other.Spec.Networks, func(i *logv1.Interface) bool { return i.GetNetwork() == a.Network }) {
+				continue
+			}
+			hosts = append(hosts, p.NodeId)
+			if misses(vm.Placement.NodeId, p.NodeId) && responds(n.Nodes[p.NodeId]) && p.Incarnation.Index != n.Index {
+				missed = other.Name
 			}
 		}
-		if isRouted(a) && reached == 0 && missed > 0 {
-			w.FailRun(notSeparated, "index %d: %s is placed on %s, which reaches none of the %d other VMs of %s",
-				n.Index, vm.Name, vm.Placement.Node, missed, a.Network)
+		wasSeparated := slices.ContainsFunc(hosts, func(from uint64) bool {
+			return slices.ContainsFunc(hosts, func(to uint64) bool { return responds(n.Nodes[to]) && misses(from, to) })
+		})
+		if isRouted(a) && missed != "" && !wasSeparated {
+			w.FailRun(notSeparated, "index %d: %s is placed on %s, and can't reach %s in %s", n.Index, vm.Name, vm.Placement.Node, missed, a.Network)
 		}
 	}
 }

@@ -51,6 +51,9 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 		return nil, err
 	}
 	cfg := core.Config{Tick: int64(tickInterval), Seed: randomSeed(), BootID: boot, Address: d.self.Address, Moved: d.cfg.Moved, ServerAddresses: d.cfg.Servers}
+	if cfg.MachineAddresses, err = serverAddresses(id); err != nil {
+		return nil, err
+	}
 	node, err := core.Open(cfg, image, readTime(bootClock{}))
 	if err != nil {
 		return nil, fmt.Errorf("the data directory %s: %w", d.cfg.DataDir, err)

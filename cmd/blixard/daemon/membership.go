@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"strings"
 	"time"
@@ -39,7 +40,7 @@ func (d *daemon) Init(ctx context.Context, founding core.Founding) error {
 	id := d.self
 	id.ClusterID, id.Generation, id.ID = newClusterID(), 1, cluster.FirstID
 	var err error
-	if founding.Routes, err = hostRoutes(); err != nil {
+	if founding.Routes, err = d.machineRanges(); err != nil {
 		return err
 	}
 	batch, err := core.Found(id, founding, readTime(bootClock{}))
@@ -66,13 +67,36 @@ func (d *daemon) initAlone() error {
 	return d.Init(ctx, core.Founding{Settings: &logv1.Settings{VcpuOvercommitMilli: 4000}, CA: ca})
 }
 
-// hostRoutes returns the routes of this machine, which the networks of its cluster must not overlap.
-func hostRoutes() ([]string, error) {
-	routes, err := links.Routes()
-	if err != nil {
-		return nil, fmt.Errorf("list the routes of this machine: %w", err)
+// machineRanges returns the addresses of this machine, and for a host also its routes. No routed network may overlap them.
+func (d *daemon) machineRanges() (list []string, err error) {
+	if d.self.Host {
+		if list, err = links.Routes(); err != nil {
+			return nil, fmt.Errorf("list the routes of this machine: %w", err)
+		}
 	}
-	return routes, nil
+	addresses, err := links.Addresses()
+	if err != nil {
+		return nil, fmt.Errorf("list the addresses of this machine: %w", err)
+	}
+	for _, a := range addresses {
+		list = append(list, netip.PrefixFrom(a.Addr(), a.Addr().BitLen()).String())
+	}
+	return list, nil
+}
+
+// serverAddresses returns core.Config.MachineAddresses. The router of a host reports its addresses.
+func serverAddresses(id core.Identity) (list []string, err error) {
+	if id.Host {
+		return nil, nil
+	}
+	addresses, err := links.Addresses()
+	if err != nil {
+		return nil, fmt.Errorf("list the addresses of this machine: %w", err)
+	}
+	for _, a := range addresses {
+		list = append(list, a.String())
+	}
+	return list, nil
 }
 
 func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise string) error {
@@ -90,7 +114,7 @@ func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise str
 	if err := durable.WriteFile(d.joinIDFile(), nil, 0o600); err != nil {
 		return err
 	}
-	routes, err := hostRoutes()
+	routes, err := d.machineRanges()
 	if err != nil {
 		return err
 	}

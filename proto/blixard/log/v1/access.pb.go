@@ -815,8 +815,10 @@ type SetAddressOp struct {
 	// For a server: the new Node.start. The entry has no effect unless Node.start is previous_start.
 	Start         uint64 `protobuf:"varint,3,opt,name=start,proto3" json:"start,omitempty"`
 	PreviousStart uint64 `protobuf:"varint,4,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// With start: see Node.
+	MachineAddresses []string `protobuf:"bytes,80,rep,name=machine_addresses,json=machineAddresses,proto3" json:"machine_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *SetAddressOp) Reset() {
@@ -877,6 +879,13 @@ func (x *SetAddressOp) GetPreviousStart() uint64 {
 	return 0
 }
 
+func (x *SetAddressOp) GetMachineAddresses() []string {
+	if x != nil {
+		return x.MachineAddresses
+	}
+	return nil
+}
+
 var File_blixard_log_v1_access_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_access_proto_rawDesc = "" +
@@ -927,12 +936,13 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\fDeleteUserOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"I\n" +
 	"\x0eSetAuthorityOp\x127\n" +
-	"\tauthority\x18\x01 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\"~\n" +
+	"\tauthority\x18\x01 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\"\xab\x01\n" +
 	"\fSetAddressOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x04R\x05start\x12%\n" +
-	"\x0eprevious_start\x18\x04 \x01(\x04R\rpreviousStart*p\n" +
+	"\x0eprevious_start\x18\x04 \x01(\x04R\rpreviousStart\x12+\n" +
+	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses*p\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NONE\x10\x01\x12\x0f\n" +

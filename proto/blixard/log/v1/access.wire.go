@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-1699) + uint(1699-len(file_blixard_log_v1_access_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-1745) + uint(1745-len(file_blixard_log_v1_access_proto_rawDesc))
 
 func (x *Credential) sizeWire() (n int) {
 	if x == nil {
@@ -409,6 +409,9 @@ func (x *SetAddressOp) sizeWire() (n int) {
 	if x.PreviousStart != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.PreviousStart))
 	}
+	for _, v := range x.MachineAddresses {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -418,6 +421,10 @@ func (x *SetAddressOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.MachineAddresses) - 1; k >= 0; k-- {
+		i = putString(b, i, x.MachineAddresses[k])
+		i = putVarint(b, i, 642)
+	}
 	if x.PreviousStart != 0 {
 		i = putVarint(b, i, uint64(x.PreviousStart))
 		i = putVarint(b, i, 32)

@@ -259,7 +259,7 @@ type AddMemberRequest struct {
 	Level uint32 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`
 	// If the name is taken, admit the node as NAME-2, NAME-3 and so on.
 	AnyName bool `protobuf:"varint,7,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
-	// As HostNetwork.routes.
+	// See AddNodeOp.
 	Routes        []string `protobuf:"bytes,8,rep,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -3766,7 +3766,8 @@ type AddNodeOp struct {
 	AnyName bool `protobuf:"varint,6,opt,name=any_name,json=anyName,proto3" json:"any_name,omitempty"`
 	// As Node.key.
 	Key string `protobuf:"bytes,400,opt,name=key,proto3" json:"key,omitempty"`
-	// As HostNetwork.routes. A host is refused if one overlaps a routed network.
+	// The addresses of the machine, and for a host also its routes, as prefixes. The node is refused
+	// if one overlaps a routed network.
 	Routes        []string `protobuf:"bytes,80,rep,name=routes,proto3" json:"routes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

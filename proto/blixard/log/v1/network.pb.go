@@ -835,7 +835,7 @@ func (x *NetworkConfig) GetBlockLan() bool {
 }
 
 // Peer is a node in a NetworkTable. Servers that run no VMs are listed too, because guests must not
-// reach them. A node that was removed as lost has no key and no tunnel addresses.
+// reach them. A node that was removed as lost has only its id, name and address.
 type Peer struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`

@@ -1123,9 +1123,11 @@ type Node struct {
 	// The random number of the server's last recorded start. A disk without it is an outdated copy.
 	Start uint64 `protobuf:"varint,410,opt,name=start,proto3" json:"start,omitempty"`
 	// Log index at which its Peer last changed.
-	PeerRevision  uint64 `protobuf:"varint,80,opt,name=peer_revision,json=peerRevision,proto3" json:"peer_revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PeerRevision uint64 `protobuf:"varint,80,opt,name=peer_revision,json=peerRevision,proto3" json:"peer_revision,omitempty"`
+	// For a server that is not a host: as HostNetwork.addresses, at its last recorded start.
+	MachineAddresses []string `protobuf:"bytes,81,rep,name=machine_addresses,json=machineAddresses,proto3" json:"machine_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -1282,6 +1284,13 @@ func (x *Node) GetPeerRevision() uint64 {
 		return x.PeerRevision
 	}
 	return 0
+}
+
+func (x *Node) GetMachineAddresses() []string {
+	if x != nil {
+		return x.MachineAddresses
+	}
+	return nil
 }
 
 // Drain is the order to empty a node. The order holds until RestoreNodeOp, so a VM that cannot move
@@ -1552,7 +1561,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x10\v\"<\n" +
 	"\bShutdown\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xd7\x04\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\x84\x05\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1573,7 +1582,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\fserver_since\x18\x91\x03 \x01(\x04R\vserverSince\x12\x19\n" +
 	"\astandby\x18\x92\x03 \x01(\bR\astandby\x12\x15\n" +
 	"\x05start\x18\x9a\x03 \x01(\x04R\x05start\x12#\n" +
-	"\rpeer_revision\x18P \x01(\x04R\fpeerRevision\"\xbd\x01\n" +
+	"\rpeer_revision\x18P \x01(\x04R\fpeerRevision\x12+\n" +
+	"\x11machine_addresses\x18Q \x03(\tR\x10machineAddresses\"\xbd\x01\n" +
 	"\x05Drain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4213) + uint(4213-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4258) + uint(4258-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -696,6 +696,9 @@ func (x *Node) sizeWire() (n int) {
 	if x.PeerRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.PeerRevision))
 	}
+	for _, v := range x.MachineAddresses {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
 	}
@@ -750,6 +753,10 @@ func (x *Node) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1842)
+	}
+	for k := len(x.MachineAddresses) - 1; k >= 0; k-- {
+		i = putString(b, i, x.MachineAddresses[k])
+		i = putVarint(b, i, 650)
 	}
 	if x.PeerRevision != 0 {
 		i = putVarint(b, i, uint64(x.PeerRevision))

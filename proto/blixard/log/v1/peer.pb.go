@@ -300,9 +300,11 @@ type Hello struct {
 	// The revision of the sender's state.
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The sender is at a new address, and takes no part in Raft yet.
-	Waiting       bool `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Waiting bool `protobuf:"varint,4,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// See Node.
+	MachineAddresses []string `protobuf:"bytes,80,rep,name=machine_addresses,json=machineAddresses,proto3" json:"machine_addresses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -361,6 +363,13 @@ func (x *Hello) GetWaiting() bool {
 		return x.Waiting
 	}
 	return false
+}
+
+func (x *Hello) GetMachineAddresses() []string {
+	if x != nil {
+		return x.MachineAddresses
+	}
+	return nil
 }
 
 // Directory lists the servers. It answers a Hello, and the leader sends it to hosts that send no Sync.
@@ -1938,12 +1947,13 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	" \x01(\rR\x05level\x12\x18\n" +
 	"\aaddress\x18\v \x01(\tR\aaddress\x12\x19\n" +
 	"\bto_start\x18\x16 \x01(\x04R\atoStartB\x06\n" +
-	"\x04body\"o\n" +
+	"\x04body\"\x9c\x01\n" +
 	"\x05Hello\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06starts\x18\x02 \x03(\x04R\x06starts\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
-	"\awaiting\x18\x04 \x01(\bR\awaiting\"\xa2\x01\n" +
+	"\awaiting\x18\x04 \x01(\bR\awaiting\x12+\n" +
+	"\x11machine_addresses\x18P \x03(\tR\x10machineAddresses\"\xa2\x01\n" +
 	"\tDirectory\x12.\n" +
 	"\aservers\x18\x01 \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5823) + uint(5823-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5869) + uint(5869-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -157,6 +157,9 @@ func (x *Hello) sizeWire() (n int) {
 	if x.Waiting {
 		n += 1 + 1
 	}
+	for _, v := range x.MachineAddresses {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -166,6 +169,10 @@ func (x *Hello) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.MachineAddresses) - 1; k >= 0; k-- {
+		i = putString(b, i, x.MachineAddresses[k])
+		i = putVarint(b, i, 642)
+	}
 	if x.Waiting {
 		i = putBool(b, i, x.Waiting)
 		i = putVarint(b, i, 32)

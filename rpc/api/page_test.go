@@ -90,7 +90,7 @@ func TestListsHavePages(t *testing.T) {
 		}
 		return names, r.NextPageToken, r.Revision, nil
 	})
-	if want := []string{"net0", "net1", "net2", "net3", "net4"}; !slices.Equal(got, want) {
+	if want := []string{"default", "net0", "net1", "net2", "net3", "net4"}; !slices.Equal(got, want) {
 		t.Errorf("networks %v, want %v", got, want)
 	}
 	got = pages(func(token string) (names []string, next string, revision uint64, err error) {

@@ -1,6 +1,7 @@
 package fault
 
 import (
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/sim/chance"
@@ -169,8 +170,8 @@ func (f BlockTunnel) inject(w *target) bool {
 	return true
 }
 
-// RouterCrash ends the router of a machine that holds or probes a floating address. The next router starts after
-// For, and the kernel may end the address before that.
+// RouterCrash ends the router of a machine, preferably of one that holds or probes a floating address. The next
+// router starts after For, and the kernel may end the address before that.
 type RouterCrash struct {
 	Node world.Number
 	For  time.Duration
@@ -179,12 +180,13 @@ type RouterCrash struct {
 func (RouterCrash) draw(d drawer) Fault { return RouterCrash{d.drawNode(), d.drawDuration()} }
 
 func (f RouterCrash) inject(w *target) bool {
-	for i := range w.Machines { // few machines have such an address
-		if m := w.Machines[(int(f.Node)+i)%len(w.Machines)]; m.Floating.IsBusy() {
-			m.Floating.Crash()
-			w.undoAfter(f, f.For, m.Floating.Restart)
-			return true
-		}
+	m := w.MachineAt(f.Node)
+	if i := slices.IndexFunc(w.Machines, func(m *world.Machine) bool { return m.Floating.IsBusy() }); i >= 0 && (m == nil || !m.Floating.IsBusy()) {
+		m = w.Machines[i]
 	}
-	return false
+	if m == nil || !m.Floating.Crash() {
+		return false
+	}
+	w.undoAfter(f, f.For, m.Floating.Restart)
+	return true
 }

@@ -105,17 +105,22 @@ func (h *Host) Update(node uint64, rows []*logv1.FloatingAddress, leaseDeadline 
 	}
 }
 
-// Crash ends the router until Restart. The kernel keeps its addresses until they expire.
-func (h *Host) Crash() {
+// Crash ends the router until Restart, and reports whether one was running. The kernel keeps its addresses until they expire.
+func (h *Host) Crash() bool {
+	if h.holder == nil {
+		return false
+	}
 	h.holder, h.crashed = nil, true
 	h.machine.HolderStepped(Step{Ended: true})
+	return true
 }
 
-// Restart undoes Crash.
+// Restart undoes Crash. Like the real one, the new router ticks at once.
 func (h *Host) Restart() {
 	if h.crashed {
 		h.crashed = false
 		h.Update(h.node, h.Rows, 0)
+		h.tick()
 	}
 }
 
@@ -132,11 +137,15 @@ func (h *Host) scheduleTick() {
 		return
 	}
 	h.machine.RunLater(int64(time.Second), func() {
-		if h.holder != nil && !h.machine.IsAsleep() {
-			h.carryOut(Step{Ticked: true, Actions: h.holder.Tick(h.machine.BootTime(), h.Held())})
-		}
+		h.tick()
 		h.scheduleTick()
 	})
+}
+
+func (h *Host) tick() {
+	if h.holder != nil && !h.machine.IsAsleep() {
+		h.carryOut(Step{Ticked: true, Actions: h.holder.Tick(h.machine.BootTime(), h.Held())})
+	}
 }
 
 func (h *Host) carryOut(step Step) {

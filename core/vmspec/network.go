@@ -118,7 +118,7 @@ func HasNoNetwork(s *logv1.VMSpec) bool {
 }
 
 // JoinsDefaultNetwork reports whether a spec leaves the choice of its interfaces to the cluster. The configuration of a
-// guest with interfaces of its own may not expect another one, and a flake that is only a runner may not accept one.
+// guest with interfaces of its own may not expect another one. A flake that is only a runner may not accept one.
 func JoinsDefaultNetwork(s *logv1.VMSpec) bool {
 	if len(s.GetNetworks()) > 0 || s.GetProcess() != nil || len(s.GetNixos().GetNetworks()) > 0 {
 		return false

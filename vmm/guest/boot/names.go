@@ -26,7 +26,7 @@ func ResolvConf(nets []Net) string {
 }
 
 // Hosts returns the content of /etc/hosts. As in Docker, the guest's name has the addresses at which others reach
-// the guest, because some servers listen at the address of their host name.
+// the guest. Some servers listen at the address of their host name.
 func Hosts(hostname string, nets []Net) string {
 	const loopback = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
 	for _, n := range nets {

@@ -18,7 +18,7 @@ import (
 //
 //	blixard.routed=DEVICE,IPV6/BITS,NETWORK
 
-// RoutedMTU is the MTU of routed networks: 1500 bytes, less the headers of WireGuard over IPv6. It is the same on
+// RoutedMTU is the MTU of routed networks: 1500 bytes, less the headers of WireGuard over IPv6. The value is the same on
 // all hosts, so that it stays right for a guest that moves.
 const RoutedMTU = 1420
 

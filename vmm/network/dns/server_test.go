@@ -65,7 +65,7 @@ func listen(t *testing.T) (net.PacketConn, net.Listener) {
 	}
 }
 
-// startServer returns a server and its address. Its first upstream is down. The second has one address for each
+// startServer returns a server and its address. The first upstream is down. The second has one address for each
 // name, and 100 for those that begin with "big".
 func startServer(t *testing.T) (*Server, string) {
 	upstream := dns.HandlerFunc(func(w dns.ResponseWriter, request *dns.Msg) {

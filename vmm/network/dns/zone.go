@@ -14,7 +14,7 @@ import (
 )
 
 // ttl is in seconds, and is short because aliases move between VMs. An answer without records has no SOA record, so
-// resolvers don't cache it (RFC 2308, section 5), and a new VM is found at once.
+// resolvers don't cache it (RFC 2308, section 5). A new VM is then found at once.
 const ttl = 5
 
 // zone is the part of the table that one VM may see.

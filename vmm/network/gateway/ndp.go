@@ -59,7 +59,7 @@ func (g Guest) routerAdvertisement() []byte {
 	return ethernetFrame(allNodesMAC, header.IPv6ProtocolNumber, ndpPacket(netip.IPv6LinkLocalAllNodes(), header.ICMPv6RouterAdvert, body))
 }
 
-// ndpOption returns an option. Its size, including two bytes before value, must be a multiple of 8.
+// ndpOption returns an option. The size, including two bytes before value, must be a multiple of 8.
 func ndpOption(kind byte, value []byte) []byte {
 	return append([]byte{kind, byte((len(value) + 2) / 8)}, value...)
 }

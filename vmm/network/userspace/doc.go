@@ -13,6 +13,6 @@
 //
 // Guests see the same gateway as on a host with root, and other hosts see the same tunnel.
 //
-// The design is that of containers/gvisor-tap-vsock, with the same stack. Its own switch and forwarders can't be
-// used: they support only IPv4 and one subnet, dial every address, and stall all guests while one is paused.
+// The design is that of containers/gvisor-tap-vsock, with the same stack. The switch and forwarders of that
+// library support only IPv4 and one subnet, dial every address, and stall all guests while one is paused.
 package userspace

@@ -85,7 +85,7 @@ func WrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 				i--
 				break
 			}
-			if word == "--" { // the rest is another program's
+			if word == "--" || word == "firewall-cmd" { // the rest is another program's
 				for i < len(words)-1 && !trailingPunctuation.MatchString(words[i]) {
 					i++
 				}

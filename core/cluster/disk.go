@@ -30,7 +30,7 @@ import (
 func (tx *tx) recordDisks(vm *logv1.VM) {
 	for _, name := range vmspec.OwnDisks(vm.Spec) {
 		if diskOf(vm, name) == nil {
-			d := tx.newDisk(name)
+			d := tx.newDisk(vm, name)
 			if p := vm.Placement; p != nil {
 				d.NodeId, d.Node = p.NodeId, p.Node
 			}
@@ -68,8 +68,13 @@ func (s *State) recordTakeOver(vm *logv1.VM, t *logv1.TakeOver) *logv1.Response 
 // tiedToHost reports whether a disk has content, or gets it from a directory of its host.
 func tiedToHost(d *logv1.VMDisk) bool { return hasContent(d) || d.TakeOver != "" }
 
-func (tx *tx) newDisk(name string) *logv1.VMDisk {
-	return &logv1.VMDisk{Name: name, Uid: fmt.Sprintf("%d-%d/%s", tx.meta.Generation, tx.index, name)}
+// newDisk returns the record of an empty disk. One entry can replace disks of the same name in several VMs.
+func (tx *tx) newDisk(vm *logv1.VM, name string) *logv1.VMDisk {
+	origin := fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index)
+	if origin != vm.Uid {
+		origin += "." + vm.Uid
+	}
+	return &logv1.VMDisk{Name: name, Uid: origin + "/" + name}
 }
 
 // hasContent reports whether a VM has written a disk. After a live migration, a disk counts as made
@@ -151,7 +156,7 @@ func (tx *tx) bindDisks(vm *logv1.VM) {
 		if d.NodeId != 0 && (d.NodeId != p.NodeId || unreported && !tiedToHost(d)) || d.Missing != "" {
 			replaced = append(replaced, d.Name)
 			old := d
-			d = tx.newDisk(d.Name)
+			d = tx.newDisk(vm, d.Name)
 			d.Replaces = old.Uid
 		}
 		d.NodeId, d.Node = p.NodeId, p.Node
@@ -178,13 +183,13 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 	var left []string
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if vm.Placement.UnlessRun {
-			return tx.newDisk(d.Name)
+			return tx.newDisk(vm, d.Name)
 		}
 		if hasContent(d) {
 			left = append(left, d.Name)
-			return tx.newDisk(d.Name)
+			return tx.newDisk(vm, d.Name)
 		}
-		next := tx.newDisk(d.Name) // the host may have written the disk without reporting it
+		next := tx.newDisk(vm, d.Name) // the host may have written the disk without reporting it
 		next.Replaces = d.Replaces
 		return next
 	})
@@ -353,7 +358,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	}
 	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if slices.Contains(names, d.Name) {
-			d = tx.newDisk(d.Name)
+			d = tx.newDisk(vm, d.Name)
 			d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
 		}
 		return d

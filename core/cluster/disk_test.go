@@ -514,9 +514,25 @@ func TestReplaceableVMDoesNotWaitForSpaceOnItsOldHost(t *testing.T) {
 	}
 }
 
-// freshDisk returns the record of a disk that the last entry has created.
+// freshDisk returns the record of a disk that the last entry has added to the VM web.
 func (s scene) freshDisk(name, host string) *logv1.VMDisk {
-	return &logv1.VMDisk{Name: name, Uid: fmt.Sprintf("%d-%d/%s", s.Meta().Generation, s.index, name), NodeId: s.NodeByName(host).GetId(), Node: host}
+	uid := fmt.Sprintf("%d-%d.%s/%s", s.Meta().Generation, s.index, s.VM("web").Uid, name)
+	return &logv1.VMDisk{Name: name, Uid: uid, NodeId: s.NodeByName(host).GetId(), Node: host}
+}
+
+func TestDisksThatOneEntryReplacesGetDifferentUIDs(t *testing.T) {
+	d := newStorageCluster()
+	d.requestCordon("n2", true)
+	d.requestCordon("n3", true)
+	for _, name := range []string{"a", "b"} {
+		wantAccepted(t, d.sendRequest(createCmd(name, withDisks(replace, "data"))))
+		d.reportDisks(name)
+	}
+	d.requestCordon("n2", false)
+	d.fenceBoth(d.VM("a").Placement.NodeId)
+	if a, b := d.VM("a").Disks[0], d.VM("b").Disks[0]; a.Replaces == "" || b.Replaces == "" || a.Uid == b.Uid {
+		t.Errorf("the new disks are %v and %v", a, b)
+	}
 }
 
 func TestDiskRecordFollowsReports(t *testing.T) {

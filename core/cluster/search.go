@@ -263,10 +263,10 @@ func (tx *tx) endSearch() {
 			case d.Missing == "":
 			case d.Missing == olderCopy && waitsForHost(vm): // a new uid makes the host set the outdated copy aside
 				was := d
-				d = tx.newDisk(was.Name)
+				d = tx.newDisk(vm, was.Name)
 				d.Made, d.Missing, d.NodeId, d.Node = true, was.Missing, was.NodeId, was.Node
 			case !waitsForHost(vm):
-				d = tx.newDisk(d.Name)
+				d = tx.newDisk(vm, d.Name)
 				d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
 			case !d.Made: // the disk was never created, or a host would have it
 				d.Missing = ""

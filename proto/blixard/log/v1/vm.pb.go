@@ -5402,7 +5402,7 @@ type VMDisk struct {
 	// For an image, Disk.name. For a NixOS system, the path of the volume's image. For a flake or a
 	// process, "directory", which stands for all files in the VM's directory.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Never used twice: "GENERATION-INDEX/NAME" of the entry that created the record.
+	// Never used twice: "GENERATION-INDEX[.VM]/NAME" of the entry that created the record; VM is its uid.
 	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The host that has the disk, or is to create it; 0: the VM has no host yet.
 	NodeId uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`

@@ -106,7 +106,12 @@ func (s *qmpSession) RequestStop(ctx context.Context, h *shims.Shim) error {
 	if err := s.qemu.ResumeIfPaused(ctx); err != nil {
 		return err
 	}
-	return h.Kill(ctx, syscall.SIGTERM)
+	if err := h.Kill(ctx, syscall.SIGTERM); err != nil {
+		return err
+	}
+	// The runner asks only once, which a booting guest ignores. QEMU's session repeats the power button.
+	_ = s.qemu.RequestStop(ctx, h) // QEMU may have ended already
+	return nil
 }
 
 func (s *qmpSession) Pause(ctx context.Context) error  { return s.qemu.Pause(ctx) }

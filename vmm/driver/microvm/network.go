@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -27,6 +28,8 @@ func addInterfaces(c *driver.Command, p driver.Dir, runner string, nics []networ
 	switch h := hypervisorOf(runner); {
 	case len(nics) == 0:
 		return nil, nil
+	case h != logv1.Hypervisor_HYPERVISOR_QEMU && slices.ContainsFunc(nics, func(n network.NIC) bool { return n.Socket != "" }):
+		return nil, errors.New("without root, only QEMU can join a network: use --network none")
 	case h == logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR:
 		return nil, changeScript(c, func(script string) (string, error) { return withNetOption(script, nics), nil })
 	case h == logv1.Hypervisor_HYPERVISOR_FIRECRACKER:

@@ -115,6 +115,7 @@ func TestOfflineMigrationReleasesMemoryOfReplacedSpec(t *testing.T) {
 	s.Until("the smaller spec is built", 5*time.Minute, func() bool { return s.View().VM("a").Status.BuiltGeneration == 2 })
 	s.MustDo(client.MigrateOffline, "a", nil)
 	s.Inject(fault.Crash{Node: s.MigrationPeer("a").Number(), After: 8 * time.Second})
+	s.Until("a server leads", time.Minute, func() bool { return s.View() != nil })
 	s.KillVM(s.ByID(s.View().VM("a").Placement.NodeId), "a") // the source restarts the VM with the smaller spec
 	s.Until("the move ends", 5*time.Minute, func() bool { return s.Migration("a").GetState() == doneState })
 	s.AwaitRunning("a")

@@ -73,6 +73,8 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"name_prefix":                                    {generatedPrefix},
 	"store_path":                                     {"/nix/store/a", "/nix/store/b"},
 	"host_paths":                                     {"/srv/0", "/srv/1"},
+	"host_volumes":                                   {"/srv/0/c.img"},
+	"cidr6":                                          {"fd00:7::/64"},
 	"pci_devices":                                    {"0000:01:00.0"},
 	"directory":                                      {"/var/lib/microvms/old"},
 	"mac":                                            {"02:00:00:00:00:0a", "02:00:00:00:00:0b"},
@@ -223,7 +225,7 @@ func (d fieldDrawer) fillMessage(m protoreflect.Message) {
 		if f.Name() == "take_over" && nameOf(m) != "web-2" { // which is the flake: other VMs would be refused
 			continue
 		}
-		if f.Name() == "cidr6" || m.Descriptor().Name() == "NetworkSpec" && d.IntN(2) == 0 { // most combinations are refused
+		if f.Name() == "cidr6" && d.IntN(8) > 0 || m.Descriptor().Name() == "NetworkSpec" && d.IntN(2) == 0 { // most combinations are refused
 			continue
 		}
 		if o := f.ContainingOneof(); o != nil && m.WhichOneof(o) != nil {
@@ -287,6 +289,7 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 			flake.StorePath = chance.Pick(d.Rand, vocabulary["store_path"]...)
 			flake.Config = &logv1.MicrovmConfig{Hypervisor: logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib}
 			d.varyField(flake.Config.ProtoReflect())
+			flake.Config.HostPaths = append(flake.Config.HostPaths, flake.Config.HostVolumes...) // as an evaluation does
 			if s.Vcpus, s.MemoryMib = 0, 0; vmspec.ValidateVM(name, &logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: flake}}) != nil {
 				flake.Config = nil
 			}

@@ -55,6 +55,7 @@ func newTicketFixture(t *testing.T, nix bool) *ticketFixture {
 	if nix {
 		spec = &logv1.VMSpec{Prebuild: 1, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}}
 	}
+	spec.Networks = []*logv1.Interface{{Network: "none"}}
 	b.BootHost(b.first.ID)
 	vm := b.must(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: "web", Spec: spec}}})
 	b.BootHost(b.second.ID)

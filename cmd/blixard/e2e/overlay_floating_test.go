@@ -1,12 +1,12 @@
 package e2e
 
 import (
-	"syscall"
 	"errors"
 	"fmt"
 	"net"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 

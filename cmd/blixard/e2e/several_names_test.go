@@ -20,8 +20,9 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	tested := map[string]bool{
 		// These commands only read, or need other kinds of VMs.
 		"vm top": true, "node top": true, "vm build": true, "snapshot delete": true, "disk delete": true,
-		"node label": true,                  // takes one node and several labels
-		"vm run":     true, "vm exec": true, // the words of a command
+		"node label": true, "network allow": true, // take one name, and several labels or ports
+		"address add": true, "address delete": true, // need hosts with a LAN
+		"vm run": true, "vm exec": true, // the words of a command
 	}
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},

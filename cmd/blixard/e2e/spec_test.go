@@ -30,7 +30,7 @@ func TestPrintedSpecsAreAccepted(t *testing.T) {
 	image := startRegistry(t).Add("app:1", tinyImage("/one"))
 	c := upForImages(t, 1)
 	for name, fields := range map[string]string{
-		"container": "image: {reference: '" + image + "', env: {A: 'on'}, size: 1.5GiB}\ninterfaces: [{ports: ['22:22']}]",
+		"container": "image: {reference: '" + image + "', env: {A: 'on'}, size: 1.5GiB}\ninterfaces: [{aliases: [www]}]",
 		"kernel":    "boot: {kernel: " + kernel + ", initrd: " + initrd + ", disks: [{name: a, size: 8MiB}, {name: b, source: " + initrd + "}]}",
 		"nixos":     `nixos: {disks: [{mount_point: /, size: 1GiB}], modules: [inline: "{\n}\n"]}` + "\ninterfaces: [tap: {bridge: br0}]",
 		"process":   "process: {argv: [/bin/sleep, 1000]}\nhealth: {tcp: {port: 80}, interval: 90s}",

@@ -16,8 +16,11 @@
         scripts = ./scripts;
       } // attributes);
       package = name: build { inherit name; args = [ "-c" "echo >$out" ]; };
+      # A runner that boots nothing can't join a network. Blixard adds none to a guest with an interface of its own.
+      bootsNothing = builtins.pathExists ./here && builtins.match ".*boots=no.*" (builtins.readFile ./here) != null;
+      interfaces = if bootsNothing then [{ type = "user"; id = "own"; mac = "02:00:00:00:00:01"; }] else [ ];
       guest = { packages ? [ ], microvm ? { }, boot ? "" }: {
-        config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 192; } // microvm // {
+        config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 192; inherit interfaces; } // microvm // {
           declaredRunner = runner { inherit boot; packages = map package packages; settings = builtins.toJSON microvm; };
         };
       };

@@ -554,7 +554,7 @@ func TestGuardRejectsSecondDaemon(t *testing.T) {
 		}
 	}
 	cfg := b.cfg
-	cfg.HostID, cfg.StateDir = "2", t.TempDir()
+	cfg.HostID, cfg.StateDir, cfg.Observe = "2", t.TempDir(), func(vmm.Observed) {}
 	h, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)

@@ -71,7 +71,7 @@ func TestStartRejectsInvalidFields(t *testing.T) {
 		{`"logs":[%s]`, list(16, log), list(17, log), "at most 16 logs"},
 		{`"logs":[{"file":"/f","keep":4096,"pipe":"%s"}]`, paths, append(badPaths, ""), `log "/f"`},
 		{`"steps":{"before":[%s]}`, list(16, `["/a"]`), list(17, `["/a"]`), "steps: at most"},
-		{`"steps":{"beside":[%s]}`, list(16, `["/a"]`), list(17, `["/a"]`), "steps: at most"},
+		{`"steps":{"beside":[%s]}`, list(64, `["/a"]`), list(65, `["/a"]`), "steps: at most"},
 		{`"steps":{"sockets":[%s]}`, list(64, `"a"`), list(65, `"a"`), "steps: at most"},
 		{`"steps":{"seconds":%s}`, []string{"3600"}, []string{"3601"}, "steps: at most"},
 		{`"steps":{"before":[["%s"]]}`, paths, badPaths, "steps: argv[0]"},

@@ -17,7 +17,7 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 	if now == nil {
 		kind = old
 	}
-	switch kind.(type) {
+	switch kind := kind.(type) {
 	case *logv1.VM:
 		o, _ := old.(*logv1.VM)
 		n, _ := now.(*logv1.VM)
@@ -38,7 +38,7 @@ func (s *State) reindexRecord(key string, old, now proto.Message) {
 		n, _ := now.(*logv1.ClusterVolume)
 		s.reindexVolume(o, n)
 	case *logv1.FloatingAddress:
-		s.addresses.Reserve(kind.(*logv1.FloatingAddress).Address, now != nil)
+		s.addresses.Reserve(kind.Address, now != nil)
 	case *logv1.VMSnapshot:
 		o, _ := old.(*logv1.VMSnapshot)
 		n, _ := now.(*logv1.VMSnapshot)

@@ -131,7 +131,7 @@ func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 	c := startNixCluster(t, 2, longLease)
 	const shop = `blixard.fleet = "shop";`
 	port := func(name string) string {
-		return guestLine(name, "booted", `forwardPorts = [ { from = "host"; proto = "tcp"; host.port = 1; guest.port = 1; } ];`)
+		return guestLine(name, "booted", `forwardPorts = [ { from = "host"; proto = "tcp"; host = { address = ""; port = 1; }; guest.port = 1; } ];`)
 	}
 	// Each of these fits alone.
 	c.Fails(failure.ExitConflict, []string{"cannot deploy the VM", "nothing was changed", "port 1/tcp", "--skip"},

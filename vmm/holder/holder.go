@@ -28,7 +28,7 @@ const (
 	// burst is the number of announcements, one a second, after a host has taken or defended an address.
 	burst = 3
 	// refreshTicks is the time between later announcements. They correct a neighbour that has learned the MAC
-	// address of an earlier holder.
+	// address of an earlier holder. They need a lease: a host that is cut off from its successor must not win clients back.
 	refreshTicks = 5
 )
 
@@ -115,7 +115,7 @@ func (h *Holder) Tick(now int64, configured []netip.Addr) (actions []Action) {
 		switch {
 		case !c.verified:
 		case c.held:
-			actions = append(actions, c.keep()...)
+			actions = append(actions, c.keep(h.hasLease(now))...)
 		case h.hasLease(now) || c.unanswered >= h.patience():
 			actions = append(actions, c.take()...)
 		}
@@ -189,9 +189,9 @@ func (c *claim) take() []Action {
 	return []Action{{Renew, c.address}, {Announce, c.address}}
 }
 
-func (c *claim) keep() []Action {
+func (c *claim) keep(hasLease bool) []Action {
 	actions := []Action{{Renew, c.address}}
-	if c.age++; c.age <= burst || c.age%refreshTicks == 0 {
+	if c.age++; c.age <= burst || hasLease && c.age%refreshTicks == 0 {
 		actions = append(actions, Action{Announce, c.address})
 	}
 	return actions

@@ -108,7 +108,7 @@ func TestHolderWithLeaseNeverYields(t *testing.T) {
 func TestHolderWithoutLeaseYieldsAtFirstAnswer(t *testing.T) {
 	h := newHost(t, 5)
 	h.assign(true, 3)
-	h.want(h.ticks(6), "[+A +A +P +AP +P +P]")
+	h.want(h.ticks(6), "[+A +A +P +P +P +P]")
 	h.want(h.answer(), "-")
 	for range 10 {
 		h.want(h.ticks(1), "[P]")

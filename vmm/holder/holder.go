@@ -2,7 +2,7 @@
 //
 //	the address is   the host has   so it
 //	not verified                    probes, and reports whether a machine has answered
-//	verified         a lease        holds the address, whoever else answers
+//	verified         a lease        holds the address, even if another machine answers
 //	verified         no lease       holds it and probes each second, until another machine answers
 //
 // A host without a lease can't tell whether the servers have failed, or have assigned the address to another

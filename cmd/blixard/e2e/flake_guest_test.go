@@ -32,7 +32,7 @@ func checkFlakeGuest(t *testing.T, settings ...string) {
 	const mac = "02:00:00:00:00:07" // the test guest has no DHCP client, so its addresses are fixed
 	gateway := netip.MustParseAddr(regexp.MustCompile(`"gateway":\s*"(.*?)"`).FindStringSubmatch(c.Must("network", "get", "default", "-o", "json"))[1])
 	own := gateway.Next()
-	flake := c.writeFlake("one", append(settings, fmt.Sprintf(`append="$append ip=%s::%s:255.255.0.0::ours:off ifname=ours:%s"`, own, gateway, mac))...)
+	flake := c.writeFlake("one", append(settings, fmt.Sprintf(`append="$append ip=%s::%s:255.255.0.0::cluster0:off ifname=cluster0:%s"`, own, gateway, mac))...)
 	c.Must("--timeout", "180s", "vm", "create", "web", "--flake", flake, "--health", "agent",
 		"--set", fmt.Sprintf("interfaces=[{mac: %q, address: %s, ports: ['%s:7']}]", mac, own, address))
 	c.Await("web", bootTimeout, "is healthy", healthIs(logv1.HealthState_HEALTH_STATE_HEALTHY))

@@ -129,7 +129,7 @@ func TestOnlyHolderWithoutLeaseYields(t *testing.T) {
 	second.extendLease(time.Hour)
 	w.push(second)
 	second.awaitHeld(2)
-	time.Sleep(2 * time.Second) // each hears the other's announcements
+	time.Sleep(2 * time.Second) // each host receives the announcements of the other
 	if first.held() != 2 || second.held() != 2 {
 		t.Fatal("a holder with a lease has yielded")
 	}

@@ -127,7 +127,7 @@ func TestLeaveRestoresHost(t *testing.T) {
 	w.push()
 	w.reaches(w.outside, at(h.address(), 80), "a")
 	h.Run("ip link del blxa")
-	w.must(unix.Kill(h.routerPID(), unix.SIGKILL)) // the next router must know what to restore
+	w.must(unix.Kill(h.routerPID(), unix.SIGKILL)) // the next router must find the settings to restore
 	w.must(h.client.Leave())
 	got := listing()
 	for line := range strings.Lines(got) {

@@ -78,9 +78,6 @@ func TestSharesArePlaced(t *testing.T) {
 	if vmspec.WaitsForHost(d.VM("reader").Spec) {
 		t.Error("what only reads waits for its host")
 	}
-	if vmspec.SameBuild(specWithShares(), specWithShares(&logv1.Share{Tag: "www", Source: "/srv/www"})) {
-		t.Error("another share is nothing that a restart has to bring")
-	}
 }
 
 func TestLimitsOfShares(t *testing.T) {

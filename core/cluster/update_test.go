@@ -466,8 +466,8 @@ func TestUpdateLetsADrainContinue(t *testing.T) {
 
 func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {
 	for field, same := range map[string]bool{
-		`"hypervisor":1`: false, `"vcpus":2`: false, `"memoryMib":2`: false, `"nixos":{}`: false, `"networks":[{}]`: false, `"devices":[{}]`: false, `"shares":[{}]`: false,
-		`"leaseMs":2`: true, `"priority":2`: true, `"prebuild":2`: true,
+		`"hypervisor":1`: false, `"vcpus":2`: false, `"memoryMib":2`: false, `"nixos":{}`: false,
+		`"networks":[{}]`: true, `"devices":[{}]`: true, `"shares":[{}]`: true, `"leaseMs":2`: true, `"priority":2`: true, `"prebuild":2`: true,
 	} {
 		if vmspec.SameBuild(&logv1.VMSpec{}, specOf(t, "{"+field+"}")) != same {
 			t.Errorf("%s: the build stays the same: want %t", field, same)

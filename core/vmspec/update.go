@@ -10,13 +10,11 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// SameBuild reports whether two specs agree in all fields that affect the build.
+// SameBuild reports whether two specs agree in all fields that affect the build. A host adds
+// interfaces, devices and shares at the start.
 func SameBuild(a, b *logv1.VMSpec) bool {
 	built := func(s *logv1.VMSpec) *logv1.VMSpec {
-		return &logv1.VMSpec{
-			Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Source: s.Source,
-			Networks: s.Networks, Devices: s.Devices, Shares: s.Shares,
-		}
+		return &logv1.VMSpec{Hypervisor: s.Hypervisor, Vcpus: s.Vcpus, MemoryMib: s.MemoryMib, Source: s.Source}
 	}
 	return proto.Equal(built(a), built(b))
 }

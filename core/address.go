@@ -328,9 +328,11 @@ func (s *server) handleDirectory(d *logv1.Directory) {
 }
 
 // callHost sends the servers' addresses to a host that has missed a renewal: all of them may have changed.
+// A new leader calls each host at once. Otherwise a host asks the lost leader until little of its lease is left.
 func (l *leader) callHost(n *logv1.Node) {
 	v, renew := l.viewOfHost(n.Id), int64(l.state.Settings().GetRenewMs())*milli
-	if !cluster.IsServer(n) && l.now.Boot-max(v.anySyncAt, v.calledAt) > renew+renew/2 {
+	contactAt := max(v.anySyncAt, v.calledAt)
+	if !cluster.IsServer(n) && (contactAt <= l.electedAt || l.now.Boot-contactAt > renew+renew/2) {
 		v.calledAt = l.now.Boot
 		l.sendDirectory(n.Id, n.Address)
 	}

@@ -109,6 +109,13 @@ func TestConfirmationEndsTheWaitOnlyWithoutLeader(t *testing.T) {
 	}
 }
 
+func TestNewLeaderCallsEachHostAtOnce(t *testing.T) {
+	r := newRig(t)
+	r.peer.Host = &logv1.HostState{} // a server is not called
+	r.expect(r.lead().wait(milli).tick().routes(isDirectory), "key17 at address17")
+	r.expect(len(r.wait(milli).tick().routes(isDirectory)), 0)
+}
+
 func TestLeaderCallsHostAfterEachMissedRenewal(t *testing.T) {
 	r := newRig(t)
 	r.peer.Host = &logv1.HostState{} // a server is not called

@@ -57,13 +57,9 @@ const ReasonInterrupted = "Interrupted"
 
 // bootKey returns a key that is equal for starts that can share a saved boot.
 func bootKey(a *logv1.Assignment) string {
-	s := a.GetSpec()
+	key := fmt.Sprint(a.GetSpecGeneration())
 	if mutant.On("BootOfAnotherSpec") {
-		s = nil
-	}
-	key := fmt.Sprint(s.GetVcpus(), s.GetMemoryMib(), s.GetMachine())
-	if image := s.GetImage(); image != nil {
-		key += fmt.Sprintf(" %x", logv1.Encode(image))
+		key = ""
 	}
 	for _, n := range a.GetInterfaces() {
 		key += fmt.Sprintf(" %x", logv1.Encode(n))

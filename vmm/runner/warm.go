@@ -88,7 +88,7 @@ var variableArguments = regexp.MustCompile(`\s(blixard\.attempt|tsc_early_khz|ts
 
 // bootKey returns a hash that is equal for two starts that can use the same saved boot.
 func (v *vm) bootKey(r driver.Restorer, a vmm.Action, c driver.Command) (string, error) {
-	words := []string{"1", v.h.installed(v.rec.Hypervisor).version, r.MachineName(a.Assignment.GetSpec())}
+	words := []string{"1", v.h.installed(v.rec.Hypervisor).version, r.MachineName(a.Assignment.GetSpec()), fmt.Sprint(a.Assignment.GetSpecGeneration())}
 	for _, w := range append([]string{c.Shape, c.KernelArgs}, c.Argv...) {
 		words = append(words, variableArguments.ReplaceAllString(w, " $1"))
 	}

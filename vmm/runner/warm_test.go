@@ -174,6 +174,7 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 	image := &logv1.Image{Kernel: &logv1.Artifact{Digest: "k"}, Initrd: &logv1.Artifact{Digest: "i"}, Disks: []*logv1.Disk{{Name: "seed", ReadOnly: true, Source: &logv1.Artifact{Digest: "d"}}}}
 	b := driver.Boot{Name: "web", Instance: shim.Instance{UID: "1-9", Attempt: 1}, VCPUs: 1, MemoryMiB: 128, Kernel: "/k", Image: &logv1.Image{Cmdline: "a"}}
 	b.Dir.Run = t.TempDir()
+	var generation uint64
 	key := func() string {
 		t.Helper()
 		d := qemu.New(machine, slog.New(slog.DiscardHandler))
@@ -181,7 +182,7 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		a := vmm.Action{Instance: b.Instance, Assignment: &logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: image}}}}
+		a := vmm.Action{Instance: b.Instance, Assignment: &logv1.Assignment{SpecGeneration: generation, Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: image}}}}
 		k, err := v.bootKey(d, a, c)
 		if err != nil {
 			t.Fatal(err)
@@ -199,6 +200,7 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 		change func()
 	}{
 		{"name", func() { b.Name = "web2" }},
+		{"spec", func() { generation++ }},
 		{"uid", func() { b.Instance.UID = "1-10" }},
 		{"vcpus", func() { b.VCPUs = 2 }},
 		{"memory", func() { b.MemoryMiB = 256 }},

@@ -114,6 +114,7 @@ func TestFloatingAddressIsReserved(t *testing.T) {
 	s.addVerified(anAddress)
 	const unmet = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: anAddress + ":7946", Host: true, Level: Level}, unmet, text.FloatingAdvertised, anAddress)
+	s.refuse(&logv1.AddNodeOp{Name: "dog", Address: "dog:7946", Routes: []string{anAddress + "/32"}, Host: true, Level: Level}, unmet, text.FloatingOfMachine, anAddress)
 
 	onNetwork := func(name string, ports ...*logv1.PortForward) *logv1.VMSpec {
 		return statelessSpec(fields{"Networks": []*logv1.Interface{{Network: name, Ports: ports}}})

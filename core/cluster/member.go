@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"github.com/blixard/blixard/core/floating"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/nettable"
 	"github.com/blixard/blixard/core/text"
@@ -33,8 +32,8 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	if _, used := tx.idx.OwnerByPublicKey.Get(op.Key); used {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.KeyInUse)
 	}
-	if f := FloatingAddress(tx.State, floating.HostOf(op.Address)); f != nil && f.UsedBy == "" {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.FloatingAdvertised, f.Address)
+	if err := floatingSite(tx.State).CheckJoin(op); err != nil {
+		return &logv1.Response{Error: err}
 	}
 	name := op.Name
 	if op.AnyName {

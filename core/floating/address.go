@@ -85,6 +85,22 @@ func (s Site) CheckDelete(address, uid string) *logv1.Error {
 	return nil
 }
 
+// CheckJoin returns why a machine can't join with its addresses, or nil. The holder of a floating address
+// would take the packets of a machine that has the same one.
+func (s Site) CheckJoin(op *logv1.AddNodeOp) *logv1.Error {
+	for _, f := range s.Addresses {
+		a := netip.MustParseAddr(f.Address)
+		switch {
+		case f.UsedBy != "":
+		case HostOf(op.Address) == f.Address:
+			return refusal(text.FloatingAdvertised, f.Address)
+		case slices.Contains(op.Routes, netip.PrefixFrom(a, a.BitLen()).String()):
+			return refusal(text.FloatingOfMachine, f.Address)
+		}
+	}
+	return nil
+}
+
 func (s Site) find(address string) *logv1.FloatingAddress {
 	if i := slices.IndexFunc(s.Addresses, func(f *logv1.FloatingAddress) bool { return f.Address == address }); i >= 0 {
 		return s.Addresses[i]

@@ -47,12 +47,9 @@ func (ck *floatingChecker) subscribe(w *env) {
 	on(w, func(e world.HolderStepped) { ck.onStep(w, e) })
 }
 
-// isReadyHolder reports whether a node, which may be nil, can hold an address of the LAN and will stay. A machine can
-// join with an address that was added while it was away, and must keep that as its own.
-func isReadyHolder(n *logv1.Node, address string) bool {
-	report := n.GetHost().GetNetwork()
-	return report.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT && !slices.Contains(report.Addresses, address+"/24") &&
-		responds(n) && !n.Lost && n.Drain == nil && n.Host.Shutdown == nil
+// isReadyHolder reports whether a node, which may be nil, can hold the addresses of the LAN and will stay.
+func isReadyHolder(n *logv1.Node) bool {
+	return n != nil && responds(n) && !n.Lost && n.Drain == nil && n.Host.Shutdown == nil && n.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
 }
 
 func (ck *floatingChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
@@ -63,7 +60,7 @@ func (ck *floatingChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 			delete(ck.records, entry[i].Key)
 			continue
 		}
-		if was.GetUid() == is.Uid && was.NodeId != is.NodeId && is.UsedBy == "" && isReadyHolder(n.Nodes[was.NodeId], is.Address) {
+		if was.GetUid() == is.Uid && was.NodeId != is.NodeId && is.UsedBy == "" && isReadyHolder(n.Nodes[was.NodeId]) {
 			w.FailRun(addressIsKept, "index %d: %s moves from node %d, which is ready, to node %d", n.Index, is.Address, was.NodeId, is.NodeId)
 		}
 		ck.records[entry[i].Key] = is
@@ -71,8 +68,7 @@ func (ck *floatingChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 	for _, f := range world.SortedValues(ck.records) {
 		w.checks["floating"]++
 		isOfBackup := n.Meta.Unsettled && f.NodeId != 0 && f.NodeId < n.Meta.Restored
-		isReady := func(node *logv1.Node) bool { return isReadyHolder(node, f.Address) }
-		if f.UsedBy == "" && !isOfBackup && !isReady(n.Nodes[f.NodeId]) && slices.ContainsFunc(world.SortedValues(n.Nodes), isReady) {
+		if f.UsedBy == "" && !isOfBackup && !isReadyHolder(n.Nodes[f.NodeId]) && slices.ContainsFunc(world.SortedValues(n.Nodes), isReadyHolder) {
 			w.FailRun(addressMoves, "index %d: %s stays on node %d, and another host is ready\n%s", n.Index, f.Address, f.NodeId, w.DescribeNodes())
 		}
 	}

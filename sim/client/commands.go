@@ -135,6 +135,7 @@ func (c *client) buildNodeCommand(op *Operation) *logv1.Command {
 		}
 		cmd.Op = &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
 			Name: op.Name, Address: m.Address(), Server: m.Server, Host: m.Host, Level: m.Level, AnyName: op.anyName, Key: m.NewKey(),
+			Routes: []string{m.LANAddress() + "/32"},
 		}}
 		if op.invitation != "" {
 			cmd.Credential = &logv1.Credential{Key: cmd.GetAddNode().Key, Token: op.invitation}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/world"
@@ -86,6 +87,9 @@ func (o *Operator) joinWith(name, invitation string) {
 			o.EndTask()
 		case op.Unknown: // the node may have been added, with an unknown id
 			o.RemoveNode(name, 1<<30, func(bool) { o.RunAfter(time.Second, o.JoinFresh) })
+		case op.Error.Reason == text.FloatingOfMachine.Name:
+			m.IsRenumbered = true
+			o.RunAfter(time.Second, o.JoinFresh)
 		default:
 			o.EndTask()
 		}

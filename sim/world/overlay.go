@@ -20,7 +20,9 @@ type router struct {
 	Table *netplan.Table
 	// TunnelBlocked is set while a firewall drops the machine's WireGuard packets.
 	TunnelBlocked bool
-	Floating      *lan.Host
+	// IsRenumbered is set once an operator has given the machine another address in LAN.
+	IsRenumbered bool
+	Floating     *lan.Host
 }
 
 // tablePageRows makes most tables arrive in several pages.
@@ -83,6 +85,14 @@ func (m *Machine) Neighbours() (list []*lan.Host) {
 	return list
 }
 
+// LANAddress returns the machine's own address in LAN.
+func (m *Machine) LANAddress() string {
+	if m.IsRenumbered {
+		return fmt.Sprint("192.168.7.", 100+m.Index%100)
+	}
+	return fmt.Sprint("192.168.7.", m.Index%100)
+}
+
 // IsRootless reports whether the machine's daemon runs without root.
 func (m *Machine) IsRootless() bool { return m.missingFeature() == "bridges" }
 
@@ -91,7 +101,7 @@ func (m *Machine) HostNetwork() *logv1.HostNetwork {
 	key := sha256.Sum256([]byte(m.Sender.Key))
 	r := &logv1.HostNetwork{
 		Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: key[:], Port: 7000,
-		Addresses: []string{fmt.Sprintf("192.168.7.%d/24", m.Index%200)}, Routes: []string{LAN}, Floating: m.Floating.Reports(),
+		Addresses: []string{m.LANAddress() + "/24"}, Routes: []string{LAN}, Floating: m.Floating.Reports(),
 	}
 	if m.IsRootless() {
 		r.Mode = logv1.NetworkMode_NETWORK_MODE_ROOTLESS

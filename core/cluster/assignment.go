@@ -45,7 +45,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		a.Migration = s.migrationOrder(vm, node)
 		a.Run = a.Run && !StoppedForMigration(vm)
 	}
-	a.Paused, a.ArrivingBoot = vm.Paused, vm.Migration.GetBoot()
+	a.Paused, a.ArrivingBoot = vm.Paused, vm.Placement.GetArrivingBoot()
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
 	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), devicesForSpec(vm)
 	a.Volumes = s.volumeConfigs(vm, node)

@@ -39,7 +39,7 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 		c.Placement = &logv1.Placement{
 			NodeId: p.NodeId, Epoch: p.Epoch, Incarnation: p.Incarnation, Lease: p.Lease, TargetLease: p.TargetLease,
 			Hypervisor: p.Hypervisor, Vcpus: p.Vcpus, MemoryMib: p.MemoryMib, DiskMib: p.DiskMib, Node: p.Node,
-			LeaseMs: p.LeaseMs, TargetLeaseMs: p.TargetLeaseMs,
+			LeaseMs: p.LeaseMs, TargetLeaseMs: p.TargetLeaseMs, ArrivingBoot: p.ArrivingBoot,
 			Leaving: p.Leaving, Held: p.Held, Starts: p.Starts, HasDisks: p.HasDisks, UnlessRun: p.UnlessRun, Evacuated: p.Evacuated,
 			Ports: slices.Clone(p.Ports), Devices: slices.Clone(p.Devices),
 		}

@@ -568,9 +568,9 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	}
 	vm := copyVM(old)
 	m = clone(m)
-	vm.Placement, m.Other = m.Other, vm.Placement
+	vm.Placement, m.Other = clone(m.Other), vm.Placement
+	vm.Placement.ArrivingBoot = vm.Status.GetBoot()
 	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
-	m.Boot = vm.Status.GetBoot()
 	tx.switchVolumes(vm, to)
 	moveDisks(vm, from)
 	vm.Migration, vm.HostLoss = m, nil

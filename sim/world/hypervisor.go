@@ -304,7 +304,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	dir.StopGraceMs, dir.shutdown = a.Assignment.GetSpec().GetStopGraceMs(), false
 	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
 	dir.Incoming, dir.incomingState, dir.HandedOver = a.Verb == vmm.Receive, 0, 0
-	dir.mounts, dir.startFailure, dir.WarmStart = a.Assignment.GetVolumes(), nil, WarmStart{}
+	dir.mounts, dir.startFailure, dir.lastBoot, dir.WarmStart = a.Assignment.GetVolumes(), nil, nil, WarmStart{}
 	dir.recordBootMemory(a)
 	dir.SpecGeneration, dir.forks = a.Assignment.GetSpecGeneration(), a.Assignment.GetSpec().GetProcess() != nil
 	dir.start = &shim.Start{

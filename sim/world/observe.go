@@ -131,7 +131,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 		}
 		return r
 	}
-	r.Liveness, r.HandedOver, r.NeverRun = vmm.Down, dir.HandedOver, !dir.Ran
+	r.Liveness, r.HandedOver, r.NeverRun, r.Boot = vmm.Down, dir.HandedOver, !dir.Ran, dir.lastBoot
 	switch {
 	case dir.startFailure != nil:
 		r.Exit = dir.startFailure

@@ -29,7 +29,8 @@ type Dir struct {
 	state *shim.State // shim.json
 	Exit  *shim.Exit  // exit.json
 	// EndedAt is when that was written, by the clock of the machine.
-	EndedAt int64
+	EndedAt  int64
+	lastBoot *logv1.BootReport // of the guest that has ended
 	// startFailure is the exit of an attempt that failed before it had a shim.
 	startFailure *vmm.Exit
 	// From instance.json: the current lease, and a requested one. Only the shim can report which is in
@@ -521,7 +522,7 @@ func (g *Guest) TerminateWith(st shim.Status) {
 		return
 	}
 	g.flushDisks()
-	d.Guest = nil
+	d.Guest, d.lastBoot = nil, g.recordedBoot
 	g.Machine.Guests = slices.DeleteFunc(g.Machine.Guests, func(o *Guest) bool { return o == g })
 	g.Machine.w.removeRunning(g)
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is gone, code %d, signal %d", g.Instance, st.Code, st.Signal))

@@ -1263,7 +1263,7 @@ type Assignment struct {
 	// The newest generation that was built. The host starts it if the VM must start before this spec
 	// is built.
 	Fallback *Generation `protobuf:"bytes,19,opt,name=fallback,proto3" json:"fallback,omitempty"`
-	// Migration.boot, which a guest keeps when this host takes it over.
+	// Placement.arriving_boot, which a guest keeps when this host takes it over.
 	ArrivingBoot *BootReport `protobuf:"bytes,62,opt,name=arriving_boot,json=arrivingBoot,proto3" json:"arriving_boot,omitempty"`
 	// Pause the VM once it runs.
 	Paused bool `protobuf:"varint,20,opt,name=paused,proto3" json:"paused,omitempty"`

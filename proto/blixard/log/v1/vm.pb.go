@@ -4265,7 +4265,9 @@ type Placement struct {
 	// With leaving: only if the VM has never run on the host.
 	UnlessRun bool `protobuf:"varint,241,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
 	// With leaving: the reason is a shutdown of the host.
-	Evacuated     bool `protobuf:"varint,430,opt,name=evacuated,proto3" json:"evacuated,omitempty"`
+	Evacuated bool `protobuf:"varint,430,opt,name=evacuated,proto3" json:"evacuated,omitempty"`
+	// After a live migration: the last report of the guest on the source.
+	ArrivingBoot  *BootReport `protobuf:"bytes,63,opt,name=arriving_boot,json=arrivingBoot,proto3" json:"arriving_boot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4438,6 +4440,13 @@ func (x *Placement) GetEvacuated() bool {
 		return x.Evacuated
 	}
 	return false
+}
+
+func (x *Placement) GetArrivingBoot() *BootReport {
+	if x != nil {
+		return x.ArrivingBoot
+	}
+	return nil
 }
 
 // VMStatus is the state that the host last reported.
@@ -5562,10 +5571,8 @@ type Migration struct {
 	AssignmentRevision uint64 `protobuf:"varint,18,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
 	// A restore of the cluster has cancelled the migration, which may have succeeded after the backup.
 	OutcomeUnknown bool `protobuf:"varint,19,opt,name=outcome_unknown,json=outcomeUnknown,proto3" json:"outcome_unknown,omitempty"`
-	// From SWITCHED on: the last report of the guest on the source.
-	Boot          *BootReport `protobuf:"bytes,20,opt,name=boot,proto3" json:"boot,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Migration) Reset() {
@@ -5729,13 +5736,6 @@ func (x *Migration) GetOutcomeUnknown() bool {
 		return x.OutcomeUnknown
 	}
 	return false
-}
-
-func (x *Migration) GetBoot() *BootReport {
-	if x != nil {
-		return x.Boot
-	}
-	return nil
 }
 
 // MigrationProgress shows how much of a guest has been sent.
@@ -6256,7 +6256,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xd2\x05\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\x93\x06\n" +
 	"\tPlacement\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12=\n" +
@@ -6282,7 +6282,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\thas_disks\x18\xf0\x01 \x01(\bR\bhasDisks\x12\x1e\n" +
 	"\n" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
-	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\"\x92\x06\n" +
+	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12?\n" +
+	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\x92\x06\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -6393,7 +6394,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\amissing\x18\a \x01(\tR\amissing\x12\x1a\n" +
 	"\breplaces\x18\b \x01(\tR\breplaces\x12\x18\n" +
 	"\astarted\x18\t \x01(\bR\astarted\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xe0\x05\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xb0\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1e.blixard.log.v1.MigrationStateR\x05state\x12\x18\n" +
@@ -6416,8 +6417,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"downtimeMs\x12$\n" +
 	"\x0ehanded_over_at\x18\x11 \x01(\x04R\fhandedOverAt\x12/\n" +
 	"\x13assignment_revision\x18\x12 \x01(\x04R\x12assignmentRevision\x12'\n" +
-	"\x0foutcome_unknown\x18\x13 \x01(\bR\x0eoutcomeUnknown\x12.\n" +
-	"\x04boot\x18\x14 \x01(\v2\x1a.blixard.log.v1.BootReportR\x04boot\"\x83\x01\n" +
+	"\x0foutcome_unknown\x18\x13 \x01(\bR\x0eoutcomeUnknown\"\x83\x01\n" +
 	"\x11MigrationProgress\x12\x1d\n" +
 	"\n" +
 	"sent_bytes\x18\x01 \x01(\x04R\tsentBytes\x12\x1d\n" +
@@ -6686,40 +6686,40 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	0,   // 63: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
 	46,  // 64: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
 	32,  // 65: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	7,   // 66: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	73,  // 67: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 68: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	40,  // 69: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	55,  // 70: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	73,  // 71: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	30,  // 72: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	53,  // 73: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	54,  // 74: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	73,  // 75: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	48,  // 76: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	49,  // 77: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	47,  // 78: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	34,  // 79: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	51,  // 80: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	62,  // 81: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	61,  // 82: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	52,  // 83: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	59,  // 84: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	30,  // 85: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	60,  // 86: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	57,  // 87: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	58,  // 88: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	45,  // 89: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	73,  // 90: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	71,  // 91: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	72,  // 92: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	52,  // 93: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	11,  // 94: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	53,  // 95: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	63,  // 96: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	73,  // 97: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	73,  // 98: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	40,  // 99: blixard.log.v1.Migration.boot:type_name -> blixard.log.v1.BootReport
+	40,  // 66: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	7,   // 67: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	73,  // 68: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,   // 69: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	40,  // 70: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	55,  // 71: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	73,  // 72: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	30,  // 73: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	53,  // 74: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	54,  // 75: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	73,  // 76: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	48,  // 77: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	49,  // 78: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	47,  // 79: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	34,  // 80: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	51,  // 81: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	62,  // 82: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	61,  // 83: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	52,  // 84: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	59,  // 85: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	30,  // 86: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	60,  // 87: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	57,  // 88: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	58,  // 89: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	45,  // 90: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	73,  // 91: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	71,  // 92: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	72,  // 93: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	52,  // 94: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	11,  // 95: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	53,  // 96: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	63,  // 97: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	73,  // 98: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	73,  // 99: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
 	56,  // 100: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
 	64,  // 101: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
 	102, // [102:102] is the sub-list for method output_type

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15280) + uint(15280-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15297) + uint(15297-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -2252,6 +2252,9 @@ func (x *Placement) sizeWire() (n int) {
 	if x.Starts != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Starts))
 	}
+	if x.ArrivingBoot != nil {
+		n += 2 + protowire.SizeBytes(x.ArrivingBoot.sizeWire())
+	}
 	for _, v := range x.Ports {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
@@ -2303,6 +2306,14 @@ func (x *Placement) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 642)
+	}
+	if x.ArrivingBoot != nil {
+		{
+			end := i
+			i = x.ArrivingBoot.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 506)
 	}
 	if x.Starts != 0 {
 		i = putVarint(b, i, uint64(x.Starts))
@@ -3305,9 +3316,6 @@ func (x *Migration) sizeWire() (n int) {
 	if x.OutcomeUnknown {
 		n += 2 + 1
 	}
-	if x.Boot != nil {
-		n += 2 + protowire.SizeBytes(x.Boot.sizeWire())
-	}
 	return n + len(x.unknownFields)
 }
 
@@ -3317,14 +3325,6 @@ func (x *Migration) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
-	if x.Boot != nil {
-		{
-			end := i
-			i = x.Boot.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
-		i = putVarint(b, i, 162)
-	}
 	if x.OutcomeUnknown {
 		i = putBool(b, i, x.OutcomeUnknown)
 		i = putVarint(b, i, 152)

@@ -174,7 +174,7 @@ func TestBootKeyIgnoresOnlyAttempt(t *testing.T) {
 	image := &logv1.Image{Kernel: &logv1.Artifact{Digest: "k"}, Initrd: &logv1.Artifact{Digest: "i"}, Disks: []*logv1.Disk{{Name: "seed", ReadOnly: true, Source: &logv1.Artifact{Digest: "d"}}}}
 	b := driver.Boot{Name: "web", Instance: shim.Instance{UID: "1-9", Attempt: 1}, VCPUs: 1, MemoryMiB: 128, Kernel: "/k", Image: &logv1.Image{Cmdline: "a"}}
 	b.Dir.Run = t.TempDir()
-	var generation uint64
+	var generation uint32
 	key := func() string {
 		t.Helper()
 		d := qemu.New(machine, slog.New(slog.DiscardHandler))

@@ -95,15 +95,17 @@ func Query(system, function string, args ...string) (string, error) {
 
 // Config is a MicrovmConfig in the form of modules/user-flake.nix.
 type Config struct {
-	Hypervisor     string   `json:"hypervisor"`
-	VCPUs          uint32   `json:"vcpus"`
-	MemoryMiB      uint64   `json:"memory_mib"`
-	DiskMiB        uint64   `json:"disk_mib"`
-	HostVolumes    []string `json:"host_volumes"`
-	HasInterfaces  bool     `json:"has_interfaces"`
-	HostInterfaces []string `json:"host_interfaces"`
-	PCIDevices     []string `json:"pci_devices"`
-	Ports          []port   `json:"ports"`
+	Hypervisor        string   `json:"hypervisor"`
+	VCPUs             uint32   `json:"vcpus"`
+	MemoryMiB         uint64   `json:"memory_mib"`
+	DiskMiB           uint64   `json:"disk_mib"`
+	HostVolumes       []string `json:"host_volumes"`
+	HasInterfaces     bool     `json:"has_interfaces"`
+	HostInterfaces    []string `json:"host_interfaces"`
+	HostLinks         []string `json:"host_links"`
+	NeedsBridgeHelper bool     `json:"needs_bridge_helper"`
+	PCIDevices        []string `json:"pci_devices"`
+	Ports             []port   `json:"ports"`
 	// Paths are those of all volumes, shares and credentials, and Store is the directory of the Nix store.
 	// A build does not compare them with the spec, because its host checks the shares of the runner.
 	Paths []string `json:"paths,omitempty"`
@@ -131,6 +133,7 @@ func configOf(m *logv1.MicrovmConfig) Config {
 		Hypervisor: strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(m.Hypervisor.String(), "HYPERVISOR_")), "_", "-"),
 		VCPUs:      m.Vcpus, MemoryMiB: m.MemoryMib, DiskMiB: m.DiskMib, Ports: []port{}, HasInterfaces: m.HasInterfaces,
 		HostVolumes: list(m.HostVolumes), HostInterfaces: list(m.HostInterfaces), PCIDevices: list(m.PciDevices),
+		HostLinks: list(m.HostLinks), NeedsBridgeHelper: m.NeedsBridgeHelper,
 	}
 	for _, p := range m.Ports {
 		c.Ports = append(c.Ports, port{p.Address, p.HostPort, p.GuestPort, p.Protocol == logv1.Protocol_PROTOCOL_UDP})
@@ -147,6 +150,7 @@ func (c *Config) Record() (*logv1.MicrovmConfig, error) {
 		Hypervisor: logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
 		Vcpus:      c.VCPUs, MemoryMib: c.MemoryMiB, DiskMib: c.DiskMiB,
 		HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices, HasInterfaces: c.HasInterfaces,
+		HostLinks: c.HostLinks, NeedsBridgeHelper: c.NeedsBridgeHelper,
 		// No guest can write to the store.
 		Stateless: !slices.ContainsFunc(c.Writable, func(p string) bool { return !path.IsAbs(p) || IsHostPath(p, c.Store) }),
 	}

@@ -31,6 +31,11 @@ let
         { data = "data"; mail = "/srv/mail"; site = "${./modules}"; store = "/nix/store/"; };
     };
 
+    uplinks.module.microvm.interfaces = [
+      { type = "macvtap"; id = "vm-a"; mac = "02:00:00:00:00:01"; macvtap = { link = "eth1"; mode = "bridge"; }; }
+      { type = "bridge"; id = "vm-b"; mac = "02:00:00:00:00:02"; bridge = "br0"; }
+    ];
+
     hotplug.module.microvm = { hypervisor = "cloud-hypervisor"; mem = 512; hotplugMem = 2048; hotpluggedMem = 1024; };
     hotplug.facts = _: script: { "the boot memory is hotplugMem" = lib.hasInfix ",size=2048M" script; };
 

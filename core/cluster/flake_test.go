@@ -21,6 +21,8 @@ func TestFlakeConfigDecidesPlacement(t *testing.T) {
 	}{
 		"has the interface vm-web of the VM": {&logv1.MicrovmConfig{HostInterfaces: []string{"vm-web"}}, 3},
 		"forwards its port 2222/tcp":         {&logv1.MicrovmConfig{Ports: []*logv1.PortForward{{HostPort: 2222, GuestPort: 22}}}, 3},
+		"has no interface eth9":              {&logv1.MicrovmConfig{HostLinks: []string{"eth9"}}, 0},
+		"qemu-bridge-helper":                 {&logv1.MicrovmConfig{NeedsBridgeHelper: true}, 0},
 		"/srv/mail":                          {&logv1.MicrovmConfig{HostPaths: []string{"/srv/mail"}}, 0},
 		"disk":                               {&logv1.MicrovmConfig{DiskMib: 1 << 25}, 0},
 		"no host":                            {&logv1.MicrovmConfig{PciDevices: []string{"0000:66:00.0"}}, 1},

@@ -20,7 +20,7 @@ func scheduleHost(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	h := n.GetHost()
 	f := h.GetFacts()
 	host := loadOf(n, overcommitMilli)
-	host.Labels, host.Nix = LabelsOf(n), f.GetNix()
+	host.Labels, host.Nix, host.Links, host.BridgeHelper = LabelsOf(n), f.GetNix(), f.GetLinks(), f.GetBridgeHelper()
 	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect(), h.GetShutdown() != nil
 	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil
 	host.NoKVM = f.GetKvm() != nil && !f.Kvm.Usable
@@ -90,8 +90,8 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 		n.DiskMiB -= layers - layers*1000/s.layerOvercommit()
 	}
 	n.DiskMiB += vmspec.NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().GetDiskMib()
-	n.Interfaces = vmspec.HostInterfaces(spec)
-	n.Devices = neededDevices(spec)
+	n.Interfaces, n.Devices = vmspec.HostInterfaces(spec), neededDevices(spec)
+	n.Links, n.BridgeHelper = spec.GetFlake().GetConfig().GetHostLinks(), spec.GetFlake().GetConfig().GetNeedsBridgeHelper()
 	for _, p := range hostPorts(spec) {
 		n.Ports = append(n.Ports, schedulePort(p))
 	}

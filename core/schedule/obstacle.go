@@ -40,6 +40,8 @@ const (
 	NoNetworking
 	Rootless
 	CutOff
+	Link
+	BridgeHelper
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -64,6 +66,7 @@ type Obstacle struct {
 	//	Lacks        the capability   the hypervisor
 	//	Rootless     what needs root
 	//	CutOff       the network
+	//	Link         the interface
 	Label, Want, Have, Where string
 }
 
@@ -125,6 +128,10 @@ func (o Obstacle) Text() string {
 			return text.HostSharesPort.With(o.Where, o.Want, o.Have)
 		}
 		return text.HostPortTaken.With(o.Want, o.Have)
+	case Link:
+		return text.HostHasNoLink.With(o.Want)
+	case BridgeHelper:
+		return text.HostHasNoBridgeHelper.With()
 	case Interface:
 		return text.HostInterfaceTaken.With(o.Want, o.Have)
 	case Device:
@@ -214,6 +221,14 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 			to = append(to, Obstacle{Kind: Interface, Want: name, Have: vm})
 		}
 	}
+	for _, name := range need.Links {
+		if !slices.Contains(h.Links, name) {
+			to = append(to, Obstacle{Kind: Link, Want: name})
+		}
+	}
+	if need.BridgeHelper && !h.BridgeHelper {
+		to = append(to, Obstacle{Kind: BridgeHelper})
+	}
 	for _, t := range h.Taken {
 		to = append(to, Obstacle{Kind: Ports, Want: t.Port.String(), Have: t.By, Where: t.Where})
 	}
@@ -231,7 +246,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 // another VM has to release a port.
 func (o Obstacle) Forever() bool {
 	switch o.Kind {
-	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface, NoNetworking, Rootless:
+	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface, NoNetworking, Rootless, Link, BridgeHelper:
 		return true
 	case CPU, Memory, Disk, Device:
 		return o.All

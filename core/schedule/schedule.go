@@ -35,6 +35,10 @@ type Host struct {
 	Nix bool
 	// Bridges is set if the host can attach VMs to bridges.
 	Bridges bool
+	// Links are the interfaces that those of a flake's VM can attach to.
+	Links []string
+	// BridgeHelper is set if the host has qemu-bridge-helper.
+	BridgeHelper bool
 	// Networking is how the host connects VMs to routed networks.
 	Networking Networking
 	// CutOff lists the needed networks whose other VMs the host can't reach.
@@ -146,6 +150,10 @@ type Need struct {
 	Ports []Port
 	// Interfaces are the names of the interfaces that it creates on its host.
 	Interfaces []string
+	// Links are the interfaces of the host that it attaches to.
+	Links []string
+	// BridgeHelper is set if it attaches to one through qemu-bridge-helper.
+	BridgeHelper bool
 	// Local lists the data that binds the VM to a host.
 	Local []Local
 	// Devices lists the devices that the VM needs exclusively, one entry per kind.
@@ -178,7 +186,8 @@ func (n *Need) AtLeast(m *Need) bool {
 		!slices.ContainsFunc(m.Devices, func(d Devices) bool { return n.deviceCount(d.Kind) < d.Count }) &&
 		!slices.ContainsFunc(m.Directories, func(f string) bool { return !slices.Contains(n.Directories, f) }) &&
 		slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
-		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces) && slices.Equal(n.Networks, m.Networks) && n.Limits == m.Limits
+		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces) && slices.Equal(n.Networks, m.Networks) && n.Limits == m.Limits &&
+		slices.Equal(n.Links, m.Links) && n.BridgeHelper == m.BridgeHelper
 }
 
 // deviceCount returns the number of needed devices of a kind.

@@ -40,11 +40,14 @@ func checkMicrovmConfig(s *logv1.VMSpec) *logv1.Error {
 	return cmp.Or(
 		checkItems(field+"host_paths", c.HostPaths, text.PathInvalid, func(p string) bool { return path.IsAbs(p) && len(p) <= maxHostPath }),
 		checkItems(field+"host_volumes", c.HostVolumes, text.PathInvalid, func(p string) bool { return slices.Contains(c.HostPaths, path.Clean(p)) }),
-		checkItems(field+"host_interfaces", c.HostInterfaces, text.InterfaceNameInvalid, func(n string) bool { return n != "" && len(n) <= interfaceNameLen }),
+		checkItems(field+"host_interfaces", c.HostInterfaces, text.InterfaceNameInvalid, isInterfaceName),
+		checkItems(field+"host_links", c.HostLinks, text.InterfaceNameInvalid, isInterfaceName),
 		checkItems(field+"pci_devices", c.PciDevices, text.PCIAddressInvalid, func(a string) bool { return len(a) == 12 && strings.Count(a, ":") == 2 }),
 		checkConfigPorts(field+"ports", c.Ports),
 	)
 }
+
+func isInterfaceName(name string) bool { return name != "" && len(name) <= interfaceNameLen }
 
 func checkItems(field string, list []string, refusal *text.Template, valid func(string) bool) *logv1.Error {
 	if len(list) > maxConfigItems {

@@ -88,6 +88,8 @@ let
       host_volumes = filter absolute (map (v: v.image) (filter (v: ! v.readOnly or false) volumes));
       has_interfaces = microvm.interfaces or [ ] != [ ];
       host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]) ++ vsock;
+      host_links = concatMap (i: { macvtap = [ i.macvtap.link ]; bridge = [ i.bridge ]; }.${i.type} or [ ]) microvm.interfaces or [ ];
+      needs_bridge_helper = builtins.any (i: i.type == "bridge") microvm.interfaces or [ ];
       pci_devices = map (d: d.path) (filter (d: d.bus == "pci") microvm.devices or [ ]);
       ports = map (p: { address = p.host.address; host = p.host.port; guest = p.guest.port; udp = p.proto == "udp"; })
         (filter (p: p.from == "host") microvm.forwardPorts or [ ]);

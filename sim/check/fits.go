@@ -89,6 +89,10 @@ func hasFeatures(n *logv1.Node, vm *logv1.VM) bool {
 			return h.Hypervisor == cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU)
 		})
 	}
+	if c := s.GetFlake().GetConfig(); c.GetNeedsBridgeHelper() && !f.GetBridgeHelper() ||
+		slices.ContainsFunc(c.GetHostLinks(), func(link string) bool { return !slices.Contains(f.GetLinks(), link) }) {
+		return false
+	}
 	// Nix brings the hypervisor, and only QEMU runs without KVM.
 	return f.GetNix() && (f.GetKvm().GetUsable() || cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) == logv1.Hypervisor_HYPERVISOR_QEMU)
 }

@@ -72,6 +72,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"blixard.log.v1.DeleteFloatingAddressOp.address": {"192.168.7.210", "192.168.7.211", lan.PrinterAddress},
 	"name_prefix":                                    {generatedPrefix},
 	"store_path":                                     {"/nix/store/a", "/nix/store/b"},
+	"host_links":                                     {"br0", "eth0"},
 	"host_paths":                                     {"/srv/0", "/srv/1"},
 	"host_volumes":                                   {"/srv/0/c.img"},
 	"cidr6":                                          {"fd00:7::/64"},

@@ -881,6 +881,10 @@ export interface MicrovmConfig {
   hostVolumes?: string[];
   /** microvm.interfaces is not empty. The VM then joins only the networks that its spec names. */
   hasInterfaces?: boolean;
+  /** Interfaces that the host must have: the links of macvtap interfaces, and bridges. */
+  hostLinks?: string[];
+  /** An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it. */
+  needsBridgeHelper?: boolean;
 }
 
 /** PortForward forwards a port of the host to a port of the guest. */

@@ -29,6 +29,20 @@ func Addresses() (list []netip.Prefix, err error) {
 	return slices.Compact(list), nil
 }
 
+// Uplinks returns the names of at most limit interfaces that others can attach to, sorted. Those of guests and
+// containers are left out, because they come and go.
+func Uplinks(limit int) (names []string, err error) {
+	all, err := netlink.LinkList()
+	for _, link := range all {
+		a := link.Attrs()
+		if !slices.Contains([]string{"tuntap", "macvtap", "ifb"}, link.Type()) && (link.Type() != "veth" || a.MasterIndex == 0) && a.Name != "lo" {
+			names = append(names, a.Name)
+		}
+	}
+	slices.Sort(names)
+	return names[:min(len(names), limit)], err
+}
+
 // Routes returns the destinations in the main routing table, sorted as strings. Default routes, link-local and
 // multicast ranges, and the bridges that this package has created are left out.
 func Routes() (list []string, err error) {

@@ -44,11 +44,13 @@ func TestMatrixGuests(t *testing.T) {
 		asksForKVM        bool
 		socket            string
 		paths, hostShares []string
+		links             []string
 	}{
 		"forced-volumes":  {memoryMiB: 512, asksForKVM: true},
 		"odd-firecracker": {memoryMiB: 512, socket: "control.socket"},
 		"no-erofs":        {memoryMiB: 512, asksForKVM: true},
 		"emulated-cpu":    {memoryMiB: 512},
+		"uplinks":         {memoryMiB: 512, asksForKVM: true, links: []string{"eth1", "br0"}},
 		"hotplug":         {memoryMiB: 4096},
 		"profiles":        {memoryMiB: 512, asksForKVM: true},
 		"own-arguments": {
@@ -75,6 +77,9 @@ func TestMatrixGuests(t *testing.T) {
 			runner := filepath.Join(store, "runner")
 			putFile(t, runner+"/bin/microvm-run", strings.ReplaceAll(guest.Script, "/nix/store", store))
 			putFile(t, runner+"/share/microvm/hypervisor", guest.Config.Hypervisor)
+			if !slices.Equal(config.HostLinks, want.links) || config.NeedsBridgeHelper != nix.UsesBridgeHelper(runner) {
+				t.Errorf("links %q, bridge helper %t\n%s", config.HostLinks, config.NeedsBridgeHelper, guest.Script)
+			}
 			// Placement puts QEMU on hosts without KVM, so the host must be able to override -enable-kvm.
 			if strings.Contains(guest.Script, " -enable-kvm ") != want.asksForKVM || nix.AsksForKVM(runner) != want.asksForKVM || nix.NeedsKVM(runner) {
 				t.Errorf("asks for KVM: %t, needs it: %t\n%s", nix.AsksForKVM(runner), nix.NeedsKVM(runner), guest.Script)

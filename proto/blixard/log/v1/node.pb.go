@@ -289,6 +289,10 @@ type HostFacts struct {
 	Kvm *KVM `protobuf:"bytes,9,opt,name=kvm,proto3" json:"kvm,omitempty"`
 	// The host can create bridges and taps.
 	Bridges bool `protobuf:"varint,80,opt,name=bridges,proto3" json:"bridges,omitempty"`
+	// The interfaces that those of a flake's VM can attach to, sorted; at most 64.
+	Links []string `protobuf:"bytes,81,rep,name=links,proto3" json:"links,omitempty"`
+	// The host has qemu-bridge-helper where NixOS installs it.
+	BridgeHelper bool `protobuf:"varint,82,opt,name=bridge_helper,json=bridgeHelper,proto3" json:"bridge_helper,omitempty"`
 	// PCI devices that it gives to VMs, in the order of their addresses; at most 256.
 	Devices []*Device `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
 	// Unset: not probed.
@@ -399,6 +403,20 @@ func (x *HostFacts) GetKvm() *KVM {
 func (x *HostFacts) GetBridges() bool {
 	if x != nil {
 		return x.Bridges
+	}
+	return false
+}
+
+func (x *HostFacts) GetLinks() []string {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *HostFacts) GetBridgeHelper() bool {
+	if x != nil {
+		return x.BridgeHelper
 	}
 	return false
 }
@@ -1474,7 +1492,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xb5\x06\n" +
+	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xf0\x06\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1486,7 +1504,9 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"holdsForks\x12\x10\n" +
 	"\x03nix\x18\b \x01(\bR\x03nix\x12%\n" +
 	"\x03kvm\x18\t \x01(\v2\x13.blixard.log.v1.KVMR\x03kvm\x12\x18\n" +
-	"\abridges\x18P \x01(\bR\abridges\x120\n" +
+	"\abridges\x18P \x01(\bR\abridges\x12\x14\n" +
+	"\x05links\x18Q \x03(\tR\x05links\x12#\n" +
+	"\rbridge_helper\x18R \x01(\bR\fbridgeHelper\x120\n" +
 	"\adevices\x18Z \x03(\v2\x16.blixard.log.v1.DeviceR\adevices\x128\n" +
 	"\tisolation\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.IsolationR\tisolation\x12\x17\n" +
 	"\x06shares\x18\xb4\x01 \x01(\bR\x06shares\x12\x1e\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4258) + uint(4258-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4317) + uint(4317-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -81,6 +81,12 @@ func (x *HostFacts) sizeWire() (n int) {
 	if x.Bridges {
 		n += 2 + 1
 	}
+	for _, v := range x.Links {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
+	if x.BridgeHelper {
+		n += 2 + 1
+	}
 	for _, v := range x.Devices {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
@@ -150,6 +156,14 @@ func (x *HostFacts) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 722)
+	}
+	if x.BridgeHelper {
+		i = putBool(b, i, x.BridgeHelper)
+		i = putVarint(b, i, 656)
+	}
+	for k := len(x.Links) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Links[k])
+		i = putVarint(b, i, 650)
 	}
 	if x.Bridges {
 		i = putBool(b, i, x.Bridges)

@@ -2180,8 +2180,12 @@ type MicrovmConfig struct {
 	HostVolumes []string `protobuf:"bytes,9,rep,name=host_volumes,json=hostVolumes,proto3" json:"host_volumes,omitempty"`
 	// microvm.interfaces is not empty. The VM then joins only the networks that its spec names.
 	HasInterfaces bool `protobuf:"varint,10,opt,name=has_interfaces,json=hasInterfaces,proto3" json:"has_interfaces,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Interfaces that the host must have: the links of macvtap interfaces, and bridges.
+	HostLinks []string `protobuf:"bytes,11,rep,name=host_links,json=hostLinks,proto3" json:"host_links,omitempty"`
+	// An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it.
+	NeedsBridgeHelper bool `protobuf:"varint,12,opt,name=needs_bridge_helper,json=needsBridgeHelper,proto3" json:"needs_bridge_helper,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *MicrovmConfig) Reset() {
@@ -2287,6 +2291,20 @@ func (x *MicrovmConfig) GetHostVolumes() []string {
 func (x *MicrovmConfig) GetHasInterfaces() bool {
 	if x != nil {
 		return x.HasInterfaces
+	}
+	return false
+}
+
+func (x *MicrovmConfig) GetHostLinks() []string {
+	if x != nil {
+		return x.HostLinks
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetNeedsBridgeHelper() bool {
+	if x != nil {
+		return x.NeedsBridgeHelper
 	}
 	return false
 }
@@ -6069,7 +6087,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x125\n" +
 	"\x06config\x18\x06 \x01(\v2\x1d.blixard.log.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\x9f\x03\n" +
+	"\x04from\"\xee\x03\n" +
 	"\rMicrovmConfig\x12:\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
@@ -6087,7 +6105,10 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05ports\x18\b \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x12!\n" +
 	"\fhost_volumes\x18\t \x03(\tR\vhostVolumes\x12%\n" +
 	"\x0ehas_interfaces\x18\n" +
-	" \x01(\bR\rhasInterfaces\"\x98\n" +
+	" \x01(\bR\rhasInterfaces\x12\x1d\n" +
+	"\n" +
+	"host_links\x18\v \x03(\tR\thostLinks\x12.\n" +
+	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\"\x98\n" +
 	"\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +

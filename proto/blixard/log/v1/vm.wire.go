@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15297) + uint(15297-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15376) + uint(15376-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -876,6 +876,12 @@ func (x *MicrovmConfig) sizeWire() (n int) {
 	if x.HasInterfaces {
 		n += 1 + 1
 	}
+	for _, v := range x.HostLinks {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if x.NeedsBridgeHelper {
+		n += 1 + 1
+	}
 	if x.Stateless {
 		n += 2 + 1
 	}
@@ -891,6 +897,14 @@ func (x *MicrovmConfig) writeWire(b []byte, i int) int {
 	if x.Stateless {
 		i = putBool(b, i, x.Stateless)
 		i = putVarint(b, i, 160)
+	}
+	if x.NeedsBridgeHelper {
+		i = putBool(b, i, x.NeedsBridgeHelper)
+		i = putVarint(b, i, 96)
+	}
+	for k := len(x.HostLinks) - 1; k >= 0; k-- {
+		i = putString(b, i, x.HostLinks[k])
+		i = putVarint(b, i, 90)
 	}
 	if x.HasInterfaces {
 		i = putBool(b, i, x.HasInterfaces)

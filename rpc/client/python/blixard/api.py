@@ -918,6 +918,10 @@ class MicrovmConfig(TypedDict, total=False):
     hostVolumes: list[str]
     # microvm.interfaces is not empty. The VM then joins only the networks that its spec names.
     hasInterfaces: bool
+    # Interfaces that the host must have: the links of macvtap interfaces, and bridges.
+    hostLinks: list[str]
+    # An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it.
+    needsBridgeHelper: bool
 
 
 class PortForward(TypedDict, total=False):

@@ -4,15 +4,34 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
 // spaceCheckInterval is how often the free disk space is measured.
 var spaceCheckInterval = 5 * time.Second
 
-// watchSpace reports when the disk becomes nearly full, and when it no longer is.
-func (h *Host) watchSpace() {
-	h.runEvery(spaceCheckInterval, func() { h.updateFacts(h.measureShortage) })
+// maxLinks is the limit of HostFacts.links.
+const maxLinks = 64
+
+// watchFacts reports the facts that change while the daemon runs: a nearly full disk, and the interfaces.
+func (h *Host) watchFacts() {
+	h.runEvery(spaceCheckInterval, func() {
+		h.updateFacts(h.measureShortage)
+		h.updateFacts(h.findLinks)
+	})
+}
+
+// findLinks records what the interfaces of flakes need. An error leaves the facts as they are.
+func (h *Host) findLinks(facts *logv1.HostFacts) {
+	if !facts.Nix {
+		return
+	}
+	if names, err := links.Uplinks(maxLinks); err == nil {
+		facts.Links, facts.BridgeHelper = names, hostfs.Exists(nix.BridgeHelper)
+	}
 }
 
 func (h *Host) measureShortage(facts *logv1.HostFacts) {

@@ -50,7 +50,7 @@ var layers = []string{
 	"core/bolt core/disktest core/rehearse",
 	"core",
 	"core/cluster",
-	"core/floating core/nettable",
+	"core/copies core/floating core/nettable core/settings",
 	"core/ipam",
 	"core/vmspec",
 	"core/epoch core/schedule core/text/texttest",
@@ -66,7 +66,7 @@ var layers = []string{
 	"vmm/network/*",
 	"vmm/storage/* vmm/isolate/* vmm/nix vmm/oci vmm/guest/*",
 	"vmm vmm/guest vmm/oci/erofs vmm/egress vmm/shim/*",
-	"vmm/holder vmm/hypervisor vmm/netplan",
+	"vmm/holder vmm/hypervisor vmm/netplan vmm/replica",
 	"vmm/bootspec vmm/shim",
 
 	"nixflake vmm/distro vmm/durable",
@@ -90,8 +90,9 @@ var forbiddenImports = []struct{ from, to, reason string }{
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/cluster", "core/epoch", "core/floating", "core/ipam", "core/nettable", "core/rehearse", "core/schedule", "core/text", "core/vmspec",
-	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/shim", "vmm/storage/diskimage",
+	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/settings",
+	"core/ipam", "core/nettable", "core/rehearse", "core/schedule", "core/text", "core/vmspec",
+	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage",
 }
 
 var impureImports = []string{

@@ -22,6 +22,7 @@ const (
 	machines    = logv1.Capability_CAPABILITY_MACHINE_TYPES
 	warm        = logv1.Capability_CAPABILITY_WARM_START
 	agent       = logv1.Capability_CAPABILITY_AGENT
+	copies      = logv1.Capability_CAPABILITY_COPIES
 	console     = logv1.Capability_CAPABILITY_CONSOLE
 )
 
@@ -34,7 +35,7 @@ var Table = withCapabilitySets([]Kind{
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, emulation: Yes, powerButton: Yes, pause: Yes, snapshot: Yes, migrate: Yes,
 			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, userNetwork: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, machines: Yes, warm: Yes,
-			agent: Yes, console: Yes,
+			agent: Yes, console: Yes, copies: Yes,
 		},
 		why: map[logv1.Capability]string{
 			program: "can't run programs (spec.process)",
@@ -46,7 +47,7 @@ var Table = withCapabilitySets([]Kind{
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
 			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, warm: NotYet,
-			agent: Yes, console: Yes,
+			agent: Yes, console: Yes, copies: NotYet,
 		},
 		// Without the option image_type, a guest could change the format of its disk, and then read files of the host.
 		since: map[logv1.Capability]string{volumes: "51", qcow2: "51"},
@@ -64,7 +65,7 @@ var Table = withCapabilitySets([]Kind{
 		Met: "1.16.1 with nested KVM, with and without its jailer",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
-			volumes: Yes, networks: Yes, balloon: Yes, warm: NotYet, agent: Yes, console: Yes,
+			volumes: Yes, networks: Yes, balloon: Yes, warm: NotYet, agent: Yes, console: Yes, copies: NotYet,
 		},
 		since: map[logv1.Capability]string{snapshot: "1.16"}, // with earlier versions, a restored guest may hang
 		why: map[logv1.Capability]string{
@@ -89,6 +90,7 @@ var Table = withCapabilitySets([]Kind{
 			balloon:  "runs a program, which has no balloon",
 			machines: "runs a program, which has no machine type",
 			warm:     "runs a program, which doesn't boot",
+			copies:   "runs a program, which has no disks",
 			agent:    "runs a program, which has no agent",
 			console:  "runs a program, which has no console",
 			image:    "runs a program, and can't boot an image",

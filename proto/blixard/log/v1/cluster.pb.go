@@ -131,8 +131,14 @@ type Settings struct {
 	BlockLan *bool `protobuf:"varint,80,opt,name=block_lan,json=blockLan,proto3,oneof" json:"block_lan,omitempty"`
 	// The lowest port that users other than admins may publish, 1 to 65535.
 	UnprivilegedPortStart uint32 `protobuf:"varint,81,opt,name=unprivileged_port_start,json=unprivilegedPortStart,proto3" json:"unprivileged_port_start,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// VMSpec.copies of new VMs, 1 to 3.
+	DefaultCopies uint32 `protobuf:"varint,380,opt,name=default_copies,json=defaultCopies,proto3" json:"default_copies,omitempty"`
+	// How long a copy may be absent before it is replaced, in milliseconds.
+	CopyAbsenceMs uint32 `protobuf:"varint,381,opt,name=copy_absence_ms,json=copyAbsenceMs,proto3" json:"copy_absence_ms,omitempty"`
+	// The limit for bringing one copy up to date, in MiB per second.
+	CatchUpMib    uint32 `protobuf:"varint,382,opt,name=catch_up_mib,json=catchUpMib,proto3" json:"catch_up_mib,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -245,6 +251,27 @@ func (x *Settings) GetBlockLan() bool {
 func (x *Settings) GetUnprivilegedPortStart() uint32 {
 	if x != nil {
 		return x.UnprivilegedPortStart
+	}
+	return 0
+}
+
+func (x *Settings) GetDefaultCopies() uint32 {
+	if x != nil {
+		return x.DefaultCopies
+	}
+	return 0
+}
+
+func (x *Settings) GetCopyAbsenceMs() uint32 {
+	if x != nil {
+		return x.CopyAbsenceMs
+	}
+	return 0
+}
+
+func (x *Settings) GetCatchUpMib() uint32 {
+	if x != nil {
+		return x.CatchUpMib
 	}
 	return 0
 }
@@ -858,7 +885,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xd4\x03\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xc8\x04\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -871,7 +898,11 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x16layer_overcommit_milli\x18\xfa\x01 \x01(\rR\x14layerOvercommitMilli\x12%\n" +
 	"\x0fmax_vm_lease_ms\x18\t \x01(\rR\fmaxVmLeaseMs\x12 \n" +
 	"\tblock_lan\x18P \x01(\bH\x00R\bblockLan\x88\x01\x01\x126\n" +
-	"\x17unprivileged_port_start\x18Q \x01(\rR\x15unprivilegedPortStartB\f\n" +
+	"\x17unprivileged_port_start\x18Q \x01(\rR\x15unprivilegedPortStart\x12&\n" +
+	"\x0edefault_copies\x18\xfc\x02 \x01(\rR\rdefaultCopies\x12'\n" +
+	"\x0fcopy_absence_ms\x18\xfd\x02 \x01(\rR\rcopyAbsenceMs\x12!\n" +
+	"\fcatch_up_mib\x18\xfe\x02 \x01(\rR\n" +
+	"catchUpMibB\f\n" +
 	"\n" +
 	"_block_lan\"\xb5\x01\n" +
 	"\x10AddMemberRequest\x12\x12\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2465) + uint(2465-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2581) + uint(2581-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -49,6 +49,15 @@ func (x *Settings) sizeWire() (n int) {
 	if x.LayerOvercommitMilli != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.LayerOvercommitMilli))
 	}
+	if x.DefaultCopies != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.DefaultCopies))
+	}
+	if x.CopyAbsenceMs != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.CopyAbsenceMs))
+	}
+	if x.CatchUpMib != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.CatchUpMib))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -58,6 +67,18 @@ func (x *Settings) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.CatchUpMib != 0 {
+		i = putVarint(b, i, uint64(x.CatchUpMib))
+		i = putVarint(b, i, 3056)
+	}
+	if x.CopyAbsenceMs != 0 {
+		i = putVarint(b, i, uint64(x.CopyAbsenceMs))
+		i = putVarint(b, i, 3048)
+	}
+	if x.DefaultCopies != 0 {
+		i = putVarint(b, i, uint64(x.DefaultCopies))
+		i = putVarint(b, i, 3040)
+	}
 	if x.LayerOvercommitMilli != 0 {
 		i = putVarint(b, i, uint64(x.LayerOvercommitMilli))
 		i = putVarint(b, i, 2000)

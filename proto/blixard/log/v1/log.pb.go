@@ -318,6 +318,9 @@ type Command struct {
 	//	*Command_CreateVolume
 	//	*Command_GrowVolume
 	//	*Command_DeleteVolume
+	//	*Command_SetCopies
+	//	*Command_RecoverVolume
+	//	*Command_RepairCopies
 	//	*Command_CreateToken
 	//	*Command_DeleteToken
 	//	*Command_Login
@@ -875,6 +878,33 @@ func (x *Command) GetDeleteVolume() *DeleteVolumeOp {
 	return nil
 }
 
+func (x *Command) GetSetCopies() *SetCopiesOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetCopies); ok {
+			return x.SetCopies
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRecoverVolume() *RecoverVolumeOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RecoverVolume); ok {
+			return x.RecoverVolume
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRepairCopies() *RepairCopiesOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_RepairCopies); ok {
+			return x.RepairCopies
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetCreateToken() *CreateTokenOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_CreateToken); ok {
@@ -1188,6 +1218,18 @@ type Command_DeleteVolume struct {
 	DeleteVolume *DeleteVolumeOp `protobuf:"bytes,122,opt,name=delete_volume,json=deleteVolume,proto3,oneof"`
 }
 
+type Command_SetCopies struct {
+	SetCopies *SetCopiesOp `protobuf:"bytes,380,opt,name=set_copies,json=setCopies,proto3,oneof"`
+}
+
+type Command_RecoverVolume struct {
+	RecoverVolume *RecoverVolumeOp `protobuf:"bytes,381,opt,name=recover_volume,json=recoverVolume,proto3,oneof"`
+}
+
+type Command_RepairCopies struct {
+	RepairCopies *RepairCopiesOp `protobuf:"bytes,382,opt,name=repair_copies,json=repairCopies,proto3,oneof"`
+}
+
 type Command_CreateToken struct {
 	CreateToken *CreateTokenOp `protobuf:"bytes,401,opt,name=create_token,json=createToken,proto3,oneof"`
 }
@@ -1335,6 +1377,12 @@ func (*Command_CreateVolume) isCommand_Op() {}
 func (*Command_GrowVolume) isCommand_Op() {}
 
 func (*Command_DeleteVolume) isCommand_Op() {}
+
+func (*Command_SetCopies) isCommand_Op() {}
+
+func (*Command_RecoverVolume) isCommand_Op() {}
+
+func (*Command_RepairCopies) isCommand_Op() {}
 
 func (*Command_CreateToken) isCommand_Op() {}
 
@@ -2165,9 +2213,11 @@ func (x *SettleOp) GetAccounted() bool {
 // FoundOp reports the VMs that a host has after a restore of the cluster. A host reports
 // them before it gets an epoch.
 type FoundOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Found         []*FoundVM             `protobuf:"bytes,2,rep,name=found,proto3" json:"found,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Found  []*FoundVM             `protobuf:"bytes,2,rep,name=found,proto3" json:"found,omitempty"`
+	// The volumes that have a label.
+	Volumes       []*VolumeReport `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2212,6 +2262,13 @@ func (x *FoundOp) GetNodeId() uint64 {
 func (x *FoundOp) GetFound() []*FoundVM {
 	if x != nil {
 		return x.Found
+	}
+	return nil
+}
+
+func (x *FoundOp) GetVolumes() []*VolumeReport {
+	if x != nil {
+		return x.Volumes
 	}
 	return nil
 }
@@ -3188,6 +3245,160 @@ func (x *GrowVolumeOp) GetSizeMib() uint64 {
 	return 0
 }
 
+// SetCopiesOp changes VolumeSpec.copies.
+type SetCopiesOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Copies        uint32                 `protobuf:"varint,2,opt,name=copies,proto3" json:"copies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetCopiesOp) Reset() {
+	*x = SetCopiesOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetCopiesOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetCopiesOp) ProtoMessage() {}
+
+func (x *SetCopiesOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetCopiesOp.ProtoReflect.Descriptor instead.
+func (*SetCopiesOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *SetCopiesOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetCopiesOp) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
+}
+
+// RecoverVolumeOp accepts the loss of the writes that a copy outside the set lacks. The copy becomes
+// the writer when no instance can use the volume any more.
+type RecoverVolumeOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the host with that copy.
+	From          string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoverVolumeOp) Reset() {
+	*x = RecoverVolumeOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoverVolumeOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoverVolumeOp) ProtoMessage() {}
+
+func (x *RecoverVolumeOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoverVolumeOp.ProtoReflect.Descriptor instead.
+func (*RecoverVolumeOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *RecoverVolumeOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RecoverVolumeOp) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+// RepairCopiesOp takes the next steps for volumes whose copies differ from their spec.
+type RepairCopiesOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of at most 64 volumes.
+	Volumes       []string `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepairCopiesOp) Reset() {
+	*x = RepairCopiesOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepairCopiesOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepairCopiesOp) ProtoMessage() {}
+
+func (x *RepairCopiesOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepairCopiesOp.ProtoReflect.Descriptor instead.
+func (*RepairCopiesOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *RepairCopiesOp) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
 type DeleteVolumeOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3198,7 +3409,7 @@ type DeleteVolumeOp struct {
 
 func (x *DeleteVolumeOp) Reset() {
 	*x = DeleteVolumeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3210,7 +3421,7 @@ func (x *DeleteVolumeOp) String() string {
 func (*DeleteVolumeOp) ProtoMessage() {}
 
 func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3223,7 +3434,7 @@ func (x *DeleteVolumeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeOp.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DeleteVolumeOp) GetName() string {
@@ -3250,7 +3461,7 @@ type CreateSnapshotOp struct {
 
 func (x *CreateSnapshotOp) Reset() {
 	*x = CreateSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3262,7 +3473,7 @@ func (x *CreateSnapshotOp) String() string {
 func (*CreateSnapshotOp) ProtoMessage() {}
 
 func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3275,7 +3486,7 @@ func (x *CreateSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CreateSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CreateSnapshotOp) GetName() string {
@@ -3304,7 +3515,7 @@ type DeleteSnapshotOp struct {
 
 func (x *DeleteSnapshotOp) Reset() {
 	*x = DeleteSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3316,7 +3527,7 @@ func (x *DeleteSnapshotOp) String() string {
 func (*DeleteSnapshotOp) ProtoMessage() {}
 
 func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3329,7 +3540,7 @@ func (x *DeleteSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteSnapshotOp.ProtoReflect.Descriptor instead.
 func (*DeleteSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DeleteSnapshotOp) GetName() string {
@@ -3355,7 +3566,7 @@ type RestoreSnapshotOp struct {
 
 func (x *RestoreSnapshotOp) Reset() {
 	*x = RestoreSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3367,7 +3578,7 @@ func (x *RestoreSnapshotOp) String() string {
 func (*RestoreSnapshotOp) ProtoMessage() {}
 
 func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3380,7 +3591,7 @@ func (x *RestoreSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreSnapshotOp.ProtoReflect.Descriptor instead.
 func (*RestoreSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RestoreSnapshotOp) GetName() string {
@@ -3401,7 +3612,7 @@ type CloneSnapshotOp struct {
 
 func (x *CloneSnapshotOp) Reset() {
 	*x = CloneSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3413,7 +3624,7 @@ func (x *CloneSnapshotOp) String() string {
 func (*CloneSnapshotOp) ProtoMessage() {}
 
 func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3426,7 +3637,7 @@ func (x *CloneSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneSnapshotOp.ProtoReflect.Descriptor instead.
 func (*CloneSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CloneSnapshotOp) GetName() string {
@@ -3468,7 +3679,7 @@ type AddSnapshotOp struct {
 
 func (x *AddSnapshotOp) Reset() {
 	*x = AddSnapshotOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3480,7 +3691,7 @@ func (x *AddSnapshotOp) String() string {
 func (*AddSnapshotOp) ProtoMessage() {}
 
 func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3493,7 +3704,7 @@ func (x *AddSnapshotOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddSnapshotOp.ProtoReflect.Descriptor instead.
 func (*AddSnapshotOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *AddSnapshotOp) GetName() string {
@@ -3550,7 +3761,7 @@ type SnapshotAddedOp struct {
 
 func (x *SnapshotAddedOp) Reset() {
 	*x = SnapshotAddedOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3773,7 @@ func (x *SnapshotAddedOp) String() string {
 func (*SnapshotAddedOp) ProtoMessage() {}
 
 func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3786,7 @@ func (x *SnapshotAddedOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotAddedOp.ProtoReflect.Descriptor instead.
 func (*SnapshotAddedOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SnapshotAddedOp) GetName() string {
@@ -3609,7 +3820,7 @@ type CordonOp struct {
 
 func (x *CordonOp) Reset() {
 	*x = CordonOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3621,7 +3832,7 @@ func (x *CordonOp) String() string {
 func (*CordonOp) ProtoMessage() {}
 
 func (x *CordonOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3634,7 +3845,7 @@ func (x *CordonOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonOp.ProtoReflect.Descriptor instead.
 func (*CordonOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *CordonOp) GetName() string {
@@ -3662,7 +3873,7 @@ type DrainOp struct {
 
 func (x *DrainOp) Reset() {
 	*x = DrainOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3674,7 +3885,7 @@ func (x *DrainOp) String() string {
 func (*DrainOp) ProtoMessage() {}
 
 func (x *DrainOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3687,7 +3898,7 @@ func (x *DrainOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainOp.ProtoReflect.Descriptor instead.
 func (*DrainOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DrainOp) GetName() string {
@@ -3720,7 +3931,7 @@ type RestoreNodeOp struct {
 
 func (x *RestoreNodeOp) Reset() {
 	*x = RestoreNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3732,7 +3943,7 @@ func (x *RestoreNodeOp) String() string {
 func (*RestoreNodeOp) ProtoMessage() {}
 
 func (x *RestoreNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3745,7 +3956,7 @@ func (x *RestoreNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNodeOp.ProtoReflect.Descriptor instead.
 func (*RestoreNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RestoreNodeOp) GetName() string {
@@ -3775,7 +3986,7 @@ type AddNodeOp struct {
 
 func (x *AddNodeOp) Reset() {
 	*x = AddNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3787,7 +3998,7 @@ func (x *AddNodeOp) String() string {
 func (*AddNodeOp) ProtoMessage() {}
 
 func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3800,7 +4011,7 @@ func (x *AddNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeOp.ProtoReflect.Descriptor instead.
 func (*AddNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *AddNodeOp) GetName() string {
@@ -3876,7 +4087,7 @@ type RemoveNodeOp struct {
 
 func (x *RemoveNodeOp) Reset() {
 	*x = RemoveNodeOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3888,7 +4099,7 @@ func (x *RemoveNodeOp) String() string {
 func (*RemoveNodeOp) ProtoMessage() {}
 
 func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3901,7 +4112,7 @@ func (x *RemoveNodeOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeOp.ProtoReflect.Descriptor instead.
 func (*RemoveNodeOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RemoveNodeOp) GetName() string {
@@ -3951,7 +4162,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3963,7 +4174,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3976,7 +4187,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -3998,7 +4209,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4221,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4234,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -4054,7 +4265,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4066,7 +4277,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4079,7 +4290,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -4136,7 +4347,7 @@ type HostReportOp struct {
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4148,7 +4359,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4161,7 +4372,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -4251,7 +4462,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4263,7 +4474,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4276,7 +4487,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Prepared) GetUid() string {
@@ -4353,7 +4564,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4365,7 +4576,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4378,7 +4589,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Observation) GetUid() string {
@@ -4619,7 +4830,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4631,7 +4842,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4644,7 +4855,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -4686,7 +4897,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4698,7 +4909,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4711,7 +4922,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -4748,7 +4959,7 @@ type CloneOp struct {
 
 func (x *CloneOp) Reset() {
 	*x = CloneOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +4971,7 @@ func (x *CloneOp) String() string {
 func (*CloneOp) ProtoMessage() {}
 
 func (x *CloneOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +4984,7 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
 func (*CloneOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CloneOp) GetNodeId() uint64 {
@@ -4816,7 +5027,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4828,7 +5039,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4841,7 +5052,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -4900,7 +5111,7 @@ type AnnounceOp struct {
 
 func (x *AnnounceOp) Reset() {
 	*x = AnnounceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4912,7 +5123,7 @@ func (x *AnnounceOp) String() string {
 func (*AnnounceOp) ProtoMessage() {}
 
 func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4925,7 +5136,7 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
 func (*AnnounceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AnnounceOp) GetDigest() string {
@@ -4973,7 +5184,7 @@ type TagOp struct {
 
 func (x *TagOp) Reset() {
 	*x = TagOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5196,7 @@ func (x *TagOp) String() string {
 func (*TagOp) ProtoMessage() {}
 
 func (x *TagOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5209,7 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
 func (*TagOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TagOp) GetDigest() string {
@@ -5027,7 +5238,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5039,7 +5250,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5052,7 +5263,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -5080,7 +5291,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5092,7 +5303,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5105,7 +5316,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -5126,7 +5337,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5138,7 +5349,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5151,7 +5362,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -5170,7 +5381,7 @@ type CollectOp struct {
 
 func (x *CollectOp) Reset() {
 	*x = CollectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5182,7 +5393,7 @@ func (x *CollectOp) String() string {
 func (*CollectOp) ProtoMessage() {}
 
 func (x *CollectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5195,7 +5406,7 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
 func (*CollectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -5207,7 +5418,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5219,7 +5430,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5232,7 +5443,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 // Error describes why an operation was refused, and what to do next.
@@ -5254,7 +5465,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5266,7 +5477,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5279,7 +5490,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -5350,7 +5561,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5362,7 +5573,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5375,7 +5586,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Response) GetError() *Error {
@@ -5596,7 +5807,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5608,7 +5819,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5621,7 +5832,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *History) GetVm() string {
@@ -5653,7 +5864,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5665,7 +5876,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5678,7 +5889,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -5728,7 +5939,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5740,7 +5951,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5753,7 +5964,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -5790,7 +6001,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5802,7 +6013,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5815,7 +6026,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -5928,7 +6139,7 @@ type Meta struct {
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5940,7 +6151,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5953,7 +6164,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -6121,7 +6332,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6133,7 +6344,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6146,7 +6357,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -6182,7 +6393,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6194,7 +6405,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6207,7 +6418,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -6283,7 +6494,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6295,7 +6506,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6308,7 +6519,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -6328,7 +6539,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6340,7 +6551,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6353,7 +6564,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Record) GetKey() []byte {
@@ -6384,7 +6595,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6396,7 +6607,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6409,7 +6620,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -6438,7 +6649,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6450,7 +6661,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6463,7 +6674,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -6495,7 +6706,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6507,7 +6718,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6520,7 +6731,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *HostKey) GetVm() string {
@@ -6555,7 +6766,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf7 \n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc9\"\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -6627,7 +6838,11 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rcreate_volume\x18x \x01(\v2\x1e.blixard.log.v1.CreateVolumeOpH\x00R\fcreateVolume\x12?\n" +
 	"\vgrow_volume\x18y \x01(\v2\x1c.blixard.log.v1.GrowVolumeOpH\x00R\n" +
 	"growVolume\x12E\n" +
-	"\rdelete_volume\x18z \x01(\v2\x1e.blixard.log.v1.DeleteVolumeOpH\x00R\fdeleteVolume\x12C\n" +
+	"\rdelete_volume\x18z \x01(\v2\x1e.blixard.log.v1.DeleteVolumeOpH\x00R\fdeleteVolume\x12=\n" +
+	"\n" +
+	"set_copies\x18\xfc\x02 \x01(\v2\x1b.blixard.log.v1.SetCopiesOpH\x00R\tsetCopies\x12I\n" +
+	"\x0erecover_volume\x18\xfd\x02 \x01(\v2\x1f.blixard.log.v1.RecoverVolumeOpH\x00R\rrecoverVolume\x12F\n" +
+	"\rrepair_copies\x18\xfe\x02 \x01(\v2\x1e.blixard.log.v1.RepairCopiesOpH\x00R\frepairCopies\x12C\n" +
 	"\fcreate_token\x18\x91\x03 \x01(\v2\x1d.blixard.log.v1.CreateTokenOpH\x00R\vcreateToken\x12C\n" +
 	"\fdelete_token\x18\x92\x03 \x01(\v2\x1d.blixard.log.v1.DeleteTokenOpH\x00R\vdeleteToken\x120\n" +
 	"\x05login\x18\x93\x03 \x01(\v2\x17.blixard.log.v1.LoginOpH\x00R\x05login\x127\n" +
@@ -6713,10 +6928,11 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bSettleOp\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\n" +
 	"\twaited_ns\x18\x02 \x01(\x03R\bwaitedNs\x12\x1c\n" +
-	"\taccounted\x18\x03 \x01(\bR\taccounted\"Q\n" +
+	"\taccounted\x18\x03 \x01(\bR\taccounted\"\x89\x01\n" +
 	"\aFoundOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12-\n" +
-	"\x05found\x18\x02 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\"\xca\x01\n" +
+	"\x05found\x18\x02 \x03(\v2\x17.blixard.log.v1.FoundVMR\x05found\x126\n" +
+	"\avolumes\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\avolumes\"\xca\x01\n" +
 	"\aFoundVM\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
@@ -6784,7 +7000,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06beside\x18\x05 \x01(\v2\x16.blixard.log.v1.VMSpecR\x06beside\"=\n" +
 	"\fGrowVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"6\n" +
+	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"9\n" +
+	"\vSetCopiesOp\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06copies\x18\x02 \x01(\rR\x06copies\"9\n" +
+	"\x0fRecoverVolumeOp\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\tR\x04from\"*\n" +
+	"\x0eRepairCopiesOp\x12\x18\n" +
+	"\avolumes\x18\x01 \x03(\tR\avolumes\"6\n" +
 	"\x0eDeleteVolumeOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\"6\n" +
@@ -7105,7 +7329,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -7140,230 +7364,238 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DeleteFloatingAddressOp)(nil), // 30: blixard.log.v1.DeleteFloatingAddressOp
 	(*CreateVolumeOp)(nil),          // 31: blixard.log.v1.CreateVolumeOp
 	(*GrowVolumeOp)(nil),            // 32: blixard.log.v1.GrowVolumeOp
-	(*DeleteVolumeOp)(nil),          // 33: blixard.log.v1.DeleteVolumeOp
-	(*CreateSnapshotOp)(nil),        // 34: blixard.log.v1.CreateSnapshotOp
-	(*DeleteSnapshotOp)(nil),        // 35: blixard.log.v1.DeleteSnapshotOp
-	(*RestoreSnapshotOp)(nil),       // 36: blixard.log.v1.RestoreSnapshotOp
-	(*CloneSnapshotOp)(nil),         // 37: blixard.log.v1.CloneSnapshotOp
-	(*AddSnapshotOp)(nil),           // 38: blixard.log.v1.AddSnapshotOp
-	(*SnapshotAddedOp)(nil),         // 39: blixard.log.v1.SnapshotAddedOp
-	(*CordonOp)(nil),                // 40: blixard.log.v1.CordonOp
-	(*DrainOp)(nil),                 // 41: blixard.log.v1.DrainOp
-	(*RestoreNodeOp)(nil),           // 42: blixard.log.v1.RestoreNodeOp
-	(*AddNodeOp)(nil),               // 43: blixard.log.v1.AddNodeOp
-	(*RemoveNodeOp)(nil),            // 44: blixard.log.v1.RemoveNodeOp
-	(*ConfirmOldOffOp)(nil),         // 45: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),            // 46: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),              // 47: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),            // 48: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),                // 49: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 50: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 51: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 52: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),                 // 53: blixard.log.v1.CloneOp
-	(*FenceOp)(nil),                 // 54: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),              // 55: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                   // 56: blixard.log.v1.TagOp
-	(*AddContainerOp)(nil),          // 57: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 58: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 59: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),               // 60: blixard.log.v1.CollectOp
-	(*PlaceOp)(nil),                 // 61: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 62: blixard.log.v1.Error
-	(*Response)(nil),                // 63: blixard.log.v1.Response
-	(*History)(nil),                 // 64: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 65: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 66: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 67: blixard.log.v1.Event
-	(*Meta)(nil),                    // 68: blixard.log.v1.Meta
-	(*KnownHistory)(nil),            // 69: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 70: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 71: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 72: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 73: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 74: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 75: blixard.log.v1.HostKey
-	nil,                             // 76: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 77: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 78: blixard.log.v1.Credential
-	(*CreateTokenOp)(nil),           // 79: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 80: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 81: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 82: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 83: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 84: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 85: blixard.log.v1.SetAddressOp
-	(*Settings)(nil),                // 86: blixard.log.v1.Settings
-	(*Authority)(nil),               // 87: blixard.log.v1.Authority
-	(*VMSpec)(nil),                  // 88: blixard.log.v1.VMSpec
-	(*Pins)(nil),                    // 89: blixard.log.v1.Pins
-	(*Incarnation)(nil),             // 90: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),             // 91: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 92: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 93: blixard.log.v1.VolumeSpec
-	(Hypervisor)(0),                 // 94: blixard.log.v1.Hypervisor
-	(*SnapshotImage)(nil),           // 95: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),               // 96: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 97: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 98: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 99: blixard.log.v1.HostNetwork
-	(Phase)(0),                      // 100: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 101: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 102: blixard.log.v1.Runner
-	(HealthState)(0),                // 103: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 104: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 105: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 106: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),       // 107: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 108: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 109: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 110: blixard.log.v1.VM
-	(*Node)(nil),                    // 111: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 112: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 113: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 114: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 115: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 116: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 117: blixard.log.v1.Token
-	(*User)(nil),                    // 118: blixard.log.v1.User
-	(*Session)(nil),                 // 119: blixard.log.v1.Session
-	(*Generation)(nil),              // 120: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 121: google.protobuf.Timestamp
+	(*SetCopiesOp)(nil),             // 33: blixard.log.v1.SetCopiesOp
+	(*RecoverVolumeOp)(nil),         // 34: blixard.log.v1.RecoverVolumeOp
+	(*RepairCopiesOp)(nil),          // 35: blixard.log.v1.RepairCopiesOp
+	(*DeleteVolumeOp)(nil),          // 36: blixard.log.v1.DeleteVolumeOp
+	(*CreateSnapshotOp)(nil),        // 37: blixard.log.v1.CreateSnapshotOp
+	(*DeleteSnapshotOp)(nil),        // 38: blixard.log.v1.DeleteSnapshotOp
+	(*RestoreSnapshotOp)(nil),       // 39: blixard.log.v1.RestoreSnapshotOp
+	(*CloneSnapshotOp)(nil),         // 40: blixard.log.v1.CloneSnapshotOp
+	(*AddSnapshotOp)(nil),           // 41: blixard.log.v1.AddSnapshotOp
+	(*SnapshotAddedOp)(nil),         // 42: blixard.log.v1.SnapshotAddedOp
+	(*CordonOp)(nil),                // 43: blixard.log.v1.CordonOp
+	(*DrainOp)(nil),                 // 44: blixard.log.v1.DrainOp
+	(*RestoreNodeOp)(nil),           // 45: blixard.log.v1.RestoreNodeOp
+	(*AddNodeOp)(nil),               // 46: blixard.log.v1.AddNodeOp
+	(*RemoveNodeOp)(nil),            // 47: blixard.log.v1.RemoveNodeOp
+	(*ConfirmOldOffOp)(nil),         // 48: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 49: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 50: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 51: blixard.log.v1.HostReportOp
+	(*Prepared)(nil),                // 52: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 53: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 54: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 55: blixard.log.v1.SuspectOp
+	(*CloneOp)(nil),                 // 56: blixard.log.v1.CloneOp
+	(*FenceOp)(nil),                 // 57: blixard.log.v1.FenceOp
+	(*AnnounceOp)(nil),              // 58: blixard.log.v1.AnnounceOp
+	(*TagOp)(nil),                   // 59: blixard.log.v1.TagOp
+	(*AddContainerOp)(nil),          // 60: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 61: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 62: blixard.log.v1.SetKernelOp
+	(*CollectOp)(nil),               // 63: blixard.log.v1.CollectOp
+	(*PlaceOp)(nil),                 // 64: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 65: blixard.log.v1.Error
+	(*Response)(nil),                // 66: blixard.log.v1.Response
+	(*History)(nil),                 // 67: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 68: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 69: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 70: blixard.log.v1.Event
+	(*Meta)(nil),                    // 71: blixard.log.v1.Meta
+	(*KnownHistory)(nil),            // 72: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 73: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 74: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 75: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 76: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 77: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 78: blixard.log.v1.HostKey
+	nil,                             // 79: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 80: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 81: blixard.log.v1.Credential
+	(*CreateTokenOp)(nil),           // 82: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 83: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 84: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 85: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 86: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 87: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 88: blixard.log.v1.SetAddressOp
+	(*Settings)(nil),                // 89: blixard.log.v1.Settings
+	(*Authority)(nil),               // 90: blixard.log.v1.Authority
+	(*VMSpec)(nil),                  // 91: blixard.log.v1.VMSpec
+	(*Pins)(nil),                    // 92: blixard.log.v1.Pins
+	(*VolumeReport)(nil),            // 93: blixard.log.v1.VolumeReport
+	(*Incarnation)(nil),             // 94: blixard.log.v1.Incarnation
+	(*NetworkSpec)(nil),             // 95: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 96: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 97: blixard.log.v1.VolumeSpec
+	(Hypervisor)(0),                 // 98: blixard.log.v1.Hypervisor
+	(*SnapshotImage)(nil),           // 99: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),               // 100: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 101: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 102: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 103: blixard.log.v1.HostNetwork
+	(Phase)(0),                      // 104: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 105: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 106: blixard.log.v1.Runner
+	(HealthState)(0),                // 107: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 108: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 109: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 110: blixard.log.v1.Failure
+	(*MigrationProgress)(nil),       // 111: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 112: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 113: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 114: blixard.log.v1.VM
+	(*Node)(nil),                    // 115: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 116: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 117: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 118: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 119: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 120: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 121: blixard.log.v1.Token
+	(*User)(nil),                    // 122: blixard.log.v1.User
+	(*Session)(nil),                 // 123: blixard.log.v1.Session
+	(*Generation)(nil),              // 124: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 125: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	78,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	81,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	20,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
 	21,  // 5: blixard.log.v1.Command.power:type_name -> blixard.log.v1.PowerOp
-	40,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
-	43,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
-	44,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	47,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	48,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	52,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	54,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	55,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	56,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	60,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	61,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	43,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
+	46,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
+	47,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
+	50,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	51,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	55,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	57,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	58,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	59,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	63,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	64,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	53,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	56,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
 	22,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
 	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
 	19,  // 25: blixard.log.v1.Command.set_settings:type_name -> blixard.log.v1.SetSettingsOp
-	41,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
-	42,  // 27: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
+	44,  // 26: blixard.log.v1.Command.drain:type_name -> blixard.log.v1.DrainOp
+	45,  // 27: blixard.log.v1.Command.restore_node:type_name -> blixard.log.v1.RestoreNodeOp
 	26,  // 28: blixard.log.v1.Command.create_network:type_name -> blixard.log.v1.CreateNetworkOp
 	27,  // 29: blixard.log.v1.Command.delete_network:type_name -> blixard.log.v1.DeleteNetworkOp
 	28,  // 30: blixard.log.v1.Command.allow_host_ports:type_name -> blixard.log.v1.AllowHostPortsOp
 	29,  // 31: blixard.log.v1.Command.add_floating_address:type_name -> blixard.log.v1.AddFloatingAddressOp
 	30,  // 32: blixard.log.v1.Command.delete_floating_address:type_name -> blixard.log.v1.DeleteFloatingAddressOp
-	34,  // 33: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
-	35,  // 34: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
-	36,  // 35: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
-	37,  // 36: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
-	38,  // 37: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
-	39,  // 38: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
+	37,  // 33: blixard.log.v1.Command.create_snapshot:type_name -> blixard.log.v1.CreateSnapshotOp
+	38,  // 34: blixard.log.v1.Command.delete_snapshot:type_name -> blixard.log.v1.DeleteSnapshotOp
+	39,  // 35: blixard.log.v1.Command.restore_snapshot:type_name -> blixard.log.v1.RestoreSnapshotOp
+	40,  // 36: blixard.log.v1.Command.clone_snapshot:type_name -> blixard.log.v1.CloneSnapshotOp
+	41,  // 37: blixard.log.v1.Command.add_snapshot:type_name -> blixard.log.v1.AddSnapshotOp
+	42,  // 38: blixard.log.v1.Command.snapshot_added:type_name -> blixard.log.v1.SnapshotAddedOp
 	14,  // 39: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
 	15,  // 40: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
 	18,  // 41: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	46,  // 42: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	45,  // 43: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	49,  // 42: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	48,  // 43: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
 	23,  // 44: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
 	24,  // 45: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
 	25,  // 46: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
 	31,  // 47: blixard.log.v1.Command.create_volume:type_name -> blixard.log.v1.CreateVolumeOp
 	32,  // 48: blixard.log.v1.Command.grow_volume:type_name -> blixard.log.v1.GrowVolumeOp
-	33,  // 49: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
-	79,  // 50: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	80,  // 51: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	81,  // 52: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	82,  // 53: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	83,  // 54: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	84,  // 55: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	85,  // 56: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	16,  // 57: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
-	74,  // 58: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	6,   // 59: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	57,  // 60: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	58,  // 61: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	59,  // 62: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	76,  // 63: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	77,  // 64: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 65: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	86,  // 66: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	43,  // 67: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	87,  // 68: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	88,  // 69: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	73,  // 70: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	88,  // 71: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	89,  // 72: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	43,  // 73: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 74: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	90,  // 75: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	43,  // 76: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	86,  // 77: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	91,  // 78: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	92,  // 79: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	93,  // 80: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	88,  // 81: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	88,  // 82: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	94,  // 83: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	95,  // 84: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	96,  // 85: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	50,  // 86: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	96,  // 87: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	49,  // 88: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	97,  // 89: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	98,  // 90: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	99,  // 91: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	90,  // 92: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	100, // 93: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	101, // 94: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	102, // 95: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	103, // 96: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	104, // 97: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	105, // 98: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	106, // 99: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	51,  // 100: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 101: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	107, // 102: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	108, // 103: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	109, // 104: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 105: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	62,  // 106: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	110, // 107: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	111, // 108: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	112, // 109: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	86,  // 110: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	113, // 111: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	114, // 112: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	115, // 113: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	116, // 114: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	117, // 115: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	118, // 116: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	119, // 117: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	109, // 118: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	120, // 119: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	63,  // 120: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	86,  // 121: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	89,  // 122: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	69,  // 123: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	121, // 124: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	111, // 125: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	72,  // 126: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	75,  // 127: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	128, // [128:128] is the sub-list for method output_type
-	128, // [128:128] is the sub-list for method input_type
-	128, // [128:128] is the sub-list for extension type_name
-	128, // [128:128] is the sub-list for extension extendee
-	0,   // [0:128] is the sub-list for field type_name
+	36,  // 49: blixard.log.v1.Command.delete_volume:type_name -> blixard.log.v1.DeleteVolumeOp
+	33,  // 50: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
+	34,  // 51: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
+	35,  // 52: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
+	82,  // 53: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	83,  // 54: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	84,  // 55: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	85,  // 56: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	86,  // 57: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	87,  // 58: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	88,  // 59: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	16,  // 60: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
+	77,  // 61: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	6,   // 62: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	60,  // 63: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	61,  // 64: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	62,  // 65: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	79,  // 66: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	80,  // 67: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 68: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	89,  // 69: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	46,  // 70: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	90,  // 71: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	91,  // 72: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	76,  // 73: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	91,  // 74: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	92,  // 75: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	46,  // 76: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 77: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
+	93,  // 78: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
+	94,  // 79: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	46,  // 80: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	89,  // 81: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	95,  // 82: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	96,  // 83: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	97,  // 84: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	91,  // 85: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
+	91,  // 86: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
+	98,  // 87: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	99,  // 88: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	100, // 89: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	53,  // 90: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	100, // 91: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	52,  // 92: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	101, // 93: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	102, // 94: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	103, // 95: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	94,  // 96: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	104, // 97: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	105, // 98: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	106, // 99: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	107, // 100: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	108, // 101: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	109, // 102: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	110, // 103: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	54,  // 104: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	1,   // 105: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	111, // 106: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	112, // 107: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	113, // 108: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 109: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	65,  // 110: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	114, // 111: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	115, // 112: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	116, // 113: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	89,  // 114: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	117, // 115: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	118, // 116: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	119, // 117: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	120, // 118: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	121, // 119: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	122, // 120: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	123, // 121: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	113, // 122: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	124, // 123: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	66,  // 124: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	89,  // 125: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	92,  // 126: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	72,  // 127: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	125, // 128: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	115, // 129: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	75,  // 130: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	78,  // 131: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	132, // [132:132] is the sub-list for method output_type
+	132, // [132:132] is the sub-list for method input_type
+	132, // [132:132] is the sub-list for extension type_name
+	132, // [132:132] is the sub-list for extension extendee
+	0,   // [0:132] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -7429,6 +7661,9 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_CreateVolume)(nil),
 		(*Command_GrowVolume)(nil),
 		(*Command_DeleteVolume)(nil),
+		(*Command_SetCopies)(nil),
+		(*Command_RecoverVolume)(nil),
+		(*Command_RepairCopies)(nil),
 		(*Command_CreateToken)(nil),
 		(*Command_DeleteToken)(nil),
 		(*Command_Login)(nil),
@@ -7444,7 +7679,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetKernel)(nil),
 	}
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[60].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[63].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -7464,7 +7699,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   75,
+			NumMessages:   78,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-15942) + uint(15942-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-16371) + uint(16371-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -140,6 +140,12 @@ func (x *Command) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.GrowVolume.sizeWire())
 	case *Command_DeleteVolume:
 		n += 2 + protowire.SizeBytes(o.DeleteVolume.sizeWire())
+	case *Command_SetCopies:
+		n += 2 + protowire.SizeBytes(o.SetCopies.sizeWire())
+	case *Command_RecoverVolume:
+		n += 2 + protowire.SizeBytes(o.RecoverVolume.sizeWire())
+	case *Command_RepairCopies:
+		n += 2 + protowire.SizeBytes(o.RepairCopies.sizeWire())
 	case *Command_CreateToken:
 		n += 2 + protowire.SizeBytes(o.CreateToken.sizeWire())
 	case *Command_DeleteToken:
@@ -513,6 +519,27 @@ func (x *Command) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 978)
+	case *Command_SetCopies:
+		{
+			end := i
+			i = o.SetCopies.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3042)
+	case *Command_RecoverVolume:
+		{
+			end := i
+			i = o.RecoverVolume.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3050)
+	case *Command_RepairCopies:
+		{
+			end := i
+			i = o.RepairCopies.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3058)
 	case *Command_CreateToken:
 		{
 			end := i
@@ -1210,6 +1237,9 @@ func (x *FoundOp) sizeWire() (n int) {
 	for _, v := range x.Found {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
+	for _, v := range x.Volumes {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1219,6 +1249,14 @@ func (x *FoundOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Volumes) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Volumes[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 26)
+	}
 	for k := len(x.Found) - 1; k >= 0; k-- {
 		{
 			end := i
@@ -1842,6 +1880,89 @@ func (x *GrowVolumeOp) writeWire(b []byte, i int) int {
 	}
 	if len(x.Name) > 0 {
 		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *SetCopiesOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.Copies != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Copies))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetCopiesOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Copies != 0 {
+		i = putVarint(b, i, uint64(x.Copies))
+		i = putVarint(b, i, 16)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *RecoverVolumeOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if len(x.From) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.From))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RecoverVolumeOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.From) > 0 {
+		i = putString(b, i, x.From)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *RepairCopiesOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	for _, v := range x.Volumes {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *RepairCopiesOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Volumes) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Volumes[k])
 		i = putVarint(b, i, 10)
 	}
 	return i

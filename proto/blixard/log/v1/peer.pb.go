@@ -1644,8 +1644,13 @@ type VolumeConfig struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Volume *VolumeOrder           `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	// As the guest sees it: see VolumeMount.
-	Disk          string     `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
-	ReadOnly      bool       `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	Disk     string `protobuf:"bytes,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	ReadOnly bool   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// See VolumeMount. The host creates such a volume from the VM's disk, in the first start with it.
+	Own bool `protobuf:"varint,4,opt,name=own,proto3" json:"own,omitempty"`
+	// With own, until the volume is made: that disk, if the VM has had it before. A start fails with
+	// DiskMissing if the disk is made, and missing.
+	From          *DiskOrder `protobuf:"bytes,5,opt,name=from,proto3" json:"from,omitempty"`
 	Limit         *DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1700,6 +1705,20 @@ func (x *VolumeConfig) GetReadOnly() bool {
 		return x.ReadOnly
 	}
 	return false
+}
+
+func (x *VolumeConfig) GetOwn() bool {
+	if x != nil {
+		return x.Own
+	}
+	return false
+}
+
+func (x *VolumeConfig) GetFrom() *DiskOrder {
+	if x != nil {
+		return x.From
+	}
+	return nil
 }
 
 func (x *VolumeConfig) GetLimit() *DiskLimit {
@@ -1824,59 +1843,6 @@ func (x *InterfaceConfig) GetInternal() bool {
 	return false
 }
 
-type ArtifactSource struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Artifact *Artifact              `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
-	// host:port of nodes that hold it.
-	Addresses     []string `protobuf:"bytes,2,rep,name=addresses,proto3" json:"addresses,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ArtifactSource) Reset() {
-	*x = ArtifactSource{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ArtifactSource) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ArtifactSource) ProtoMessage() {}
-
-func (x *ArtifactSource) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ArtifactSource.ProtoReflect.Descriptor instead.
-func (*ArtifactSource) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *ArtifactSource) GetArtifact() *Artifact {
-	if x != nil {
-		return x.Artifact
-	}
-	return nil
-}
-
-func (x *ArtifactSource) GetAddresses() []string {
-	if x != nil {
-		return x.Addresses
-	}
-	return nil
-}
-
 // Forward takes mutations to the leader, which does not answer. The sender repeats them until it
 // sees them applied or their deadline passes.
 type Forward struct {
@@ -1888,7 +1854,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1900,7 +1866,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_peer_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1913,7 +1879,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Forward) GetCommands() []*Command {
@@ -1927,7 +1893,7 @@ var File_blixard_log_v1_peer_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\"\xec\x03\n" +
+	"\x19blixard/log/v1/peer.proto\x12\x0eblixard.log.v1\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1bblixard/log/v1/copies.proto\x1a\x18blixard/log/v1/log.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\"\xec\x03\n" +
 	"\bEnvelope\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -2080,11 +2046,13 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\fpeer_address\x18\x04 \x01(\tR\vpeerAddress\x12\x18\n" +
 	"\aattempt\x18\x05 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04send\x18\x06 \x01(\bR\x04send\x12\x19\n" +
-	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xa6\x01\n" +
+	"\aoffline\x18\xac\x02 \x01(\bR\aoffline\"\xe7\x01\n" +
 	"\fVolumeConfig\x123\n" +
 	"\x06volume\x18\x01 \x01(\v2\x1b.blixard.log.v1.VolumeOrderR\x06volume\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\x120\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x10\n" +
+	"\x03own\x18\x04 \x01(\bR\x03own\x12-\n" +
+	"\x04from\x18\x05 \x01(\v2\x19.blixard.log.v1.DiskOrderR\x04from\x120\n" +
 	"\x05limit\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.DiskLimitR\x05limit\"\xfa\x01\n" +
 	"\x0fInterfaceConfig\x12\x10\n" +
 	"\x03mac\x18\x01 \x01(\tR\x03mac\x12\x18\n" +
@@ -2095,10 +2063,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\agateway\x18\x06 \x01(\tR\agateway\x12\x10\n" +
 	"\x03dns\x18\a \x03(\tR\x03dns\x12\x1a\n" +
 	"\baddress6\x18\b \x01(\tR\baddress6\x12\x1a\n" +
-	"\binternal\x18\t \x01(\bR\binternal\"d\n" +
-	"\x0eArtifactSource\x124\n" +
-	"\bartifact\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\bartifact\x12\x1c\n" +
-	"\taddresses\x18\x02 \x03(\tR\taddresses\">\n" +
+	"\binternal\x18\t \x01(\bR\binternal\">\n" +
 	"\aForward\x123\n" +
 	"\bcommands\x18\x01 \x03(\v2\x17.blixard.log.v1.CommandR\bcommands*e\n" +
 	"\rMigrationRole\x12\x1e\n" +
@@ -2119,7 +2084,7 @@ func file_blixard_log_v1_peer_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_peer_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_blixard_log_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(MigrationRole)(0),      // 0: blixard.log.v1.MigrationRole
 	(*Envelope)(nil),        // 1: blixard.log.v1.Envelope
@@ -2135,26 +2100,26 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*MigrationOrder)(nil),  // 11: blixard.log.v1.MigrationOrder
 	(*VolumeConfig)(nil),    // 12: blixard.log.v1.VolumeConfig
 	(*InterfaceConfig)(nil), // 13: blixard.log.v1.InterfaceConfig
-	(*ArtifactSource)(nil),  // 14: blixard.log.v1.ArtifactSource
-	(*Forward)(nil),         // 15: blixard.log.v1.Forward
-	(*Node)(nil),            // 16: blixard.log.v1.Node
-	(*Observation)(nil),     // 17: blixard.log.v1.Observation
-	(*HostFacts)(nil),       // 18: blixard.log.v1.HostFacts
-	(*Prepared)(nil),        // 19: blixard.log.v1.Prepared
-	(*VolumeInventory)(nil), // 20: blixard.log.v1.VolumeInventory
-	(*FoundVM)(nil),         // 21: blixard.log.v1.FoundVM
-	(*Shutdown)(nil),        // 22: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),     // 23: blixard.log.v1.HostNetwork
-	(*NetworkCursor)(nil),   // 24: blixard.log.v1.NetworkCursor
-	(*Incarnation)(nil),     // 25: blixard.log.v1.Incarnation
-	(*Settings)(nil),        // 26: blixard.log.v1.Settings
-	(*VolumeOrder)(nil),     // 27: blixard.log.v1.VolumeOrder
-	(*KnownHistory)(nil),    // 28: blixard.log.v1.KnownHistory
-	(*NetworkPage)(nil),     // 29: blixard.log.v1.NetworkPage
-	(*Runner)(nil),          // 30: blixard.log.v1.Runner
-	(*VMSpec)(nil),          // 31: blixard.log.v1.VMSpec
-	(LeaseClass)(0),         // 32: blixard.log.v1.LeaseClass
-	(Hypervisor)(0),         // 33: blixard.log.v1.Hypervisor
+	(*Forward)(nil),         // 14: blixard.log.v1.Forward
+	(*Node)(nil),            // 15: blixard.log.v1.Node
+	(*Observation)(nil),     // 16: blixard.log.v1.Observation
+	(*HostFacts)(nil),       // 17: blixard.log.v1.HostFacts
+	(*Prepared)(nil),        // 18: blixard.log.v1.Prepared
+	(*VolumeInventory)(nil), // 19: blixard.log.v1.VolumeInventory
+	(*FoundVM)(nil),         // 20: blixard.log.v1.FoundVM
+	(*Shutdown)(nil),        // 21: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),     // 22: blixard.log.v1.HostNetwork
+	(*NetworkCursor)(nil),   // 23: blixard.log.v1.NetworkCursor
+	(*Incarnation)(nil),     // 24: blixard.log.v1.Incarnation
+	(*Settings)(nil),        // 25: blixard.log.v1.Settings
+	(*VolumeOrder)(nil),     // 26: blixard.log.v1.VolumeOrder
+	(*KnownHistory)(nil),    // 27: blixard.log.v1.KnownHistory
+	(*NetworkPage)(nil),     // 28: blixard.log.v1.NetworkPage
+	(*Runner)(nil),          // 29: blixard.log.v1.Runner
+	(*VMSpec)(nil),          // 30: blixard.log.v1.VMSpec
+	(LeaseClass)(0),         // 31: blixard.log.v1.LeaseClass
+	(Hypervisor)(0),         // 32: blixard.log.v1.Hypervisor
+	(*ArtifactSource)(nil),  // 33: blixard.log.v1.ArtifactSource
 	(*Pins)(nil),            // 34: blixard.log.v1.Pins
 	(*Generation)(nil),      // 35: blixard.log.v1.Generation
 	(*BootReport)(nil),      // 36: blixard.log.v1.BootReport
@@ -2162,44 +2127,43 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*SnapshotOrder)(nil),   // 38: blixard.log.v1.SnapshotOrder
 	(*RestoreFrom)(nil),     // 39: blixard.log.v1.RestoreFrom
 	(*DiskLimit)(nil),       // 40: blixard.log.v1.DiskLimit
-	(*Artifact)(nil),        // 41: blixard.log.v1.Artifact
-	(*Command)(nil),         // 42: blixard.log.v1.Command
+	(*Command)(nil),         // 41: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
 	8,  // 1: blixard.log.v1.Envelope.grant:type_name -> blixard.log.v1.Grant
-	15, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
+	14, // 2: blixard.log.v1.Envelope.forward:type_name -> blixard.log.v1.Forward
 	2,  // 3: blixard.log.v1.Envelope.hello:type_name -> blixard.log.v1.Hello
 	3,  // 4: blixard.log.v1.Envelope.directory:type_name -> blixard.log.v1.Directory
-	16, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
-	17, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
-	18, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
-	19, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
-	20, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
+	15, // 5: blixard.log.v1.Directory.servers:type_name -> blixard.log.v1.Node
+	16, // 6: blixard.log.v1.Sync.observations:type_name -> blixard.log.v1.Observation
+	17, // 7: blixard.log.v1.Sync.facts:type_name -> blixard.log.v1.HostFacts
+	18, // 8: blixard.log.v1.Sync.prepared:type_name -> blixard.log.v1.Prepared
+	19, // 9: blixard.log.v1.Sync.volumes:type_name -> blixard.log.v1.VolumeInventory
 	5,  // 10: blixard.log.v1.Sync.alive:type_name -> blixard.log.v1.AliveVM
-	21, // 11: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
-	22, // 12: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
-	23, // 13: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
-	24, // 14: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
-	25, // 15: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	25, // 16: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
-	26, // 17: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
+	20, // 11: blixard.log.v1.Sync.found:type_name -> blixard.log.v1.FoundVM
+	21, // 12: blixard.log.v1.Sync.shutdown:type_name -> blixard.log.v1.Shutdown
+	22, // 13: blixard.log.v1.Sync.network:type_name -> blixard.log.v1.HostNetwork
+	23, // 14: blixard.log.v1.Sync.network_cursor:type_name -> blixard.log.v1.NetworkCursor
+	24, // 15: blixard.log.v1.AliveVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	24, // 16: blixard.log.v1.Disposal.incarnation:type_name -> blixard.log.v1.Incarnation
+	25, // 17: blixard.log.v1.Grant.settings:type_name -> blixard.log.v1.Settings
 	10, // 18: blixard.log.v1.Grant.assignments:type_name -> blixard.log.v1.Assignment
-	16, // 19: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
+	15, // 19: blixard.log.v1.Grant.servers:type_name -> blixard.log.v1.Node
 	9,  // 20: blixard.log.v1.Grant.preparations:type_name -> blixard.log.v1.Preparation
-	27, // 21: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
-	28, // 22: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
+	26, // 21: blixard.log.v1.Grant.volumes:type_name -> blixard.log.v1.VolumeOrder
+	27, // 22: blixard.log.v1.Grant.known:type_name -> blixard.log.v1.KnownHistory
 	6,  // 23: blixard.log.v1.Grant.disposals:type_name -> blixard.log.v1.Disposal
-	22, // 24: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
-	29, // 25: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
-	30, // 26: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
-	25, // 27: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
-	31, // 28: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
-	32, // 29: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
-	33, // 30: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	14, // 31: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
+	21, // 24: blixard.log.v1.Grant.shutdown:type_name -> blixard.log.v1.Shutdown
+	28, // 25: blixard.log.v1.Grant.network:type_name -> blixard.log.v1.NetworkPage
+	29, // 26: blixard.log.v1.Preparation.runner:type_name -> blixard.log.v1.Runner
+	24, // 27: blixard.log.v1.Assignment.incarnation:type_name -> blixard.log.v1.Incarnation
+	30, // 28: blixard.log.v1.Assignment.spec:type_name -> blixard.log.v1.VMSpec
+	31, // 29: blixard.log.v1.Assignment.lease:type_name -> blixard.log.v1.LeaseClass
+	32, // 30: blixard.log.v1.Assignment.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	33, // 31: blixard.log.v1.Assignment.sources:type_name -> blixard.log.v1.ArtifactSource
 	34, // 32: blixard.log.v1.Assignment.pins:type_name -> blixard.log.v1.Pins
-	30, // 33: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
+	29, // 33: blixard.log.v1.Assignment.runner:type_name -> blixard.log.v1.Runner
 	35, // 34: blixard.log.v1.Assignment.fallback:type_name -> blixard.log.v1.Generation
 	36, // 35: blixard.log.v1.Assignment.arriving_boot:type_name -> blixard.log.v1.BootReport
 	13, // 36: blixard.log.v1.Assignment.interfaces:type_name -> blixard.log.v1.InterfaceConfig
@@ -2210,12 +2174,12 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	11, // 41: blixard.log.v1.Assignment.migration:type_name -> blixard.log.v1.MigrationOrder
 	7,  // 42: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
 	6,  // 43: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
-	25, // 44: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
+	24, // 44: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
 	0,  // 45: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	27, // 46: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	40, // 47: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
-	41, // 48: blixard.log.v1.ArtifactSource.artifact:type_name -> blixard.log.v1.Artifact
-	42, // 49: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	26, // 46: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	7,  // 47: blixard.log.v1.VolumeConfig.from:type_name -> blixard.log.v1.DiskOrder
+	40, // 48: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
+	41, // 49: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
 	50, // [50:50] is the sub-list for method output_type
 	50, // [50:50] is the sub-list for method input_type
 	50, // [50:50] is the sub-list for extension type_name
@@ -2229,6 +2193,7 @@ func file_blixard_log_v1_peer_proto_init() {
 		return
 	}
 	file_blixard_log_v1_cluster_proto_init()
+	file_blixard_log_v1_copies_proto_init()
 	file_blixard_log_v1_log_proto_init()
 	file_blixard_log_v1_network_proto_init()
 	file_blixard_log_v1_node_proto_init()
@@ -2249,7 +2214,7 @@ func file_blixard_log_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_peer_proto_rawDesc), len(file_blixard_log_v1_peer_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   15,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

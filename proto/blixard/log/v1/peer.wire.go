@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5869) + uint(5869-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5861) + uint(5861-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -1247,6 +1247,12 @@ func (x *VolumeConfig) sizeWire() (n int) {
 	if x.ReadOnly {
 		n += 1 + 1
 	}
+	if x.Own {
+		n += 1 + 1
+	}
+	if x.From != nil {
+		n += 1 + protowire.SizeBytes(x.From.sizeWire())
+	}
 	if x.Limit != nil {
 		n += 2 + protowire.SizeBytes(x.Limit.sizeWire())
 	}
@@ -1266,6 +1272,18 @@ func (x *VolumeConfig) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1202)
+	}
+	if x.From != nil {
+		{
+			end := i
+			i = x.From.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 42)
+	}
+	if x.Own {
+		i = putBool(b, i, x.Own)
+		i = putVarint(b, i, 32)
 	}
 	if x.ReadOnly {
 		i = putBool(b, i, x.ReadOnly)
@@ -1360,40 +1378,6 @@ func (x *InterfaceConfig) writeWire(b []byte, i int) int {
 	}
 	if len(x.Mac) > 0 {
 		i = putString(b, i, x.Mac)
-		i = putVarint(b, i, 10)
-	}
-	return i
-}
-
-func (x *ArtifactSource) sizeWire() (n int) {
-	if x == nil {
-		return 0
-	}
-	if x.Artifact != nil {
-		n += 1 + protowire.SizeBytes(x.Artifact.sizeWire())
-	}
-	for _, v := range x.Addresses {
-		n += 1 + protowire.SizeBytes(len(v))
-	}
-	return n + len(x.unknownFields)
-}
-
-// writeWire writes from b[i-1] to the front, and returns where it has come to.
-func (x *ArtifactSource) writeWire(b []byte, i int) int {
-	if x == nil {
-		return i
-	}
-	i = putBytes(b, i, x.unknownFields)
-	for k := len(x.Addresses) - 1; k >= 0; k-- {
-		i = putString(b, i, x.Addresses[k])
-		i = putVarint(b, i, 18)
-	}
-	if x.Artifact != nil {
-		{
-			end := i
-			i = x.Artifact.writeWire(b, i)
-			i = putVarint(b, i, uint64(end-i))
-		}
 		i = putVarint(b, i, 10)
 	}
 	return i

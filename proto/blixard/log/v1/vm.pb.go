@@ -126,6 +126,8 @@ const (
 	Capability_CAPABILITY_AGENT Capability = 19
 	// Lets people type on the console of an image's guest.
 	Capability_CAPABILITY_CONSOLE Capability = 20
+	// Writes volumes that have copies on other hosts.
+	Capability_CAPABILITY_COPIES Capability = 21
 )
 
 // Enum value maps for Capability.
@@ -152,6 +154,7 @@ var (
 		18: "CAPABILITY_WARM_START",
 		19: "CAPABILITY_AGENT",
 		20: "CAPABILITY_CONSOLE",
+		21: "CAPABILITY_COPIES",
 	}
 	Capability_value = map[string]int32{
 		"CAPABILITY_UNSPECIFIED":   0,
@@ -175,6 +178,7 @@ var (
 		"CAPABILITY_WARM_START":    18,
 		"CAPABILITY_AGENT":         19,
 		"CAPABILITY_CONSOLE":       20,
+		"CAPABILITY_COPIES":        21,
 	}
 )
 
@@ -2362,8 +2366,11 @@ type VMSpec struct {
 	Shares []*Share `protobuf:"bytes,190,rep,name=shares,proto3" json:"shares,omitempty"`
 	// The VM is deleted when it has run, and does not start again by itself.
 	DeleteAfterEnd bool `protobuf:"varint,260,opt,name=delete_after_end,json=deleteAfterEnd,proto3" json:"delete_after_end,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The number of hosts that keep each writable disk and volume, 1 to 3. In a new VM, 0 means the
+	// cluster's default if the VM can have copies. In an update, 0 keeps the number.
+	Copies        uint32 `protobuf:"varint,380,opt,name=copies,proto3" json:"copies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMSpec) Reset() {
@@ -2588,6 +2595,13 @@ func (x *VMSpec) GetDeleteAfterEnd() bool {
 	return false
 }
 
+func (x *VMSpec) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
+}
+
 type isVMSpec_Source interface {
 	isVMSpec_Source()
 }
@@ -2743,7 +2757,10 @@ type VolumeMount struct {
 	Disk  string     `protobuf:"bytes,3,opt,name=disk,proto3" json:"disk,omitempty"`
 	Limit *DiskLimit `protobuf:"bytes,150,opt,name=limit,proto3" json:"limit,omitempty"`
 	// Absolute path in the guest, unique in the VM. Only with a program in the image.
-	MountPoint    string `protobuf:"bytes,250,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	MountPoint string `protobuf:"bytes,250,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	// The volume holds the VM's own disk with the name disk, so that the disk can have copies. The guest
+	// sees it in the place of that disk. Only in VM.spec.
+	Own           bool `protobuf:"varint,380,opt,name=own,proto3" json:"own,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2811,6 +2828,13 @@ func (x *VolumeMount) GetMountPoint() string {
 		return x.MountPoint
 	}
 	return ""
+}
+
+func (x *VolumeMount) GetOwn() bool {
+	if x != nil {
+		return x.Own
+	}
+	return false
 }
 
 // VolumeHold reserves a volume for a VM. The volume is in the VM's spec, or in an earlier spec that
@@ -4846,6 +4870,8 @@ type VM struct {
 	EndpointRevision uint64 `protobuf:"varint,81,opt,name=endpoint_revision,json=endpointRevision,proto3" json:"endpoint_revision,omitempty"`
 	// Never stored: State.Shown copies at most 16 from the hosts' reports.
 	PortConflicts []*PortConflict `protobuf:"bytes,82,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
+	// The hosts other than its own that have a current copy of all its data, ascending.
+	CopyNodes     []uint64 `protobuf:"varint,380,rep,packed,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5170,6 +5196,13 @@ func (x *VM) GetEndpointRevision() uint64 {
 func (x *VM) GetPortConflicts() []*PortConflict {
 	if x != nil {
 		return x.PortConflicts
+	}
+	return nil
+}
+
+func (x *VM) GetCopyNodes() []uint64 {
+	if x != nil {
+		return x.CopyNodes
 	}
 	return nil
 }
@@ -5589,8 +5622,10 @@ type Migration struct {
 	AssignmentRevision uint64 `protobuf:"varint,18,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
 	// A restore of the cluster has cancelled the migration, which may have succeeded after the backup.
 	OutcomeUnknown bool `protobuf:"varint,19,opt,name=outcome_unknown,json=outcomeUnknown,proto3" json:"outcome_unknown,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// In PREPARING: the target waits for the guest, and its copies are catching up.
+	Listening     bool `protobuf:"varint,380,opt,name=listening,proto3" json:"listening,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Migration) Reset() {
@@ -5752,6 +5787,13 @@ func (x *Migration) GetAssignmentRevision() uint64 {
 func (x *Migration) GetOutcomeUnknown() bool {
 	if x != nil {
 		return x.OutcomeUnknown
+	}
+	return false
+}
+
+func (x *Migration) GetListening() bool {
+	if x != nil {
+		return x.Listening
 	}
 	return false
 }
@@ -6108,7 +6150,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	" \x01(\bR\rhasInterfaces\x12\x1d\n" +
 	"\n" +
 	"host_links\x18\v \x03(\tR\thostLinks\x12.\n" +
-	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\"\x98\n" +
+	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\"\xb1\n" +
 	"\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
@@ -6140,7 +6182,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\amachine\x18\xaa\x01 \x01(\x0e2\x17.blixard.log.v1.MachineR\amachine\x12\x13\n" +
 	"\x04warm\x18\xb4\x01 \x01(\bR\x04warm\x12.\n" +
 	"\x06shares\x18\xbe\x01 \x03(\v2\x15.blixard.log.v1.ShareR\x06shares\x12)\n" +
-	"\x10delete_after_end\x18\x84\x02 \x01(\bR\x0edeleteAfterEnd\x1a9\n" +
+	"\x10delete_after_end\x18\x84\x02 \x01(\bR\x0edeleteAfterEnd\x12\x17\n" +
+	"\x06copies\x18\xfc\x02 \x01(\rR\x06copies\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
@@ -6153,14 +6196,15 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05count\x18\x02 \x01(\rR\x05count\"6\n" +
 	"\x06Device\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xaa\x01\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xbd\x01\n" +
 	"\vVolumeMount\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x12\n" +
 	"\x04disk\x18\x03 \x01(\tR\x04disk\x120\n" +
 	"\x05limit\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.DiskLimitR\x05limit\x12 \n" +
 	"\vmount_point\x18\xfa\x01 \x01(\tR\n" +
-	"mountPoint\"m\n" +
+	"mountPoint\x12\x11\n" +
+	"\x03own\x18\xfc\x02 \x01(\bR\x03own\"m\n" +
 	"\n" +
 	"VolumeHold\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
@@ -6334,7 +6378,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xb9\x0e\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd9\x0e\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -6380,7 +6424,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x0estart_failures\x18\xf1\x01 \x03(\v2\x1c.blixard.log.v1.StartFailureR\rstartFailures\x12\"\n" +
 	"\ffinished_run\x18\xf5\x01 \x01(\rR\vfinishedRun\x12+\n" +
 	"\x11endpoint_revision\x18Q \x01(\x04R\x10endpointRevision\x12C\n" +
-	"\x0eport_conflicts\x18R \x03(\v2\x1c.blixard.log.v1.PortConflictR\rportConflictsJ\x04\b\x0f\x10\x10\"N\n" +
+	"\x0eport_conflicts\x18R \x03(\v2\x1c.blixard.log.v1.PortConflictR\rportConflicts\x12\x1e\n" +
+	"\n" +
+	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodesJ\x04\b\x0f\x10\x10\"N\n" +
 	"\bHostLoss\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"v\n" +
@@ -6415,7 +6461,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\amissing\x18\a \x01(\tR\amissing\x12\x1a\n" +
 	"\breplaces\x18\b \x01(\tR\breplaces\x12\x18\n" +
 	"\astarted\x18\t \x01(\bR\astarted\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xb0\x05\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xcf\x05\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x124\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x1e.blixard.log.v1.MigrationStateR\x05state\x12\x18\n" +
@@ -6438,7 +6484,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"downtimeMs\x12$\n" +
 	"\x0ehanded_over_at\x18\x11 \x01(\x04R\fhandedOverAt\x12/\n" +
 	"\x13assignment_revision\x18\x12 \x01(\x04R\x12assignmentRevision\x12'\n" +
-	"\x0foutcome_unknown\x18\x13 \x01(\bR\x0eoutcomeUnknown\"\x83\x01\n" +
+	"\x0foutcome_unknown\x18\x13 \x01(\bR\x0eoutcomeUnknown\x12\x1d\n" +
+	"\tlistening\x18\xfc\x02 \x01(\bR\tlistening\"\x83\x01\n" +
 	"\x11MigrationProgress\x12\x1d\n" +
 	"\n" +
 	"sent_bytes\x18\x01 \x01(\x04R\tsentBytes\x12\x1d\n" +
@@ -6463,7 +6510,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x0fHYPERVISOR_QEMU\x10\x01\x12\x1f\n" +
 	"\x1bHYPERVISOR_CLOUD_HYPERVISOR\x10\x02\x12\x1a\n" +
 	"\x16HYPERVISOR_FIRECRACKER\x10\x03\x12\x16\n" +
-	"\x12HYPERVISOR_PROCESS\x10\x04*\x94\x04\n" +
+	"\x12HYPERVISOR_PROCESS\x10\x04*\xab\x04\n" +
 	"\n" +
 	"Capability\x12\x1a\n" +
 	"\x16CAPABILITY_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -6487,7 +6534,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x18CAPABILITY_MACHINE_TYPES\x10\x11\x12\x19\n" +
 	"\x15CAPABILITY_WARM_START\x10\x12\x12\x14\n" +
 	"\x10CAPABILITY_AGENT\x10\x13\x12\x16\n" +
-	"\x12CAPABILITY_CONSOLE\x10\x14*H\n" +
+	"\x12CAPABILITY_CONSOLE\x10\x14\x12\x15\n" +
+	"\x11CAPABILITY_COPIES\x10\x15*H\n" +
 	"\aMachine\x12\x17\n" +
 	"\x13MACHINE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fMACHINE_MICROVM\x10\x01\x12\x0f\n" +

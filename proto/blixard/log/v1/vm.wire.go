@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15376) + uint(15376-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15506) + uint(15506-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -1019,6 +1019,9 @@ func (x *VMSpec) sizeWire() (n int) {
 	if x.DeleteAfterEnd {
 		n += 2 + 1
 	}
+	if x.Copies != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.Copies))
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 1 + protowire.SizeBytes(o.Image.sizeWire())
@@ -1076,6 +1079,10 @@ func (x *VMSpec) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2002)
+	}
+	if x.Copies != 0 {
+		i = putVarint(b, i, uint64(x.Copies))
+		i = putVarint(b, i, 3040)
 	}
 	if x.DeleteAfterEnd {
 		i = putBool(b, i, x.DeleteAfterEnd)
@@ -1275,6 +1282,9 @@ func (x *VolumeMount) sizeWire() (n int) {
 	if len(x.MountPoint) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.MountPoint))
 	}
+	if x.Own {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1284,6 +1294,10 @@ func (x *VolumeMount) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Own {
+		i = putBool(b, i, x.Own)
+		i = putVarint(b, i, 3040)
+	}
 	if len(x.MountPoint) > 0 {
 		i = putString(b, i, x.MountPoint)
 		i = putVarint(b, i, 2002)
@@ -2750,6 +2764,13 @@ func (x *VM) sizeWire() (n int) {
 	if x.FinishedRun != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.FinishedRun))
 	}
+	if len(x.CopyNodes) > 0 {
+		e := 0
+		for _, v := range x.CopyNodes {
+			e += protowire.SizeVarint(uint64(v))
+		}
+		n += 2 + protowire.SizeBytes(e)
+	}
 	if len(x.DeletedBy) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.DeletedBy))
 	}
@@ -2765,6 +2786,14 @@ func (x *VM) writeWire(b []byte, i int) int {
 	if len(x.DeletedBy) > 0 {
 		i = putString(b, i, x.DeletedBy)
 		i = putVarint(b, i, 3202)
+	}
+	if len(x.CopyNodes) > 0 {
+		end := i
+		for k := len(x.CopyNodes) - 1; k >= 0; k-- {
+			i = putVarint(b, i, uint64(x.CopyNodes[k]))
+		}
+		i = putVarint(b, i, uint64(end-i))
+		i = putVarint(b, i, 3042)
 	}
 	if x.FinishedRun != 0 {
 		i = putVarint(b, i, uint64(x.FinishedRun))
@@ -3330,6 +3359,9 @@ func (x *Migration) sizeWire() (n int) {
 	if x.OutcomeUnknown {
 		n += 2 + 1
 	}
+	if x.Listening {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3339,6 +3371,10 @@ func (x *Migration) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Listening {
+		i = putBool(b, i, x.Listening)
+		i = putVarint(b, i, 3040)
+	}
 	if x.OutcomeUnknown {
 		i = putBool(b, i, x.OutcomeUnknown)
 		i = putVarint(b, i, 152)

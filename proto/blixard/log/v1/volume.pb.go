@@ -145,8 +145,11 @@ func (VolumePhase) EnumDescriptor() ([]byte, []int) {
 type VolumeSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 67108864 MiB (64 TiB).
-	SizeMib       uint64       `protobuf:"varint,1,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
-	Format        VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
+	SizeMib uint64       `protobuf:"varint,1,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
+	Format  VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.log.v1.VolumeFormat" json:"format,omitempty"`
+	// The number of hosts that keep the volume, 1 to 3; 0 means 1. More than one requires the format
+	// RAW, and at most 4 TiB.
+	Copies        uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -195,6 +198,13 @@ func (x *VolumeSpec) GetFormat() VolumeFormat {
 	return VolumeFormat_VOLUME_FORMAT_UNSPECIFIED
 }
 
+func (x *VolumeSpec) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
+}
+
 // ClusterVolume is one volume.
 type ClusterVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -204,7 +214,7 @@ type ClusterVolume struct {
 	Uid  string      `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Spec *VolumeSpec `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The host that has the volume; 0: none yet. Once set, it changes only with the SwitchOp of a
-	// live migration.
+	// live migration, or with the promotion of a mirror.
 	NodeId   uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Node     string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	Deleting bool   `protobuf:"varint,6,opt,name=deleting,proto3" json:"deleting,omitempty"`
@@ -216,11 +226,15 @@ type ClusterVolume struct {
 	Revision uint64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Log index of the last change to its VolumeOrder.
 	OrderRevision uint64 `protobuf:"varint,11,opt,name=order_revision,json=orderRevision,proto3" json:"order_revision,omitempty"`
-	// The migration that brought the volume to its host; 0: it was created there.
+	// The log index of the migration or the mirror that brought the volume to its host; 0: it was created there.
 	Copy uint64 `protobuf:"varint,12,opt,name=copy,proto3" json:"copy,omitempty"`
 	// The copies on other hosts, at most one each.
 	Copies []*VolumeCopy `protobuf:"bytes,13,rep,name=copies,proto3" json:"copies,omitempty"`
-	Tags   *Tags         `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
+	// Set from the first time that spec.copies is above 1.
+	Replication *Replication `protobuf:"bytes,14,opt,name=replication,proto3" json:"replication,omitempty"`
+	// The uid of the VM whose own disk the volume holds; empty: none. The volume is deleted with that VM.
+	Owner string `protobuf:"bytes,15,opt,name=owner,proto3" json:"owner,omitempty"`
+	Tags  *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -348,6 +362,20 @@ func (x *ClusterVolume) GetCopies() []*VolumeCopy {
 	return nil
 }
 
+func (x *ClusterVolume) GetReplication() *Replication {
+	if x != nil {
+		return x.Replication
+	}
+	return nil
+}
+
+func (x *ClusterVolume) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
 func (x *ClusterVolume) GetTags() *Tags {
 	if x != nil {
 		return x.Tags
@@ -362,8 +390,8 @@ func (x *ClusterVolume) GetChangeRevision() uint64 {
 	return 0
 }
 
-// VolumeCopy is a copy of a volume on another host, arriving with a live migration or left behind
-// by one. The space stays reserved until the host reports the removal.
+// VolumeCopy is a copy of a volume on another host: a mirror, or a copy that arrives with a live
+// migration or was left behind by one. The space stays reserved until the host reports the removal.
 type VolumeCopy struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -377,6 +405,8 @@ type VolumeCopy struct {
 	SizeMib  uint64 `protobuf:"varint,5,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// Log index of the last change to that host's VolumeOrder.
 	OrderRevision uint64 `protobuf:"varint,6,opt,name=order_revision,json=orderRevision,proto3" json:"order_revision,omitempty"`
+	// Set for a copy of a replicated volume, until it is to be removed.
+	Mirror        *Mirror `protobuf:"bytes,7,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -451,6 +481,13 @@ func (x *VolumeCopy) GetOrderRevision() uint64 {
 		return x.OrderRevision
 	}
 	return 0
+}
+
+func (x *VolumeCopy) GetMirror() *Mirror {
+	if x != nil {
+		return x.Mirror
+	}
+	return nil
 }
 
 // VolumeStatus is the state that the host last reported.
@@ -537,8 +574,10 @@ type VolumeReport struct {
 	// The volume does not exist on the host.
 	Absent bool `protobuf:"varint,6,opt,name=absent,proto3" json:"absent,omitempty"`
 	// See VolumeCopy.
-	Copy          uint64 `protobuf:"varint,7,opt,name=copy,proto3" json:"copy,omitempty"`
-	Arriving      bool   `protobuf:"varint,8,opt,name=arriving,proto3" json:"arriving,omitempty"`
+	Copy     uint64 `protobuf:"varint,7,opt,name=copy,proto3" json:"copy,omitempty"`
+	Arriving bool   `protobuf:"varint,8,opt,name=arriving,proto3" json:"arriving,omitempty"`
+	// Set if the volume has a label on this host.
+	Replication   *ReplicationReport `protobuf:"bytes,9,opt,name=replication,proto3" json:"replication,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -627,6 +666,13 @@ func (x *VolumeReport) GetArriving() bool {
 		return x.Arriving
 	}
 	return false
+}
+
+func (x *VolumeReport) GetReplication() *ReplicationReport {
+	if x != nil {
+		return x.Replication
+	}
+	return nil
 }
 
 // VolumeInventory is all volumes of a host, at one moment.
@@ -787,8 +833,10 @@ type VolumeOrder struct {
 	Written bool `protobuf:"varint,7,opt,name=written,proto3" json:"written,omitempty"`
 	// See VolumeCopy. The host does not remove a copy from another migration, or an arriving copy
 	// that has become the volume.
-	Copy          uint64 `protobuf:"varint,8,opt,name=copy,proto3" json:"copy,omitempty"`
-	Arriving      bool   `protobuf:"varint,9,opt,name=arriving,proto3" json:"arriving,omitempty"`
+	Copy     uint64 `protobuf:"varint,8,opt,name=copy,proto3" json:"copy,omitempty"`
+	Arriving bool   `protobuf:"varint,9,opt,name=arriving,proto3" json:"arriving,omitempty"`
+	// Set for each copy of a replicated volume, unless remove is set.
+	Replication   *ReplicationOrder `protobuf:"bytes,10,opt,name=replication,proto3" json:"replication,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -884,6 +932,13 @@ func (x *VolumeOrder) GetArriving() bool {
 		return x.Arriving
 	}
 	return false
+}
+
+func (x *VolumeOrder) GetReplication() *ReplicationOrder {
+	if x != nil {
+		return x.Replication
+	}
+	return nil
 }
 
 // VolumeData is one message of a file transfer. Bytes that no chunk covers are zero.
@@ -1318,11 +1373,12 @@ var File_blixard_log_v1_volume_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/volume.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"]\n" +
+	"\x1bblixard/log/v1/volume.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/copies.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"u\n" +
 	"\n" +
 	"VolumeSpec\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\x124\n" +
-	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\"\x9b\x04\n" +
+	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x16\n" +
+	"\x06copies\x18\x03 \x01(\rR\x06copies\"\xf0\x04\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -1338,9 +1394,11 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	" \x01(\x04R\brevision\x12%\n" +
 	"\x0eorder_revision\x18\v \x01(\x04R\rorderRevision\x12\x12\n" +
 	"\x04copy\x18\f \x01(\x04R\x04copy\x122\n" +
-	"\x06copies\x18\r \x03(\v2\x1a.blixard.log.v1.VolumeCopyR\x06copies\x12)\n" +
+	"\x06copies\x18\r \x03(\v2\x1a.blixard.log.v1.VolumeCopyR\x06copies\x12=\n" +
+	"\vreplication\x18\x0e \x01(\v2\x1b.blixard.log.v1.ReplicationR\vreplication\x12\x14\n" +
+	"\x05owner\x18\x0f \x01(\tR\x05owner\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
-	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\"\xb3\x01\n" +
+	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\"\xe3\x01\n" +
 	"\n" +
 	"VolumeCopy\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
@@ -1348,12 +1406,13 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\barriving\x18\x03 \x01(\bR\barriving\x12\x1a\n" +
 	"\bremoving\x18\x04 \x01(\bR\bremoving\x12\x19\n" +
 	"\bsize_mib\x18\x05 \x01(\x04R\asizeMib\x12%\n" +
-	"\x0eorder_revision\x18\x06 \x01(\x04R\rorderRevision\"\x8a\x01\n" +
+	"\x0eorder_revision\x18\x06 \x01(\x04R\rorderRevision\x12.\n" +
+	"\x06mirror\x18\a \x01(\v2\x16.blixard.log.v1.MirrorR\x06mirror\"\x8a\x01\n" +
 	"\fVolumeStatus\x121\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.VolumePhaseR\x05phase\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x19\n" +
-	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\"\xe3\x01\n" +
+	"\bsize_mib\x18\x04 \x01(\x04R\asizeMib\"\xa8\x02\n" +
 	"\fVolumeReport\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
@@ -1362,7 +1421,8 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x16\n" +
 	"\x06absent\x18\x06 \x01(\bR\x06absent\x12\x12\n" +
 	"\x04copy\x18\a \x01(\x04R\x04copy\x12\x1a\n" +
-	"\barriving\x18\b \x01(\bR\barriving\"\x81\x01\n" +
+	"\barriving\x18\b \x01(\bR\barriving\x12C\n" +
+	"\vreplication\x18\t \x01(\v2!.blixard.log.v1.ReplicationReportR\vreplication\"\x81\x01\n" +
 	"\x0fVolumeInventory\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
@@ -1373,7 +1433,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
 	"\achanged\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\achanged\x12\x12\n" +
 	"\x04gone\x18\x04 \x03(\tR\x04gone\x126\n" +
-	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xfa\x01\n" +
+	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xbe\x02\n" +
 	"\vVolumeOrder\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
@@ -1383,7 +1443,9 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x04made\x18\x06 \x01(\bR\x04made\x12\x18\n" +
 	"\awritten\x18\a \x01(\bR\awritten\x12\x12\n" +
 	"\x04copy\x18\b \x01(\x04R\x04copy\x12\x1a\n" +
-	"\barriving\x18\t \x01(\bR\barriving\"\xb0\x01\n" +
+	"\barriving\x18\t \x01(\bR\barriving\x12B\n" +
+	"\vreplication\x18\n" +
+	" \x01(\v2 .blixard.log.v1.ReplicationOrderR\vreplication\"\xb0\x01\n" +
 	"\n" +
 	"VolumeData\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.blixard.log.v1.VolumeHeaderH\x00R\x06header\x123\n" +
@@ -1461,7 +1523,11 @@ var file_blixard_log_v1_volume_proto_goTypes = []any{
 	(*FileAttributes)(nil),        // 14: blixard.log.v1.FileAttributes
 	(*ExtendedAttribute)(nil),     // 15: blixard.log.v1.ExtendedAttribute
 	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
-	(*Tags)(nil),                  // 17: blixard.log.v1.Tags
+	(*Replication)(nil),           // 17: blixard.log.v1.Replication
+	(*Tags)(nil),                  // 18: blixard.log.v1.Tags
+	(*Mirror)(nil),                // 19: blixard.log.v1.Mirror
+	(*ReplicationReport)(nil),     // 20: blixard.log.v1.ReplicationReport
+	(*ReplicationOrder)(nil),      // 21: blixard.log.v1.ReplicationOrder
 }
 var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	0,  // 0: blixard.log.v1.VolumeSpec.format:type_name -> blixard.log.v1.VolumeFormat
@@ -1469,24 +1535,28 @@ var file_blixard_log_v1_volume_proto_depIdxs = []int32{
 	5,  // 2: blixard.log.v1.ClusterVolume.status:type_name -> blixard.log.v1.VolumeStatus
 	16, // 3: blixard.log.v1.ClusterVolume.create_time:type_name -> google.protobuf.Timestamp
 	4,  // 4: blixard.log.v1.ClusterVolume.copies:type_name -> blixard.log.v1.VolumeCopy
-	17, // 5: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
-	1,  // 6: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
-	0,  // 7: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
-	6,  // 8: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
-	6,  // 9: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
-	6,  // 10: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
-	0,  // 11: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
-	11, // 12: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
-	12, // 13: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
-	13, // 14: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
-	0,  // 15: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
-	14, // 16: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
-	15, // 17: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
-	18, // [18:18] is the sub-list for method output_type
-	18, // [18:18] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	17, // 5: blixard.log.v1.ClusterVolume.replication:type_name -> blixard.log.v1.Replication
+	18, // 6: blixard.log.v1.ClusterVolume.tags:type_name -> blixard.log.v1.Tags
+	19, // 7: blixard.log.v1.VolumeCopy.mirror:type_name -> blixard.log.v1.Mirror
+	1,  // 8: blixard.log.v1.VolumeStatus.phase:type_name -> blixard.log.v1.VolumePhase
+	0,  // 9: blixard.log.v1.VolumeReport.format:type_name -> blixard.log.v1.VolumeFormat
+	20, // 10: blixard.log.v1.VolumeReport.replication:type_name -> blixard.log.v1.ReplicationReport
+	6,  // 11: blixard.log.v1.VolumeInventory.volumes:type_name -> blixard.log.v1.VolumeReport
+	6,  // 12: blixard.log.v1.VolumeNews.changed:type_name -> blixard.log.v1.VolumeReport
+	6,  // 13: blixard.log.v1.VolumeNews.orphans:type_name -> blixard.log.v1.VolumeReport
+	0,  // 14: blixard.log.v1.VolumeOrder.format:type_name -> blixard.log.v1.VolumeFormat
+	21, // 15: blixard.log.v1.VolumeOrder.replication:type_name -> blixard.log.v1.ReplicationOrder
+	11, // 16: blixard.log.v1.VolumeData.header:type_name -> blixard.log.v1.VolumeHeader
+	12, // 17: blixard.log.v1.VolumeData.chunk:type_name -> blixard.log.v1.VolumeChunk
+	13, // 18: blixard.log.v1.VolumeData.end:type_name -> blixard.log.v1.VolumeEnd
+	0,  // 19: blixard.log.v1.VolumeHeader.format:type_name -> blixard.log.v1.VolumeFormat
+	14, // 20: blixard.log.v1.VolumeHeader.attributes:type_name -> blixard.log.v1.FileAttributes
+	15, // 21: blixard.log.v1.FileAttributes.extended:type_name -> blixard.log.v1.ExtendedAttribute
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_volume_proto_init() }
@@ -1494,6 +1564,7 @@ func file_blixard_log_v1_volume_proto_init() {
 	if File_blixard_log_v1_volume_proto != nil {
 		return
 	}
+	file_blixard_log_v1_copies_proto_init()
 	file_blixard_log_v1_vm_proto_init()
 	file_blixard_log_v1_volume_proto_msgTypes[8].OneofWrappers = []any{
 		(*VolumeData_Header)(nil),

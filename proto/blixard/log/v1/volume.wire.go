@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3008) + uint(3008-len(file_blixard_log_v1_volume_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3331) + uint(3331-len(file_blixard_log_v1_volume_proto_rawDesc))
 
 func (x *VolumeSpec) sizeWire() (n int) {
 	if x == nil {
@@ -19,6 +19,9 @@ func (x *VolumeSpec) sizeWire() (n int) {
 	if x.Format != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Format))
 	}
+	if x.Copies != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Copies))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -28,6 +31,10 @@ func (x *VolumeSpec) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Copies != 0 {
+		i = putVarint(b, i, uint64(x.Copies))
+		i = putVarint(b, i, 24)
+	}
 	if x.Format != 0 {
 		i = putVarint(b, i, uint64(x.Format))
 		i = putVarint(b, i, 16)
@@ -82,6 +89,12 @@ func (x *ClusterVolume) sizeWire() (n int) {
 	for _, v := range x.Copies {
 		n += 1 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.Replication != nil {
+		n += 1 + protowire.SizeBytes(x.Replication.sizeWire())
+	}
+	if len(x.Owner) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Owner))
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
 	}
@@ -108,6 +121,18 @@ func (x *ClusterVolume) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1842)
+	}
+	if len(x.Owner) > 0 {
+		i = putString(b, i, x.Owner)
+		i = putVarint(b, i, 122)
+	}
+	if x.Replication != nil {
+		{
+			end := i
+			i = x.Replication.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 114)
 	}
 	for k := len(x.Copies) - 1; k >= 0; k-- {
 		{
@@ -202,6 +227,9 @@ func (x *VolumeCopy) sizeWire() (n int) {
 	if x.OrderRevision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.OrderRevision))
 	}
+	if x.Mirror != nil {
+		n += 1 + protowire.SizeBytes(x.Mirror.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -211,6 +239,14 @@ func (x *VolumeCopy) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Mirror != nil {
+		{
+			end := i
+			i = x.Mirror.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 58)
+	}
 	if x.OrderRevision != 0 {
 		i = putVarint(b, i, uint64(x.OrderRevision))
 		i = putVarint(b, i, 48)
@@ -310,6 +346,9 @@ func (x *VolumeReport) sizeWire() (n int) {
 	if x.Arriving {
 		n += 1 + 1
 	}
+	if x.Replication != nil {
+		n += 1 + protowire.SizeBytes(x.Replication.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -319,6 +358,14 @@ func (x *VolumeReport) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Replication != nil {
+		{
+			end := i
+			i = x.Replication.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 74)
+	}
 	if x.Arriving {
 		i = putBool(b, i, x.Arriving)
 		i = putVarint(b, i, 64)
@@ -485,6 +532,9 @@ func (x *VolumeOrder) sizeWire() (n int) {
 	if x.Arriving {
 		n += 1 + 1
 	}
+	if x.Replication != nil {
+		n += 1 + protowire.SizeBytes(x.Replication.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -494,6 +544,14 @@ func (x *VolumeOrder) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Replication != nil {
+		{
+			end := i
+			i = x.Replication.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 82)
+	}
 	if x.Arriving {
 		i = putBool(b, i, x.Arriving)
 		i = putVarint(b, i, 72)

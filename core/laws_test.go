@@ -35,7 +35,7 @@ var layers = []string{
 	"sim/check sim/fault",
 	"sim/client",
 	"sim/world",
-	"sim/clock sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
+	"sim/blocks sim/clock sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
 	"sim/chance sim/lan sim/mutant sim/trace",
 
 	"rpc/rpctest",

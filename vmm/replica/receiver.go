@@ -28,6 +28,7 @@ type Receiver struct {
 	label  *logv1.CopyLabel
 	chunk  uint64
 	stream *Stream // the only one that may change the file
+	unsure bool    // the last StoreLabel has failed, maybe after it replaced the label
 }
 
 // Stream is one connection from a writer.
@@ -65,14 +66,14 @@ func (r *Receiver) Accept(epoch *logv1.Incarnation, size uint64) (*Stream, *logv
 // relabel stores a changed copy of the label, if it differs.
 func (r *Receiver) relabel(change func(*logv1.CopyLabel)) error {
 	next := proto.CloneOf(r.label)
-	if change(next); proto.Equal(next, r.label) {
+	if change(next); proto.Equal(next, r.label) && !r.unsure {
 		return nil
 	}
-	if err := r.file.StoreLabel(next); err != nil {
-		return err
+	err := r.file.StoreLabel(next)
+	if r.unsure = err != nil; err == nil {
+		r.label = next
 	}
-	r.label = next
-	return nil
+	return err
 }
 
 // Handle applies the next message of the stream, which is untrusted.

@@ -1,0 +1,115 @@
+package blocks
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// Copy is one file of a volume, with its label and its block servers.
+type Copy struct {
+	Host   Host
+	Ledger *Ledger
+	Label  *logv1.CopyLabel
+	Key    []byte
+	// Sectors is the ordered size. The file grows at the start of a session or a stream.
+	Sectors int
+	// Order is the newest order that the daemon has, or nil.
+	Order *logv1.ReplicationOrder
+	// Session is the running writer, or nil.
+	Session *Session
+	// Error is the last failure of a mirror's file, until a stream succeeds.
+	Error error
+
+	file     file
+	receiver *replica.Receiver // nil: none runs
+}
+
+// NewCopy returns a copy with durable content.
+func NewCopy(host Host, ledger *Ledger, label *logv1.CopyLabel, sectors int, content Content) *Copy {
+	c := &Copy{Host: host, Ledger: ledger, Label: label, Sectors: sectors, Key: newKey(host)}
+	c.file = file{owner: c, history: newHistory(content), sectors: sectors, durableSectors: sectors}
+	return c
+}
+
+func newKey(host Host) (key []byte) {
+	for range 4 {
+		key = binary.LittleEndian.AppendUint64(key, host.Random().Uint64())
+	}
+	return key
+}
+
+// Content returns what a read of the file returns.
+func (c *Copy) Content() Content { return c.file.newest() }
+
+// Update passes an order. An older one than Order is ignored.
+func (c *Copy) Update(o *logv1.ReplicationOrder) {
+	if c.Order != nil && cmp.Or(cmp.Compare(o.Generation, c.Order.Generation), cmp.Compare(o.Version, c.Order.Version)) <= 0 {
+		return
+	}
+	if c.Order = o; o.Writer {
+		c.receiver, c.Error = nil, nil
+	}
+	if s := c.Session; s != nil {
+		s.call(func() { s.writer.Update(o) })
+	}
+}
+
+// Report returns the copy's part of the host's inventory.
+func (c *Copy) Report() *logv1.ReplicationReport {
+	r := &logv1.ReplicationReport{Label: c.Label, Key: c.Key}
+	if s := c.Session; s != nil {
+		r.Change, r.Progress = s.proposal, s.writer.Progress()
+	}
+	return r
+}
+
+// StopDaemon ends the receiver, and a session without a guest. The order is lost.
+func (c *Copy) StopDaemon() {
+	c.receiver, c.Order, c.Error = nil, nil, nil
+	if c.Session != nil && c.Session.Guest == nil {
+		c.Session.Kill()
+	}
+}
+
+// PowerOff ends the block servers, and loses the cache.
+func (c *Copy) PowerOff() {
+	if c.StopDaemon(); c.Session != nil {
+		c.Session.Kill()
+	}
+	c.file.powerOff()
+}
+
+// accept performs the handshake of a stream, and reports whether it has succeeded.
+func (c *Copy) accept(s *stream) bool {
+	o := c.Order
+	if o == nil || o.Writer || c.Session != nil || !bytes.Equal(s.peer.Key, c.Key) ||
+		!bytes.Equal(o.SessionKey, s.session.key) || replica.CompareEpochs(o.Epoch, s.epoch) != 0 {
+		return false
+	}
+	if c.receiver == nil {
+		c.receiver = replica.NewReceiver(&c.file, c.Label, config.Chunk)
+	}
+	var err error
+	s.receiver = c.receiver
+	s.accepted, s.label, err = c.receiver.Accept(s.epoch, s.session.size)
+	if err == nil && !proto.Equal(s.label, c.Label) {
+		panic("blocks: the receiver's label is not the stored one")
+	}
+	c.recordResult(err, false)
+	return err == nil
+}
+
+// recordResult updates Error after a call of the receiver.
+func (c *Copy) recordResult(err error, isFlush bool) {
+	if (errors.Is(err, ErrIO) || errors.Is(err, ErrFull) || err == nil && isFlush) && !errors.Is(c.Error, err) {
+		c.Error = err
+		c.Host.Changed()
+	}
+}

@@ -1,0 +1,75 @@
+package blocks
+
+import (
+	"fmt"
+	"slices"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// Ledger records what the guests of one volume have read, written, and been told is durable.
+type Ledger struct {
+	// OnChange follows each change of a file, a label or the permitted values.
+	OnChange func()
+	// OnLoss reports that a session has opened without acknowledged data, or has acknowledged lost data.
+	OnLoss func(text string)
+
+	current   *view // of the newest session that has opened; nil: any content is permitted
+	lastValue uint32
+}
+
+// view has the values that one session permits: for each sector, the last acknowledged one and all later ones.
+type view struct {
+	history
+	epoch *logv1.Incarnation
+	start Content
+	next  *view // of the session that has replaced this one
+}
+
+// Reset accepts the loss of all data. The next session may open with any content.
+func (l *Ledger) Reset() { l.current = nil }
+
+// Lacks describes a value that a copy has, or could have after a power cut, and that a guest must not find.
+// It returns "" if there is none.
+func (l *Ledger) Lacks(c *Copy) string { return l.current.rejects(&c.file.history) }
+
+func (v *view) rejects(h *history) string {
+	for i := 0; v != nil && i < MaxSectors; i++ {
+		for _, value := range h.values[i] {
+			if !slices.Contains(v.values[i], value) {
+				return fmt.Sprintf("sector %d has the values %v, but epoch %d.%d permits only %v", i, h.values[i], v.epoch.Generation, v.epoch.Index, v.values[i])
+			}
+		}
+	}
+	return ""
+}
+
+// open records that a guest may read content. From then on, no other content is permitted.
+func (l *Ledger) open(epoch *logv1.Incarnation, content Content) *view {
+	v := &view{history: newHistory(content), epoch: epoch, start: content}
+	if l.current != nil && replica.CompareEpochs(epoch, l.current.epoch) < 0 {
+		v.next = l.current
+		return v
+	}
+	if text := l.current.rejects(&v.history); text != "" {
+		l.OnLoss("a session opens without acknowledged data: " + text)
+	}
+	if l.current != nil {
+		l.current.next = v
+	}
+	l.current = v
+	l.OnChange()
+	return v
+}
+
+// acknowledge records that a flush has covered the writes up to a position.
+func (l *Ledger) acknowledge(v *view, p position) {
+	if v.forgetBefore(p); v.next != nil {
+		start := newHistory(v.next.start)
+		if text := v.rejects(&start); text != "" {
+			l.OnLoss("an old writer acknowledges data that the next one lacks: " + text)
+		}
+	}
+	l.OnChange()
+}

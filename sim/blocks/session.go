@@ -1,0 +1,236 @@
+package blocks
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// config has limits that files of a few sectors reach.
+var config = replica.Config{
+	Chunk: 2 * sectorBytes, Run: 2, Window: 2, Backlog: 400, FlushEvery: 300, Timeout: replica.DefaultConfig(0).Timeout,
+}
+
+// ErrKilled is the end of a session whose process was killed.
+var ErrKilled = errors.New("the block server was killed")
+
+// Guest is the user of a session.
+type Guest interface {
+	// MayWrite reports whether the guest runs now.
+	MayWrite() bool
+}
+
+// Session is the block server of a writer. It implements replica.Effects.
+type Session struct {
+	Guest Guest // nil: none
+	// IsOpen is set when the guest may read. IsClosing is set by Close.
+	IsOpen, IsClosing bool
+	// Flushes counts the answered flushes. WaitingSince is the time of the oldest unanswered one, or 0.
+	Flushes      int
+	WaitingSince int64
+
+	copy     *Copy
+	writer   *replica.Writer
+	key      []byte
+	size     uint64
+	onEnd    func(error)
+	proposal *logv1.SetChange
+	streams  []*stream
+	view     *view
+	written  position   // of the last successful write to each sector
+	flushes  []position // unanswered
+	syncedAt int64      // when the last sync ends
+	nextDial int64
+	ticking  bool
+}
+
+// StartSession ends the receiver, and starts a writer with Order. No session may run. onEnd is called once, and not from
+// within a call of the writer.
+func (c *Copy) StartSession(guest Guest, onEnd func(error)) *Session {
+	if c.Session != nil {
+		panic("blocks: a second session on one file")
+	}
+	c.file.sectors = max(c.file.sectors, c.Sectors)
+	s := &Session{Guest: guest, copy: c, key: newKey(c.Host), size: uint64(c.file.sectors * sectorBytes), onEnd: onEnd}
+	sized := config
+	sized.Size = s.size
+	c.Session, c.receiver = s, nil
+	s.writer = replica.NewWriter(sized, &c.file, c.Label, s.key, s, c.Host.BootTime())
+	s.call(func() { s.writer.Update(c.Order) })
+	return s
+}
+
+func (s *Session) isRunning() bool { return s.copy.Session == s }
+
+// Close ends the session cleanly. The guest writes no more.
+func (s *Session) Close() {
+	s.IsClosing = true
+	s.call(s.writer.Close)
+}
+
+// Kill ends the session at once.
+func (s *Session) Kill() {
+	s.writer.Fail(ErrKilled)
+}
+
+// HasOtherCopy is replica.Writer.HasOtherCopy.
+func (s *Session) HasOtherCopy() bool { return s.writer.HasOtherCopy() }
+
+// call sets the writer's time, and runs f. Then it connects to mirrors, and ticks while the writer waits for one.
+func (s *Session) call(f func()) {
+	host := s.copy.Host
+	now := host.BootTime()
+	if s.writer.Tick(now); s.isRunning() {
+		f()
+	}
+	if !s.isRunning() {
+		return
+	}
+	s.streams = slices.DeleteFunc(s.streams, func(t *stream) bool { return !t.connected && now > t.deadline })
+	peers := s.writer.Unconnected()
+	if now >= s.nextDial {
+		for _, p := range peers {
+			if s.streamTo(p.Id) == nil {
+				t := &stream{session: s, peer: p, epoch: s.writer.Epoch(), target: host.Find(p), deadline: now + handshakeTimeout}
+				s.streams, s.nextDial = append(s.streams, t), now+chance.Uniform(host.Random(), 50*time.Millisecond, 600*time.Millisecond)
+				t.scheduleSend(t.delay())
+			}
+		}
+	}
+	isBusy := len(peers)+len(s.writer.Progress()) > 0 || slices.ContainsFunc(s.streams, func(t *stream) bool { return t.unanswered > 0 })
+	if isBusy && !s.ticking {
+		s.ticking = true
+		host.RunLater(int64(200*time.Millisecond), func() { s.call(func() { s.ticking = false }) })
+	}
+}
+
+func (s *Session) streamTo(id *logv1.CopyID) *stream {
+	if i := slices.IndexFunc(s.streams, func(t *stream) bool { return replica.SameCopy(t.peer.Id, id) }); i >= 0 {
+		return s.streams[i]
+	}
+	return nil
+}
+
+// work lets the guest make a few requests now, and again later.
+func (s *Session) work() {
+	if !s.isRunning() || s.IsClosing {
+		return
+	}
+	r := s.copy.Host.Random()
+	for n := r.IntN(5); n > 0 && s.Guest.MayWrite(); n-- {
+		s.call(chance.Pick(r, s.write, s.write, s.flush))
+	}
+	s.copy.Host.RunLater(chance.Uniform(r, time.Millisecond, chance.Pick(r, 30*time.Millisecond, 30*time.Millisecond, 3*time.Second)), s.work)
+}
+
+func (s *Session) write() {
+	if !s.writer.CanWrite() {
+		return
+	}
+	r, ledger, sectors := s.copy.Host.Random(), s.copy.Ledger, int(s.size/sectorBytes)
+	first := r.IntN(sectors)
+	end, isZero := min(first+1+r.IntN(3), sectors), r.IntN(8) == 0
+	var data []byte
+	for i := first; i < end; i++ {
+		value := uint32(0)
+		if !isZero {
+			ledger.lastValue++
+			value, data = ledger.lastValue, binary.LittleEndian.AppendUint32(data, ledger.lastValue)
+		}
+		s.view.values[i] = append(s.view.values[i], value)
+	}
+	err := s.writer.Write(uint64(first*sectorBytes), uint64((end-first)*sectorBytes), data)
+	if now := s.view.end(); err == nil {
+		copy(s.written[first:end], now[first:end])
+	} else if s.writer.HasOtherCopy() {
+		s.writer.Fail(err)
+	}
+}
+
+func (s *Session) flush() {
+	if len(s.flushes) == 0 {
+		s.WaitingSince = s.copy.Host.BootTime()
+	}
+	if len(s.flushes) < 3 {
+		s.flushes = append(s.flushes, s.written)
+		s.writer.Flush(uint64(s.Flushes + len(s.flushes)))
+	}
+}
+
+// Send implements replica.Effects.
+func (s *Session) Send(id *logv1.CopyID, m replica.Message) {
+	t := s.streamTo(id)
+	t.messages = append(t.messages, m)
+	if t.unanswered++; !t.sending {
+		t.scheduleSend(t.delay())
+	}
+}
+
+// HangUp implements replica.Effects. Messages that are under way may still arrive.
+func (s *Session) HangUp(id *logv1.CopyID) {
+	if t := s.streamTo(id); t != nil {
+		t.deadline = s.copy.Host.BootTime() + lingerTime
+		s.streams = slices.DeleteFunc(s.streams, func(o *stream) bool { return o == t })
+	}
+}
+
+// Sync implements replica.Effects.
+func (s *Session) Sync(number uint64) {
+	host, p := s.copy.Host, s.copy.file.end()
+	slow, _ := host.Draw("SyncSlow", 10*time.Millisecond, 5*time.Second)
+	s.syncedAt = max(s.syncedAt, host.BootTime()) + int64(slow) + chance.Uniform(host.Random(), time.Millisecond, 20*time.Millisecond)
+	host.RunLater(s.syncedAt-host.BootTime(), func() {
+		s.call(func() {
+			if err := s.copy.file.syncTo(p); err != nil {
+				s.writer.Fail(err)
+			} else {
+				s.writer.Synced(number)
+			}
+		})
+	})
+}
+
+// Propose implements replica.Effects.
+func (s *Session) Propose(c *logv1.SetChange) {
+	s.proposal = c
+	s.copy.Host.Changed()
+}
+
+// Open implements replica.Effects.
+func (s *Session) Open() {
+	if !s.isRunning() || s.IsOpen {
+		panic("blocks: a session opens twice, or after its end")
+	}
+	s.IsOpen, s.view = true, s.copy.Ledger.open(s.writer.Epoch(), s.copy.Content())
+	if s.Guest != nil {
+		s.copy.Host.RunLater(1, s.work)
+	}
+}
+
+// Complete implements replica.Effects.
+func (s *Session) Complete(id uint64) {
+	if s.Flushes++; id != uint64(s.Flushes) || !s.isRunning() {
+		panic("blocks: a flush completes out of order, or after the end of its session")
+	}
+	s.copy.Ledger.acknowledge(s.view, s.flushes[0])
+	if s.flushes, s.WaitingSince = s.flushes[1:], s.copy.Host.BootTime(); len(s.flushes) == 0 {
+		s.WaitingSince = 0
+	}
+}
+
+// End implements replica.Effects. A clean end acknowledges all writes, because a live migration relies on that.
+func (s *Session) End(err error) {
+	if !s.isRunning() {
+		panic("blocks: a session ends twice")
+	}
+	s.copy.Session, s.streams = nil, nil
+	if err == nil && s.IsOpen {
+		s.copy.Ledger.acknowledge(s.view, s.written)
+	}
+	s.copy.Host.RunLater(1, func() { s.onEnd(err) })
+}

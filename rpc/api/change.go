@@ -55,7 +55,24 @@ func (s editor) changeVM(ctx context.Context, req namedRequest, cmd *logv1.Comma
 }
 
 func (s editor) vmOf(ctx context.Context) func(*logv1.Response) *blixardv1.VM {
-	return func(resp *logv1.Response) *blixardv1.VM { return resource.VM(resp.GetVm(), nodeNames(ctx, s.store)) }
+	return func(resp *logv1.Response) *blixardv1.VM { return s.convertVM(ctx, resp.GetVm()) }
+}
+
+// convertVM avoids reading the whole state for a VM without volumes.
+func (s editor) convertVM(ctx context.Context, vm *logv1.VM) *blixardv1.VM {
+	if len(vm.Volumes) == 0 {
+		return resource.VM(vm, nodeNames(ctx, s.store))
+	}
+	return resource.VMIn(s.localState(ctx), vm)
+}
+
+// localState returns the local state, or an empty one. An answer then lacks only what other records add.
+func (s editor) localState(ctx context.Context) *cluster.State {
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return cluster.New()
+	}
+	return view
 }
 
 // changeNode is submitChange for an existing node.
@@ -64,11 +81,7 @@ func (s editor) changeNode(ctx context.Context, req namedRequest, cmd *logv1.Com
 		return nil, err
 	}
 	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Node {
-		view, err := s.store.State(ctx, true)
-		if err != nil { // the change has succeeded, so the answer lacks only what other records add
-			view = cluster.New()
-		}
-		return resource.Node(view, resp.GetNode())
+		return resource.Node(s.localState(ctx), resp.GetNode())
 	})
 }
 

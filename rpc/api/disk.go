@@ -90,7 +90,7 @@ func (s diskService) WriteVolume(ctx context.Context, stream *connect.ClientStre
 		chunk.Drain(ctx, stream)
 		return nil, err
 	}
-	return resource.Volume(v, nil), nil
+	return resource.Volume(s.localState(ctx), v), nil
 }
 
 func (s diskService) receiveVolume(ctx context.Context, stream *connect.ClientStream[blixardv1.WriteVolumeRequest]) (*logv1.ClusterVolume, error) {
@@ -342,5 +342,5 @@ func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLe
 		return nil, apierr.Unavailable(fmt.Sprintf("the volume %s may or may not have the disk: %v", req.Volume, err),
 			"'blixard volume get "+req.Volume+"' shows it")
 	}
-	return resource.Volume(v, nil), nil
+	return resource.Volume(s.localState(ctx), v), nil
 }

@@ -70,7 +70,7 @@ func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*bli
 	if err != nil {
 		return nil, err
 	}
-	return resource.VM(one.VM, nodeNames(ctx, s.store)), nil
+	return s.convertVM(ctx, one.VM), nil
 }
 
 func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (*blixardv1.ListVMsResponse, error) {
@@ -79,7 +79,7 @@ func (s vmService) ListVMs(ctx context.Context, req *blixardv1.ListVMsRequest) (
 			if !matchesLabels(vm.GetTags().GetLabels(), req.Labels) || req.Node != "" && vm.GetPlacement().GetNode() != req.Node {
 				return true
 			}
-			return add(vm.Name, resource.VM(view.Shown(vm), nameIn(view)))
+			return add(vm.Name, resource.VMIn(view, view.Shown(vm)))
 		})
 	})
 	if err != nil {
@@ -260,8 +260,8 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 			return nil, apierr.NotFound("the VM "+req.Name+" does not exist, or has another uid", "")
 		}
 		vm = view.Shown(vm)
-		last = resource.VM(vm, nameIn(view))
-		if view.Revision() < req.Revision {
+		last = resource.VMIn(view, vm)
+		if view.Revision() < req.Revision || req.Condition == blixardv1.VMCondition_VM_CONDITION_COPIED && resource.IsCopyingVM(last) {
 			continue
 		}
 		if done, refusal := resource.Fulfils(vm, req.Condition, req.Revision); done || refusal != nil {

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
@@ -24,7 +25,7 @@ func NewVolumeService(store backend.Store, changes *gate.Submitter) blixardv1con
 }
 
 func (s volumeService) CreateVolume(ctx context.Context, req *blixardv1.CreateVolumeRequest) (*blixardv1.Volume, error) {
-	spec := &logv1.VolumeSpec{Format: logv1.VolumeFormat(req.GetSpec().GetFormat())}
+	spec := &logv1.VolumeSpec{Format: logv1.VolumeFormat(req.GetSpec().GetFormat()), Copies: req.GetSpec().GetCopies()}
 	var err error
 	if spec.SizeMib, err = wholeMiB(req.GetSpec().GetSizeBytes()); err == nil {
 		err = apierr.From(vmspec.ValidateVolume(req.Name, spec))
@@ -46,11 +47,7 @@ func wholeMiB(bytes uint64) (uint64, error) {
 
 func (s volumeService) volumeOf(ctx context.Context) func(*logv1.Response) *blixardv1.Volume {
 	return func(resp *logv1.Response) *blixardv1.Volume {
-		view, err := s.store.State(ctx, true)
-		if err != nil {
-			return resource.Volume(resp.GetVolume(), nil)
-		}
-		return resource.Volume(resp.GetVolume(), view.VolumeUses)
+		return resource.Volume(s.localState(ctx), resp.GetVolume())
 	}
 }
 
@@ -59,7 +56,7 @@ func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRe
 	if err != nil {
 		return nil, err
 	}
-	return resource.Volume(v, view.VolumeUses), nil
+	return resource.Volume(view, v), nil
 }
 
 func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolumesRequest) (*blixardv1.ListVolumesResponse, error) {
@@ -72,7 +69,7 @@ func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolum
 			return true
 		})
 		view.Volumes(func(v *logv1.ClusterVolume) bool {
-			return v.Name <= after || !matchesLabels(v.GetTags().GetLabels(), req.Labels) || add(v.Name, resource.Volume(v, view.VolumeUses))
+			return v.Name <= after || v.Owner != "" || !matchesLabels(v.GetTags().GetLabels(), req.Labels) || add(v.Name, resource.Volume(view, v))
 		})
 	})
 	if err != nil {
@@ -86,24 +83,68 @@ func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolum
 }
 
 func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVolumeRequest) (*blixardv1.Volume, error) {
-	tags, fields, spec, err := splitUpdate(req, req.GetSpec().GetSizeBytes() != 0)
-	for _, f := range fields {
-		if f != "size_bytes" && err == nil {
-			err = apierr.Invalid("update_mask", "spec."+f+" of a volume can't be changed", "change spec.size_bytes, or create another volume")
-		}
+	tags, fields, _, err := splitUpdate(req, false)
+	if err != nil {
+		return nil, err
+	}
+	grows, copies, err := s.changedFields(ctx, req, fields)
+	if err != nil {
+		return nil, err
 	}
 	cmd := tagOnly(logv1.Kind_KIND_VOLUME, req.Name, tags)
-	if spec && err == nil {
+	switch {
+	case grows:
 		var mib uint64
 		if mib, err = wholeMiB(req.GetSpec().GetSizeBytes()); err == nil {
 			err = apierr.From(vmspec.ValidateVolume(req.Name, &logv1.VolumeSpec{SizeMib: mib}))
 		}
 		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: req.Name, SizeMib: mib}}
+	case copies:
+		err = apierr.From(vmspec.ValidateName(req.Name))
+		cmd.Op = &logv1.Command_SetCopies{SetCopies: &logv1.SetCopiesOp{Name: req.Name, Copies: max(req.GetSpec().GetCopies(), 1)}}
 	}
 	if err != nil {
 		return nil, err
 	}
 	return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
+}
+
+// changedFields returns the field of the spec that an update changes. fields are those of its mask.
+func (s volumeService) changedFields(ctx context.Context, req *blixardv1.UpdateVolumeRequest, fields []string) (size, copies bool, err error) {
+	for _, f := range fields {
+		if f != "size_bytes" && f != "copies" {
+			return false, false, apierr.Invalid("update_mask", "spec."+f+" of a volume can't be changed",
+				"change spec.size_bytes or spec.copies, or create another volume")
+		}
+	}
+	size, copies = slices.Contains(fields, "size_bytes"), slices.Contains(fields, "copies")
+	if len(req.UpdateMask) == 0 {
+		size, copies = req.GetSpec().GetSizeBytes() != 0, req.GetSpec().GetCopies() != 0
+	}
+	if !size || !copies {
+		return size, copies, nil
+	}
+	// A client may return the whole spec that it has read, with one change.
+	old, err := s.GetVolume(ctx, &blixardv1.GetVolumeRequest{Name: req.Name})
+	if err != nil {
+		return false, false, err
+	}
+	copies = old.Spec.Copies != max(req.GetSpec().GetCopies(), 1)
+	if copies && old.Spec.SizeBytes != req.GetSpec().GetSizeBytes() {
+		return false, false, apierr.Invalid("spec.copies", "a request can't change both the size and the number of copies", "send two requests")
+	}
+	return !copies, copies, nil
+}
+
+func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.RecoverVolumeRequest) (*blixardv1.Volume, error) {
+	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+		return nil, err
+	}
+	if vmspec.ValidateName(req.Node) != nil {
+		return nil, apierr.Invalid("node", fmt.Sprintf("%.100q is not the name of a host", req.Node), "'blixard volume get "+req.Name+"' shows the copies")
+	}
+	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_RecoverVolume{
+		RecoverVolume: &logv1.RecoverVolumeOp{Name: req.Name, From: req.Node}}}, s.volumeOf(ctx))
 }
 
 func (s volumeService) DeleteVolume(ctx context.Context, req *blixardv1.DeleteVolumeRequest) (*blixardv1.Volume, error) {

@@ -79,13 +79,14 @@ func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
 	}
 	var add []func()
 	add = appendMatching(add, w, blixardv1.Kind_KIND_VM, changes.VMs, func(vm *logv1.VM) func() {
-		return itemAdder(w, resource.VM(vm, nameIn(view)), func(to *blixardv1.WatchResponse) *[]*blixardv1.VM { return &to.Vms })
+		return itemAdder(w, resource.VMIn(view, vm), func(to *blixardv1.WatchResponse) *[]*blixardv1.VM { return &to.Vms })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_NODE, changes.Nodes, func(n *logv1.Node) func() {
 		return itemAdder(w, resource.Node(view, n), func(to *blixardv1.WatchResponse) *[]*blixardv1.Node { return &to.Nodes })
 	})
-	add = appendMatching(add, w, blixardv1.Kind_KIND_VOLUME, changes.Volumes, func(v *logv1.ClusterVolume) func() {
-		return itemAdder(w, resource.Volume(v, view.VolumeUses), func(to *blixardv1.WatchResponse) *[]*blixardv1.Volume { return &to.Volumes })
+	volumes := slices.DeleteFunc(slices.Clone(changes.Volumes), func(v *logv1.ClusterVolume) bool { return v.Owner != "" })
+	add = appendMatching(add, w, blixardv1.Kind_KIND_VOLUME, volumes, func(v *logv1.ClusterVolume) func() {
+		return itemAdder(w, resource.Volume(view, v), func(to *blixardv1.WatchResponse) *[]*blixardv1.Volume { return &to.Volumes })
 	})
 	add = appendMatching(add, w, blixardv1.Kind_KIND_NETWORK, changes.Networks, func(n *logv1.ClusterNetwork) func() {
 		return itemAdder(w, networkIn(view, n), func(to *blixardv1.WatchResponse) *[]*blixardv1.Network { return &to.Networks })

@@ -37,13 +37,18 @@ func Settings(s *logv1.Settings) *blixardv1.Settings {
 		ClockDriftPercent: float64(s.GetDriftPpm()) / 1e4, VcpuOvercommit: float64(s.GetVcpuOvercommitMilli()) / 1000,
 		LayerOvercommit: float64(s.GetLayerOvercommitMilli()) / 1000, RequestMemory: optionalDuration(s.GetDedupeWindowMs()),
 		MaxVmLease: optionalDuration(s.GetMaxVmLeaseMs()), BlockLan: proto.Bool(s.GetBlockLan()), UnprivilegedPortStart: s.GetUnprivilegedPortStart(),
+		DefaultCopies: s.GetDefaultCopies(), CopyAbsence: optionalDuration(s.GetCopyAbsenceMs()), CatchUpBytesPerSecond: uint64(s.GetCatchUpMib()) * mib,
 		Level: s.GetLevel(), ReplaceTime: window(s.GetLeaseMs()), EndTime: window(max(s.GetLongLeaseMs(), s.GetLeaseMs())),
 	}
 }
 
 // SettingsRecord converts the settings in a request.
 func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
-	out := &logv1.Settings{Level: s.GetLevel(), UnprivilegedPortStart: s.GetUnprivilegedPortStart()}
+	out := &logv1.Settings{Level: s.GetLevel(), UnprivilegedPortStart: s.GetUnprivilegedPortStart(), DefaultCopies: s.GetDefaultCopies()}
+	rate := s.GetCatchUpBytesPerSecond()
+	if out.CatchUpMib = uint32(rate / mib); uint64(out.CatchUpMib)*mib != rate {
+		return nil, vmspec.Invalid("settings.catch_up_bytes_per_second", fmt.Sprintf("%d is out of range or not a multiple of 1 MiB", rate), "use a rate such as 100 MiB")
+	}
 	if s != nil {
 		out.BlockLan = s.BlockLan
 	}
@@ -53,7 +58,7 @@ func SettingsRecord(s *blixardv1.Settings) (*logv1.Settings, *logv1.Error) {
 		to    *uint32
 	}{
 		{"renew", s.GetRenew(), &out.RenewMs}, {"lease", s.GetLease(), &out.LeaseMs}, {"long_lease", s.GetLongLease(), &out.LongLeaseMs},
-		{"max_vm_lease", s.GetMaxVmLease(), &out.MaxVmLeaseMs},
+		{"max_vm_lease", s.GetMaxVmLease(), &out.MaxVmLeaseMs}, {"copy_absence", s.GetCopyAbsence(), &out.CopyAbsenceMs},
 		{"kill_time", s.GetKillTime(), &out.KillMs}, {"request_memory", s.GetRequestMemory(), &out.DedupeWindowMs},
 	} {
 		if f.given == nil {

@@ -28,6 +28,8 @@ func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bo
 	switch condition {
 	case blixardv1.VMCondition_VM_CONDITION_UNSPECIFIED:
 		return w.isObserved(), nil
+	case blixardv1.VMCondition_VM_CONDITION_COPIED: // the caller also checks IsCopyingVM, which needs the volumes
+		return true, nil
 	case blixardv1.VMCondition_VM_CONDITION_STARTED:
 		return w.hasStarted()
 	case blixardv1.VMCondition_VM_CONDITION_BOOTED:

@@ -89,22 +89,22 @@ func convertResources(r *logv1.Resources) *blixardv1.NodeResources {
 	return &blixardv1.NodeResources{Vcpus: r.Vcpus, MemoryBytes: r.MemoryMib * mib, DiskBytes: r.DiskMib * mib}
 }
 
-// Volume converts a volume. users calls f for every VM that uses it, and may be nil.
-func Volume(v *logv1.ClusterVolume, users func(uid string, f func(vm *logv1.VM, readOnly bool) bool)) *blixardv1.Volume {
+// Volume converts a volume of a state.
+func Volume(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Volume {
 	st := v.GetStatus()
 	out := &blixardv1.Volume{
 		Name: v.Name, Uid: v.Uid, Labels: v.GetTags().GetLabels(), Annotations: v.GetTags().GetAnnotations(),
 		Revision: v.Revision, CreateTime: v.CreateTime,
-		Spec: &blixardv1.VolumeSpec{SizeBytes: v.GetSpec().GetSizeMib() * mib, Format: blixardv1.VolumeFormat(v.GetSpec().GetFormat())},
+		Spec: &blixardv1.VolumeSpec{
+			SizeBytes: v.GetSpec().GetSizeMib() * mib, Format: blixardv1.VolumeFormat(v.GetSpec().GetFormat()), Copies: max(v.GetSpec().GetCopies(), 1),
+		},
 		Status: &blixardv1.VolumeStatus{Phase: blixardv1.VolumePhase(st.GetPhase()), Message: text.Sentence(st.GetMessage()), Node: v.Node,
-			SizeBytes: st.GetSizeMib() * mib},
+			SizeBytes: st.GetSizeMib() * mib, Replication: Replication(view, v)},
 	}
-	if users != nil {
-		users(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
-			out.Status.Users = append(out.Status.Users, &blixardv1.VolumeUser{Vm: vm.Name, ReadOnly: readOnly})
-			return true
-		})
-	}
+	view.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
+		out.Status.Users = append(out.Status.Users, &blixardv1.VolumeUser{Vm: vm.Name, ReadOnly: readOnly})
+		return true
+	})
 	return out
 }
 

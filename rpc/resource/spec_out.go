@@ -17,12 +17,12 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 	}
 	out := &blixardv1.VMSpec{
 		Hypervisor: blixardv1.Hypervisor(s.Hypervisor), Vcpus: s.Vcpus, MemoryBytes: s.MemoryMib * mib, Machine: blixardv1.Machine(s.Machine), Warm: s.Warm,
-		Interfaces: Each(s.Networks, networkInterface), Volumes: Each(s.Volumes, convertMount), Shares: Each(s.Shares, convertShare),
+		Interfaces: Each(s.Networks, networkInterface), Volumes: convertMounts(s.Volumes), Shares: Each(s.Shares, convertShare),
 		Devices: Each(s.Devices, func(d *logv1.DeviceRequest) *blixardv1.DeviceRequest {
 			return &blixardv1.DeviceRequest{Kind: d.Kind, Count: d.Count}
 		}),
 		RestartPolicy: blixardv1.RestartPolicy(s.Restart), OnHostLoss: blixardv1.OnHostLoss(s.OnHostLoss), OnUpdate: blixardv1.OnUpdate(s.OnUpdate),
-		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority,
+		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority, Copies: s.Copies,
 		Lease: optionalDuration(s.LeaseMs), StopGrace: optionalDuration(s.StopGraceMs), Prebuild: s.Prebuild, DeleteAfterEnd: s.DeleteAfterEnd,
 	}
 	switch src := s.Source.(type) {
@@ -121,8 +121,14 @@ func convertLimit(l *logv1.DiskLimit) *blixardv1.DiskLimit {
 	return &blixardv1.DiskLimit{BytesPerSecond: l.BytesPerSecond, OpsPerSecond: l.OpsPerSecond}
 }
 
-func convertMount(m *logv1.VolumeMount) *blixardv1.VolumeMount {
-	return &blixardv1.VolumeMount{Volume: m.Volume, ReadOnly: m.ReadOnly, Disk: m.Disk, Limit: convertLimit(m.Limit), MountPoint: m.MountPoint}
+// convertMounts leaves out the volumes that hold the VM's own disks.
+func convertMounts(list []*logv1.VolumeMount) (out []*blixardv1.VolumeMount) {
+	for _, m := range list {
+		if !m.Own {
+			out = append(out, &blixardv1.VolumeMount{Volume: m.Volume, ReadOnly: m.ReadOnly, Disk: m.Disk, Limit: convertLimit(m.Limit), MountPoint: m.MountPoint})
+		}
+	}
+	return out
 }
 
 func convertShare(s *logv1.Share) *blixardv1.Share {

@@ -60,7 +60,8 @@ func TestSpecsAreConvertedWhole(t *testing.T) {
 		fillMessage(spec.ProtoReflect(), func(o protoreflect.OneofDescriptor) protoreflect.FieldDescriptor {
 			return o.Fields().Get(n % o.Fields().Len())
 		})
-		spec.Labels = nil // they are beside the spec
+		spec.Labels = nil           // they are beside the spec
+		spec.Volumes[0].Own = false // only the cluster sets it
 		if spec.GetNixos() != nil {
 			spec.Networks, spec.Shares = nil, nil // they are in nixos
 			if d := spec.GetNixos().Volumes[0].GetData(); d != nil {

@@ -52,7 +52,7 @@ var printed = map[string]proto.Message{
 	"vm history": &blixardv1.ListVMGenerationsResponse{}, "vm top": &blixardv1.ListVMStatsResponse{}, "node top": &blixardv1.ListVMStatsResponse{},
 	"run": &blixardv1.VM{}, "vm run": &blixardv1.VM{}, "stop": &blixardv1.VM{}, "start": &blixardv1.VM{}, "rm": &blixardv1.VM{}, "ps": &blixardv1.ListVMsResponse{},
 	"volume get": &blixardv1.Volume{}, "volume create": &blixardv1.Volume{}, "volume grow": &blixardv1.Volume{},
-	"volume list": &blixardv1.ListVolumesResponse{},
+	"volume list": &blixardv1.ListVolumesResponse{}, "volume update": &blixardv1.Volume{}, "volume recover": &blixardv1.Volume{},
 }
 
 type object = map[string]any

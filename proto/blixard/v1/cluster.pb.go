@@ -255,6 +255,12 @@ type Settings struct {
 	BlockLan *bool `protobuf:"varint,13,opt,name=block_lan,json=blockLan,proto3,oneof" json:"block_lan,omitempty"`
 	// The lowest port that users other than admins may publish, 1 to 65535 (default 1024).
 	UnprivilegedPortStart uint32 `protobuf:"varint,14,opt,name=unprivileged_port_start,json=unprivilegedPortStart,proto3" json:"unprivileged_port_start,omitempty"`
+	// VMSpec.copies of new VMs that can have copies, 1 to 3 (default 1).
+	DefaultCopies uint32 `protobuf:"varint,15,opt,name=default_copies,json=defaultCopies,proto3" json:"default_copies,omitempty"`
+	// How long a copy of a volume may be absent before it is replaced (default 10 min).
+	CopyAbsence *durationpb.Duration `protobuf:"bytes,16,opt,name=copy_absence,json=copyAbsence,proto3" json:"copy_absence,omitempty"`
+	// The limit for bringing one copy up to date, a multiple of 1 MiB.
+	CatchUpBytesPerSecond uint64 `protobuf:"varint,17,opt,name=catch_up_bytes_per_second,json=catchUpBytesPerSecond,proto3" json:"catch_up_bytes_per_second,omitempty"`
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -383,6 +389,27 @@ func (x *Settings) GetBlockLan() bool {
 func (x *Settings) GetUnprivilegedPortStart() uint32 {
 	if x != nil {
 		return x.UnprivilegedPortStart
+	}
+	return 0
+}
+
+func (x *Settings) GetDefaultCopies() uint32 {
+	if x != nil {
+		return x.DefaultCopies
+	}
+	return 0
+}
+
+func (x *Settings) GetCopyAbsence() *durationpb.Duration {
+	if x != nil {
+		return x.CopyAbsence
+	}
+	return nil
+}
+
+func (x *Settings) GetCatchUpBytesPerSecond() uint64 {
+	if x != nil {
+		return x.CatchUpBytesPerSecond
 	}
 	return 0
 }
@@ -1478,7 +1505,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"state_hash\x18\a \x01(\tR\tstateHash\x12&\n" +
 	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\x12R\n" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
-	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xd3\x05\n" +
+	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xf2\x06\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -1496,7 +1523,10 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\fmax_vm_lease\x18\f \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"maxVmLease\x12 \n" +
 	"\tblock_lan\x18\r \x01(\bH\x00R\bblockLan\x88\x01\x01\x126\n" +
-	"\x17unprivileged_port_start\x18\x0e \x01(\rR\x15unprivilegedPortStartB\f\n" +
+	"\x17unprivileged_port_start\x18\x0e \x01(\rR\x15unprivilegedPortStart\x12%\n" +
+	"\x0edefault_copies\x18\x0f \x01(\rR\rdefaultCopies\x12<\n" +
+	"\fcopy_absence\x18\x10 \x01(\v2\x19.google.protobuf.DurationR\vcopyAbsence\x128\n" +
+	"\x19catch_up_bytes_per_second\x18\x11 \x01(\x04R\x15catchUpBytesPerSecondB\f\n" +
 	"\n" +
 	"_block_lan\"\x9f\x01\n" +
 	"\x04Pins\x12\x18\n" +
@@ -1644,46 +1674,47 @@ var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	24, // 9: blixard.v1.Settings.replace_time:type_name -> google.protobuf.Duration
 	24, // 10: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
 	24, // 11: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
-	25, // 12: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	2,  // 13: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	2,  // 14: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 15: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	23, // 16: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 17: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	24, // 18: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
-	22, // 19: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
-	22, // 20: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
-	4,  // 21: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 22: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 23: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 24: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 25: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 26: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 27: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 28: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 29: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 30: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 31: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	19, // 32: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	20, // 33: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	0,  // 34: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 35: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 36: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 37: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	22, // 38: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 39: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 40: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 41: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 42: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 43: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 44: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	0,  // 45: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	21, // 46: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	34, // [34:47] is the sub-list for method output_type
-	21, // [21:34] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	24, // 12: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
+	25, // 13: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	2,  // 14: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	2,  // 15: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	3,  // 16: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	23, // 17: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 18: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	24, // 19: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
+	22, // 20: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
+	22, // 21: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
+	4,  // 22: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 23: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 24: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 25: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 26: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 27: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 28: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 29: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 30: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 31: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 32: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	19, // 33: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	20, // 34: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	0,  // 35: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 36: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 37: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 38: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	22, // 39: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 40: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 41: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 42: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 43: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 44: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 45: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	0,  // 46: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	21, // 47: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	35, // [35:48] is the sub-list for method output_type
+	22, // [22:35] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }

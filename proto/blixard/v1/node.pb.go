@@ -636,7 +636,9 @@ type NodeDrainStatus struct {
 	// No VM is left that can move.
 	Done bool `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
 	// The VMs that are left, in the order in which they move. Only GetNode returns them.
-	Moves         []*DrainMove `protobuf:"bytes,4,rep,name=moves,proto3" json:"moves,omitempty"`
+	Moves []*DrainMove `protobuf:"bytes,4,rep,name=moves,proto3" json:"moves,omitempty"`
+	// The copies that the node still keeps for writers on other hosts. Only GetNode returns them.
+	Copies        []*DrainCopy `protobuf:"bytes,5,rep,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -699,6 +701,85 @@ func (x *NodeDrainStatus) GetMoves() []*DrainMove {
 	return nil
 }
 
+func (x *NodeDrainStatus) GetCopies() []*DrainCopy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
+}
+
+// DrainCopy is a copy of a volume on a node that is drained. It is removed when its replacement is current.
+type DrainCopy struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// The name of the host of the replacement; empty: none.
+	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	// As VolumeCopy.percent, of the replacement.
+	Percent uint32 `protobuf:"varint,3,opt,name=percent,proto3" json:"percent,omitempty"`
+	// The copy leaves without a further change of the cluster.
+	Moving        bool `protobuf:"varint,4,opt,name=moving,proto3" json:"moving,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainCopy) Reset() {
+	*x = DrainCopy{}
+	mi := &file_blixard_v1_node_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainCopy) ProtoMessage() {}
+
+func (x *DrainCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainCopy.ProtoReflect.Descriptor instead.
+func (*DrainCopy) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *DrainCopy) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *DrainCopy) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *DrainCopy) GetPercent() uint32 {
+	if x != nil {
+		return x.Percent
+	}
+	return 0
+}
+
+func (x *DrainCopy) GetMoving() bool {
+	if x != nil {
+		return x.Moving
+	}
+	return false
+}
+
 // DrainMove is a VM of a node that is drained.
 type DrainMove struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -716,7 +797,7 @@ type DrainMove struct {
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +809,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[5]
+	mi := &file_blixard_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +822,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -791,7 +872,7 @@ type NodeResources struct {
 
 func (x *NodeResources) Reset() {
 	*x = NodeResources{}
-	mi := &file_blixard_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -803,7 +884,7 @@ func (x *NodeResources) String() string {
 func (*NodeResources) ProtoMessage() {}
 
 func (x *NodeResources) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[6]
+	mi := &file_blixard_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -816,7 +897,7 @@ func (x *NodeResources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeResources.ProtoReflect.Descriptor instead.
 func (*NodeResources) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *NodeResources) GetVcpus() uint32 {
@@ -853,7 +934,7 @@ type NodeHypervisor struct {
 
 func (x *NodeHypervisor) Reset() {
 	*x = NodeHypervisor{}
-	mi := &file_blixard_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -865,7 +946,7 @@ func (x *NodeHypervisor) String() string {
 func (*NodeHypervisor) ProtoMessage() {}
 
 func (x *NodeHypervisor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[7]
+	mi := &file_blixard_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -878,7 +959,7 @@ func (x *NodeHypervisor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHypervisor.ProtoReflect.Descriptor instead.
 func (*NodeHypervisor) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *NodeHypervisor) GetHypervisor() Hypervisor {
@@ -913,7 +994,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +1006,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[8]
+	mi := &file_blixard_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,7 +1019,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetNodeRequest) GetName() string {
@@ -970,7 +1051,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +1063,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[9]
+	mi := &file_blixard_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +1076,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListNodesRequest) GetPageSize() uint32 {
@@ -1039,7 +1120,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1132,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1145,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -1104,7 +1185,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1116,7 +1197,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1129,7 +1210,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *UpdateNodeRequest) GetRequestId() string {
@@ -1193,7 +1274,7 @@ type CordonNodeRequest struct {
 
 func (x *CordonNodeRequest) Reset() {
 	*x = CordonNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1286,7 @@ func (x *CordonNodeRequest) String() string {
 func (*CordonNodeRequest) ProtoMessage() {}
 
 func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[12]
+	mi := &file_blixard_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1299,7 @@ func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*CordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CordonNodeRequest) GetRequestId() string {
@@ -1261,7 +1342,7 @@ type UncordonNodeRequest struct {
 
 func (x *UncordonNodeRequest) Reset() {
 	*x = UncordonNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1354,7 @@ func (x *UncordonNodeRequest) String() string {
 func (*UncordonNodeRequest) ProtoMessage() {}
 
 func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[13]
+	mi := &file_blixard_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1367,7 @@ func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*UncordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *UncordonNodeRequest) GetRequestId() string {
@@ -1333,7 +1414,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[14]
+	mi := &file_blixard_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1345,7 +1426,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[14]
+	mi := &file_blixard_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1358,7 +1439,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DrainNodeRequest) GetRequestId() string {
@@ -1415,7 +1496,7 @@ type RestoreNodeRequest struct {
 
 func (x *RestoreNodeRequest) Reset() {
 	*x = RestoreNodeRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[15]
+	mi := &file_blixard_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1508,7 @@ func (x *RestoreNodeRequest) String() string {
 func (*RestoreNodeRequest) ProtoMessage() {}
 
 func (x *RestoreNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[15]
+	mi := &file_blixard_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1521,7 @@ func (x *RestoreNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreNodeRequest.ProtoReflect.Descriptor instead.
 func (*RestoreNodeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RestoreNodeRequest) GetRequestId() string {
@@ -1483,7 +1564,7 @@ type PlanNodeDrainRequest struct {
 
 func (x *PlanNodeDrainRequest) Reset() {
 	*x = PlanNodeDrainRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[16]
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1495,7 +1576,7 @@ func (x *PlanNodeDrainRequest) String() string {
 func (*PlanNodeDrainRequest) ProtoMessage() {}
 
 func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[16]
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1508,7 +1589,7 @@ func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainRequest.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PlanNodeDrainRequest) GetNames() []string {
@@ -1534,7 +1615,7 @@ type PlanNodeDrainResponse struct {
 
 func (x *PlanNodeDrainResponse) Reset() {
 	*x = PlanNodeDrainResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1546,7 +1627,7 @@ func (x *PlanNodeDrainResponse) String() string {
 func (*PlanNodeDrainResponse) ProtoMessage() {}
 
 func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1559,7 +1640,7 @@ func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainResponse.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PlanNodeDrainResponse) GetMoves() []*DrainMove {
@@ -1584,7 +1665,7 @@ type ConfirmNodeOffRequest struct {
 
 func (x *ConfirmNodeOffRequest) Reset() {
 	*x = ConfirmNodeOffRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1677,7 @@ func (x *ConfirmNodeOffRequest) String() string {
 func (*ConfirmNodeOffRequest) ProtoMessage() {}
 
 func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1690,7 @@ func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmNodeOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmNodeOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ConfirmNodeOffRequest) GetRequestId() string {
@@ -1698,13 +1779,19 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\fnetwork_mode\x18\x11 \x01(\x0e2\x17.blixard.v1.NetworkModeR\vnetworkMode\x12+\n" +
 	"\x11unreachable_peers\x18\x12 \x03(\tR\x10unreachablePeers\x12\x1f\n" +
 	"\vtunnel_port\x18\x13 \x01(\rR\n" +
-	"tunnelPort\"\xaa\x01\n" +
+	"tunnelPort\"\xd9\x01\n" +
 	"\x0fNodeDrainStatus\x129\n" +
 	"\n" +
 	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1b\n" +
 	"\tmoved_vms\x18\x02 \x01(\rR\bmovedVms\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12+\n" +
-	"\x05moves\x18\x04 \x03(\v2\x15.blixard.v1.DrainMoveR\x05moves\"\x8c\x01\n" +
+	"\x05moves\x18\x04 \x03(\v2\x15.blixard.v1.DrainMoveR\x05moves\x12-\n" +
+	"\x06copies\x18\x05 \x03(\v2\x15.blixard.v1.DrainCopyR\x06copies\"m\n" +
+	"\tDrainCopy\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +
+	"\apercent\x18\x03 \x01(\rR\apercent\x12\x16\n" +
+	"\x06moving\x18\x04 \x01(\bR\x06moving\"\x8c\x01\n" +
 	"\tDrainMove\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12)\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x15.blixard.v1.DrainStepR\x04step\x12\x12\n" +
@@ -1840,7 +1927,7 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_blixard_v1_node_proto_goTypes = []any{
 	(NodePhase)(0),                // 0: blixard.v1.NodePhase
 	(NetworkMode)(0),              // 1: blixard.v1.NetworkMode
@@ -1850,77 +1937,79 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(*NodeDrain)(nil),             // 5: blixard.v1.NodeDrain
 	(*NodeStatus)(nil),            // 6: blixard.v1.NodeStatus
 	(*NodeDrainStatus)(nil),       // 7: blixard.v1.NodeDrainStatus
-	(*DrainMove)(nil),             // 8: blixard.v1.DrainMove
-	(*NodeResources)(nil),         // 9: blixard.v1.NodeResources
-	(*NodeHypervisor)(nil),        // 10: blixard.v1.NodeHypervisor
-	(*GetNodeRequest)(nil),        // 11: blixard.v1.GetNodeRequest
-	(*ListNodesRequest)(nil),      // 12: blixard.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 13: blixard.v1.ListNodesResponse
-	(*UpdateNodeRequest)(nil),     // 14: blixard.v1.UpdateNodeRequest
-	(*CordonNodeRequest)(nil),     // 15: blixard.v1.CordonNodeRequest
-	(*UncordonNodeRequest)(nil),   // 16: blixard.v1.UncordonNodeRequest
-	(*DrainNodeRequest)(nil),      // 17: blixard.v1.DrainNodeRequest
-	(*RestoreNodeRequest)(nil),    // 18: blixard.v1.RestoreNodeRequest
-	(*PlanNodeDrainRequest)(nil),  // 19: blixard.v1.PlanNodeDrainRequest
-	(*PlanNodeDrainResponse)(nil), // 20: blixard.v1.PlanNodeDrainResponse
-	(*ConfirmNodeOffRequest)(nil), // 21: blixard.v1.ConfirmNodeOffRequest
-	nil,                           // 22: blixard.v1.Node.LabelsEntry
-	nil,                           // 23: blixard.v1.Node.AnnotationsEntry
-	nil,                           // 24: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                           // 25: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                           // 26: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
-	(*VMDevice)(nil),              // 28: blixard.v1.VMDevice
-	(Hypervisor)(0),               // 29: blixard.v1.Hypervisor
+	(*DrainCopy)(nil),             // 8: blixard.v1.DrainCopy
+	(*DrainMove)(nil),             // 9: blixard.v1.DrainMove
+	(*NodeResources)(nil),         // 10: blixard.v1.NodeResources
+	(*NodeHypervisor)(nil),        // 11: blixard.v1.NodeHypervisor
+	(*GetNodeRequest)(nil),        // 12: blixard.v1.GetNodeRequest
+	(*ListNodesRequest)(nil),      // 13: blixard.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 14: blixard.v1.ListNodesResponse
+	(*UpdateNodeRequest)(nil),     // 15: blixard.v1.UpdateNodeRequest
+	(*CordonNodeRequest)(nil),     // 16: blixard.v1.CordonNodeRequest
+	(*UncordonNodeRequest)(nil),   // 17: blixard.v1.UncordonNodeRequest
+	(*DrainNodeRequest)(nil),      // 18: blixard.v1.DrainNodeRequest
+	(*RestoreNodeRequest)(nil),    // 19: blixard.v1.RestoreNodeRequest
+	(*PlanNodeDrainRequest)(nil),  // 20: blixard.v1.PlanNodeDrainRequest
+	(*PlanNodeDrainResponse)(nil), // 21: blixard.v1.PlanNodeDrainResponse
+	(*ConfirmNodeOffRequest)(nil), // 22: blixard.v1.ConfirmNodeOffRequest
+	nil,                           // 23: blixard.v1.Node.LabelsEntry
+	nil,                           // 24: blixard.v1.Node.AnnotationsEntry
+	nil,                           // 25: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                           // 26: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                           // 27: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
+	(*VMDevice)(nil),              // 29: blixard.v1.VMDevice
+	(Hypervisor)(0),               // 30: blixard.v1.Hypervisor
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	22, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	23, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	27, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	23, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	24, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	28, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
 	4,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
 	6,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
 	5,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
 	0,  // 6: blixard.v1.NodeStatus.phase:type_name -> blixard.v1.NodePhase
-	9,  // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
-	9,  // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
-	10, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	28, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	27, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	10, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
+	10, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
+	11, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
+	29, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	28, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
 	7,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
 	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
-	27, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
-	8,  // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
-	2,  // 16: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	29, // 17: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	24, // 18: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
-	3,  // 19: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	25, // 20: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	26, // 21: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	8,  // 22: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
-	27, // 23: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	11, // 24: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	12, // 25: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	14, // 26: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	15, // 27: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	16, // 28: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	17, // 29: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	18, // 30: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
-	19, // 31: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	21, // 32: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	3,  // 33: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	13, // 34: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	3,  // 35: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	3,  // 36: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	3,  // 37: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	3,  // 38: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	3,  // 39: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
-	20, // 40: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	3,  // 41: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	33, // [33:42] is the sub-list for method output_type
-	24, // [24:33] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	28, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	9,  // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
+	8,  // 16: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
+	2,  // 17: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
+	30, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	25, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	3,  // 20: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
+	26, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	27, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	9,  // 23: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
+	28, // 24: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	12, // 25: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	13, // 26: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	15, // 27: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	16, // 28: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	17, // 29: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	18, // 30: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	19, // 31: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
+	20, // 32: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	22, // 33: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	3,  // 34: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	14, // 35: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	3,  // 36: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	3,  // 37: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	3,  // 38: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	3,  // 39: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	3,  // 40: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
+	21, // 41: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	3,  // 42: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	34, // [34:43] is the sub-list for method output_type
+	25, // [25:34] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }
@@ -1936,7 +2025,7 @@ func file_blixard_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

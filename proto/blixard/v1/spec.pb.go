@@ -192,7 +192,8 @@ func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
 type OnHostLoss int32
 
 const (
-	// ON_HOST_LOSS_WAIT for VMs with disks, ON_HOST_LOSS_REPLACE for the others.
+	// ON_HOST_LOSS_WAIT for VMs with disks, ON_HOST_LOSS_REPLACE for the others. A VM with copies
+	// starts on a host that has all its data instead.
 	OnHostLoss_ON_HOST_LOSS_UNSPECIFIED OnHostLoss = 0
 	// The VM starts on another host, with new disks.
 	OnHostLoss_ON_HOST_LOSS_REPLACE OnHostLoss = 1
@@ -401,8 +402,11 @@ type VMSpec struct {
 	// Delete the VM when it was stopped, or has ended and the restart policy does not start it
 	// again. Volumes are kept.
 	DeleteAfterEnd bool `protobuf:"varint,24,opt,name=delete_after_end,json=deleteAfterEnd,proto3" json:"delete_after_end,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's, if
+	// the VM can have copies). An update without it keeps the number.
+	Copies        uint32 `protobuf:"varint,25,opt,name=copies,proto3" json:"copies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMSpec) Reset() {
@@ -618,6 +622,13 @@ func (x *VMSpec) GetDeleteAfterEnd() bool {
 		return x.DeleteAfterEnd
 	}
 	return false
+}
+
+func (x *VMSpec) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
 }
 
 type isVMSpec_Source interface {
@@ -2761,7 +2772,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\x97\t\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xaf\t\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -2793,7 +2804,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"stop_grace\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12\x1a\n" +
 	"\bprebuild\x18\x16 \x01(\rR\bprebuild\x12(\n" +
-	"\x10delete_after_end\x18\x18 \x01(\bR\x0edeleteAfterEnd\x1a:\n" +
+	"\x10delete_after_end\x18\x18 \x01(\bR\x0edeleteAfterEnd\x12\x16\n" +
+	"\x06copies\x18\x19 \x01(\rR\x06copies\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +

@@ -368,6 +368,8 @@ const (
 	// As VM_CONDITION_STARTED, and a guest that reports its boot has reached its default target. The
 	// wait fails if the boot has failed, or if the VM is in a crash loop.
 	VMCondition_VM_CONDITION_BOOTED VMCondition = 12
+	// No copy of the VM's data is catching up, or can do so now. VMStatus.copy_nodes shows the result.
+	VMCondition_VM_CONDITION_COPIED VMCondition = 13
 )
 
 // Enum value maps for VMCondition.
@@ -386,6 +388,7 @@ var (
 		10: "VM_CONDITION_MIGRATED",
 		11: "VM_CONDITION_NOT_MIGRATING",
 		12: "VM_CONDITION_BOOTED",
+		13: "VM_CONDITION_COPIED",
 	}
 	VMCondition_value = map[string]int32{
 		"VM_CONDITION_UNSPECIFIED":   0,
@@ -401,6 +404,7 @@ var (
 		"VM_CONDITION_MIGRATED":      10,
 		"VM_CONDITION_NOT_MIGRATING": 11,
 		"VM_CONDITION_BOOTED":        12,
+		"VM_CONDITION_COPIED":        13,
 	}
 )
 
@@ -675,8 +679,12 @@ type VMStatus struct {
 	RestoreSnapshot string `protobuf:"bytes,27,opt,name=restore_snapshot,json=restoreSnapshot,proto3" json:"restore_snapshot,omitempty"`
 	// The hosts that do not offer a published port of the VM, at most 16.
 	PortConflicts []*PortConflict `protobuf:"bytes,28,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The names of the other hosts that have a current copy of all the VM's data.
+	CopyNodes []string `protobuf:"bytes,29,rep,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
+	// If its host were lost now, the VM would start on one of copy_nodes by itself.
+	SurvivesHostLoss bool `protobuf:"varint,30,opt,name=survives_host_loss,json=survivesHostLoss,proto3" json:"survives_host_loss,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *VMStatus) Reset() {
@@ -912,6 +920,20 @@ func (x *VMStatus) GetPortConflicts() []*PortConflict {
 	return nil
 }
 
+func (x *VMStatus) GetCopyNodes() []string {
+	if x != nil {
+		return x.CopyNodes
+	}
+	return nil
+}
+
+func (x *VMStatus) GetSurvivesHostLoss() bool {
+	if x != nil {
+		return x.SurvivesHostLoss
+	}
+	return false
+}
+
 // VMFailure is an end that the user did not ask for, or a start that failed.
 type VMFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1139,7 +1161,9 @@ type VMVolume struct {
 	Uid      string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	ReadOnly bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// The newest spec does not have the volume. The VM releases it at its next start.
-	Detaching     bool `protobuf:"varint,4,opt,name=detaching,proto3" json:"detaching,omitempty"`
+	Detaching bool `protobuf:"varint,4,opt,name=detaching,proto3" json:"detaching,omitempty"`
+	// As in VolumeStatus. It can change while VM.revision stays the same.
+	Replication   *Replication `protobuf:"bytes,5,opt,name=replication,proto3" json:"replication,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1202,6 +1226,13 @@ func (x *VMVolume) GetDetaching() bool {
 	return false
 }
 
+func (x *VMVolume) GetReplication() *Replication {
+	if x != nil {
+		return x.Replication
+	}
+	return nil
+}
+
 // VMDisk is a disk that belongs to one VM.
 type VMDisk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1215,7 +1246,11 @@ type VMDisk struct {
 	Created bool `protobuf:"varint,4,opt,name=created,proto3" json:"created,omitempty"`
 	// Why the disk cannot be used; empty: it can. The VM does not start without it: see
 	// StartVMRequest.new_disks.
-	Missing       string `protobuf:"bytes,5,opt,name=missing,proto3" json:"missing,omitempty"`
+	Missing string `protobuf:"bytes,5,opt,name=missing,proto3" json:"missing,omitempty"`
+	// The name of the volume that holds a disk with copies, for GetVolume and RecoverVolume; empty: none.
+	Volume string `protobuf:"bytes,6,opt,name=volume,proto3" json:"volume,omitempty"`
+	// As in VMVolume.
+	Replication   *Replication `protobuf:"bytes,7,opt,name=replication,proto3" json:"replication,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1283,6 +1318,20 @@ func (x *VMDisk) GetMissing() string {
 		return x.Missing
 	}
 	return ""
+}
+
+func (x *VMDisk) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *VMDisk) GetReplication() *Replication {
+	if x != nil {
+		return x.Replication
+	}
+	return nil
 }
 
 // VMDevice is a PCI device of the host that a VM uses.
@@ -3660,7 +3709,7 @@ var File_blixard_v1_vm_proto protoreflect.FileDescriptor
 const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"\x13blixard/v1/vm.proto\x12\n" +
-	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x15blixard/v1/spec.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x05\n" +
+	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x15blixard/v1/spec.proto\x1a\x17blixard/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x05\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x122\n" +
@@ -3687,7 +3736,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xe6\t\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xb3\n" +
+	"\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3726,7 +3776,10 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0ememory_message\x18\x19 \x01(\tR\rmemoryMessage\x12\x1a\n" +
 	"\bresizing\x18\x1a \x01(\bR\bresizing\x12)\n" +
 	"\x10restore_snapshot\x18\x1b \x01(\tR\x0frestoreSnapshot\x12?\n" +
-	"\x0eport_conflicts\x18\x1c \x03(\v2\x18.blixard.v1.PortConflictR\rportConflictsB\f\n" +
+	"\x0eport_conflicts\x18\x1c \x03(\v2\x18.blixard.v1.PortConflictR\rportConflicts\x12\x1d\n" +
+	"\n" +
+	"copy_nodes\x18\x1d \x03(\tR\tcopyNodes\x12,\n" +
+	"\x12survives_host_loss\x18\x1e \x01(\bR\x10survivesHostLossB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
 	"\r_memory_bytes\"\xb3\x01\n" +
@@ -3747,18 +3800,21 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +
 	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x18\n" +
-	"\aprogram\x18\x04 \x01(\tR\aprogram\"o\n" +
+	"\aprogram\x18\x04 \x01(\tR\aprogram\"\xaa\x01\n" +
 	"\bVMVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x1c\n" +
-	"\tdetaching\x18\x04 \x01(\bR\tdetaching\"v\n" +
+	"\tdetaching\x18\x04 \x01(\bR\tdetaching\x129\n" +
+	"\vreplication\x18\x05 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"\xc9\x01\n" +
 	"\x06VMDisk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x18\n" +
 	"\acreated\x18\x04 \x01(\bR\acreated\x12\x18\n" +
-	"\amissing\x18\x05 \x01(\tR\amissing\"8\n" +
+	"\amissing\x18\x05 \x01(\tR\amissing\x12\x16\n" +
+	"\x06volume\x18\x06 \x01(\tR\x06volume\x129\n" +
+	"\vreplication\x18\a \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"8\n" +
 	"\bVMDevice\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xb3\x01\n" +
@@ -4012,7 +4068,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x14MIGRATION_STATE_DONE\x10\x05\x12\x1e\n" +
 	"\x1aMIGRATION_STATE_CANCELLING\x10\x06\x12\x1a\n" +
 	"\x16MIGRATION_STATE_FAILED\x10\a\x12\x1b\n" +
-	"\x17MIGRATION_STATE_LEAVING\x10\b*\xe7\x02\n" +
+	"\x17MIGRATION_STATE_LEAVING\x10\b*\x80\x03\n" +
 	"\vVMCondition\x12\x1c\n" +
 	"\x18VM_CONDITION_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14VM_CONDITION_RUNNING\x10\x01\x12\x18\n" +
@@ -4027,7 +4083,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x15VM_CONDITION_MIGRATED\x10\n" +
 	"\x12\x1e\n" +
 	"\x1aVM_CONDITION_NOT_MIGRATING\x10\v\x12\x17\n" +
-	"\x13VM_CONDITION_BOOTED\x10\f2\xd6\t\n" +
+	"\x13VM_CONDITION_BOOTED\x10\f\x12\x17\n" +
+	"\x13VM_CONDITION_COPIED\x10\r2\xd6\t\n" +
 	"\tVMService\x127\n" +
 	"\bCreateVM\x12\x1b.blixard.v1.CreateVMRequest\x1a\x0e.blixard.v1.VM\x126\n" +
 	"\x05GetVM\x12\x18.blixard.v1.GetVMRequest\x1a\x0e.blixard.v1.VM\"\x03\x90\x02\x01\x12G\n" +
@@ -4122,8 +4179,9 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	(*VMSpec)(nil),                    // 54: blixard.v1.VMSpec
 	(Hypervisor)(0),                   // 55: blixard.v1.Hypervisor
 	(Protocol)(0),                     // 56: blixard.v1.Protocol
-	(*durationpb.Duration)(nil),       // 57: google.protobuf.Duration
-	(*Error)(nil),                     // 58: blixard.v1.Error
+	(*Replication)(nil),               // 57: blixard.v1.Replication
+	(*durationpb.Duration)(nil),       // 58: google.protobuf.Duration
+	(*Error)(nil),                     // 59: blixard.v1.Error
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
 	46, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
@@ -4149,76 +4207,78 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	11, // 20: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
 	53, // 21: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
 	56, // 22: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	4,  // 23: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	53, // 24: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	53, // 25: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	57, // 26: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
-	48, // 27: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
-	49, // 28: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	54, // 29: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	18, // 30: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
-	50, // 31: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
-	6,  // 32: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	54, // 33: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
-	51, // 34: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
-	52, // 35: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	57, // 36: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 37: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	57, // 38: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	36, // 39: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	54, // 40: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	53, // 41: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	15, // 42: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	54, // 43: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	39, // 44: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	41, // 45: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	17, // 46: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	22, // 47: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	43, // 48: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	58, // 49: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	17, // 50: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	19, // 51: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	20, // 52: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	22, // 53: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	23, // 54: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	24, // 55: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	25, // 56: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	26, // 57: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	27, // 58: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	28, // 59: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	29, // 60: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	30, // 61: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	31, // 62: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	32, // 63: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	33, // 64: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	34, // 65: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	37, // 66: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	40, // 67: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	44, // 68: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 69: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	6,  // 70: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	21, // 71: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 72: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 73: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 74: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 75: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 76: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 77: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 78: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 79: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 80: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 81: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 82: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 83: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	35, // 84: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	38, // 85: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	42, // 86: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	45, // 87: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	69, // [69:88] is the sub-list for method output_type
-	50, // [50:69] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	57, // 23: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	57, // 24: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	4,  // 25: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
+	53, // 26: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	53, // 27: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	58, // 28: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	48, // 29: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
+	49, // 30: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
+	54, // 31: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	18, // 32: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
+	50, // 33: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
+	6,  // 34: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
+	54, // 35: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	51, // 36: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
+	52, // 37: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
+	58, // 38: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 39: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	58, // 40: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	36, // 41: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	54, // 42: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	53, // 43: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	15, // 44: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	54, // 45: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	39, // 46: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	41, // 47: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	17, // 48: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	22, // 49: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	43, // 50: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	59, // 51: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	17, // 52: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	19, // 53: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	20, // 54: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	22, // 55: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	23, // 56: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	24, // 57: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	25, // 58: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	26, // 59: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	27, // 60: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	28, // 61: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	29, // 62: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	30, // 63: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	31, // 64: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	32, // 65: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	33, // 66: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	34, // 67: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	37, // 68: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	40, // 69: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	44, // 70: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 71: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	6,  // 72: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	21, // 73: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 74: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 75: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 76: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 77: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 78: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 79: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 80: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 81: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 82: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 83: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 84: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 85: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	35, // 86: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	38, // 87: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	42, // 88: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	45, // 89: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	71, // [71:90] is the sub-list for method output_type
+	52, // [52:71] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -4228,6 +4288,7 @@ func file_blixard_v1_vm_proto_init() {
 	}
 	file_blixard_v1_error_proto_init()
 	file_blixard_v1_spec_proto_init()
+	file_blixard_v1_volume_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
 	file_blixard_v1_vm_proto_msgTypes[3].OneofWrappers = []any{}
 	file_blixard_v1_vm_proto_msgTypes[24].OneofWrappers = []any{}

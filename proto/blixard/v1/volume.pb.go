@@ -138,6 +138,75 @@ func (VolumePhase) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{1}
 }
 
+// CopyState is the condition of a copy.
+type CopyState int32
+
+const (
+	CopyState_COPY_STATE_UNSPECIFIED CopyState = 0
+	CopyState_COPY_STATE_CREATING    CopyState = 1
+	// The copy receives the data that it lacks.
+	CopyState_COPY_STATE_CATCHING_UP CopyState = 2
+	CopyState_COPY_STATE_READY       CopyState = 3
+	// The host does not respond.
+	CopyState_COPY_STATE_ABSENT CopyState = 4
+	// The host can't create or write the copy.
+	CopyState_COPY_STATE_FAILED   CopyState = 5
+	CopyState_COPY_STATE_REMOVING CopyState = 6
+	// The copy lacks data, and can't catch up while the writer is absent or has failed.
+	CopyState_COPY_STATE_OUTDATED CopyState = 7
+)
+
+// Enum value maps for CopyState.
+var (
+	CopyState_name = map[int32]string{
+		0: "COPY_STATE_UNSPECIFIED",
+		1: "COPY_STATE_CREATING",
+		2: "COPY_STATE_CATCHING_UP",
+		3: "COPY_STATE_READY",
+		4: "COPY_STATE_ABSENT",
+		5: "COPY_STATE_FAILED",
+		6: "COPY_STATE_REMOVING",
+		7: "COPY_STATE_OUTDATED",
+	}
+	CopyState_value = map[string]int32{
+		"COPY_STATE_UNSPECIFIED": 0,
+		"COPY_STATE_CREATING":    1,
+		"COPY_STATE_CATCHING_UP": 2,
+		"COPY_STATE_READY":       3,
+		"COPY_STATE_ABSENT":      4,
+		"COPY_STATE_FAILED":      5,
+		"COPY_STATE_REMOVING":    6,
+		"COPY_STATE_OUTDATED":    7,
+	}
+)
+
+func (x CopyState) Enum() *CopyState {
+	p := new(CopyState)
+	*p = x
+	return p
+}
+
+func (x CopyState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CopyState) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_volume_proto_enumTypes[2].Descriptor()
+}
+
+func (CopyState) Type() protoreflect.EnumType {
+	return &file_blixard_v1_volume_proto_enumTypes[2]
+}
+
+func (x CopyState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CopyState.Descriptor instead.
+func (CopyState) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{2}
+}
+
 // Volume is a disk that exists independently of any VM.
 type Volume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -246,8 +315,10 @@ type VolumeSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A multiple of 1 MiB, at most 64 TiB. A volume never becomes smaller.
 	SizeBytes uint64 `protobuf:"varint,1,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// Never changes.
-	Format        VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.v1.VolumeFormat" json:"format,omitempty"`
+	// Changes only when the volume gets copies, which require VOLUME_FORMAT_RAW.
+	Format VolumeFormat `protobuf:"varint,2,opt,name=format,proto3,enum=blixard.v1.VolumeFormat" json:"format,omitempty"`
+	// The number of hosts that keep the volume, 1 to 3 (default 1). More than one requires at most 4 TiB.
+	Copies        uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -296,6 +367,13 @@ func (x *VolumeSpec) GetFormat() VolumeFormat {
 	return VolumeFormat_VOLUME_FORMAT_UNSPECIFIED
 }
 
+func (x *VolumeSpec) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
+}
+
 // VolumeStatus is the state of a volume, as its host last reported it.
 type VolumeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -305,8 +383,10 @@ type VolumeStatus struct {
 	// The name of the volume's host; empty: none yet.
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
 	// The present size: less than VolumeSpec.size_bytes until the host has made it larger.
-	SizeBytes     uint64        `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	Users         []*VolumeUser `protobuf:"bytes,5,rep,name=users,proto3" json:"users,omitempty"`
+	SizeBytes uint64        `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	Users     []*VolumeUser `protobuf:"bytes,5,rep,name=users,proto3" json:"users,omitempty"`
+	// Unset if the volume has never had more than one copy.
+	Replication   *Replication `protobuf:"bytes,6,opt,name=replication,proto3" json:"replication,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -376,6 +456,194 @@ func (x *VolumeStatus) GetUsers() []*VolumeUser {
 	return nil
 }
 
+func (x *VolumeStatus) GetReplication() *Replication {
+	if x != nil {
+		return x.Replication
+	}
+	return nil
+}
+
+// Replication is the state of the copies of a volume.
+type Replication struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// VolumeSpec.copies
+	WantedCopies uint32 `protobuf:"varint,1,opt,name=wanted_copies,json=wantedCopies,proto3" json:"wanted_copies,omitempty"`
+	// The writer comes first. Empty: the volume has no host yet.
+	Copies []*VolumeCopy `protobuf:"bytes,2,rep,name=copies,proto3" json:"copies,omitempty"`
+	// The name of the VM that must restart once before the copies are filled; empty: none.
+	RestartVm string `protobuf:"bytes,3,opt,name=restart_vm,json=restartVm,proto3" json:"restart_vm,omitempty"`
+	// The name of the host whose copy RecoverVolume will make the writer; empty: none.
+	RecoverFrom string `protobuf:"bytes,4,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
+	// The cluster was restored, and has not found the newest copy yet.
+	Searching     bool `protobuf:"varint,5,opt,name=searching,proto3" json:"searching,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Replication) Reset() {
+	*x = Replication{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Replication) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Replication) ProtoMessage() {}
+
+func (x *Replication) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Replication.ProtoReflect.Descriptor instead.
+func (*Replication) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Replication) GetWantedCopies() uint32 {
+	if x != nil {
+		return x.WantedCopies
+	}
+	return 0
+}
+
+func (x *Replication) GetCopies() []*VolumeCopy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
+}
+
+func (x *Replication) GetRestartVm() string {
+	if x != nil {
+		return x.RestartVm
+	}
+	return ""
+}
+
+func (x *Replication) GetRecoverFrom() string {
+	if x != nil {
+		return x.RecoverFrom
+	}
+	return ""
+}
+
+func (x *Replication) GetSearching() bool {
+	if x != nil {
+		return x.Searching
+	}
+	return false
+}
+
+// VolumeCopy is the file of a volume on one host.
+type VolumeCopy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the host.
+	Node  string    `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	State CopyState `protobuf:"varint,2,opt,name=state,proto3,enum=blixard.v1.CopyState" json:"state,omitempty"`
+	// VMs use this copy, which sends their writes to the others.
+	Writer bool `protobuf:"varint,3,opt,name=writer,proto3" json:"writer,omitempty"`
+	// The copy has each write that a guest was told is durable.
+	Current bool `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`
+	// How much of the volume the copy is known to have, 0 to 100.
+	Percent uint32 `protobuf:"varint,5,opt,name=percent,proto3" json:"percent,omitempty"`
+	// With COPY_STATE_FAILED: a sentence for people.
+	Message string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`
+	// The copy has begun to catch up, so its content is of no single moment. RecoverVolume rejects it.
+	Partial       bool `protobuf:"varint,7,opt,name=partial,proto3" json:"partial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeCopy) Reset() {
+	*x = VolumeCopy{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeCopy) ProtoMessage() {}
+
+func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeCopy.ProtoReflect.Descriptor instead.
+func (*VolumeCopy) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *VolumeCopy) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *VolumeCopy) GetState() CopyState {
+	if x != nil {
+		return x.State
+	}
+	return CopyState_COPY_STATE_UNSPECIFIED
+}
+
+func (x *VolumeCopy) GetWriter() bool {
+	if x != nil {
+		return x.Writer
+	}
+	return false
+}
+
+func (x *VolumeCopy) GetCurrent() bool {
+	if x != nil {
+		return x.Current
+	}
+	return false
+}
+
+func (x *VolumeCopy) GetPercent() uint32 {
+	if x != nil {
+		return x.Percent
+	}
+	return 0
+}
+
+func (x *VolumeCopy) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *VolumeCopy) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
 // VolumeUser is a VM that uses a volume.
 type VolumeUser struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -387,7 +655,7 @@ type VolumeUser struct {
 
 func (x *VolumeUser) Reset() {
 	*x = VolumeUser{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -399,7 +667,7 @@ func (x *VolumeUser) String() string {
 func (*VolumeUser) ProtoMessage() {}
 
 func (x *VolumeUser) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[3]
+	mi := &file_blixard_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -412,7 +680,7 @@ func (x *VolumeUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeUser.ProtoReflect.Descriptor instead.
 func (*VolumeUser) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VolumeUser) GetVm() string {
@@ -444,7 +712,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -456,7 +724,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[4]
+	mi := &file_blixard_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -469,7 +737,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CreateVolumeRequest) GetRequestId() string {
@@ -525,7 +793,7 @@ type GetVolumeRequest struct {
 
 func (x *GetVolumeRequest) Reset() {
 	*x = GetVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -537,7 +805,7 @@ func (x *GetVolumeRequest) String() string {
 func (*GetVolumeRequest) ProtoMessage() {}
 
 func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[5]
+	mi := &file_blixard_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -550,7 +818,7 @@ func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*GetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetVolumeRequest) GetName() string {
@@ -582,7 +850,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -594,7 +862,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[6]
+	mi := &file_blixard_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -607,7 +875,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListVolumesRequest) GetPageSize() uint32 {
@@ -653,7 +921,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +933,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[7]
+	mi := &file_blixard_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +946,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -724,7 +992,7 @@ type UnknownVolume struct {
 
 func (x *UnknownVolume) Reset() {
 	*x = UnknownVolume{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -736,7 +1004,7 @@ func (x *UnknownVolume) String() string {
 func (*UnknownVolume) ProtoMessage() {}
 
 func (x *UnknownVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[8]
+	mi := &file_blixard_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -749,7 +1017,7 @@ func (x *UnknownVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnknownVolume.ProtoReflect.Descriptor instead.
 func (*UnknownVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *UnknownVolume) GetId() string {
@@ -786,7 +1054,7 @@ type UpdateVolumeRequest struct {
 	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Only size_bytes can change.
+	// One request changes either size_bytes or copies.
 	Spec        *VolumeSpec       `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
 	Labels      map[string]string `protobuf:"bytes,6,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,7,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -798,7 +1066,7 @@ type UpdateVolumeRequest struct {
 
 func (x *UpdateVolumeRequest) Reset() {
 	*x = UpdateVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -810,7 +1078,7 @@ func (x *UpdateVolumeRequest) String() string {
 func (*UpdateVolumeRequest) ProtoMessage() {}
 
 func (x *UpdateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[9]
+	mi := &file_blixard_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -823,7 +1091,7 @@ func (x *UpdateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *UpdateVolumeRequest) GetRequestId() string {
@@ -882,6 +1150,83 @@ func (x *UpdateVolumeRequest) GetUpdateMask() []string {
 	return nil
 }
 
+type RecoverVolumeRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The name of the host that has the copy.
+	Node          string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoverVolumeRequest) Reset() {
+	*x = RecoverVolumeRequest{}
+	mi := &file_blixard_v1_volume_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoverVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoverVolumeRequest) ProtoMessage() {}
+
+func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_volume_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
+func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *RecoverVolumeRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *RecoverVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RecoverVolumeRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *RecoverVolumeRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *RecoverVolumeRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
 type DeleteVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -894,7 +1239,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_blixard_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_v1_volume_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -906,7 +1251,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_volume_proto_msgTypes[10]
+	mi := &file_blixard_v1_volume_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -919,7 +1264,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_volume_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DeleteVolumeRequest) GetRequestId() string {
@@ -971,19 +1316,37 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"]\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"u\n" +
 	"\n" +
 	"VolumeSpec\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x01 \x01(\x04R\tsizeBytes\x120\n" +
-	"\x06format\x18\x02 \x01(\x0e2\x18.blixard.v1.VolumeFormatR\x06format\"\xb8\x01\n" +
+	"\x06format\x18\x02 \x01(\x0e2\x18.blixard.v1.VolumeFormatR\x06format\x12\x16\n" +
+	"\x06copies\x18\x03 \x01(\rR\x06copies\"\xf3\x01\n" +
 	"\fVolumeStatus\x12-\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x17.blixard.v1.VolumePhaseR\x05phase\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
 	"\x04node\x18\x03 \x01(\tR\x04node\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\x12,\n" +
-	"\x05users\x18\x05 \x03(\v2\x16.blixard.v1.VolumeUserR\x05users\"9\n" +
+	"\x05users\x18\x05 \x03(\v2\x16.blixard.v1.VolumeUserR\x05users\x129\n" +
+	"\vreplication\x18\x06 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"\xc2\x01\n" +
+	"\vReplication\x12#\n" +
+	"\rwanted_copies\x18\x01 \x01(\rR\fwantedCopies\x12.\n" +
+	"\x06copies\x18\x02 \x03(\v2\x16.blixard.v1.VolumeCopyR\x06copies\x12\x1d\n" +
+	"\n" +
+	"restart_vm\x18\x03 \x01(\tR\trestartVm\x12!\n" +
+	"\frecover_from\x18\x04 \x01(\tR\vrecoverFrom\x12\x1c\n" +
+	"\tsearching\x18\x05 \x01(\bR\tsearching\"\xcd\x01\n" +
+	"\n" +
+	"VolumeCopy\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12+\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x15.blixard.v1.CopyStateR\x05state\x12\x16\n" +
+	"\x06writer\x18\x03 \x01(\bR\x06writer\x12\x18\n" +
+	"\acurrent\x18\x04 \x01(\bR\acurrent\x12\x18\n" +
+	"\apercent\x18\x05 \x01(\rR\apercent\x12\x18\n" +
+	"\amessage\x18\x06 \x01(\tR\amessage\x12\x18\n" +
+	"\apartial\x18\a \x01(\bR\apartial\"9\n" +
 	"\n" +
 	"VolumeUser\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1b\n" +
@@ -1041,7 +1404,14 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"v\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8b\x01\n" +
+	"\x14RecoverVolumeRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x12\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\"v\n" +
 	"\x13DeleteVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -1059,12 +1429,22 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\x12VOLUME_PHASE_READY\x10\x03\x12\x17\n" +
 	"\x13VOLUME_PHASE_FAILED\x10\x04\x12\x15\n" +
 	"\x11VOLUME_PHASE_LOST\x10\x05\x12\x19\n" +
-	"\x15VOLUME_PHASE_DELETING\x10\x062\xf7\x02\n" +
+	"\x15VOLUME_PHASE_DELETING\x10\x06*\xd2\x01\n" +
+	"\tCopyState\x12\x1a\n" +
+	"\x16COPY_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13COPY_STATE_CREATING\x10\x01\x12\x1a\n" +
+	"\x16COPY_STATE_CATCHING_UP\x10\x02\x12\x14\n" +
+	"\x10COPY_STATE_READY\x10\x03\x12\x15\n" +
+	"\x11COPY_STATE_ABSENT\x10\x04\x12\x15\n" +
+	"\x11COPY_STATE_FAILED\x10\x05\x12\x17\n" +
+	"\x13COPY_STATE_REMOVING\x10\x06\x12\x17\n" +
+	"\x13COPY_STATE_OUTDATED\x10\a2\xbe\x03\n" +
 	"\rVolumeService\x12C\n" +
 	"\fCreateVolume\x12\x1f.blixard.v1.CreateVolumeRequest\x1a\x12.blixard.v1.Volume\x12B\n" +
 	"\tGetVolume\x12\x1c.blixard.v1.GetVolumeRequest\x1a\x12.blixard.v1.Volume\"\x03\x90\x02\x01\x12S\n" +
 	"\vListVolumes\x12\x1e.blixard.v1.ListVolumesRequest\x1a\x1f.blixard.v1.ListVolumesResponse\"\x03\x90\x02\x01\x12C\n" +
-	"\fUpdateVolume\x12\x1f.blixard.v1.UpdateVolumeRequest\x1a\x12.blixard.v1.Volume\x12C\n" +
+	"\fUpdateVolume\x12\x1f.blixard.v1.UpdateVolumeRequest\x1a\x12.blixard.v1.Volume\x12E\n" +
+	"\rRecoverVolume\x12 .blixard.v1.RecoverVolumeRequest\x1a\x12.blixard.v1.Volume\x12C\n" +
 	"\fDeleteVolume\x12\x1f.blixard.v1.DeleteVolumeRequest\x1a\x12.blixard.v1.VolumeB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
@@ -1079,64 +1459,73 @@ func file_blixard_v1_volume_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_volume_proto_rawDescData
 }
 
-var file_blixard_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_blixard_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_blixard_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_blixard_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_blixard_v1_volume_proto_goTypes = []any{
 	(VolumeFormat)(0),             // 0: blixard.v1.VolumeFormat
 	(VolumePhase)(0),              // 1: blixard.v1.VolumePhase
-	(*Volume)(nil),                // 2: blixard.v1.Volume
-	(*VolumeSpec)(nil),            // 3: blixard.v1.VolumeSpec
-	(*VolumeStatus)(nil),          // 4: blixard.v1.VolumeStatus
-	(*VolumeUser)(nil),            // 5: blixard.v1.VolumeUser
-	(*CreateVolumeRequest)(nil),   // 6: blixard.v1.CreateVolumeRequest
-	(*GetVolumeRequest)(nil),      // 7: blixard.v1.GetVolumeRequest
-	(*ListVolumesRequest)(nil),    // 8: blixard.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),   // 9: blixard.v1.ListVolumesResponse
-	(*UnknownVolume)(nil),         // 10: blixard.v1.UnknownVolume
-	(*UpdateVolumeRequest)(nil),   // 11: blixard.v1.UpdateVolumeRequest
-	(*DeleteVolumeRequest)(nil),   // 12: blixard.v1.DeleteVolumeRequest
-	nil,                           // 13: blixard.v1.Volume.LabelsEntry
-	nil,                           // 14: blixard.v1.Volume.AnnotationsEntry
-	nil,                           // 15: blixard.v1.CreateVolumeRequest.LabelsEntry
-	nil,                           // 16: blixard.v1.CreateVolumeRequest.AnnotationsEntry
-	nil,                           // 17: blixard.v1.ListVolumesRequest.LabelsEntry
-	nil,                           // 18: blixard.v1.UpdateVolumeRequest.LabelsEntry
-	nil,                           // 19: blixard.v1.UpdateVolumeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(CopyState)(0),                // 2: blixard.v1.CopyState
+	(*Volume)(nil),                // 3: blixard.v1.Volume
+	(*VolumeSpec)(nil),            // 4: blixard.v1.VolumeSpec
+	(*VolumeStatus)(nil),          // 5: blixard.v1.VolumeStatus
+	(*Replication)(nil),           // 6: blixard.v1.Replication
+	(*VolumeCopy)(nil),            // 7: blixard.v1.VolumeCopy
+	(*VolumeUser)(nil),            // 8: blixard.v1.VolumeUser
+	(*CreateVolumeRequest)(nil),   // 9: blixard.v1.CreateVolumeRequest
+	(*GetVolumeRequest)(nil),      // 10: blixard.v1.GetVolumeRequest
+	(*ListVolumesRequest)(nil),    // 11: blixard.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),   // 12: blixard.v1.ListVolumesResponse
+	(*UnknownVolume)(nil),         // 13: blixard.v1.UnknownVolume
+	(*UpdateVolumeRequest)(nil),   // 14: blixard.v1.UpdateVolumeRequest
+	(*RecoverVolumeRequest)(nil),  // 15: blixard.v1.RecoverVolumeRequest
+	(*DeleteVolumeRequest)(nil),   // 16: blixard.v1.DeleteVolumeRequest
+	nil,                           // 17: blixard.v1.Volume.LabelsEntry
+	nil,                           // 18: blixard.v1.Volume.AnnotationsEntry
+	nil,                           // 19: blixard.v1.CreateVolumeRequest.LabelsEntry
+	nil,                           // 20: blixard.v1.CreateVolumeRequest.AnnotationsEntry
+	nil,                           // 21: blixard.v1.ListVolumesRequest.LabelsEntry
+	nil,                           // 22: blixard.v1.UpdateVolumeRequest.LabelsEntry
+	nil,                           // 23: blixard.v1.UpdateVolumeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
 }
 var file_blixard_v1_volume_proto_depIdxs = []int32{
-	13, // 0: blixard.v1.Volume.labels:type_name -> blixard.v1.Volume.LabelsEntry
-	14, // 1: blixard.v1.Volume.annotations:type_name -> blixard.v1.Volume.AnnotationsEntry
-	20, // 2: blixard.v1.Volume.create_time:type_name -> google.protobuf.Timestamp
-	3,  // 3: blixard.v1.Volume.spec:type_name -> blixard.v1.VolumeSpec
-	4,  // 4: blixard.v1.Volume.status:type_name -> blixard.v1.VolumeStatus
+	17, // 0: blixard.v1.Volume.labels:type_name -> blixard.v1.Volume.LabelsEntry
+	18, // 1: blixard.v1.Volume.annotations:type_name -> blixard.v1.Volume.AnnotationsEntry
+	24, // 2: blixard.v1.Volume.create_time:type_name -> google.protobuf.Timestamp
+	4,  // 3: blixard.v1.Volume.spec:type_name -> blixard.v1.VolumeSpec
+	5,  // 4: blixard.v1.Volume.status:type_name -> blixard.v1.VolumeStatus
 	0,  // 5: blixard.v1.VolumeSpec.format:type_name -> blixard.v1.VolumeFormat
 	1,  // 6: blixard.v1.VolumeStatus.phase:type_name -> blixard.v1.VolumePhase
-	5,  // 7: blixard.v1.VolumeStatus.users:type_name -> blixard.v1.VolumeUser
-	15, // 8: blixard.v1.CreateVolumeRequest.labels:type_name -> blixard.v1.CreateVolumeRequest.LabelsEntry
-	16, // 9: blixard.v1.CreateVolumeRequest.annotations:type_name -> blixard.v1.CreateVolumeRequest.AnnotationsEntry
-	3,  // 10: blixard.v1.CreateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
-	17, // 11: blixard.v1.ListVolumesRequest.labels:type_name -> blixard.v1.ListVolumesRequest.LabelsEntry
-	2,  // 12: blixard.v1.ListVolumesResponse.volumes:type_name -> blixard.v1.Volume
-	10, // 13: blixard.v1.ListVolumesResponse.unknown_volumes:type_name -> blixard.v1.UnknownVolume
-	3,  // 14: blixard.v1.UpdateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
-	18, // 15: blixard.v1.UpdateVolumeRequest.labels:type_name -> blixard.v1.UpdateVolumeRequest.LabelsEntry
-	19, // 16: blixard.v1.UpdateVolumeRequest.annotations:type_name -> blixard.v1.UpdateVolumeRequest.AnnotationsEntry
-	6,  // 17: blixard.v1.VolumeService.CreateVolume:input_type -> blixard.v1.CreateVolumeRequest
-	7,  // 18: blixard.v1.VolumeService.GetVolume:input_type -> blixard.v1.GetVolumeRequest
-	8,  // 19: blixard.v1.VolumeService.ListVolumes:input_type -> blixard.v1.ListVolumesRequest
-	11, // 20: blixard.v1.VolumeService.UpdateVolume:input_type -> blixard.v1.UpdateVolumeRequest
-	12, // 21: blixard.v1.VolumeService.DeleteVolume:input_type -> blixard.v1.DeleteVolumeRequest
-	2,  // 22: blixard.v1.VolumeService.CreateVolume:output_type -> blixard.v1.Volume
-	2,  // 23: blixard.v1.VolumeService.GetVolume:output_type -> blixard.v1.Volume
-	9,  // 24: blixard.v1.VolumeService.ListVolumes:output_type -> blixard.v1.ListVolumesResponse
-	2,  // 25: blixard.v1.VolumeService.UpdateVolume:output_type -> blixard.v1.Volume
-	2,  // 26: blixard.v1.VolumeService.DeleteVolume:output_type -> blixard.v1.Volume
-	22, // [22:27] is the sub-list for method output_type
-	17, // [17:22] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	8,  // 7: blixard.v1.VolumeStatus.users:type_name -> blixard.v1.VolumeUser
+	6,  // 8: blixard.v1.VolumeStatus.replication:type_name -> blixard.v1.Replication
+	7,  // 9: blixard.v1.Replication.copies:type_name -> blixard.v1.VolumeCopy
+	2,  // 10: blixard.v1.VolumeCopy.state:type_name -> blixard.v1.CopyState
+	19, // 11: blixard.v1.CreateVolumeRequest.labels:type_name -> blixard.v1.CreateVolumeRequest.LabelsEntry
+	20, // 12: blixard.v1.CreateVolumeRequest.annotations:type_name -> blixard.v1.CreateVolumeRequest.AnnotationsEntry
+	4,  // 13: blixard.v1.CreateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
+	21, // 14: blixard.v1.ListVolumesRequest.labels:type_name -> blixard.v1.ListVolumesRequest.LabelsEntry
+	3,  // 15: blixard.v1.ListVolumesResponse.volumes:type_name -> blixard.v1.Volume
+	13, // 16: blixard.v1.ListVolumesResponse.unknown_volumes:type_name -> blixard.v1.UnknownVolume
+	4,  // 17: blixard.v1.UpdateVolumeRequest.spec:type_name -> blixard.v1.VolumeSpec
+	22, // 18: blixard.v1.UpdateVolumeRequest.labels:type_name -> blixard.v1.UpdateVolumeRequest.LabelsEntry
+	23, // 19: blixard.v1.UpdateVolumeRequest.annotations:type_name -> blixard.v1.UpdateVolumeRequest.AnnotationsEntry
+	9,  // 20: blixard.v1.VolumeService.CreateVolume:input_type -> blixard.v1.CreateVolumeRequest
+	10, // 21: blixard.v1.VolumeService.GetVolume:input_type -> blixard.v1.GetVolumeRequest
+	11, // 22: blixard.v1.VolumeService.ListVolumes:input_type -> blixard.v1.ListVolumesRequest
+	14, // 23: blixard.v1.VolumeService.UpdateVolume:input_type -> blixard.v1.UpdateVolumeRequest
+	15, // 24: blixard.v1.VolumeService.RecoverVolume:input_type -> blixard.v1.RecoverVolumeRequest
+	16, // 25: blixard.v1.VolumeService.DeleteVolume:input_type -> blixard.v1.DeleteVolumeRequest
+	3,  // 26: blixard.v1.VolumeService.CreateVolume:output_type -> blixard.v1.Volume
+	3,  // 27: blixard.v1.VolumeService.GetVolume:output_type -> blixard.v1.Volume
+	12, // 28: blixard.v1.VolumeService.ListVolumes:output_type -> blixard.v1.ListVolumesResponse
+	3,  // 29: blixard.v1.VolumeService.UpdateVolume:output_type -> blixard.v1.Volume
+	3,  // 30: blixard.v1.VolumeService.RecoverVolume:output_type -> blixard.v1.Volume
+	3,  // 31: blixard.v1.VolumeService.DeleteVolume:output_type -> blixard.v1.Volume
+	26, // [26:32] is the sub-list for method output_type
+	20, // [20:26] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_volume_proto_init() }
@@ -1149,8 +1538,8 @@ func file_blixard_v1_volume_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_volume_proto_rawDesc), len(file_blixard_v1_volume_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   18,
+			NumEnums:      3,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

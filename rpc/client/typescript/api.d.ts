@@ -82,6 +82,17 @@ export type VolumePhase =
   | "VOLUME_PHASE_LOST"
   | "VOLUME_PHASE_DELETING";
 
+/** CopyState is the condition of a copy. */
+export type CopyState =
+  | "COPY_STATE_UNSPECIFIED"
+  | "COPY_STATE_CREATING"
+  | "COPY_STATE_CATCHING_UP"
+  | "COPY_STATE_READY"
+  | "COPY_STATE_ABSENT"
+  | "COPY_STATE_FAILED"
+  | "COPY_STATE_REMOVING"
+  | "COPY_STATE_OUTDATED";
+
 /** Protocol is the protocol of a port. */
 export type Protocol =
   | "PROTOCOL_UNSPECIFIED"
@@ -190,7 +201,8 @@ export type VMCondition =
   | "VM_CONDITION_RESIZED"
   | "VM_CONDITION_MIGRATED"
   | "VM_CONDITION_NOT_MIGRATING"
-  | "VM_CONDITION_BOOTED";
+  | "VM_CONDITION_BOOTED"
+  | "VM_CONDITION_COPIED";
 
 /** Kind is a kind of resource. */
 export type Kind =
@@ -502,6 +514,8 @@ export interface NodeDrainStatus {
   done?: boolean;
   /** The VMs that are left, in the order in which they move. Only GetNode returns them. */
   moves?: DrainMove[];
+  /** The copies that the node still keeps for writers on other hosts. Only GetNode returns them. */
+  copies?: DrainCopy[];
 }
 
 /** DrainMove is a VM of a node that is drained. */
@@ -514,6 +528,17 @@ export interface DrainMove {
   target?: string;
   /** A sentence for people. */
   message?: string;
+}
+
+/** DrainCopy is a copy of a volume on a node that is drained. It is removed when its replacement is current. */
+export interface DrainCopy {
+  volume?: string;
+  /** The name of the host of the replacement; empty: none. */
+  target?: string;
+  /** As VolumeCopy.percent, of the replacement. */
+  percent?: number;
+  /** The copy leaves without a further change of the cluster. */
+  moving?: boolean;
 }
 
 export interface GetRevisionRequest {
@@ -567,6 +592,12 @@ export interface Settings {
   blockLan?: boolean;
   /** The lowest port that users other than admins may publish, 1 to 65535 (default 1024). */
   unprivilegedPortStart?: number;
+  /** VMSpec.copies of new VMs that can have copies, 1 to 3 (default 1). */
+  defaultCopies?: number;
+  /** How long a copy of a volume may be absent before it is replaced (default 10 min). */
+  copyAbsence?: string;
+  /** The limit for bringing one copy up to date, a multiple of 1 MiB. */
+  catchUpBytesPerSecond?: Int64;
 }
 
 export interface JoinClusterRequest {
@@ -764,8 +795,10 @@ export interface Volume {
 export interface VolumeSpec {
   /** A multiple of 1 MiB, at most 64 TiB. A volume never becomes smaller. */
   sizeBytes?: Int64;
-  /** Never changes. */
+  /** Changes only when the volume gets copies, which require VOLUME_FORMAT_RAW. */
   format?: VolumeFormat;
+  /** The number of hosts that keep the volume, 1 to 3 (default 1). More than one requires at most 4 TiB. */
+  copies?: number;
 }
 
 /** VolumeStatus is the state of a volume, as its host last reported it. */
@@ -778,12 +811,45 @@ export interface VolumeStatus {
   /** The present size: less than VolumeSpec.size_bytes until the host has made it larger. */
   sizeBytes?: Int64;
   users?: VolumeUser[];
+  /** Unset if the volume has never had more than one copy. */
+  replication?: Replication;
 }
 
 /** VolumeUser is a VM that uses a volume. */
 export interface VolumeUser {
   vm?: string;
   readOnly?: boolean;
+}
+
+/** Replication is the state of the copies of a volume. */
+export interface Replication {
+  /** VolumeSpec.copies */
+  wantedCopies?: number;
+  /** The writer comes first. Empty: the volume has no host yet. */
+  copies?: VolumeCopy[];
+  /** The name of the VM that must restart once before the copies are filled; empty: none. */
+  restartVm?: string;
+  /** The name of the host whose copy RecoverVolume will make the writer; empty: none. */
+  recoverFrom?: string;
+  /** The cluster was restored, and has not found the newest copy yet. */
+  searching?: boolean;
+}
+
+/** VolumeCopy is the file of a volume on one host. */
+export interface VolumeCopy {
+  /** The name of the host. */
+  node?: string;
+  state?: CopyState;
+  /** VMs use this copy, which sends their writes to the others. */
+  writer?: boolean;
+  /** The copy has each write that a guest was told is durable. */
+  current?: boolean;
+  /** How much of the volume the copy is known to have, 0 to 100. */
+  percent?: number;
+  /** With COPY_STATE_FAILED: a sentence for people. */
+  message?: string;
+  /** The copy has begun to catch up, so its content is of no single moment. RecoverVolume rejects it. */
+  partial?: boolean;
 }
 
 export interface DeleteLeftDiskRequest {
@@ -981,6 +1047,9 @@ export interface VMSpec {
   /** Delete the VM when it was stopped, or has ended and the restart policy does not start it
    * again. Volumes are kept. */
   deleteAfterEnd?: boolean;
+  /** The number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's, if
+   * the VM can have copies). An update without it keeps the number. */
+  copies?: number;
 }
 
 /** ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
@@ -1864,6 +1933,10 @@ export interface VMStatus {
   restoreSnapshot?: string;
   /** The hosts that do not offer a published port of the VM, at most 16. */
   portConflicts?: PortConflict[];
+  /** The names of the other hosts that have a current copy of all the VM's data. */
+  copyNodes?: string[];
+  /** If its host were lost now, the VM would start on one of copy_nodes by itself. */
+  survivesHostLoss?: boolean;
 }
 
 /** VMFailure is an end that the user did not ask for, or a start that failed. */
@@ -1900,6 +1973,8 @@ export interface VMVolume {
   readOnly?: boolean;
   /** The newest spec does not have the volume. The VM releases it at its next start. */
   detaching?: boolean;
+  /** As in VolumeStatus. It can change while VM.revision stays the same. */
+  replication?: Replication;
 }
 
 /** VMMigration is the current migration of a VM, or the last one. */
@@ -1948,6 +2023,10 @@ export interface VMDisk {
   /** Why the disk cannot be used; empty: it can. The VM does not start without it: see
    * StartVMRequest.new_disks. */
   missing?: string;
+  /** The name of the volume that holds a disk with copies, for GetVolume and RecoverVolume; empty: none. */
+  volume?: string;
+  /** As in VMVolume. */
+  replication?: Replication;
 }
 
 /** PortConflict is a published port that a host does not offer, because a program there uses it. */
@@ -2320,12 +2399,21 @@ export interface UpdateVolumeRequest {
   name?: string;
   uid?: string;
   revision?: Int64;
-  /** Only size_bytes can change. */
+  /** One request changes either size_bytes or copies. */
   spec?: VolumeSpec;
   labels?: Record<string, string>;
   annotations?: Record<string, string>;
   /** As in UpdateVMRequest. */
   updateMask?: string[];
+}
+
+export interface RecoverVolumeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+  /** The name of the host that has the copy. */
+  node?: string;
 }
 
 export interface DeleteVolumeRequest {
@@ -2556,11 +2644,14 @@ export interface Methods {
   /** CreateVolume creates a volume on a host, or on the host of the first VM that uses it. */
   createVolume(request?: CreateVolumeRequest): Promise<Volume>;
   getVolume(request?: GetVolumeRequest): Promise<Volume>;
-  /** ListVolumes returns volumes in the order of their names. */
+  /** ListVolumes returns volumes in the order of their names, except those that hold a disk of a VM. */
   listVolumes(request?: ListVolumesRequest): Promise<ListVolumesResponse>;
-  /** UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
-   * uses the volume sees the new size at its next start. */
+  /** UpdateVolume makes a volume larger, or changes its number of copies, labels and annotations. A
+   * VM that uses the volume sees the new size at its next start. */
   updateVolume(request?: UpdateVolumeRequest): Promise<Volume>;
+  /** RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
+   * lacks. That takes effect when no VM can write to the old writer's copy any more. */
+  recoverVolume(request?: RecoverVolumeRequest): Promise<Volume>;
   /** DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it. */
   deleteVolume(request?: DeleteVolumeRequest): Promise<Volume>;
 }

@@ -85,5 +85,6 @@ export const methods = {
   getVolume: { service: "VolumeService", method: "GetVolume", change: false },
   listVolumes: { service: "VolumeService", method: "ListVolumes", change: false },
   updateVolume: { service: "VolumeService", method: "UpdateVolume", change: true },
+  recoverVolume: { service: "VolumeService", method: "RecoverVolume", change: true },
   deleteVolume: { service: "VolumeService", method: "DeleteVolume", change: true },
 };

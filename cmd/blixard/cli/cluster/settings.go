@@ -7,10 +7,12 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/specfile"
 )
 
 type settingsCmd struct {
@@ -29,12 +31,20 @@ type SettingsFlags struct {
 
 	BlockLAN              *bool   `name:"block-lan" negatable:"" help:"Keep guests from reaching private addresses and the subnets of the hosts."`
 	UnprivilegedPortStart *uint16 `placeholder:"1024" help:"Lowest port that users other than admins may publish (default 1024)."`
+
+	DefaultCopies *uint32        `placeholder:"1" help:"Number of copies of the disks of new VMs that can have copies, 1 to 3 (default 1)."`
+	CopyAbsence   *time.Duration `placeholder:"10m" help:"How long a copy of a disk may be absent before it is replaced (default 10m)."`
+	CatchUpRate   *specfile.Size `placeholder:"100MiB" help:"Data that is sent each second to bring one copy up to date (default 100MiB)."`
 }
 
 // toSettings returns the settings in the flags, which will override those in current. If the lease is
 // too short, the error suggests a valid command.
 func (f *SettingsFlags) toSettings(command string, current *blixardv1.Settings) (*blixardv1.Settings, error) {
 	s := &blixardv1.Settings{BlockLan: f.BlockLAN}
+	draft.SetIfGiven(&s.CatchUpBytesPerSecond, (*uint64)(f.CatchUpRate))
+	if err := draft.CopiesFlag(&s.DefaultCopies, "--default-copies", f.DefaultCopies); err != nil {
+		return nil, err
+	}
 	if f.UnprivilegedPortStart != nil {
 		s.UnprivilegedPortStart = uint32(max(*f.UnprivilegedPortStart, 1)) // 0 allows all ports, as in Linux
 	}
@@ -45,7 +55,7 @@ func (f *SettingsFlags) toSettings(command string, current *blixardv1.Settings) 
 		bounds string
 	}{
 		{"--lease", f.Lease, &s.Lease, "1s to 1h"}, {"--renew", f.Renew, &s.Renew, "100ms to 1m"}, {"--long-lease", f.LongLease, &s.LongLease, "10s to 24h"},
-		{"--max-vm-lease", f.MaxVMLease, &s.MaxVmLease, "1s to 1h"},
+		{"--max-vm-lease", f.MaxVMLease, &s.MaxVmLease, "1s to 1h"}, {"--copy-absence", f.CopyAbsence, &s.CopyAbsence, "a positive duration"},
 	} {
 		switch {
 		case given.value == nil:
@@ -141,6 +151,9 @@ func showSettings(s *session.Session, m *blixardv1.Settings) error {
 	row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of writable layers for each GiB of disk")
 	row("block-lan", fmt.Sprint(m.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts")
 	row("unprivileged-port-start", fmt.Sprint(m.GetUnprivilegedPortStart()), "the lowest port that users other than admins may publish")
+	row("default-copies", fmt.Sprint(m.GetDefaultCopies()), "copies of the disks of new VMs that can have copies")
+	row("copy-absence", text(m.GetCopyAbsence()), "how long a copy of a disk may be absent before it is replaced")
+	row("catch-up-rate", output.Size(m.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")
 	row("request memory", text(m.GetRequestMemory()), "how long a repeated request gets the first answer")
 	row("level", fmt.Sprint(m.GetLevel()), "the features that all members support")
 	return s.Print(m, t)

@@ -95,6 +95,15 @@ func SetIfGiven[T any](field *T, flag *T) {
 	}
 }
 
+// CopiesFlag sets a number of copies from a flag, unless that is missing.
+func CopiesFlag(field *uint32, flag string, n *uint32) error {
+	if n != nil && (*n < 1 || *n > 3) {
+		return failure.Usagef("%s %d is out of range: want 1 to 3", flag, *n)
+	}
+	SetIfGiven(field, n)
+	return nil
+}
+
 // EnumFlag sets an enum field from the value of a flag, unless that is empty.
 func EnumFlag[E interface {
 	~int32

@@ -28,6 +28,8 @@ type Session struct {
 	cancel      context.CancelFunc
 	began       time.Time
 	timeLimit   time.Duration
+
+	failoverChecked bool // see WarnWithoutFailover
 }
 
 // Opener opens the session of a command that checks its input first. The command must not

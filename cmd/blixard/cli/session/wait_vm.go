@@ -22,6 +22,7 @@ const (
 	VMPaused  = blixardv1.VMCondition_VM_CONDITION_PAUSED
 	VMDeleted = blixardv1.VMCondition_VM_CONDITION_DELETED
 	VMBuilt   = blixardv1.VMCondition_VM_CONDITION_BUILT
+	VMCopied  = blixardv1.VMCondition_VM_CONDITION_COPIED
 )
 
 // VMChange requests a change of a VM.
@@ -66,6 +67,9 @@ func (s *Session) VMWait(what string, vm *blixardv1.VM, conditions ...blixardv1.
 		s.ExtendTimeout(w.last.GetSpec().GetStopGrace().AsDuration() + time.Minute) // a guest may use all of its grace period
 		if vmview.NeedsBuild(w.last) {
 			s.ExtendTimeout(BuildTimeout)
+		}
+		if len(conditions) > 0 && conditions[0] == VMCopied {
+			return s.CopyProgress(w.state, vmview.CopyProgress(w.last)), false, nil
 		}
 		return vmview.Progress(w.last), len(conditions) == 0, nil
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
@@ -52,7 +53,7 @@ func (c *diskListCmd) Run(s *session.Session) error {
 
 // diskTable lists the disks that VMs own, as opposed to volumes.
 func diskTable(vms []*blixardv1.VM) output.Table {
-	t := output.Table{Head: []string{"VM", "DISK", "HOST", "STATE"}, Wide: []string{"UID", "MESSAGE"}}
+	t := output.Table{Head: []string{"VM", "DISK", "COPIES", "STATE"}, Wide: []string{"UID", "VOLUME", "MESSAGE"}}
 	for _, vm := range vms {
 		for _, d := range vm.GetStatus().GetDisks() {
 			state := "waiting"
@@ -62,7 +63,8 @@ func diskTable(vms []*blixardv1.VM) output.Table {
 			case d.GetCreated():
 				state = "ready"
 			}
-			t.AddRow(vm.GetName()+"/"+d.GetName(), vm.GetName(), d.GetName(), d.GetNode(), state, d.GetUid(), d.GetMissing())
+			t.AddRow(vm.GetName()+"/"+d.GetName(), vm.GetName(), d.GetName(), vmview.CopiesText(d.GetNode(), d.GetReplication()), state,
+				d.GetUid(), d.GetVolume(), d.GetMissing())
 		}
 	}
 	return t

@@ -4,22 +4,27 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // VolumeCmd is 'blixard volume'.
 type VolumeCmd struct {
-	Create volumeCreateCmd `cmd:"" help:"Create a volume."`
-	Get    volumeGetCmd    `cmd:"" help:"Show a volume and the VMs that use it."`
-	List   volumeListCmd   `cmd:"" aliases:"ls" help:"List volumes, including unknown volumes found on hosts."`
-	Grow   volumeGrowCmd   `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
-	Delete volumeDeleteCmd `cmd:"" aliases:"rm" help:"Delete volumes that no VM uses, and their content."`
+	Create  volumeCreateCmd  `cmd:"" help:"Create a volume."`
+	Get     volumeGetCmd     `cmd:"" help:"Show a volume, its copies, and the VMs that use it."`
+	List    volumeListCmd    `cmd:"" aliases:"ls" help:"List volumes, including unknown volumes found on hosts."`
+	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
+	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume."`
+	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
+	Delete  volumeDeleteCmd  `cmd:"" aliases:"rm" help:"Delete volumes that no VM uses, and their content."`
 }
 
 type volumeCreateCmd struct {
@@ -27,11 +32,12 @@ type volumeCreateCmd struct {
 	Size   specfile.Size `required:"" placeholder:"SIZE" help:"Size, such as 10GiB."`
 	Format string        `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
 	Host   string        `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
+	Copies *uint32       `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3 (default 1)."`
 }
 
 func (c *volumeCreateCmd) Run(s *session.Session) error {
 	spec := &blixardv1.VolumeSpec{SizeBytes: uint64(c.Size)}
-	if err := draft.EnumFlag(&spec.Format, "--format", c.Format); err != nil {
+	if err := cmp.Or(draft.EnumFlag(&spec.Format, "--format", c.Format), draft.CopiesFlag(&spec.Copies, "--copies", c.Copies)); err != nil {
 		return err
 	}
 	return s.RunChange(func(id string) error {
@@ -39,8 +45,73 @@ func (c *volumeCreateCmd) Run(s *session.Session) error {
 		if err != nil {
 			return err
 		}
-		return awaitAndShowVolume(s, "create", r)
+		return awaitCopiesAndShow(s, "create", r)
 	})
+}
+
+type volumeUpdateCmd struct {
+	Name   string `arg:"" help:"Name of the volume." predictor:"volume"`
+	Copies uint32 `required:"" placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3."`
+}
+
+func (c *volumeUpdateCmd) Run(s *session.Session) error {
+	spec := &blixardv1.VolumeSpec{}
+	if err := draft.CopiesFlag(&spec.Copies, "--copies", &c.Copies); err != nil {
+		return err
+	}
+	return s.RunChange(func(id string) error {
+		r, err := s.API.Volume.UpdateVolume(s.Context(), &blixardv1.UpdateVolumeRequest{RequestId: id, Name: c.Name, Spec: spec})
+		if err != nil {
+			return err
+		}
+		return awaitCopiesAndShow(s, "update", r)
+	})
+}
+
+type volumeRecoverCmd struct {
+	Name string `arg:"" help:"Name of the volume." predictor:"volume"`
+	From string `required:"" placeholder:"NODE" help:"Host whose copy becomes the writer." predictor:"node"`
+}
+
+// recoverTimeout is the default --timeout of a recovery: the longest long lease, plus a margin.
+const recoverTimeout = 30 * time.Hour
+
+func (c *volumeRecoverCmd) Run(s *session.Session) error {
+	v, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+	if err != nil {
+		return err
+	}
+	if !s.Yes && !s.IsInteractive() {
+		return &failure.Failure{Code: failure.ExitUsage, What: "volume " + c.Name + " was not recovered", Why: "the writes that the copy on " + c.From + " lacks would be lost",
+			Next: fmt.Sprintf("to accept that, run 'blixard volume recover %s --from %s --yes'", c.Name, c.From)}
+	}
+	if err := s.Confirm(fmt.Sprintf("Continue with the copy of volume %s on %s? The writes that it lacks are lost.", c.Name, c.From)); err != nil {
+		return err
+	}
+	return s.RunChange(func(id string) error {
+		v, err := s.API.Volume.RecoverVolume(s.Context(), &blixardv1.RecoverVolumeRequest{RequestId: id, Name: c.Name, Uid: v.Uid, Node: c.From})
+		if err == nil && s.Flags.Wait {
+			s.ExtendTimeout(recoverTimeout)
+			v, err = volumeWait(s, "recover", v, c.isRecovered).Await(s)
+		}
+		if err != nil {
+			return err
+		}
+		return showVolume(s, v)
+	})
+}
+
+func (c *volumeRecoverCmd) isRecovered(v *blixardv1.Volume) (bool, error) {
+	switch st := v.GetStatus(); {
+	case v == nil:
+		return volumeReady(v)
+	case st.GetReplication().GetRecoverFrom() == c.From:
+		return false, nil
+	case st.GetNode() == c.From:
+		return true, nil
+	}
+	return false, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("volume %s was not recovered from %s", c.Name, c.From),
+		Why: "its copies have changed during the wait: " + vmview.CopiesText(v.Status.Node, v.Status.Replication), Next: "blixard volume get " + c.Name}
 }
 
 type volumeGrowCmd struct {
@@ -128,6 +199,25 @@ func awaitAndShowVolume(s *session.Session, what string, v *blixardv1.Volume) er
 	return showVolume(s, v)
 }
 
+// awaitCopiesAndShow is awaitAndShowVolume, but also waits for the copies that are catching up.
+func awaitCopiesAndShow(s *session.Session, what string, v *blixardv1.Volume) (err error) {
+	s.WarnWithoutFailover(v.GetSpec().GetCopies())
+	if s.Flags.Wait {
+		progress := ""
+		v, err = volumeWait(s, what, v, func(v *blixardv1.Volume) (bool, error) {
+			if r := v.GetStatus().GetReplication(); resource.IsCopying(r) {
+				progress = s.CopyProgress(progress, vmview.CopiesText("", r))
+				return false, nil
+			}
+			return volumeReady(v)
+		}).Await(s)
+	}
+	if err != nil {
+		return err
+	}
+	return showVolume(s, v)
+}
+
 // volumeReady reports whether a volume is ready, or its host has nothing more to do.
 func volumeReady(v *blixardv1.Volume) (bool, error) {
 	switch v.GetStatus().GetPhase() {
@@ -153,6 +243,12 @@ func volumeWait(s *session.Session, what string, v *blixardv1.Volume, done func(
 		return r, nil
 	}, func(v *blixardv1.Volume) (string, bool, error) {
 		ended, err := done(v)
+		switch r := v.GetStatus().GetReplication(); {
+		case r.GetRecoverFrom() != "":
+			return vmview.RecoveryText(r), ended, err
+		case resource.IsCopying(r):
+			return vmview.CopiesText("", r), ended, err
+		}
 		return strings.TrimSuffix(volumePhase(v)+": "+v.GetStatus().GetMessage(), ": "), ended, err
 	})
 }
@@ -167,11 +263,16 @@ func volumeDetails(v *blixardv1.Volume) output.Table {
 	if m := v.GetStatus().GetMessage(); m != "" {
 		t.Notes = append(t.Notes, m)
 	}
+	r := v.GetStatus().GetReplication()
+	t.Notes = append(t.Notes, vmview.ReplicationNotes(v.GetName(), r)...)
+	if vm := r.GetRestartVm(); vm != "" {
+		t.Notes = append(t.Notes, vmview.RestartNote(vm))
+	}
 	return t
 }
 
 func volumeTable(list ...*blixardv1.Volume) output.Table {
-	t := output.Table{Head: []string{"NAME", "SIZE", "FORMAT", "HOST", "STATE", "USED BY", "AGE"}, Wide: []string{"UID", "MESSAGE"}}
+	t := output.Table{Head: []string{"NAME", "SIZE", "COPIES", "USED BY", "STATE", "AGE"}, Wide: []string{"FORMAT", "UID", "MESSAGE"}}
 	for _, v := range list {
 		var users []string
 		for _, u := range v.GetStatus().GetUsers() {
@@ -182,9 +283,9 @@ func volumeTable(list ...*blixardv1.Volume) output.Table {
 			users = append(users, text)
 		}
 		t.AddRow(v.GetName(),
-			v.GetName(), output.Size(v.GetSpec().GetSizeBytes()), output.KebabCase(v.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"),
-			v.GetStatus().GetNode(), volumePhase(v),
-			strings.Join(users, " "), output.Age(v.GetCreateTime()), v.GetUid(), v.GetStatus().GetMessage(),
+			v.GetName(), output.Size(v.GetSpec().GetSizeBytes()), vmview.CopiesText(v.GetStatus().GetNode(), v.GetStatus().GetReplication()),
+			strings.Join(users, " "), volumePhase(v), output.Age(v.GetCreateTime()),
+			output.KebabCase(v.GetSpec().GetFormat().String(), "VOLUME_FORMAT_"), v.GetUid(), v.GetStatus().GetMessage(),
 		)
 	}
 	return t

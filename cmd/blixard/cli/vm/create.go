@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -45,7 +46,19 @@ func (c *createCmd) Run(s *session.Session) error {
 	if c.ValidateOnly {
 		return validateVMs(s, "created", names, prepare, create)
 	}
-	return s.ChangeVMs("create", names, prepare, create, session.Until(session.VMStarted))
+	return s.ChangeVMs("create", names, prepare, create, func(vm *blixardv1.VM) []blixardv1.VMCondition {
+		return untilCopied(s, vm, session.VMStarted)
+	})
+}
+
+// untilCopied appends the wait for new copies of a VM's data to some conditions. It also prints a warning
+// if the cluster is too small to use the copies by itself.
+func untilCopied(s *session.Session, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) []blixardv1.VMCondition {
+	if !vmview.HasCopies(vm) {
+		return conditions
+	}
+	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
+	return append(conditions, session.VMCopied)
 }
 
 // create creates the VM of a draft whose files are in the cluster.

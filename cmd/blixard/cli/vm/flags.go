@@ -41,7 +41,8 @@ type SpecFlags struct {
 	Env        map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Environment variable for --process or --image. Repeatable."`
 	Vcpus      *uint32           `placeholder:"N" help:"Number of vCPUs (default 1)."`
 	Memory     *specfile.Size    `placeholder:"SIZE" help:"Memory, such as 2GiB (default 512MiB)."`
-	OnHostLoss string            `placeholder:"WHAT" help:"If the host is lost: replace (restart elsewhere) or wait for the host (default with disks)."`
+	Copies     *uint32           `placeholder:"N" help:"Number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's)."`
+	OnHostLoss string            `placeholder:"WHAT" help:"If the host is lost: replace (restart elsewhere) or wait (default with one copy of disks)."`
 	OnUpdate   string            `placeholder:"WHAT" help:"When an update takes effect: next-start or restart (default next-start)."`
 	Prebuild   *uint32           `placeholder:"N" help:"Number of additional hosts that keep the Nix build ready (default 0)."`
 	Label      map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label of the VM. Repeatable."`
@@ -128,6 +129,9 @@ func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err erro
 	}
 	if c.StopGrace != nil {
 		s.StopGrace = durationpb.New(*c.StopGrace)
+	}
+	if err := draft.CopiesFlag(&s.Copies, "--copies", c.Copies); err != nil {
+		return err
 	}
 	if err := c.applyNetworks(s); err != nil {
 		return err

@@ -47,6 +47,7 @@ type RunCmd struct {
 	Label      map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Label of the VM. Repeatable."`
 	Require    map[string]string `mapsep:"none" placeholder:"KEY=VALUE" help:"Label that the host must have. Repeatable."`
 	Health     string            `placeholder:"PROBE" help:"Health check: agent, tcp://[HOST]:PORT or http://[HOST]:PORT/PATH."`
+	Copies     *uint32           `placeholder:"N" help:"Number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's)."`
 	OnHostLoss string            `placeholder:"WHAT" help:"${run_on_host_loss_help}"`
 	StopGrace  time.Duration     `default:"10s" placeholder:"TIME" help:"Time to shut down before the VM is killed (default 10s)."`
 	Hypervisor string            `placeholder:"NAME" help:"Hypervisor: qemu, cloud-hypervisor or firecracker (default: any suitable one)."`
@@ -89,6 +90,12 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 	for _, note := range vmview.NetworkWarnings(vm) {
 		fmt.Fprintf(s.Err, "Warning: %s.\n", note)
 	}
+	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
+	if c.Detach && s.Flags.Wait && vmview.HasCopies(vm) {
+		if vm, err = s.AwaitVM("copy", vm, session.VMCopied); err != nil {
+			return err
+		}
+	}
 	if c.Detach {
 		return showDetached(s, vm)
 	}
@@ -116,8 +123,8 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 		Source: &blixardv1.VMSpec_Image{Image: image}, DeleteAfterEnd: c.Rm, MemoryBytes: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
 	}
 	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Port: c.Publish, Alias: c.Alias, Label: c.Label, Require: c.Require,
-		Network: c.Network, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace}
-	if c.Rm && len(c.Volume) == 0 {
+		Network: c.Network, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace, Copies: c.Copies}
+	if c.Rm && len(c.Volume) == 0 && (c.Copies == nil || *c.Copies == 1) {
 		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")
 	}
 	if err := flags.applyFlags(d, "--restart", restart); err != nil {
@@ -264,6 +271,8 @@ func showDetached(s *session.Session, vm *blixardv1.VM) error {
 	switch spec := vm.GetEffectiveSpec(); {
 	case spec.GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		fmt.Fprintf(s.Err, "If %s is lost, %s starts on another host, without the files that it has written.\n", host, name)
+	case vmview.HasCopies(vm):
+		fmt.Fprintf(s.Err, "%s.\n", vmview.HostLossNote(vm))
 	case len(spec.GetVolumes()) > 0:
 		fmt.Fprintf(s.Err, "If %s is lost, %s waits for that host, which has its volumes.\n", host, name)
 	default:

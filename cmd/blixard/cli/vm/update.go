@@ -90,8 +90,9 @@ func (c *updateCmd) draftFromFlags(vm *blixardv1.VM) (*draft.VM, error) {
 	if err := c.detachVolumes(d.Spec); err != nil {
 		return nil, err
 	}
-	if len(c.Disk)+len(c.Volume)+len(c.Share) > 0 && c.OnHostLoss == "" {
-		// Reset the policy to its default: the old one could lose the data of the new disk or share.
+	replacesCopies := d.Spec.Copies > 1 && d.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+	if (len(c.Disk)+len(c.Volume)+len(c.Share) > 0 || replacesCopies) && c.OnHostLoss == "" {
+		// Reset the policy to its default: the old one could lose the data of the new disk, share or copy.
 		d.Spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	}
 	err := c.SpecFlags.applySource(d, c.Argv)
@@ -116,7 +117,12 @@ func updateAll(s *session.Session, drafts []*draft.VM, c *updateCmd) error {
 	if c.ValidateOnly {
 		return validateVMs(s, "changed", names, prepare, update)
 	}
-	return s.ChangeVMs("update", names, prepare, update, upToDate)
+	return s.ChangeVMs("update", names, prepare, update, func(vm *blixardv1.VM) []blixardv1.VMCondition {
+		if c.Copies == nil && vm.GetEffectiveSpec().GetCopies() == byName[vm.Name].Existing.GetEffectiveSpec().GetCopies() {
+			return upToDate(vm)
+		}
+		return untilCopied(s, vm, upToDate(vm)...)
+	})
 }
 
 // update replaces the spec and the labels of a VM with those of a draft.

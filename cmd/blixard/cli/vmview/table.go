@@ -28,7 +28,7 @@ func Table(vms ...*blixardv1.VM) output.Table {
 // Details returns a table of one VM with notes.
 func Details(vm *blixardv1.VM, more ...string) output.Table {
 	t := Table(vm)
-	t.Notes = slices.Concat(StatusNotes(vm), more, memoryNotes(vm), buildNotes(vm), networkNotes(vm), volumeNotes(vm), deviceNotes(vm))
+	t.Notes = slices.Concat(StatusNotes(vm), more, memoryNotes(vm), buildNotes(vm), networkNotes(vm), volumeNotes(vm), copyNotes(vm), deviceNotes(vm))
 	return t
 }
 

@@ -44,6 +44,9 @@ const (
 	// VolumeServiceUpdateVolumeProcedure is the fully-qualified name of the VolumeService's
 	// UpdateVolume RPC.
 	VolumeServiceUpdateVolumeProcedure = "/blixard.v1.VolumeService/UpdateVolume"
+	// VolumeServiceRecoverVolumeProcedure is the fully-qualified name of the VolumeService's
+	// RecoverVolume RPC.
+	VolumeServiceRecoverVolumeProcedure = "/blixard.v1.VolumeService/RecoverVolume"
 	// VolumeServiceDeleteVolumeProcedure is the fully-qualified name of the VolumeService's
 	// DeleteVolume RPC.
 	VolumeServiceDeleteVolumeProcedure = "/blixard.v1.VolumeService/DeleteVolume"
@@ -54,11 +57,14 @@ type VolumeServiceClient interface {
 	// CreateVolume creates a volume on a host, or on the host of the first VM that uses it.
 	CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.Volume, error)
 	GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.Volume, error)
-	// ListVolumes returns volumes in the order of their names.
+	// ListVolumes returns volumes in the order of their names, except those that hold a disk of a VM.
 	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
-	// UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
-	// uses the volume sees the new size at its next start.
+	// UpdateVolume makes a volume larger, or changes its number of copies, labels and annotations. A
+	// VM that uses the volume sees the new size at its next start.
 	UpdateVolume(context.Context, *v1.UpdateVolumeRequest) (*v1.Volume, error)
+	// RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
+	// lacks. That takes effect when no VM can write to the old writer's copy any more.
+	RecoverVolume(context.Context, *v1.RecoverVolumeRequest) (*v1.Volume, error)
 	// DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it.
 	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error)
 }
@@ -100,6 +106,12 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(volumeServiceMethods.ByName("UpdateVolume")),
 			connect.WithClientOptions(opts...),
 		),
+		recoverVolume: connect.NewClient[v1.RecoverVolumeRequest, v1.Volume](
+			httpClient,
+			baseURL+VolumeServiceRecoverVolumeProcedure,
+			connect.WithSchema(volumeServiceMethods.ByName("RecoverVolume")),
+			connect.WithClientOptions(opts...),
+		),
 		deleteVolume: connect.NewClient[v1.DeleteVolumeRequest, v1.Volume](
 			httpClient,
 			baseURL+VolumeServiceDeleteVolumeProcedure,
@@ -111,11 +123,12 @@ func NewVolumeServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // volumeServiceClient implements VolumeServiceClient.
 type volumeServiceClient struct {
-	createVolume *connect.Client[v1.CreateVolumeRequest, v1.Volume]
-	getVolume    *connect.Client[v1.GetVolumeRequest, v1.Volume]
-	listVolumes  *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
-	updateVolume *connect.Client[v1.UpdateVolumeRequest, v1.Volume]
-	deleteVolume *connect.Client[v1.DeleteVolumeRequest, v1.Volume]
+	createVolume  *connect.Client[v1.CreateVolumeRequest, v1.Volume]
+	getVolume     *connect.Client[v1.GetVolumeRequest, v1.Volume]
+	listVolumes   *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
+	updateVolume  *connect.Client[v1.UpdateVolumeRequest, v1.Volume]
+	recoverVolume *connect.Client[v1.RecoverVolumeRequest, v1.Volume]
+	deleteVolume  *connect.Client[v1.DeleteVolumeRequest, v1.Volume]
 }
 
 // CreateVolume calls blixard.v1.VolumeService.CreateVolume.
@@ -154,6 +167,15 @@ func (c *volumeServiceClient) UpdateVolume(ctx context.Context, req *v1.UpdateVo
 	return nil, err
 }
 
+// RecoverVolume calls blixard.v1.VolumeService.RecoverVolume.
+func (c *volumeServiceClient) RecoverVolume(ctx context.Context, req *v1.RecoverVolumeRequest) (*v1.Volume, error) {
+	response, err := c.recoverVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // DeleteVolume calls blixard.v1.VolumeService.DeleteVolume.
 func (c *volumeServiceClient) DeleteVolume(ctx context.Context, req *v1.DeleteVolumeRequest) (*v1.Volume, error) {
 	response, err := c.deleteVolume.CallUnary(ctx, connect.NewRequest(req))
@@ -168,11 +190,14 @@ type VolumeServiceHandler interface {
 	// CreateVolume creates a volume on a host, or on the host of the first VM that uses it.
 	CreateVolume(context.Context, *v1.CreateVolumeRequest) (*v1.Volume, error)
 	GetVolume(context.Context, *v1.GetVolumeRequest) (*v1.Volume, error)
-	// ListVolumes returns volumes in the order of their names.
+	// ListVolumes returns volumes in the order of their names, except those that hold a disk of a VM.
 	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
-	// UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
-	// uses the volume sees the new size at its next start.
+	// UpdateVolume makes a volume larger, or changes its number of copies, labels and annotations. A
+	// VM that uses the volume sees the new size at its next start.
 	UpdateVolume(context.Context, *v1.UpdateVolumeRequest) (*v1.Volume, error)
+	// RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
+	// lacks. That takes effect when no VM can write to the old writer's copy any more.
+	RecoverVolume(context.Context, *v1.RecoverVolumeRequest) (*v1.Volume, error)
 	// DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it.
 	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error)
 }
@@ -210,6 +235,12 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(volumeServiceMethods.ByName("UpdateVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
+	volumeServiceRecoverVolumeHandler := connect.NewUnaryHandlerSimple(
+		VolumeServiceRecoverVolumeProcedure,
+		svc.RecoverVolume,
+		connect.WithSchema(volumeServiceMethods.ByName("RecoverVolume")),
+		connect.WithHandlerOptions(opts...),
+	)
 	volumeServiceDeleteVolumeHandler := connect.NewUnaryHandlerSimple(
 		VolumeServiceDeleteVolumeProcedure,
 		svc.DeleteVolume,
@@ -226,6 +257,8 @@ func NewVolumeServiceHandler(svc VolumeServiceHandler, opts ...connect.HandlerOp
 			volumeServiceListVolumesHandler.ServeHTTP(w, r)
 		case VolumeServiceUpdateVolumeProcedure:
 			volumeServiceUpdateVolumeHandler.ServeHTTP(w, r)
+		case VolumeServiceRecoverVolumeProcedure:
+			volumeServiceRecoverVolumeHandler.ServeHTTP(w, r)
 		case VolumeServiceDeleteVolumeProcedure:
 			volumeServiceDeleteVolumeHandler.ServeHTTP(w, r)
 		default:
@@ -251,6 +284,10 @@ func (UnimplementedVolumeServiceHandler) ListVolumes(context.Context, *v1.ListVo
 
 func (UnimplementedVolumeServiceHandler) UpdateVolume(context.Context, *v1.UpdateVolumeRequest) (*v1.Volume, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.UpdateVolume is not implemented"))
+}
+
+func (UnimplementedVolumeServiceHandler) RecoverVolume(context.Context, *v1.RecoverVolumeRequest) (*v1.Volume, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.VolumeService.RecoverVolume is not implemented"))
 }
 
 func (UnimplementedVolumeServiceHandler) DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.Volume, error) {

@@ -96,6 +96,18 @@ VolumePhase = Literal[
     "VOLUME_PHASE_DELETING",
 ]
 
+# CopyState is the condition of a copy.
+CopyState = Literal[
+    "COPY_STATE_UNSPECIFIED",
+    "COPY_STATE_CREATING",
+    "COPY_STATE_CATCHING_UP",
+    "COPY_STATE_READY",
+    "COPY_STATE_ABSENT",
+    "COPY_STATE_FAILED",
+    "COPY_STATE_REMOVING",
+    "COPY_STATE_OUTDATED",
+]
+
 # Protocol is the protocol of a port.
 Protocol = Literal[
     "PROTOCOL_UNSPECIFIED",
@@ -217,6 +229,7 @@ VMCondition = Literal[
     "VM_CONDITION_MIGRATED",
     "VM_CONDITION_NOT_MIGRATING",
     "VM_CONDITION_BOOTED",
+    "VM_CONDITION_COPIED",
 ]
 
 # Kind is a kind of resource.
@@ -536,6 +549,8 @@ class NodeDrainStatus(TypedDict, total=False):
     done: bool
     # The VMs that are left, in the order in which they move. Only GetNode returns them.
     moves: list[DrainMove]
+    # The copies that the node still keeps for writers on other hosts. Only GetNode returns them.
+    copies: list[DrainCopy]
 
 
 class DrainMove(TypedDict, total=False):
@@ -548,6 +563,17 @@ class DrainMove(TypedDict, total=False):
     target: str
     # A sentence for people.
     message: str
+
+
+class DrainCopy(TypedDict, total=False):
+    """DrainCopy is a copy of a volume on a node that is drained. It is removed when its replacement is current."""
+    volume: str
+    # The name of the host of the replacement; empty: none.
+    target: str
+    # As VolumeCopy.percent, of the replacement.
+    percent: int
+    # The copy leaves without a further change of the cluster.
+    moving: bool
 
 
 class GetRevisionRequest(TypedDict, total=False):
@@ -602,6 +628,12 @@ class Settings(TypedDict, total=False):
     blockLan: bool
     # The lowest port that users other than admins may publish, 1 to 65535 (default 1024).
     unprivilegedPortStart: int
+    # VMSpec.copies of new VMs that can have copies, 1 to 3 (default 1).
+    defaultCopies: int
+    # How long a copy of a volume may be absent before it is replaced (default 10 min).
+    copyAbsence: str
+    # The limit for bringing one copy up to date, a multiple of 1 MiB.
+    catchUpBytesPerSecond: Int64
 
 
 class JoinClusterRequest(TypedDict, total=False):
@@ -801,8 +833,10 @@ class VolumeSpec(TypedDict, total=False):
     """VolumeSpec describes a volume."""
     # A multiple of 1 MiB, at most 64 TiB. A volume never becomes smaller.
     sizeBytes: Int64
-    # Never changes.
+    # Changes only when the volume gets copies, which require VOLUME_FORMAT_RAW.
     format: VolumeFormat
+    # The number of hosts that keep the volume, 1 to 3 (default 1). More than one requires at most 4 TiB.
+    copies: int
 
 
 class VolumeStatus(TypedDict, total=False):
@@ -815,12 +849,45 @@ class VolumeStatus(TypedDict, total=False):
     # The present size: less than VolumeSpec.size_bytes until the host has made it larger.
     sizeBytes: Int64
     users: list[VolumeUser]
+    # Unset if the volume has never had more than one copy.
+    replication: Replication
 
 
 class VolumeUser(TypedDict, total=False):
     """VolumeUser is a VM that uses a volume."""
     vm: str
     readOnly: bool
+
+
+class Replication(TypedDict, total=False):
+    """Replication is the state of the copies of a volume."""
+    # VolumeSpec.copies
+    wantedCopies: int
+    # The writer comes first. Empty: the volume has no host yet.
+    copies: list[VolumeCopy]
+    # The name of the VM that must restart once before the copies are filled; empty: none.
+    restartVm: str
+    # The name of the host whose copy RecoverVolume will make the writer; empty: none.
+    recoverFrom: str
+    # The cluster was restored, and has not found the newest copy yet.
+    searching: bool
+
+
+class VolumeCopy(TypedDict, total=False):
+    """VolumeCopy is the file of a volume on one host."""
+    # The name of the host.
+    node: str
+    state: CopyState
+    # VMs use this copy, which sends their writes to the others.
+    writer: bool
+    # The copy has each write that a guest was told is durable.
+    current: bool
+    # How much of the volume the copy is known to have, 0 to 100.
+    percent: int
+    # With COPY_STATE_FAILED: a sentence for people.
+    message: str
+    # The copy has begun to catch up, so its content is of no single moment. RecoverVolume rejects it.
+    partial: bool
 
 
 class DeleteLeftDiskRequest(TypedDict, total=False):
@@ -1018,6 +1085,9 @@ class VMSpec(TypedDict, total=False):
     # Delete the VM when it was stopped, or has ended and the restart policy does not start it
     # again. Volumes are kept.
     deleteAfterEnd: bool
+    # The number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's, if
+    # the VM can have copies). An update without it keeps the number.
+    copies: int
 
 
 class ContainerImage(TypedDict, total=False):
@@ -1902,6 +1972,10 @@ class VMStatus(TypedDict, total=False):
     restoreSnapshot: str
     # The hosts that do not offer a published port of the VM, at most 16.
     portConflicts: list[PortConflict]
+    # The names of the other hosts that have a current copy of all the VM's data.
+    copyNodes: list[str]
+    # If its host were lost now, the VM would start on one of copy_nodes by itself.
+    survivesHostLoss: bool
 
 
 class VMFailure(TypedDict, total=False):
@@ -1938,6 +2012,8 @@ class VMVolume(TypedDict, total=False):
     readOnly: bool
     # The newest spec does not have the volume. The VM releases it at its next start.
     detaching: bool
+    # As in VolumeStatus. It can change while VM.revision stays the same.
+    replication: Replication
 
 
 # VMMigration is the current migration of a VM, or the last one.
@@ -1984,6 +2060,10 @@ class VMDisk(TypedDict, total=False):
     # Why the disk cannot be used; empty: it can. The VM does not start without it: see
     # StartVMRequest.new_disks.
     missing: str
+    # The name of the volume that holds a disk with copies, for GetVolume and RecoverVolume; empty: none.
+    volume: str
+    # As in VMVolume.
+    replication: Replication
 
 
 class PortConflict(TypedDict, total=False):
@@ -2356,12 +2436,21 @@ class UpdateVolumeRequest(TypedDict, total=False):
     name: str
     uid: str
     revision: Int64
-    # Only size_bytes can change.
+    # One request changes either size_bytes or copies.
     spec: VolumeSpec
     labels: dict[str, str]
     annotations: dict[str, str]
     # As in UpdateVMRequest.
     updateMask: list[str]
+
+
+class RecoverVolumeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+    # The name of the host that has the copy.
+    node: str
 
 
 class DeleteVolumeRequest(TypedDict, total=False):
@@ -2762,13 +2851,18 @@ class Methods:
         return self.call("VolumeService", "GetVolume", request, False)
 
     def list_volumes(self, **request: Unpack[ListVolumesRequest]) -> ListVolumesResponse:
-        """ListVolumes returns volumes in the order of their names."""
+        """ListVolumes returns volumes in the order of their names, except those that hold a disk of a VM."""
         return self.call("VolumeService", "ListVolumes", request, False)
 
     def update_volume(self, **request: Unpack[UpdateVolumeRequest]) -> Volume:
-        """UpdateVolume makes a volume larger, or changes its labels and annotations. A VM that
-        uses the volume sees the new size at its next start."""
+        """UpdateVolume makes a volume larger, or changes its number of copies, labels and annotations. A
+        VM that uses the volume sees the new size at its next start."""
         return self.call("VolumeService", "UpdateVolume", request, True)
+
+    def recover_volume(self, **request: Unpack[RecoverVolumeRequest]) -> Volume:
+        """RecoverVolume makes an outdated copy the writer, and accepts the loss of the writes that it
+        lacks. That takes effect when no VM can write to the old writer's copy any more."""
+        return self.call("VolumeService", "RecoverVolume", request, True)
 
     def delete_volume(self, **request: Unpack[DeleteVolumeRequest]) -> Volume:
         """DeleteVolume deletes a volume and its data. FAILED_PRECONDITION: a VM uses it."""

@@ -1,0 +1,176 @@
+package resource
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+const (
+	copyCreating   = blixardv1.CopyState_COPY_STATE_CREATING
+	copyCatchingUp = blixardv1.CopyState_COPY_STATE_CATCHING_UP
+	copyReady      = blixardv1.CopyState_COPY_STATE_READY
+	copyAbsent     = blixardv1.CopyState_COPY_STATE_ABSENT
+	copyFailed     = blixardv1.CopyState_COPY_STATE_FAILED
+)
+
+// Replication converts the copies of a volume, and returns nil if the volume is not replicated.
+func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replication {
+	r := v.GetReplication()
+	if r == nil {
+		return nil
+	}
+	out := &blixardv1.Replication{WantedCopies: max(v.Spec.GetCopies(), 1), Searching: r.Searching, RecoverFrom: view.Node(r.RecoverFrom).GetName()}
+	if v.Node == "" {
+		return out
+	}
+	view.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
+		if !readOnly && out.WantedCopies > 1 && !r.Searching && writesDirectly(vm, v) {
+			out.RestartVm = vm.Name
+		}
+		return true
+	})
+	writer := writerCopy(view, v)
+	out.Copies = append(out.Copies, writer)
+	for _, c := range v.Copies {
+		if c.Mirror != nil {
+			out.Copies = append(out.Copies, mirrorCopy(view.Node(c.NodeId), c.Mirror, writer))
+		}
+	}
+	for _, c := range out.Copies {
+		c.Current = c.Current && !r.Searching // the set of a backup may be outdated
+	}
+	return out
+}
+
+// writesDirectly reports whether a VM was started before its volume got copies, and so has no session.
+func writesDirectly(vm *logv1.VM, v *logv1.ClusterVolume) bool {
+	st := vm.GetStatus()
+	runs := st.GetPhase() == logv1.Phase_PHASE_RUNNING || st.GetPhase() == logv1.Phase_PHASE_PAUSED
+	startedWithCopies := vm.Spec.GetCopies() > 1 && st.GetSpecGeneration() == vm.SpecGeneration
+	return runs && !startedWithCopies && v.Replication.Epoch == nil
+}
+
+func writerCopy(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VolumeCopy {
+	out := &blixardv1.VolumeCopy{Node: v.Node, Writer: true, State: copyReady, Current: v.Status.GetMade()}
+	switch phase := v.Status.GetPhase(); {
+	case phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
+		out.State, out.Message, out.Current = copyFailed, text.Sentence(v.Status.Message), false
+	case isAbsent(view.Node(v.NodeId)):
+		out.State = copyAbsent
+	case v.Deleting:
+		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
+	case phase == logv1.VolumePhase_VOLUME_PHASE_FAILED:
+		out.State, out.Message = copyFailed, text.Sentence(v.Status.Message)
+	case !out.Current:
+		out.State = copyCreating
+	}
+	if out.Current {
+		out.Percent = 100
+	}
+	return out
+}
+
+func mirrorCopy(host *logv1.Node, m *logv1.Mirror, writer *blixardv1.VolumeCopy) *blixardv1.VolumeCopy {
+	out := &blixardv1.VolumeCopy{Node: host.GetName(), State: copyCatchingUp, Current: m.InSync, Percent: m.Percent, Partial: m.Partial && !m.InSync}
+	switch {
+	case isAbsent(host):
+		out.State = copyAbsent
+	case m.Error != "":
+		out.State, out.Message = copyFailed, text.Sentence(m.Error)
+	case m.Retiring:
+		out.State = blixardv1.CopyState_COPY_STATE_REMOVING
+	case m.InSync:
+		out.State = copyReady
+	case !m.Made:
+		out.State = copyCreating
+	case writer.State == copyAbsent || writer.State == copyFailed && !writer.Current:
+		out.State = blixardv1.CopyState_COPY_STATE_OUTDATED
+	}
+	if out.Current {
+		out.Percent = 100
+	}
+	return out
+}
+
+func isAbsent(host *logv1.Node) bool {
+	return host.GetLost() || host.GetHost().GetSuspect() || host.GetHost().GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
+}
+
+// VMIn converts a VM of a state, with the copies of its data.
+func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
+	name := func(id uint64) string { return view.Node(id).GetName() }
+	out := VM(vm, name)
+	st := out.Status
+	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), SurvivesHostLoss(view, vm)
+	st.Volumes = slices.DeleteFunc(st.Volumes, func(held *blixardv1.VMVolume) bool {
+		v := view.VolumeByUID(held.Uid)
+		held.Replication = Replication(view, v)
+		return v.GetOwner() != ""
+	})
+	for _, m := range vm.Spec.GetVolumes() {
+		if !m.Own {
+			continue
+		}
+		v := view.Volume(m.Volume)
+		if v == nil || v.Owner != vm.Uid { // the request was only validated
+			continue
+		}
+		// The disk keeps its record until its file has become the volume.
+		i := slices.IndexFunc(st.Disks, func(d *blixardv1.VMDisk) bool { return d.Name == m.Disk })
+		if i < 0 {
+			i = len(st.Disks)
+			st.Disks = append(st.Disks, &blixardv1.VMDisk{Name: m.Disk, Uid: v.Uid, Node: v.Node, Created: v.Status.GetMade()})
+		}
+		st.Disks[i].Volume, st.Disks[i].Replication = v.Name, Replication(view, v)
+		if v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST {
+			st.Disks[i].Missing = text.Sentence(v.Status.Message)
+		}
+	}
+	return out
+}
+
+// SurvivesHostLoss reports whether a VM would start on a host with its data, if its own were lost now.
+func SurvivesHostLoss(view *cluster.State, vm *logv1.VM) bool {
+	if vm.Spec.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_WAIT ||
+		!slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return !isAbsent(view.Node(id)) }) {
+		return false
+	}
+	voters, remaining := 0, 0
+	view.Servers(func(n *logv1.Node) bool {
+		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
+			if voters++; n.Id != vm.Placement.GetNodeId() && (n.Host == nil || !isAbsent(n)) {
+				remaining++
+			}
+		}
+		return true
+	})
+	return remaining > voters/2
+}
+
+// IsCopying reports whether a copy of a volume will become current without another change.
+func IsCopying(r *blixardv1.Replication) bool {
+	return hasPendingCopy(r) && r.Copies[0].State == copyReady
+}
+
+// IsCopyingVM is IsCopying for all disks and volumes of a VM.
+func IsCopyingVM(vm *blixardv1.VM) bool {
+	st := vm.GetStatus()
+	all := append(Each(st.GetDisks(), (*blixardv1.VMDisk).GetReplication), Each(st.GetVolumes(), (*blixardv1.VMVolume).GetReplication)...)
+	return slices.ContainsFunc(all, func(r *blixardv1.Replication) bool {
+		// A host may report a running VM before the volume that the start has created.
+		return IsCopying(r) || hasPendingCopy(r) && r.Copies[0].State == copyCreating && st.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING
+	})
+}
+
+func hasPendingCopy(r *blixardv1.Replication) bool {
+	return r.GetRestartVm() == "" && !r.GetSearching() && slices.ContainsFunc(r.GetCopies(), IsPendingCopy)
+}
+
+// IsPendingCopy reports whether a copy other than the writer is being created, or is catching up.
+func IsPendingCopy(c *blixardv1.VolumeCopy) bool {
+	return !c.Writer && (c.State == copyCreating || c.State == copyCatchingUp)
+}

@@ -6,6 +6,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -23,11 +24,12 @@ type leader struct {
 	hosts               map[uint64]*hostView
 	changedHosts        map[uint64]struct{} // hosts whose record changed in this step
 	confProposedAt      int64               // last proposal of a configuration change
-	choreProposedAt     int64               // last proposal of a PlaceOp or CollectOp
-	settleCheckedAt     int64               // last check whether the wait after a restore is over
-	levelProposedAt     map[uint64]int64    // by node id
-	migrationProposedAt map[uint64]int64    // last proposal of a switch or cancellation, by migration id
-	pushedTable         uint64              // Meta.network_revision at the last push of the table
+	repairsCheckedAt    int64
+	choreProposedAt     int64            // last proposal of a PlaceOp or CollectOp
+	settleCheckedAt     int64            // last check whether the wait after a restore is over
+	levelProposedAt     map[uint64]int64 // by node id
+	migrationProposedAt map[uint64]int64 // last proposal of a switch or cancellation, by migration id
+	pushedTable         uint64           // Meta.network_revision at the last push of the table
 	nextTablePushAt     int64
 }
 
@@ -129,6 +131,12 @@ func (l *leader) tick() {
 	l.reconcileConfig()
 	l.maybeSettle()
 	l.recordLevel(l.id.ID, l.cfg.Level)
+	if l.now.Boot-l.repairsCheckedAt >= second {
+		l.repairsCheckedAt = l.now.Boot
+		if op := cluster.DueRepairs(l.state, l.loggedTime()); op != nil {
+			l.propose(&logv1.Command{Op: &logv1.Command_RepairCopies{RepairCopies: op}})
+		}
+	}
 	if l.now.Boot-l.choreProposedAt >= second && (l.state.Meta().PlaceMore || l.state.CollectDue(l.loggedTime())) {
 		l.choreProposedAt = l.now.Boot
 		if l.state.Meta().PlaceMore {

@@ -224,7 +224,7 @@ func (s *State) requiredRight(cmd *logv1.Command) Right {
 			return Edit
 		}
 	case *logv1.Command_CreateSnapshot, *logv1.Command_DeleteSnapshot,
-		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume,
+		*logv1.Command_CreateVolume, *logv1.Command_GrowVolume, *logv1.Command_DeleteVolume, *logv1.Command_SetCopies, *logv1.Command_RecoverVolume,
 		*logv1.Command_Tag, *logv1.Command_AddContainer, *logv1.Command_DeleteImage, *logv1.Command_SetKernel:
 		return Edit
 	}

@@ -42,7 +42,9 @@ func (tx *tx) applyCommand() *logv1.Response {
 	tx.recordUserChange(resp)
 	resp.Revision = tx.index
 	tx.placePending()
+	repairCopies(tx)
 	tx.advanceDrains()
+	repairCopies(tx)
 	if tx.holdersChanged || tx.cmd.GetSettle() != nil {
 		placeFloatingAddresses(tx)
 	}

@@ -48,7 +48,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	a.Paused, a.ArrivingBoot = vm.Paused, vm.Placement.GetArrivingBoot()
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
 	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), devicesForSpec(vm)
-	a.Volumes = s.volumeConfigs(vm, node)
+	a.Volumes, a.Run = s.volumeConfigs(vm, node), a.Run && !awaitsWriter(s, vm)
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
 		if g := s.generationBeforeResize(vm); g != nil { // the target must match the size of the running guest
@@ -66,16 +66,22 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	if a.Fallback != nil {
 		needs = append(needs, inputArtifacts(a.Fallback.Spec, a.Fallback.Pins)...)
 	}
-	for _, art := range needs {
+	a.Sources = artifactSources(s, needs)
+	return a
+}
+
+// artifactSources returns the addresses from which each artifact can be fetched.
+func artifactSources(s *State, artifacts []*logv1.Artifact) (list []*logv1.ArtifactSource) {
+	for _, art := range artifacts {
 		src := &logv1.ArtifactSource{Artifact: art}
 		for _, id := range s.Artifact(art.Digest).GetNodes() {
 			if n := s.Node(id); n != nil {
 				src.Addresses = append(src.Addresses, n.Address)
 			}
 		}
-		a.Sources = append(a.Sources, src)
+		list = append(list, src)
 	}
-	return a
+	return list
 }
 
 // migrationOrder returns the order for a host as source or target of the VM's live migration.

@@ -43,21 +43,23 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 }
 
 // addImageMount adds a volume of the image to a spec, and reports whether it did. The mounts of the
-// user take precedence. The volume keeps the VM on its host, whatever on_host_loss was.
+// user take precedence. A VM with a volume is never replaced.
 func addImageMount(spec *logv1.VMSpec, m *logv1.VolumeMount) bool {
 	if slices.ContainsFunc(spec.Volumes, func(o *logv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
 		slices.ContainsFunc(spec.Shares, func(o *logv1.Share) bool { return o.MountPoint == m.MountPoint }) {
 		return false
 	}
 	spec.Volumes = append(slices.Clip(spec.Volumes), m)
-	spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	}
 	return true
 }
 
 // imageMounts returns the volumes that a VM has because of its image.
 func imageMounts(vm *logv1.VM) (mounts []*logv1.VolumeMount) {
 	for _, m := range vm.GetSpec().GetVolumes() {
-		if isImageVolume(vm, m.Volume) {
+		if !m.Own && isImageVolume(vm, m.Volume) {
 			mounts = append(mounts, m)
 		}
 	}

@@ -18,7 +18,7 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 		s.wantEvent("VolumeCreated", "", "", text.VolumeCreated.With(name, mib))
 		wantList(t, vm.Spec.Volumes, &logv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
 		wantList(t, vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: uid})
-		wantEqual(t, vm.Spec.OnHostLoss, logv1.OnHostLoss_ON_HOST_LOSS_WAIT)
+		wantEqual(t, waitsForHost(vm), true)
 		wantFields(t, s.Volume(name), fields{"Uid": uid, "Spec.SizeMib": mib, "Node": "ant"})
 
 		// A volume that the user has mounted belongs to the user from then on.

@@ -30,7 +30,7 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 		Tags: vm.Tags, ChangeRevision: vm.ChangeRevision, WrittenSpec: vm.WrittenSpec, RestartMark: vm.RestartMark, SpecRevision: vm.SpecRevision,
 		HostLoss: vm.HostLoss, StartFailures: slices.Clone(vm.StartFailures), Found: vm.Found, SearchIncomplete: vm.SearchIncomplete,
 		FoundHandedOver: vm.FoundHandedOver, FailedMigration: vm.FailedMigration,
-		EndpointRevision: vm.EndpointRevision, PortConflicts: slices.Clone(vm.PortConflicts),
+		EndpointRevision: vm.EndpointRevision, PortConflicts: slices.Clone(vm.PortConflicts), CopyNodes: slices.Clone(vm.CopyNodes),
 	}
 	if vm.Runner != nil {
 		c.Runner = clone(vm.Runner)

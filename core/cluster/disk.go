@@ -88,12 +88,12 @@ func holdsData(vm *logv1.VM) bool {
 }
 
 // waitsForHost reports whether a VM stays on its host when the host is lost. If on_host_loss is not
-// set, a VM stays if it holds data.
+// set, a VM stays if it holds data that no other host has.
 func waitsForHost(vm *logv1.VM) bool {
 	if how := vm.Spec.GetOnHostLoss(); how != logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
 		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
-	return holdsData(vm)
+	return holdsData(vm) && len(vm.CopyNodes) == 0
 }
 
 func diskOf(vm *logv1.VM, name string) *logv1.VMDisk {
@@ -299,7 +299,10 @@ func isFirstRun(d *logv1.VMDisk, o *logv1.Observation) bool {
 
 // missingDisks returns the disks that a VM needs for its next start and that are missing.
 func missingDisks(vm *logv1.VM) (list []*logv1.VMDisk) {
-	for _, name := range vmspec.OwnDisks(vm.Spec) {
+	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" }) {
+		return nil
+	}
+	for _, name := range vmspec.OwnDisks(vmspec.WithoutOwnMounts(vm.Spec)) {
 		if d := diskOf(vm, name); d.GetMissing() != "" {
 			list = append(list, d)
 		}

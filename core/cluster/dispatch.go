@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"slices"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -121,6 +123,13 @@ func (tx *tx) dispatchStorageOp() (_ *logv1.Response, ok bool) {
 	switch op := tx.cmd.GetOp().(type) {
 	case *logv1.Command_CreateVolume:
 		return tx.createVolume(op.CreateVolume), true
+	case *logv1.Command_SetCopies:
+		return setCopies(tx, op.SetCopies), true
+	case *logv1.Command_RecoverVolume:
+		return recoverVolume(tx, op.RecoverVolume), true
+	case *logv1.Command_RepairCopies:
+		tx.touchedVolumes = slices.Clone(op.RepairCopies.GetVolumes())
+		return nil, true
 	case *logv1.Command_GrowVolume:
 		return tx.growVolume(op.GrowVolume), true
 	case *logv1.Command_DeleteVolume:

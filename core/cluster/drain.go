@@ -152,7 +152,7 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 	for _, vm := range tx.placedByPriority(n.Id) {
 		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vm.Status.GetReason() == hostShutdown
 		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
-		if !stopped || busy || !vm.Run || holdsData(vm) || waitsForHost(vm) {
+		if !stopped || busy || !vm.Run || holdsData(vm) && len(vm.CopyNodes) == 0 || waitsForHost(vm) {
 			continue
 		}
 		if _, _, ok := r.claimHost(vm); ok {
@@ -211,7 +211,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 			tx.addEvent("VMMoving", vm.Name, n.Name, text.VMDrained.With())
 		}
 	}
-	if done := leaving == 0 && left == 0; done != n.Drain.Done {
+	if done := !isCopyingFrom(tx, n.Id) && leaving == 0 && left == 0; done != n.Drain.Done {
 		m := copyNode(tx.Node(n.Id))
 		m.Drain = clone(m.Drain)
 		m.Drain.Done = done

@@ -50,7 +50,7 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 		out.Verdicts = append(out.Verdicts, v)
 		return true
 	})
-	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + ipam.DescribeConflicts(out.Vm.PortConflicts))
+	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + describeCopies(s, vm) + ipam.DescribeConflicts(out.Vm.PortConflicts))
 	return out, nil
 }
 
@@ -71,7 +71,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		if lacksData != "" {
 			return lacksData
 		}
-		if l := s.vmNeed(vm).Local; len(l) > 0 {
+		if l := s.vmNeed(vm).Local; len(l) > 0 && l[0].Where != "" {
 			return text.WaitsForHostWith.With(l[0].Where, l[0].What, fits, hosts)
 		}
 		why := text.WaitsForHost.With(fits, hosts)
@@ -140,7 +140,7 @@ func (s *State) describeMissingData(vm *logv1.VM) string {
 		return message
 	}
 	for _, m := range vm.Spec.GetVolumes() {
-		if st := s.Volume(m.Volume).GetStatus(); st.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST {
+		if st := s.Volume(m.Volume).GetStatus(); st.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST || s.Volume(m.Volume).GetReplication().GetSearching() {
 			return text.ItsVolumeNotReady.With(m.Volume, st.Message)
 		}
 	}

@@ -115,7 +115,7 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 			tx.releaseStandby(copyVM(vm), n, why)
 			continue
 		}
-		if !vm.Deleting && waitsForHost(vm) {
+		if !vm.Deleting && waitsForHost(vm) && len(vm.CopyNodes) == 0 {
 			vm = clone(vm)
 			vm.Run = false
 			clearPause(vm)

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/nettable"
 	"github.com/blixard/blixard/core/text"
@@ -165,6 +166,7 @@ func (tx *tx) setAddress(op *logv1.SetAddressOp) *logv1.Response {
 // resendAddresses resends the assignments for which a host may have to call another node: those of
 // VMs that move, or whose newest spec is not built yet. The lists of runners to prebuild are resent, too.
 func (tx *tx) resendAddresses() {
+	editReplicated(tx, (*copies.Edit).Reorder)
 	var preparing []uint64
 	for _, key := range tx.idx.PreparedRunners.Keys() {
 		preparing = append(preparing, binary.BigEndian.Uint64([]byte(key)))

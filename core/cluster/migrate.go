@@ -301,6 +301,15 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) (*schedule.Hos
 	fits := func(h *schedule.Host) bool {
 		return h.ID != from.Id && (to == nil || h.ID == to.Id) && s.whyUnfitTarget(vm, from, s.Node(h.ID)) == ""
 	}
+	if volumes := replicatedVolumes(s, vm); len(volumes) > 0 { // a host with copies needs no space for them
+		less := need
+		for _, v := range volumes {
+			less.DiskMiB -= v.Spec.SizeMib
+		}
+		if h, ok := r.claimMatching(vm, less, func(h *schedule.Host) bool { return hasCopiesOn(s, vm, h.ID) && fits(h) }); ok {
+			return h, true
+		}
+	}
 	if holds := vm.GetRunner().GetNodes(); len(holds) > 1 {
 		if h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) && fits(h) }); ok {
 			return h, true
@@ -538,6 +547,8 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 		case logv1.MigrationStep_MIGRATION_STEP_LISTENING:
 			if m.Loaded {
 				tx.abortMigration(vm, n, text.GuestGoneFromTarget.With(m.To))
+			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING && !hasCopiesOn(tx.State, vm, n.Id) {
+				m.Listening, m.Message = true, text.CopiesCatchUp.With(m.To)
 			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING {
 				m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(m.To)
 				vm.AssignmentRevision = tx.index
@@ -555,7 +566,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	old := tx.VM(op.Name)
 	m := old.GetMigration()
 	from, to := tx.Node(old.GetPlacement().GetNodeId()), tx.Node(m.GetOther().GetNodeId())
-	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded()
+	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() && hasCopiesOn(tx.State, old, to.GetId())
 	if !ready || op.Term != tx.term {
 		return nil
 	}
@@ -572,6 +583,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	vm.Placement.ArrivingBoot = vm.Status.GetBoot()
 	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
 	tx.switchVolumes(vm, to)
+	promoteVolumes(tx, vm, to.Id)
 	moveDisks(vm, from)
 	vm.Migration, vm.HostLoss = m, nil
 	st := clone(vm.Status)

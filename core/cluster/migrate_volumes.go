@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -26,23 +27,13 @@ func isVolumeMigrating(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
 }
 
-// copyOn returns the volume's copy on a node, or nil.
-func copyOn(v *logv1.ClusterVolume, node uint64) *logv1.VolumeCopy {
-	for _, c := range v.GetCopies() {
-		if c.NodeId == node {
-			return c
-		}
-	}
-	return nil
-}
-
 // CopiesOn calls f for every volume copy on a host, until f returns false. f must not modify its
 // arguments.
 func (s *State) CopiesOn(node uint64, f func(*logv1.ClusterVolume, *logv1.VolumeCopy) bool) {
 	prefix := sortKey(node)
 	s.idx.VolumeCopies.Ascend(prefix, func(k, name string) bool {
 		v := s.Volume(name)
-		return strings.HasPrefix(k, prefix) && f(v, copyOn(v, node))
+		return strings.HasPrefix(k, prefix) && f(v, copies.On(v, node))
 	})
 }
 
@@ -54,9 +45,10 @@ func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
 	return list
 }
 
-func copyOrder(v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
+func copyOrder(s *State, v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: c.SizeMib, Remove: c.Removing, Copy: c.Copy, Arriving: c.Arriving,
+		Made: c.Mirror.GetMade(), Replication: replicationOrder(s, v, c.NodeId),
 	}
 }
 
@@ -75,7 +67,7 @@ func (tx *tx) changeCopies(v *logv1.ClusterVolume, f func(c *logv1.VolumeCopy) b
 func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
 	tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
 		was := c.Removing
-		c.Removing = true
+		c.Removing, c.Mirror = true, nil
 		return !was
 	})
 }
@@ -85,7 +77,7 @@ func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
 func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	v = clone(v)
 	if host != nil {
-		tx.accountDisk(host, -int64(copyOn(v, id).SizeMib))
+		tx.accountDisk(host, -int64(copies.On(v, id).SizeMib))
 	}
 	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
 	tx.retryPending()
@@ -96,10 +88,10 @@ func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	tx.putRecord(volumeKey(v.Name), v)
 }
 
-// isStaleInventory reports whether v has migrated, and an inventory at revision predates its newest
+// isStaleInventory reports whether v has migrated or is replicated, and an inventory at revision predates its newest
 // order.
 func isStaleInventory(v *logv1.ClusterVolume, revision uint64) bool {
-	return v.Copy != 0 && revision < v.OrderRevision
+	return (v.Copy != 0 || v.Replication != nil) && revision < v.OrderRevision
 }
 
 // copyGone reports whether r shows that a copy marked for removal no longer exists. An arriving copy
@@ -112,13 +104,15 @@ func copyGone(c *logv1.VolumeCopy, r *logv1.VolumeReport) bool {
 // confirmsArrival reports whether r confirms a migrated volume on its new host, while a left-behind
 // copy waits for that.
 func confirmsArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
-	return !r.Absent && !r.Arriving && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return !c.Arriving && !c.Removing })
+	return !r.Absent && !r.Arriving && r.Copy == v.Copy && slices.ContainsFunc(v.Copies, isLeftBehind)
 }
+
+func isLeftBehind(c *logv1.VolumeCopy) bool { return !c.Arriving && !c.Removing && c.Mirror == nil }
 
 // arrivedAfterBackup reports whether r shows that the volume came from a migration that the restored
 // state does not contain.
 func arrivedAfterBackup(v *logv1.ClusterVolume, r *logv1.VolumeReport) bool {
-	return !r.Absent && !r.Arriving && r.Copy != v.Copy
+	return !r.Absent && !r.Arriving && r.Copy != v.Copy && v.Replication == nil
 }
 
 // recordArrival updates v if r shows a completed migration. For an unknown migration, v adopts its
@@ -129,7 +123,7 @@ func (tx *tx) recordArrival(v *logv1.ClusterVolume, r *logv1.VolumeReport) {
 		v.Copy, v.OrderRevision = r.Copy, tx.index
 	case confirmsArrival(v, r):
 		tx.changeCopies(v, func(c *logv1.VolumeCopy) bool {
-			left := !c.Arriving && !c.Removing
+			left := isLeftBehind(c)
 			c.Removing = c.Removing || left
 			return left
 		})
@@ -159,6 +153,8 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 			return text.ItsVolumeNotReady.With(v.Name, v.Status.GetMessage()), text.SeeVolume.With(v.Name)
 		case v.Status.SizeMib != v.Spec.SizeMib:
 			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
+		case v.Replication != nil && len(v.Replication.SessionKey) == 0:
+			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 		case isVolumeMigrating(v):
 			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
 		}
@@ -179,7 +175,7 @@ func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
 func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 	for _, m := range vm.Spec.GetVolumes() {
 		v := s.Volume(m.Volume)
-		if copyOn(v, n.Id) != nil {
+		if c := copies.On(v, n.Id); c != nil && c.Mirror == nil {
 			return text.HasOldCopy.With(m.Volume)
 		}
 		if slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == v.GetUid() }) {
@@ -194,6 +190,9 @@ func (s *State) whyCopyConflicts(vm *logv1.VM, n *logv1.Node) string {
 func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 	for _, m := range vm.Spec.GetVolumes() {
 		v := clone(tx.Volume(m.Volume))
+		if v.Replication != nil { // repairCopies adds a mirror
+			continue
+		}
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: target.Id, Copy: tx.index, Arriving: true, SizeMib: v.Spec.SizeMib, OrderRevision: tx.index})
 		tx.accountDisk(target, int64(v.Spec.SizeMib))
 		tx.putRecord(volumeKey(v.Name), v)

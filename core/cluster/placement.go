@@ -84,9 +84,11 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 		Nix:     vmspec.NixBuilt(spec),
 	}
 	for _, d := range spec.GetImage().GetDisks() {
-		n.DiskMiB += d.GetSizeMib()
+		if vmspec.OwnMount(spec, d.GetName()) == nil {
+			n.DiskMiB += d.GetSizeMib()
+		}
 	}
-	if layers := bootspec.LayerMiB(spec.GetImage()); layers > 0 {
+	if layers := bootspec.LayerMiB(spec.GetImage()); layers > 0 && vmspec.OwnMount(spec, bootspec.LayerDisk) == nil {
 		n.DiskMiB -= layers - layers*1000/s.layerOvercommit()
 	}
 	n.DiskMiB += vmspec.NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().GetDiskMib()
@@ -127,7 +129,7 @@ func hypervisorChoice(k *hypervisor.Kind) schedule.Choice {
 // is built, they also cover the fallback spec.
 func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 	n := s.specNeed(vm.Spec)
-	s.addVolumeNeeds(&n, vm.Spec)
+	s.addVolumeNeeds(&n, vm.Spec, vm)
 	s.addDiskNeeds(&n, vm)
 	n.Only = vm.Restore.GetNodeId()
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
@@ -300,6 +302,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
 	}
+	promoteVolumes(tx, vm, id)
 	node := copyNode(tx.Node(id))
 	vm.Placement = &logv1.Placement{
 		NodeId: id, Node: node.Name, Epoch: node.Host.Epoch,
@@ -319,7 +322,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Phase: logv1.Phase_PHASE_PENDING, Reason: "Placed", ChangeTime: tx.wallTime(),
 		Message: text.PlacedUnreported.With(node.Name),
 	}
-	vm.Placement.DiskMib -= tx.addVolumeNeeds(&schedule.Need{}, vm.Spec) // volumes have their own reservations
+	vm.Placement.DiskMib -= tx.addVolumeNeeds(&schedule.Need{}, vm.Spec, vm) // volumes have their own reservations
 	accountPlacement(node, vm.Placement, +1)
 	tx.bindVolumes(vm, node)
 	node.Host.Revision = tx.index
@@ -446,15 +449,20 @@ func (tx *tx) updateLeases() {
 		return true
 	})
 	for _, o := range placed {
-		vm, node := tx.VMByUID(o.uid), tx.Node(o.node)
-		want, p := tx.leaseFor(vm, node), placementOn(vm, o.node)
-		if want == p.TargetLease && tx.leaseMs(vm, want) == p.TargetLeaseMs {
-			continue
-		}
-		vm, node = clone(vm), clone(node)
-		tx.setTargetLease(vm, placementOn(vm, o.node), node)
-		tx.putAssignmentOn(vm, node)
+		updateLease(tx, tx.VMByUID(o.uid), o.node)
 	}
+}
+
+// updateLease recomputes the target lease of a VM's placement on a host, if there is one.
+func updateLease(tx *tx, vm *logv1.VM, id uint64) {
+	node := tx.Node(id)
+	want, p := tx.leaseFor(vm, node), placementOn(vm, id)
+	if p == nil || want == p.TargetLease && tx.leaseMs(vm, want) == p.TargetLeaseMs {
+		return
+	}
+	vm, node = clone(vm), clone(node)
+	tx.setTargetLease(vm, placementOn(vm, id), node)
+	tx.putAssignmentOn(vm, node)
 }
 
 // setTargetLease sets the lease that p should have on node. A looser class or a longer lease takes

@@ -98,6 +98,10 @@ func subjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_NODE, op.ConfirmOff.GetName()
 	case *logv1.Command_RemoveNode:
 		return logv1.Kind_KIND_NODE, op.RemoveNode.GetName()
+	case *logv1.Command_SetCopies:
+		return logv1.Kind_KIND_VOLUME, op.SetCopies.GetName()
+	case *logv1.Command_RecoverVolume:
+		return logv1.Kind_KIND_VOLUME, op.RecoverVolume.GetName()
 	case *logv1.Command_GrowVolume:
 		return logv1.Kind_KIND_VOLUME, op.GrowVolume.GetName()
 	case *logv1.Command_DeleteVolume:

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -74,6 +75,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		}
 		tx.putRecord(nodeKey(n.Id), n)
 	}
+	editReplicated(tx, (*copies.Edit).StartSearch)
 	tx.resetVMsAfterRestore()
 	defer tx.endSearch() // there may be no host to wait for
 	tx.addEvent("ClusterRestored", "", op.Node.GetName(), text.ClusterRestored.With(tx.meta.Generation, tx.index-RestoreGap))

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -52,6 +53,13 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 	n := tx.Node(op.NodeId)
 	if !n.GetHost().GetUnsearched() {
 		return nil
+	}
+	for _, r := range op.Volumes {
+		if v := tx.VolumeByUID(r.GetUid()); v != nil {
+			e := copySite(tx.State).Edit(v)
+			e.Find(n.Id, r)
+			storeEdit(tx, e)
+		}
 	}
 	for _, f := range op.Found {
 		vm := tx.VMByUID(f.Uid)
@@ -173,11 +181,11 @@ func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
 	inBackup := f.Incarnation.GetIndex() <= tx.meta.Restored-RestoreGap
 	for _, h := range vm.Volumes {
 		v := tx.VolumeByUID(h.Uid)
-		if h.ReadOnly || v == nil || v.NodeId == node || inBackup && !copyOn(v, node).GetArriving() {
+		if h.ReadOnly || v == nil || v.Replication != nil || v.NodeId == node || inBackup && !copies.On(v, node).GetArriving() {
 			continue
 		}
 		to := copyNode(tx.Node(node))
-		if copyOn(v, node) != nil { // the copy has become the volume
+		if copies.On(v, node) != nil { // the copy has become the volume
 			tx.dropCopy(v, to, node)
 		}
 		if from := tx.Node(v.NodeId); from.GetHost() != nil {
@@ -211,7 +219,7 @@ func mayHaveMigratedAway(vm *logv1.VM) bool {
 func (tx *tx) setVolumesAside(vm *logv1.VM) {
 	for _, h := range vm.Volumes {
 		v := clone(tx.VolumeByUID(h.Uid))
-		if n := tx.Node(v.GetNodeId()); h.ReadOnly || h.Leaving || n.GetHost() == nil || n.Lost {
+		if n := tx.Node(v.GetNodeId()); h.ReadOnly || h.Leaving || v.GetReplication() != nil || n.GetHost() == nil || n.Lost {
 			continue
 		}
 		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})

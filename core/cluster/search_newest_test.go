@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -62,7 +63,7 @@ func (s diskSearch) loseHost(node uint64) {
 func (s diskSearch) wantVolumeOn(node uint64) {
 	s.t.Helper()
 	v := s.Volume("data")
-	if v.NodeId != node || v.Uid != s.before.Volumes[0].Uid || copyOn(v, node) != nil || s.diskOf(node) != 100 || s.VM("web").Searching {
+	if v.NodeId != node || v.Uid != s.before.Volumes[0].Uid || copies.On(v, node) != nil || s.diskOf(node) != 100 || s.VM("web").Searching {
 		s.t.Errorf("want the volume on %d, which reserves %d MiB; searching: %t; got %v", node, s.diskOf(node), s.VM("web").Searching, v)
 	}
 }

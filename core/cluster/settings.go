@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -15,6 +16,7 @@ func DefaultSettings() *logv1.Settings {
 	return &logv1.Settings{
 		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, MaxVmLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
 		VcpuOvercommitMilli: 4_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
+		DefaultCopies: 1, CopyAbsenceMs: 600_000, CatchUpMib: 100,
 	}
 }
 
@@ -73,6 +75,9 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"layer overcommit", func(s *logv1.Settings) *uint32 { return &s.LayerOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
 		{"request memory", func(s *logv1.Settings) *uint32 { return &s.DedupeWindowMs }, nil, 60_000, 86_400_000, msText},
 		{"unprivileged port start", func(s *logv1.Settings) *uint32 { return &s.UnprivilegedPortStart }, nil, 1, 65_535, plain},
+		{"default copies", func(s *logv1.Settings) *uint32 { return &s.DefaultCopies }, nil, 1, vmspec.MaxCopies, plain},
+		{"copy absence", func(s *logv1.Settings) *uint32 { return &s.CopyAbsenceMs }, nil, 10_000, 7 * 86_400_000, msText},
+		{"catch-up rate", func(s *logv1.Settings) *uint32 { return &s.CatchUpMib }, nil, 1, 100_000, times(1, " MiB/s")},
 		{"level", func(s *logv1.Settings) *uint32 { return &s.Level }, nil, 1, Level, plain},
 	}
 	for i := range list {

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -33,6 +34,9 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	}
 	if next.LayerOvercommitMilli > old.LayerOvercommitMilli {
 		tx.retryPending()
+	}
+	if next.CatchUpMib != old.CatchUpMib {
+		editReplicated(tx, (*copies.Edit).Reorder)
 	}
 	tx.addEvent("SettingsChanged", "", "", changedSettings(old, next))
 	tx.updateLeases()

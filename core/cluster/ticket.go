@@ -58,7 +58,10 @@ func (s *State) hostNeeds(host, target uint64, u Use) bool {
 		}
 		return isBuild(a.Runner) || isBuild(a.Fallback.GetRunner())
 	}
-	return slices.ContainsFunc(s.placedOn(host), func(vm *logv1.VM) bool { return requires(s.assignmentFor(vm, host)) }) ||
+	prefetches := func(v *logv1.ClusterVolume) bool {
+		return u.Purpose == logv1.Purpose_PURPOSE_IMAGE && requires(&logv1.Assignment{Sources: replicationOrder(s, v, host).GetPrefetch()})
+	}
+	return slices.ContainsFunc(s.copiesOf(host), prefetches) || slices.ContainsFunc(s.placedOn(host), func(vm *logv1.VM) bool { return requires(s.assignmentFor(vm, host)) }) ||
 		slices.ContainsFunc(s.Preparations(host), func(p *logv1.Preparation) bool { return isBuild(p.Runner) })
 }
 

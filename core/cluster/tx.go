@@ -23,6 +23,8 @@ type tx struct {
 	subjectVM *logv1.VM
 	// holdersChanged is set if a floating address may have to move.
 	holdersChanged bool
+	// The names of the records that repairCopies must look at.
+	touchedVolumes, touchedVMs []string
 }
 
 func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }
@@ -48,6 +50,7 @@ func (tx *tx) putRecord(key string, m proto.Message) {
 	case *logv1.VMSnapshot:
 		m.Revision = tx.meta.GetApplied()
 	}
+	touchCopies(tx, m)
 	old := getRecord[proto.Message](tx.State, key)
 	tx.holdersChanged = tx.holdersChanged || floating.Affects(old, m)
 	if nettable.Stamp(old, m, tx.meta.GetApplied()); nettable.Revision(m) > tx.meta.NetworkRevision {

@@ -101,7 +101,7 @@ func (tx *tx) rollbackVM(op *logv1.RollbackVMOp) *logv1.Response {
 		return resp
 	}
 	if grown := vmspec.WithAddedDisks(next, vm); grown != next {
-		if err := vmspec.ValidateVM(op.Name, grown.Spec); err != nil { // the disks may not suit the earlier spec
+		if err := vmspec.ValidateVM(op.Name, vmspec.WithoutOwnMounts(grown.Spec)); err != nil { // the disks may not suit the earlier spec
 			return &logv1.Response{Error: err}
 		}
 		next = grown
@@ -163,6 +163,11 @@ type change struct {
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
 // identical spec creates no generation, unless c.fresh is set.
 func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
+	spec, err := vmspec.WithOwnMounts(next.Spec, old)
+	if err != nil {
+		return &logv1.Response{Error: err}
+	}
+	next = &logv1.Generation{SpecGeneration: next.SpecGeneration, Spec: spec, WrittenSpec: next.WrittenSpec, Pins: next.Pins, Runner: next.Runner}
 	vm := clone(old)
 	vm.WrittenSpec = next.WrittenSpec
 	if !c.fresh && proto.Equal(old.Spec, next.Spec) && proto.Equal(old.Pins, next.Pins) {
@@ -206,10 +211,14 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	if resp := tx.holdVolumes(vm); resp != nil {
 		return resp
 	}
-	tx.recordDisks(vm)
-	if c.validateOnly {
+	edits, own, resp := planVolumeCopies(tx, vm, old)
+	if resp != nil {
+		return resp
+	}
+	if tx.recordDisks(vm); c.validateOnly {
 		return vmResponse(vm)
 	}
+	storeVolumeCopies(tx, vm, edits, own)
 	history := slices.DeleteFunc(slices.Clone(tx.History(vm.Name)), func(g *logv1.Generation) bool {
 		return g.SpecGeneration == next.SpecGeneration
 	})
@@ -229,7 +238,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		}
 		return vmResponse(vm)
 	}
-	n := clone(node)
+	n := clone(tx.Node(node.Id))
 	accountPlacement(n, vm.Placement, -1)
 	tx.resizePlacement(vm, old.Placement)
 	accountPlacement(n, vm.Placement, +1)
@@ -267,7 +276,7 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 	h.Away, h.Cordoned, h.Suspect, h.ShuttingDown = false, false, false, false // these only prevent new placements
 	var why []string
 	n := s.specNeed(spec)
-	s.addVolumeNeeds(&n, spec)
+	s.addVolumeNeeds(&n, spec, nil)
 	s.fillPortsAndDevices(h, n, vm.Uid)
 	h.CutOff = slices.DeleteFunc(h.CutOff, func(name string) bool { return slices.Contains(s.specNeed(vm.Spec).Networks, name) })
 	for _, o := range schedule.Obstacles(nil, h, n) {

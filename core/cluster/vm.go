@@ -53,6 +53,21 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp != nil {
 		return resp
 	}
+	if from == nil {
+		vm.Spec.Copies = vmspec.DefaultCopies(vm.Spec, min(tx.meta.Settings.GetDefaultCopies(), uint32(tx.hostCount)))
+	}
+	spec, err := vmspec.WithOwnMounts(vm.Spec, vm)
+	if err != nil {
+		return &logv1.Response{Error: err}
+	}
+	vm.Spec = spec
+	edits, own, resp := planVolumeCopies(tx, vm, nil)
+	if resp != nil {
+		return resp
+	}
+	for _, v := range own {
+		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid})
+	}
 	syncSpecLabels(vm, nil, tx.index)
 	tx.recordDisks(vm)
 	if resp := tx.recordTakeOver(vm, op.TakeOver); resp != nil {
@@ -61,10 +76,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if op.ValidateOnly {
 		return vmResponse(vm)
 	}
-	for _, v := range volumes {
-		tx.putRecord(volumeKey(v.Name), v)
-		tx.addEvent("VolumeCreated", "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
-	}
+	storeVolumeCopies(tx, vm, edits, append(volumes, own...))
 	tx.subjectVM = vm
 	vm.Pins = tx.pinsFor(vm.Spec)
 	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), +1)

@@ -202,6 +202,9 @@ func whySpecHasNoSnapshot(spec *logv1.VMSpec) string {
 	if vmspec.NixBuilt(spec) {
 		return text.NixSnapshots.With()
 	}
+	if slices.ContainsFunc(spec.GetVolumes(), (*logv1.VolumeMount).GetOwn) {
+		return text.CopiesSnapshots.With()
+	}
 	if len(spec.GetVolumes()) > 0 {
 		return text.VolumeSnapshots.With()
 	}

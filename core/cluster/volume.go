@@ -1,17 +1,18 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/hypervisor"
 )
 
 // A volume is a disk with its own record, and is bound to a host at creation, or when its first VM
@@ -89,7 +90,12 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, op.Name)
 	}
 	v := tx.newVolume(op.Name, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), clone(op.Spec))
-	v.Written = op.Written
+	if v.Written = op.Written; v.Spec.Copies > 1 {
+		if resp := checkCopyCount(tx.State, v.Spec.Copies); resp != nil {
+			return resp
+		}
+		v.Replication, v.Spec.Format = &logv1.Replication{}, logv1.VolumeFormat_VOLUME_FORMAT_RAW
+	}
 	var node *logv1.Node
 	switch {
 	case op.Host != "":
@@ -180,12 +186,10 @@ func (s *State) accountDisk(node *logv1.Node, mib int64) {
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
-	v := tx.Volume(op.Name)
+	v, resp := changeableVolume(tx.State, op.Name)
 	switch {
-	case v == nil:
-		return noVolume(op.Name)
-	case v.Deleting:
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, v.Name)
+	case resp != nil:
+		return resp
 	case op.SizeMib == v.Spec.SizeMib:
 		return volumeResponse(v)
 	case op.SizeMib < v.Spec.SizeMib:
@@ -195,23 +199,15 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 	case isVolumeMigrating(v):
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
 	}
-	next := clone(v)
-	next.Spec.SizeMib = op.SizeMib
-	if err := vmspec.ValidateVolume(v.Name, next.Spec); err != nil {
+	if err := vmspec.ValidateVolume(v.Name, &logv1.VolumeSpec{SizeMib: op.SizeMib}); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if v.NodeId != 0 {
-		n := tx.Node(v.NodeId)
-		if resp := tx.checkDiskSpace(n, op.SizeMib-v.Spec.SizeMib); resp != nil {
-			return resp
-		}
-		n = copyNode(n)
-		tx.accountDisk(n, int64(op.SizeMib-v.Spec.SizeMib))
-		next.OrderRevision = tx.index
-		next.Status.Message = text.VolumeGrowing.With(n.Name)
-		tx.putRecord(nodeKey(n.Id), n)
+	e := copySite(tx.State).Edit(v)
+	if resp := growCopies(tx.State, e, op.SizeMib); resp != nil {
+		return resp
 	}
-	tx.putRecord(volumeKey(v.Name), next)
+	next := e.Volume
+	storeEdit(tx, e)
 	tx.notifyVolumeUsers(next)
 	tx.addEvent("VolumeGrown", "", next.Node, text.VolumeGrown.With(v.Name, v.Spec.SizeMib, next.Spec.SizeMib))
 	return volumeResponse(next)
@@ -311,6 +307,9 @@ func (s *State) holdVolumes(vm *logv1.VM) *logv1.Response {
 		v := s.Volume(m.Volume)
 		field := fmt.Sprintf("spec.volumes[%d]", i)
 		switch {
+		case m.Own:
+			list = append(list, &logv1.VolumeHold{Volume: m.Volume, Uid: cmp.Or(v.GetUid(), ownVolumeUID(s, m.Disk))})
+			continue
 		case v == nil:
 			return refuseField(field, text.SpecVolumeNotFound, m.Volume)
 		case v.Deleting:
@@ -319,12 +318,14 @@ func (s *State) holdVolumes(vm *logv1.VM) *logv1.Response {
 			return refuseField(field, text.VolumeLost, v.Name, v.Status.Message)
 		case s.conflictingUser(v, vm.Uid, m.ReadOnly) != "":
 			return refuseField(field, text.VolumeWritten, s.conflictingUser(v, vm.Uid, m.ReadOnly), v.Name)
-		case first != nil && v.NodeId != 0 && v.NodeId != first.NodeId:
+		case first != nil && v.NodeId != 0 && v.NodeId != first.NodeId && (v.Replication == nil || m.ReadOnly):
 			return refuseField(field, text.VolumesApart, first.Name, first.Node, v.Name, v.Node)
-		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !mayUseQcow2(vm.Spec):
+		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2):
 			return refuseField(field, text.Qcow2Unsupported, v.Name)
+		case v.Replication != nil && !m.ReadOnly && !vmspec.Supports(vm.Spec, vmspec.Copies):
+			return refuseField(field, text.CopiesUnsupported, v.Name)
 		}
-		if v.NodeId != 0 {
+		if v.NodeId != 0 && (v.Replication == nil || m.ReadOnly) { // a written volume gets a copy beside the others
 			first = v
 		}
 		list = append(list, &logv1.VolumeHold{Volume: v.Name, Uid: v.Uid, ReadOnly: m.ReadOnly})
@@ -358,24 +359,41 @@ func (tx *tx) bindVolumes(vm *logv1.VM, node *logv1.Node) {
 }
 
 // addVolumeNeeds restricts n to the hosts of the spec's volumes. The size of the unbound volumes is
-// added to n, and returned.
-func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec) (mib uint64) {
+// added to n, and returned. If moving is not nil, that VM may also go to the current copies that no other VM uses.
+func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *logv1.VM) (mib uint64) {
 	for _, m := range spec.GetVolumes() {
 		v := s.Volume(m.Volume)
 		switch {
 		case v == nil:
-			continue // holdVolumes refuses this spec
+			mib += vmspec.SizeOfOwn(spec, m) // holdVolumes refuses other mounts
+			continue
 		case v.NodeId == 0:
 			mib += v.Spec.SizeMib
+		case v.Replication != nil && moving != nil && !isOpenByOther(s, v, moving):
+			local := schedule.Local{What: text.VolumeNamed.With(v.Name)}
+			copy(local.Copies[:], copies.Startable(v))
+			n.Local = append(n.Local, local)
 		default:
 			n.Local = append(n.Local, schedule.Local{Host: v.NodeId, What: text.VolumeNamed.With(v.Name), Where: v.Node})
 		}
 		if v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !slices.Contains(n.Wants, vmspec.WantQcow2) {
 			n.Wants = append(n.Wants, vmspec.WantQcow2)
 		}
+		if v.Replication != nil && !m.ReadOnly && !slices.Contains(n.Wants, vmspec.WantCopies) {
+			n.Wants = append(n.Wants, vmspec.WantCopies)
+		}
 	}
 	n.DiskMiB += mib
 	return mib
+}
+
+// isOpenByOther reports whether an instance of another VM may have a volume open.
+func isOpenByOther(s *State, v *logv1.ClusterVolume, vm *logv1.VM) (isOpen bool) {
+	s.VolumeUses(v.Uid, func(other *logv1.VM, _ bool) bool {
+		isOpen = other.Uid != vm.Uid && other.Placement != nil
+		return !isOpen
+	})
+	return isOpen
 }
 
 // volumeConfigs returns the volumes for a VM's assignment on node. The target of a migration gets
@@ -383,38 +401,41 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec) (mib uint64
 func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeConfig) {
 	for _, m := range vm.Spec.GetVolumes() {
 		if v := s.Volume(m.Volume); v != nil {
-			o := volumeOrder(v)
-			if c := copyOn(v, node); c != nil {
-				o = copyOrder(v, c)
+			o := volumeOrder(s, v)
+			if c := copies.On(v, node); c != nil {
+				o = copyOrder(s, v, c)
 			}
-			list = append(list, &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit})
+			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: m.Own}
+			if d := diskOf(vm, m.Disk); m.Own && d != nil {
+				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: hasContent(d)}
+			}
+			list = append(list, config)
 		}
 	}
 	return list
 }
 
-func volumeOrder(v *logv1.ClusterVolume) *logv1.VolumeOrder {
+func volumeOrder(s *State, v *logv1.ClusterVolume) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib,
-		Remove: v.Deleting, Made: v.Status.GetMade(), Written: v.Written, Copy: v.Copy,
+		Remove: v.Deleting, Written: v.Written, Copy: v.Copy, Replication: replicationOrder(s, v, v.NodeId),
+		Made: v.Status.GetMade() || v.Replication.GetSearching(),
 	}
 }
 
 // VolumeOrders returns the orders for all volumes of a host, and the revision of the newest one.
 func (s *State) VolumeOrders(node uint64) (revision uint64, list []*logv1.VolumeOrder) {
 	s.VolumesOn(node, func(v *logv1.ClusterVolume) bool {
-		revision = max(revision, v.OrderRevision)
-		list = append(list, volumeOrder(v))
+		list = append(list, volumeOrder(s, v))
 		return true
 	})
 	s.CopiesOn(node, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool {
-		revision = max(revision, c.OrderRevision)
-		if c.Arriving || c.Removing { // a copy left behind needs no order until it is removed
-			list = append(list, copyOrder(v, c))
+		if !isLeftBehind(c) { // a copy left behind needs no order until it is removed
+			list = append(list, copyOrder(s, v, c))
 		}
 		return true
 	})
-	return revision, list
+	return s.VolumeRevision(node), list
 }
 
 // VolumeRevision returns the revision of the newest order for a host's volumes.
@@ -429,7 +450,7 @@ func (s *State) VolumeRevision(node uint64) (revision uint64) {
 		revision = max(revision, c.OrderRevision)
 		return true
 	})
-	return revision
+	return max(revision, s.Node(node).GetHost().GetWithdrawnRevision())
 }
 
 // maxOrphans limits the number of orphan volumes recorded per host.
@@ -447,8 +468,10 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 	for _, r := range inv.Volumes {
 		seen[r.Uid] = true
 		switch v := s.VolumeByUID(r.Uid); {
-		case copyOn(v, node) != nil:
-			if c := copyOn(v, node); inv.Revision >= c.OrderRevision && copyGone(c, r) {
+		case observeCopy(s, node, r, inv.Revision) != nil:
+			news.Changed = append(news.Changed, r)
+		case copies.On(v, node) != nil:
+			if c := copies.On(v, node); inv.Revision >= c.OrderRevision && copyGone(c, r) {
 				news.Gone = append(news.Gone, r.Uid)
 			}
 		case v == nil || v.NodeId != node:
@@ -484,7 +507,7 @@ func absenceMatters(v *logv1.ClusterVolume, revision uint64) bool {
 	if v.Deleting {
 		return revision >= v.OrderRevision
 	}
-	return !isStaleInventory(v, revision) && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
+	return !isStaleInventory(v, revision) && !v.Replication.GetSearching() && v.Status.GetMade() && v.Status.Phase != logv1.VolumePhase_VOLUME_PHASE_LOST
 }
 
 // reportedStatus returns the status that a volume has according to its host's report.
@@ -496,7 +519,9 @@ func reportedStatus(v *logv1.ClusterVolume, r *logv1.VolumeReport) *logv1.Volume
 		if st.Message == "" {
 			st.Message = text.HostIsDeletingIt.With(v.Node)
 		}
-	case r.Absent && v.Status.GetMade():
+	case v.Replication.GetSearching():
+		return v.Status
+	case (r.Absent || v.Replication != nil && r.Copy != v.Copy) && v.Status.GetMade():
 		st.Phase = logv1.VolumePhase_VOLUME_PHASE_LOST
 		if v.Status.Message == maybeMigrated { // the host can't tell why
 			return v.Status
@@ -526,7 +551,12 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	var made []*logv1.ClusterVolume
 	for _, r := range news.Changed {
 		old := tx.VolumeByUID(r.Uid)
-		if old == nil || old.NodeId != n.Id || isStaleInventory(old, news.Revision) {
+		isStale := old == nil || isStaleInventory(old, news.Revision)
+		if e := observeCopy(tx.State, n.Id, r, news.Revision); e != nil {
+			storeEdit(tx, e)
+			old = e.Volume
+		}
+		if isStale || old.NodeId != n.Id {
 			continue
 		}
 		v := clone(old)
@@ -534,7 +564,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 			continue
 		}
 		tx.recordArrival(v, r)
-		if r.SizeMib > v.Spec.SizeMib && !v.Deleting {
+		if r.SizeMib > v.Spec.SizeMib && !v.Deleting && v.Replication == nil {
 			// The volume grew after the backup that the cluster was restored from. Reserve the space even if it
 			// exceeds the host's capacity.
 			tx.accountDisk(n, int64(r.SizeMib-v.Spec.SizeMib))
@@ -552,7 +582,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 	}
 	for _, uid := range news.Gone {
 		v := tx.VolumeByUID(uid)
-		if c := copyOn(v, n.Id); c != nil {
+		if c := copies.On(v, n.Id); c != nil {
 			if c.Removing && news.Revision >= c.OrderRevision {
 				tx.dropCopy(v, n, n.Id)
 			}
@@ -611,15 +641,15 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 	return list
 }
 
-// freeVolumes deletes the volumes of a dropped VM, if its user asked for that. With
+// freeVolumes deletes the own volumes of a dropped VM, and its others if its user asked for that. With
 // delete_after_end, the volumes of its image are deleted. Read-only volumes, and those that an
 // update has detached, are always kept.
 func (tx *tx) freeVolumes(vm *logv1.VM) {
 	for _, h := range vm.Volumes {
-		if !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && isImageVolume(vm, h.Volume)) {
+		v := tx.VolumeByUID(h.Uid)
+		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && isImageVolume(vm, h.Volume)) {
 			continue
 		}
-		v := tx.VolumeByUID(h.Uid)
 		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && tx.conflictingUser(v, "", false) == "" {
 			tx.startVolumeDeletion(v)
 		}
@@ -637,12 +667,15 @@ func (s *State) reindexVolume(o, n *logv1.ClusterVolume) {
 	}
 	if o != nil {
 		s.idx.VolumeByUID.Delete(o.Uid)
+		s.idx.Replicated.Delete(o.Name)
 		if o.NodeId != 0 {
 			s.idx.VolumeOrders.Delete(keptKey(o))
 		}
 	}
 	if n != nil {
-		s.idx.VolumeByUID.Set(n.Uid, n.Name)
+		if s.idx.VolumeByUID.Set(n.Uid, n.Name); n.Replication != nil {
+			s.idx.Replicated.Set(n.Name, struct{}{})
+		}
 		if n.NodeId != 0 {
 			s.idx.VolumeOrders.Set(keptKey(n), n.Name)
 		}
@@ -660,9 +693,4 @@ func (s *State) reindexHolds(o, n *logv1.VM) {
 		reads, also := s.idx.VolumeUsers.Get(key)
 		s.idx.VolumeUsers.Set(key, h.ReadOnly && (!also || reads))
 	}
-}
-
-// mayUseQcow2 reports whether one of the hypervisors that can run the spec supports qcow2 volumes.
-func mayUseQcow2(spec *logv1.VMSpec) bool {
-	return slices.ContainsFunc(vmspec.Kinds(spec, vmspec.Wanted(spec)|vmspec.Qcow2), func(k *hypervisor.Kind) bool { return k.Can().Has(vmspec.Qcow2) })
 }

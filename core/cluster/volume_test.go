@@ -664,9 +664,9 @@ func TestVolumesAddToTheNeedsOfAVM(t *testing.T) {
 		s.accept(&logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatQcow2}})
 	}
 	n := schedule.Need{Resources: schedule.Resources{DiskMiB: 5}}
-	wantEqual(t, s.addVolumeNeeds(&n, specWithVolumes("bound")), 0)
+	wantEqual(t, s.addVolumeNeeds(&n, specWithVolumes("bound"), nil), 0)
 	wantValues(t, n.Wants)
-	wantEqual(t, s.addVolumeNeeds(&n, specWithVolumes("q1", "q2")), 40)
+	wantEqual(t, s.addVolumeNeeds(&n, specWithVolumes("q1", "q2"), nil), 40)
 	wantEqual(t, n.Resources, schedule.Resources{DiskMiB: 45})
 	wantValues(t, n.Local, schedule.Local{Host: s.bee, What: text.VolumeNamed.With("bound"), Where: "bee"})
 	wantValues(t, n.Wants, vmspec.WantQcow2)

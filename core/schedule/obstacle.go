@@ -58,7 +58,7 @@ type Obstacle struct {
 	//	Label        value of Label   the host's value
 	//	Ports        the port         the VM that uses it (on the node Where, if another)
 	//	Device       kind of device
-	//	Elsewhere    disk or volume   the host that has it
+	//	Elsewhere    disk or volume   the host that has it, unless it has copies
 	//	Shares                        why the host has no shares
 	//	Folder       the directory    the allowed directories
 	//	Hypervisors                   the accepted hypervisors
@@ -122,6 +122,9 @@ func (o Obstacle) Text() string {
 		}
 		return text.HostSharesOther.With(have, o.Want)
 	case Elsewhere:
+		if o.Have == "" {
+			return text.NoCurrentCopy.With(o.Want)
+		}
 		return text.LocalElsewhere.With(o.Want, o.Have)
 	case Ports:
 		if o.Where != "" {
@@ -185,7 +188,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if h.ShuttingDown {
 		to = append(to, Obstacle{Kind: ShuttingDown})
 	}
-	if h.Full != nil && need.Only != h.ID && !slices.ContainsFunc(need.Local, func(l Local) bool { return l.Host == h.ID }) {
+	if h.Full != nil && need.Only != h.ID && !slices.ContainsFunc(need.Local, func(l Local) bool { return l.IsOn(h.ID) }) {
 		to = append(to, Obstacle{Kind: Full, Need: h.Full.NeededMiB, Free: h.Full.FreeMiB})
 	}
 	if _, ok := chooseHypervisor(h, need); !ok {
@@ -212,7 +215,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 		}
 	}
 	for _, l := range need.Local {
-		if l.Host != h.ID {
+		if !l.IsOn(h.ID) {
 			to = append(to, Obstacle{Kind: Elsewhere, Want: l.What, Have: l.Where})
 		}
 	}

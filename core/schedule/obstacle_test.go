@@ -15,7 +15,7 @@ func exactFit() (*Host, *Need) {
 		}, &Need{
 			Resources: Resources{800_000, 3000, 40_000}, Accept: []Choice{{ID: 3, Name: "qemu", KVM: true}}, Wants: []Want{{4, "pause"}},
 			Require: map[string]string{"zone": "a"}, Bridges: true, Shares: true, Directories: []string{"/srv/www"}, Ports: []Port{{Number: 80}},
-			Interfaces: []string{"tap0"}, Devices: []Devices{{"gpu", 2}}, Only: 7, Local: []Local{{7, "disk root", "n7"}},
+			Interfaces: []string{"tap0"}, Devices: []Devices{{"gpu", 2}}, Only: 7, Local: []Local{{Host: 7, What: "disk root", Where: "n7"}},
 		}
 }
 

@@ -168,12 +168,17 @@ type Need struct {
 type Local struct {
 	Host        uint64
 	What, Where string // names of the data and the host, for messages
+	// Copies are the other hosts with a current copy, followed by zeros.
+	Copies [5]uint64
 }
+
+// IsOn reports whether a host has the data.
+func (l Local) IsOn(host uint64) bool { return l.Host == host || slices.Contains(l.Copies[:], host) }
 
 // Excludes reports whether the VM's data or snapshot is on another host. Such a host can be skipped
 // without a look at its other obstacles.
 func (n *Need) Excludes(host uint64) bool {
-	return n.Only != 0 && n.Only != host || slices.ContainsFunc(n.Local, func(l Local) bool { return l.Host != host })
+	return n.Only != 0 && n.Only != host || slices.ContainsFunc(n.Local, func(l Local) bool { return !l.IsOn(host) })
 }
 
 // AtLeast reports whether n requires everything that m does, so a host that does not fit m can't fit

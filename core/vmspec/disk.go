@@ -9,10 +9,10 @@ import (
 const Directory = "directory"
 
 // OwnDisks returns the names of the disks that belong to a VM alone and that its guest
-// may write, in the order of the spec.
+// may write, in the order of the spec. Disks that are kept in a volume are left out.
 func OwnDisks(spec *logv1.VMSpec) (names []string) {
 	for _, d := range spec.GetImage().GetDisks() {
-		if !d.ReadOnly {
+		if !d.ReadOnly && OwnMount(spec, d.Name) == nil {
 			names = append(names, d.Name)
 		}
 	}

@@ -45,6 +45,9 @@ func requiredCapabilities(s *logv1.VMSpec) (list []want) {
 	if len(s.GetShares()) > 0 {
 		add(logv1.Capability_CAPABILITY_SHARES, "spec.shares")
 	}
+	if s.GetCopies() > 1 {
+		add(logv1.Capability_CAPABILITY_COPIES, "spec.copies")
+	}
 	if s.GetMachine() != 0 {
 		add(logv1.Capability_CAPABILITY_MACHINE_TYPES, "spec.machine")
 	}

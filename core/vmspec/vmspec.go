@@ -51,7 +51,7 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 		spec = withPlaceholderImage(spec)
 	}
 	for _, check := range []func(*logv1.VMSpec) *logv1.Error{
-		checkEnums, checkSize, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkWarm,
+		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkWarm,
 		checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkLabels, checkTimes, checkHealth,
 	} {
 		if err := check(spec); err != nil {

@@ -29,6 +29,12 @@ func ValidateVolume(name string, spec *logv1.VolumeSpec) *logv1.Error {
 	if _, known := logv1.VolumeFormat_name[int32(spec.GetFormat())]; !known {
 		return invalidField("spec.format", text.Unknown, spec.GetFormat(), "VOLUME_FORMAT_RAW or VOLUME_FORMAT_QCOW2")
 	}
+	switch {
+	case spec.Copies > MaxCopies:
+		return invalidField("spec.copies", text.OutOfRange, spec.Copies, 1, MaxCopies)
+	case spec.Copies > 1 && spec.SizeMib > MaxReplicatedMiB:
+		return invalidField("spec.copies", text.CopiesTooLarge)
+	}
 	return nil
 }
 

@@ -1,0 +1,338 @@
+package cluster
+
+import (
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Package copies decides about replicated volumes. This file passes the state to it, stores the results, and lets
+// VMs follow their copies. Each entry ends with that for the volumes that it has touched. The leader proposes a
+// RepairCopiesOp for steps that time or other hosts have made due.
+
+// maxRepairs limits the volumes of one RepairCopiesOp.
+const maxRepairs = 64
+
+func copySite(s *State) copies.Site {
+	return copies.Site{
+		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
+		Node: s.Node, Labels: LabelsOf, Unsettled: s.meta.Unsettled,
+		HasAllReports: func() bool {
+			return !slices.ContainsFunc(slices.Collect(s.Nodes), func(n *logv1.Node) bool { return n.Host.GetUnsearched() })
+		},
+	}
+}
+
+// usersOf returns the VM that writes a volume or nil, and reports whether an instance of any VM may have it open.
+func usersOf(s *State, v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool) {
+	s.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
+		if isInUse = isInUse || vm.Placement != nil; !readOnly {
+			writer = vm
+		}
+		return true
+	})
+	return writer, isInUse
+}
+
+// groupOf returns the volumes whose copies belong beside those of v, and the VM that writes them or nil.
+func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
+	vm, isInUse := usersOf(s, v)
+	g := copies.Group{IsInUse: isInUse, Host: vm.GetPlacement().GetNodeId()}
+	if isMigrating(vm) {
+		g.Target = vm.Migration.Other.NodeId
+	}
+	for _, h := range vm.GetVolumes() {
+		if o := s.VolumeByUID(h.Uid); o.GetReplication() != nil && !h.ReadOnly && !slices.Contains(g.Volumes, o) {
+			g.Volumes = append(g.Volumes, o)
+		} else if g.Host == 0 {
+			g.Host = o.GetNodeId()
+		}
+	}
+	if vm == nil {
+		g.Volumes = append(g.Volumes, v)
+	}
+	g.Candidates = func(mib uint64) iter.Seq[*logv1.Node] { return hostsForCopy(s, vm, mib) }
+	return g, vm
+}
+
+// hostsForCopy yields the hosts with mib of free disk space that could run a VM, which may be nil. Those that
+// could run it now come first.
+func hostsForCopy(s *State, vm *logv1.VM, mib uint64) iter.Seq[*logv1.Node] {
+	return func(yield func(*logv1.Node) bool) {
+		var need schedule.Need
+		if vm != nil {
+			need = s.specNeed(vm.Spec)
+		}
+		need.DiskMiB = mib
+		for _, isNow := range []bool{true, false} {
+			for h := range s.emptiestFirst(need) {
+				if !isNow {
+					h.Used.MilliCPU, h.Used.MemoryMiB = 0, 0
+				}
+				fits := !slices.ContainsFunc(schedule.Obstacles(nil, h, need), func(o schedule.Obstacle) bool {
+					return vm != nil || o.Kind == schedule.Disk || o.Kind == schedule.Full
+				})
+				if fits && !yield(s.Node(h.ID)) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// DueRepairs returns the op for the volumes whose next step is due at a logged time, or nil.
+func DueRepairs(s *State, now uint64) *logv1.RepairCopiesOp {
+	site, op := copySite(s), &logv1.RepairCopiesOp{}
+	site.Now, site.Index = now, site.Index+1
+	s.idx.Replicated.Scan(func(name string, _ struct{}) bool {
+		if v := s.Volume(name); !site.IsAtRest(v) {
+			if g, _ := groupOf(s, v); slices.ContainsFunc(site.Plan(g), (*copies.Edit).IsChanged) {
+				op.Volumes = append(op.Volumes, name)
+			}
+		}
+		return len(op.Volumes) < maxRepairs
+	})
+	if len(op.Volumes) == 0 {
+		return nil
+	}
+	return op
+}
+
+// touchCopies notes the replicated volumes whose plan may depend on a stored record.
+func touchCopies(tx *tx, record any) {
+	switch r := record.(type) {
+	case *logv1.ClusterVolume:
+		if r.Replication != nil {
+			tx.touchedVolumes = append(tx.touchedVolumes, r.Name)
+		}
+	case *logv1.VM:
+		for _, h := range r.Volumes {
+			tx.touchedVolumes = append(tx.touchedVolumes, h.Volume)
+		}
+		if len(r.CopyNodes) > 0 {
+			tx.touchedVMs = append(tx.touchedVMs, r.Name)
+		}
+	}
+}
+
+// repairCopies takes the due steps of the touched volumes. A step touches its volume again, which may enable another.
+func repairCopies(tx *tx) {
+	for range 8 {
+		volumes, vms := tx.touchedVolumes, tx.touchedVMs
+		tx.touchedVolumes, tx.touchedVMs = nil, nil
+		slices.Sort(volumes)
+		for _, name := range slices.Compact(volumes) {
+			if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
+				g, vm := groupOf(tx.State, v)
+				for _, e := range copySite(tx.State).Plan(g) {
+					storeEdit(tx, e)
+				}
+				vms = append(vms, vm.GetName())
+			}
+		}
+		slices.Sort(vms)
+		for _, name := range slices.Compact(vms) {
+			if vm := tx.VM(name); vm != nil {
+				followCopies(tx, vm)
+			}
+		}
+	}
+}
+
+// storeEdit stores a changed volume. If its reservations have changed, the caller must not hold a copy of their nodes.
+func storeEdit(tx *tx, e *copies.Edit) {
+	if !e.IsChanged() {
+		return
+	}
+	v, old := e.Volume, tx.Volume(e.Volume.Name)
+	was, is := copies.Reservations(old), copies.Reservations(v)
+	all := maps.Clone(was)
+	maps.Copy(all, is)
+	for _, id := range slices.Sorted(maps.Keys(all)) {
+		if n := tx.Node(id); n.GetHost() != nil && was[id] != is[id] {
+			n = copyNode(n)
+			if tx.accountDisk(n, is[id]-was[id]); is[id] == 0 { // the host must get its orders without this one
+				n.Host.Revision, n.Host.WithdrawnRevision = tx.index, tx.index
+			}
+			tx.putRecord(nodeKey(id), n)
+		}
+	}
+	tx.putRecord(volumeKey(v.Name), v)
+	vm, _ := usersOf(tx.State, v)
+	for _, event := range e.Events {
+		tx.addEvent(event.Type, vm.GetName(), event.Node, event.Message)
+	}
+	if old.Replication.GetSearching() != v.Replication.GetSearching() {
+		tx.notifyVolumeUsers(v)
+	}
+	if len(e.Events) > 0 {
+		tx.retryPending()
+	}
+}
+
+// promoteVolumes makes the copies on a host the writers of a VM's replicated volumes.
+func promoteVolumes(tx *tx, vm *logv1.VM, node uint64) {
+	for _, m := range vm.Spec.GetVolumes() {
+		if v := tx.Volume(m.Volume); copies.On(v, node).GetMirror() != nil {
+			e := copySite(tx.State).Edit(v)
+			e.Promote(node)
+			storeEdit(tx, e)
+		}
+	}
+}
+
+// replicatedVolumes returns the replicated volumes that a VM holds.
+func replicatedVolumes(s *State, vm *logv1.VM) (list []*logv1.ClusterVolume) {
+	for _, h := range vm.Volumes {
+		if v := s.VolumeByUID(h.Uid); v.GetReplication() != nil {
+			list = append(list, v)
+		}
+	}
+	return list
+}
+
+// hasCopiesOn reports whether a host is in the set of each replicated volume of a VM.
+func hasCopiesOn(s *State, vm *logv1.VM, node uint64) bool {
+	return !slices.ContainsFunc(replicatedVolumes(s, vm), func(v *logv1.ClusterVolume) bool { return !slices.Contains(copies.InSet(v), node) })
+}
+
+// awaitsWriter reports whether a placed VM can't start, because its host is not the writer of a replicated volume.
+func awaitsWriter(s *State, vm *logv1.VM) bool {
+	return slices.ContainsFunc(replicatedVolumes(s, vm), func(v *logv1.ClusterVolume) bool {
+		return v.Replication.Searching || v.NodeId != vm.Placement.NodeId
+	})
+}
+
+// followCopies updates a VM's copy_nodes and lease, continues its live migration, and releases it from a host that it can't stay on.
+func followCopies(tx *tx, old *logv1.VM) {
+	vm := copyVM(old)
+	vm.Disks = slices.DeleteFunc(vm.Disks, func(d *logv1.VMDisk) bool { return ownVolume(tx.State, vm, d.Name).GetStatus().GetMade() })
+	vm.CopyNodes = copies.CommonHosts(vm, tx.VolumeByUID)
+	node := tx.Node(vm.Placement.GetNodeId())
+	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) {
+		tx.putRecord(vmKey(vm.Name), vm)
+		tx.retryDrains()
+		for _, id := range []uint64{node.GetId(), vm.GetMigration().GetOther().GetNodeId()} {
+			updateLease(tx, tx.VM(vm.Name), id)
+		}
+		return // the record has touched the VM's volumes again
+	}
+	if node == nil {
+		return
+	}
+	node = copyNode(node)
+	volumes := replicatedVolumes(tx.State, vm)
+	isRecovered := slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return v.Replication.RecoverFrom != 0 })
+	mustLeave := isRecovered || slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool {
+		hosts := copies.Startable(v)
+		return len(hosts) > 0 && hosts[0] != node.Id && (len(vm.CopyNodes) > 0 || v.NodeId != node.Id)
+	})
+	mayFailOver := copies.Survives(vm) || len(vm.CopyNodes) > 0 && node.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
+	switch target := vm.GetMigration().GetOther(); {
+	case isMigrating(vm):
+		hasMirrors := !slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
+		isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
+		if isCurrent := hasCopiesOn(tx.State, vm, target.NodeId); mustLeave || !hasMirrors || !isCurrent && !isPreparing {
+			tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
+			tx.putRecord(vmKey(vm.Name), vm)
+		} else if isCurrent && isPreparing && vm.Migration.Listening {
+			vm.Migration = clone(vm.Migration)
+			vm.Migration.State, vm.Migration.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(target.Node)
+			tx.putAssignment(vm, node)
+		}
+	case tx.isFencedFor(node, vm.Placement.Lease) && !tx.Unsettled(vm) && (mayFailOver || mustLeave):
+		if tx.releasePlacement(vm, node, text.HostLost.With(node.Name)); node.Lost {
+			tx.releaseLost(node)
+		} else {
+			tx.putRecord(nodeKey(node.Id), node)
+		}
+	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node):
+		vm.Placement.Leaving, vm.Placement.Evacuated, vm.Placement.Held = true, true, false
+		tx.putAssignment(vm, node)
+		tx.addEvent("VMMoving", vm.Name, node.Name, text.LeavesFailedDisk.With())
+	}
+}
+
+// isCopyingFrom takes the due steps for the replicated volumes on a drained host, and reports whether a copy is under way.
+func isCopyingFrom(tx *tx, node uint64) bool {
+	touchCopiesOn(tx, node)
+	repairCopies(tx)
+	return slices.ContainsFunc(slices.Concat(tx.volumesOf(node), tx.copiesOf(node)), func(v *logv1.ClusterVolume) bool {
+		writer, isInUse := usersOf(tx.State, v)
+		hasSession := !isInUse || writer != nil && v.Replication.GetEpoch() != nil
+		return v.Replication != nil && hasSession && copySite(tx.State).IsBeingCopied(v)
+	})
+}
+
+func touchCopiesOn(tx *tx, node uint64) {
+	for _, v := range slices.Concat(tx.volumesOf(node), tx.copiesOf(node)) {
+		touchCopies(tx, v)
+	}
+}
+
+// editReplicated stores each replicated volume as change leaves it.
+func editReplicated(tx *tx, change func(*copies.Edit)) {
+	for _, name := range tx.idx.Replicated.Keys() {
+		if v := tx.Volume(name); !v.Deleting {
+			e := copySite(tx.State).Edit(v)
+			change(e)
+			storeEdit(tx, e)
+		}
+	}
+}
+
+// observeCopy returns a replicated volume as a host's report leaves it, or nil if the report changes nothing.
+func observeCopy(s *State, node uint64, r *logv1.VolumeReport, revision uint64) *copies.Edit {
+	v := s.VolumeByUID(r.Uid)
+	if v.GetReplication() == nil {
+		return nil
+	}
+	site := copySite(s)
+	site.Index = max(site.Index, v.OrderRevision+1) // outside of Apply, the result must differ too
+	e := site.Edit(v)
+	if e.Observe(node, r, revision); !e.IsChanged() {
+		return nil
+	}
+	return e
+}
+
+// replicationOrder returns the order for the copy of a volume on a host, or nil.
+func replicationOrder(s *State, v *logv1.ClusterVolume, node uint64) *logv1.ReplicationOrder {
+	return copySite(s).Order(v, node, func() []*logv1.ArtifactSource {
+		vm, _ := usersOf(s, v)
+		return artifactSources(s, inputArtifacts(vm.GetSpec(), vm.GetPins()))
+	})
+}
+
+// describeCopies returns whether a placed VM with replicated volumes would survive the loss of its host, or "".
+func describeCopies(s *State, vm *logv1.VM) string {
+	volumes := replicatedVolumes(s, vm)
+	if len(volumes) == 0 || vm.Placement == nil || vm.Deleting {
+		return ""
+	}
+	var names []string
+	fits, need := false, s.vmNeed(vm)
+	for _, id := range vm.CopyNodes {
+		names, fits = append(names, s.Node(id).GetName()), fits || s.fitsNode(need, s.Node(id))
+	}
+	switch {
+	case fits:
+		return "; " + text.CopiesKeepItSafe.With(strings.Join(names, " or "))
+	case len(names) > 0:
+		return "; " + text.CopiesLackMemory.With(strings.Join(names, " or "))
+	case !isUnresponsive(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && volumes[0].Replication.Epoch == nil:
+		return "; " + text.CopiesNeedRestart.With(vm.Name)
+	}
+	for _, c := range volumes[0].Copies {
+		if n := s.Node(c.NodeId); n != nil && copySite(s).WhyNotRecoverable(volumes[0], n) == nil {
+			return "; " + text.OrRecoverVolume.With(volumes[0].Name, n.Name)
+		}
+	}
+	return "; " + text.CopiesNotCurrent.With()
+}

@@ -1,0 +1,167 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Only volumes are replicated. So each writable disk of a VM with copies is kept in a volume that the VM owns.
+// The name of such a volume has dots, so that no user can create or attach it.
+
+// ownVolume returns the volume that holds a VM's disk, or nil.
+func ownVolume(s *State, vm *logv1.VM, disk string) *logv1.ClusterVolume {
+	return s.Volume(vmspec.OwnMount(vm.Spec, disk).GetVolume())
+}
+
+// ownVolumeUID returns the uid of an own volume that the current entry creates.
+func ownVolumeUID(s *State, disk string) string {
+	return fmt.Sprintf("%d-%d.disk-%s", s.meta.Generation, s.meta.Applied, disk)
+}
+
+// checkCopyCount refuses more copies than the cluster has hosts.
+func checkCopyCount(s *State, count uint32) *logv1.Response {
+	if count > 1 && int(count) > s.hostCount {
+		return refuseField("spec.copies", text.CopiesNeedHosts, count, s.hostCount)
+	}
+	return nil
+}
+
+// planVolumeCopies returns the changes of existing volumes, and the new own volumes, that a VM's new spec
+// requires. old is nil for a new VM, which lowers the copies of no volume.
+func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created []*logv1.ClusterVolume, _ *logv1.Response) {
+	count, was := vm.Spec.Copies, old.GetSpec().GetCopies()
+	if resp := checkCopyCount(tx.State, count); resp != nil && count > was {
+		return nil, nil, resp
+	}
+	for _, m := range vm.Spec.Volumes {
+		v, size := tx.Volume(m.Volume), vmspec.SizeOfOwn(vm.Spec, m)
+		switch {
+		case m.Own && v == nil && old != nil && (old.Searching || old.Restore != nil || len(missingDisks(old)) > 0):
+			return nil, nil, refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
+		case m.Own && v == nil:
+			v = tx.newVolume(m.Volume, ownVolumeUID(tx.State, m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
+			v.Owner, v.Written = vm.Uid, true
+			created = append(created, v)
+		case v != nil && !m.ReadOnly:
+			e := copySite(tx.State).Edit(v)
+			if count > uint32(copies.Wanted(v)) || old != nil && count != was {
+				e.SetWanted(count)
+			}
+			if resp := cmp.Or(checkReplicable(e.Volume, v), growCopies(tx.State, e, size)); resp != nil {
+				return nil, nil, resp
+			}
+			edits = append(edits, e)
+		}
+	}
+	return edits, created, nil
+}
+
+// storeVolumeCopies stores the results of planVolumeCopies, and other new volumes of the VM. The caller must not hold a copy of a node.
+func storeVolumeCopies(tx *tx, vm *logv1.VM, edits []*copies.Edit, created []*logv1.ClusterVolume) {
+	for _, e := range edits {
+		if e.Volume.Replication != nil {
+			e.Reorder() // the files to prefetch may have changed
+		}
+		storeEdit(tx, e)
+	}
+	for _, v := range created {
+		if vm.Spec.Copies > 1 {
+			v.Spec.Copies, v.Replication = vm.Spec.Copies, &logv1.Replication{}
+		}
+		tx.putRecord(volumeKey(v.Name), v)
+		tx.addEvent("VolumeCreated", "", "", text.VolumeCreated.With(v.Name, v.Spec.SizeMib))
+	}
+}
+
+// checkReplicable refuses a change that gives copies to a volume which can't have them now.
+func checkReplicable(v, old *logv1.ClusterVolume) *logv1.Response {
+	if v.Replication != nil && isVolumeMigrating(old) {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
+	}
+	if err := vmspec.ValidateVolume("a", v.Spec); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	return nil
+}
+
+// growCopies grows a volume and its mirrors to at least mib, or returns a refusal.
+func growCopies(s *State, e *copies.Edit, mib uint64) *logv1.Response {
+	v := e.Volume
+	if mib <= v.Spec.SizeMib {
+		return nil
+	}
+	if v.Replication != nil && mib > vmspec.MaxReplicatedMiB {
+		return &logv1.Response{Error: invalidField("spec.size_mib", text.CopiesTooLarge)}
+	}
+	for _, id := range e.Grow(mib) {
+		if n := s.Node(id); n.GetHost() != nil {
+			if resp := s.checkDiskSpace(n, mib-s.Volume(v.Name).Spec.SizeMib); resp != nil {
+				return resp
+			}
+		}
+	}
+	return nil
+}
+
+// changeableVolume returns a volume that a user may change by its name, or a refusal.
+func changeableVolume(s *State, name string) (*logv1.ClusterVolume, *logv1.Response) {
+	switch v := s.Volume(name); {
+	case v == nil:
+		return nil, noVolume(name)
+	case v.Deleting:
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, name)
+	case v.Owner != "":
+		return nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesOfOwnDisk, name, s.VMByUID(v.Owner).GetName())
+	default:
+		return v, nil
+	}
+}
+
+func setCopies(tx *tx, op *logv1.SetCopiesOp) *logv1.Response {
+	v, resp := changeableVolume(tx.State, op.Name)
+	if resp != nil {
+		return resp
+	}
+	e := copySite(tx.State).Edit(v)
+	e.SetWanted(op.Copies)
+	vm, _ := usersOf(tx.State, v)
+	switch resp = checkReplicable(e.Volume, v); {
+	case resp != nil:
+		return resp
+	case int(op.Copies) > copies.Wanted(v) && checkCopyCount(tx.State, op.Copies) != nil:
+		return checkCopyCount(tx.State, op.Copies)
+	case vm != nil && op.Copies > 1 && !vmspec.Supports(vm.Spec, vmspec.Copies):
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesUnsupported, v.Name)
+	}
+	storeEdit(tx, e)
+	tx.notifyVolumeUsers(e.Volume)
+	return volumeResponse(tx.Volume(v.Name))
+}
+
+// recoverVolume orders the recovery of a volume, and of the others of its VM that have no current copy on that host.
+func recoverVolume(tx *tx, op *logv1.RecoverVolumeOp) *logv1.Response {
+	v, from, site := tx.Volume(op.Name), tx.NodeByName(op.From), copySite(tx.State)
+	switch {
+	case v == nil:
+		return noVolume(op.Name)
+	case from == nil:
+		return noNode(op.From)
+	case site.WhyNotRecoverable(v, from) != nil:
+		return &logv1.Response{Error: site.WhyNotRecoverable(v, from)}
+	}
+	g, _ := groupOf(tx.State, v)
+	edits, err := site.Recover(g, from)
+	if err != nil {
+		return &logv1.Response{Error: err}
+	}
+	for _, e := range edits {
+		storeEdit(tx, e)
+	}
+	repairCopies(tx)
+	return volumeResponse(tx.Volume(v.Name))
+}

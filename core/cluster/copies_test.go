@@ -1,0 +1,241 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// copyFixture is a site with the further hosts cat and dog, and a VM db with two copies of its disk root and
+// of the volume data. The VM runs on ant, and its mirrors are on bee.
+type copyFixture struct {
+	site
+	cat, dog uint64
+}
+
+func newCopyFixture(t *testing.T, changes ...func(*logv1.VMSpec)) copyFixture {
+	s := copyFixture{site: newSite(t)}
+	s.cat, s.dog = s.addHost("cat", sameQEMU), s.addHost("dog", sameQEMU)
+	s.accept(&logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 100}})
+	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
+	spec.Volumes, spec.Copies, spec.OnHostLoss = []*logv1.VolumeMount{{Volume: "data"}}, 2, 0
+	for _, change := range changes {
+		change(spec)
+	}
+	s.runVM("db", spec)
+	s.runHosts()
+	s.reportRunning("db")
+	return s
+}
+
+func sameQEMU(h *logv1.HostFacts) { h.Hypervisors[0].Version, h.Hypervisors[1].Version = "0.1", "8.2" }
+
+func keyFor(name any) []byte { return fmt.Appendf(nil, "%32v", name) }
+
+// reportCopies reports that a host has carried out its orders. change returns the proposal of a writer, or nil.
+func (s copyFixture) reportCopies(host uint64, change func(*logv1.ReplicationOrder) *logv1.SetChange) (isNews bool) {
+	revision, orders := s.VolumeOrders(host)
+	inv := &logv1.VolumeInventory{Revision: revision, Sequence: s.Node(host).Host.VolumeSequence + 1}
+	for _, o := range orders {
+		r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, SizeMib: o.SizeMib, Copy: o.Copy}
+		if o.Replication != nil {
+			r.Replication = &logv1.ReplicationReport{Label: &logv1.CopyLabel{}, Key: keyFor(host)}
+		}
+		if o.Replication.GetWriter() {
+			r.Replication.Change = change(o.Replication)
+		}
+		if !o.Remove {
+			inv.Volumes = append(inv.Volumes, r)
+		}
+	}
+	news := s.UnrecordedVolumes(host, inv)
+	if news != nil {
+		s.reportFrom(host, &logv1.HostReportOp{Volumes: news})
+	}
+	return news != nil
+}
+
+// nextChange returns what a session proposes, whose responding mirrors catch up at once.
+func (s copyFixture) nextChange(o *logv1.ReplicationOrder) *logv1.SetChange {
+	c := &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_OPEN, Version: o.Version, SessionKey: keyFor("session")}
+	if len(o.SessionKey) == 0 {
+		return c
+	}
+	for _, p := range o.Peers {
+		if belongs := !p.Retiring && !isUnresponsive(s.Node(p.Id.NodeId)); belongs != p.InSync {
+			if c.Kind, c.Id = logv1.SetChangeKind_SET_CHANGE_KIND_DROP, p.Id; belongs {
+				c.Kind = logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+			}
+			return c
+		}
+	}
+	return nil
+}
+
+// runHosts lets the leader and the responding hosts work until nothing changes.
+func (s copyFixture) runHosts() {
+	s.t.Helper()
+	for range 100 {
+		op := DueRepairs(s.State, s.meta.LoggedTime)
+		if op != nil {
+			s.apply(op)
+		}
+		busy := op != nil
+		for _, n := range slices.Collect(s.Nodes) {
+			busy = n.Host != nil && !isUnresponsive(n) && s.reportCopies(n.Id, s.nextChange) || busy
+		}
+		if !busy {
+			return
+		}
+	}
+	s.t.Fatal("the copies don't come to rest")
+}
+
+// wantSet checks the set of each volume of db, and that the hosts reserve the space of all copies.
+func (s copyFixture) wantSet(hosts ...uint64) {
+	s.t.Helper()
+	reserved := map[uint64]int64{}
+	for _, h := range s.VM("db").Volumes {
+		wantEqual(s.t, fmt.Sprint(h.Volume, copies.InSet(s.Volume(h.Volume))), fmt.Sprint(h.Volume, hosts))
+		for id, mib := range copies.Reservations(s.Volume(h.Volume)) {
+			reserved[id] += mib
+		}
+	}
+	for n := range s.Nodes {
+		wantEqual(s.t, int64(n.Host.GetAllocated().GetDiskMib()), reserved[n.Id])
+	}
+}
+
+func (s copyFixture) explain() string {
+	e, _ := s.Explain("db")
+	return e.Summary
+}
+
+func TestVMWithCopiesStartsOnItsMirrorAfterLoss(t *testing.T) {
+	s := newCopyFixture(t)
+	s.wantSet(s.ant, s.bee)
+	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.bee}, "Disks": nil, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_SHORT})
+	wantEqual(t, strings.Contains(s.explain(), "bee can take over"), true)
+
+	s.fenceHost(s.ant, false)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
+	wantEqual(t, s.wantAssigned("db").Volumes[1].Volume.Replication.Writer, true)
+	s.runHosts()
+	s.wantSet(s.bee)
+	wantFields(t, s.VM("db"), fields{"CopyNodes": nil, "Placement.Lease": logv1.LeaseClass_LEASE_CLASS_LONG})
+
+	s.setNextTime(s.meta.LoggedTime + 601e9)
+	s.apply(&logv1.PlaceOp{})
+	s.runHosts()
+	s.wantSet(s.bee, s.cat)
+	wantEqual(t, copies.On(s.Volume("data"), s.ant).Removing, true)
+}
+
+func TestOnlyTheSessionChangesTheSetWithItsVersion(t *testing.T) {
+	for name, spoil := range map[string]func(*logv1.SetChange){
+		"an old version":  func(c *logv1.SetChange) { c.Version-- },
+		"another session": func(c *logv1.SetChange) { c.SessionKey = keyFor("other") },
+		"another file":    func(c *logv1.SetChange) { c.Id.Copy++ },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newCopyFixture(t)
+			s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.SetChange {
+				c := &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
+				spoil(c)
+				return c
+			})
+			s.wantSet(s.ant, s.bee)
+		})
+	}
+}
+
+func TestVMWaitsWithoutCurrentCopyUntilRecovered(t *testing.T) {
+	s := newCopyFixture(t)
+	const unmet = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	op := &logv1.RecoverVolumeOp{Name: "data", From: "bee"}
+	s.refuse(op, unmet, text.RecoverNeedless, "data", "bee", "ant")
+	s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.SetChange {
+		return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
+	})
+	s.fenceHost(s.ant, false)
+	wantEqual(t, strings.Contains(s.explain(), "blixard volume recover data --from bee"), true)
+	s.refuse(&logv1.RecoverVolumeOp{Name: "data", From: "cat"}, unmet, text.RecoverWithoutCopy, "data", "cat")
+
+	s.accept(op)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.ant}) // the long lease has not ended
+	s.fenceHost(s.ant, true)
+	s.apply(&logv1.PlaceOp{})
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee})
+	_, orders := s.VolumeOrders(s.ant)
+	wantEqual(t, len(orders), 0) // the host keeps its files as left-behind disks
+	s.runHosts()
+	s.wantSet(s.bee, s.cat)
+}
+
+func TestWaitingVMWithCopiesMovesWhenItsHostIsRemoved(t *testing.T) {
+	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
+	s.fenceHost(s.ant, false)
+	s.fenceHost(s.ant, true)
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.ant})
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	s.runHosts()
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Run": true})
+	s.wantSet(s.bee, s.cat)
+}
+
+func TestDrainReplacesCopiesAndDeletesTheOldOnesLast(t *testing.T) {
+	s := newCopyFixture(t)
+	s.accept(&logv1.DrainOp{Name: "bee"})
+	s.wantSet(s.ant, s.bee)
+	wantFields(t, copies.On(s.Volume("data"), s.bee), fields{"Mirror.Retiring": false})
+	wantEqual(t, s.Node(s.bee).Drain.Done, false)
+	s.runHosts()
+	s.wantSet(s.ant, s.cat)
+	wantEqual(t, s.Node(s.bee).Drain.Done, true)
+	s.accept(&logv1.RemoveNodeOp{Name: "bee"})
+}
+
+func TestCopiesAvoidTheWritersZone(t *testing.T) {
+	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 1 })
+	for id, zone := range map[uint64]string{s.ant: "a", s.bee: "a", s.cat: "a", s.dog: "b"} {
+		s.changeFacts(id, func(f *logv1.HostFacts) { f.Labels = map[string]string{"zone": zone} })
+	}
+	s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Copies: 2}})
+	wantEqual(t, s.wantAssigned("db").Volumes[1].From.GetName(), "root")
+	s.runHosts()
+	wantEqual(t, fmt.Sprint(s.VM("db").CopyNodes, s.VM("db").Disks), fmt.Sprint([]uint64{s.dog}, []int{}))
+}
+
+func TestOwnVolumeIsDeletedWithItsVM(t *testing.T) {
+	s := newCopyFixture(t)
+	own := s.VM("db").Spec.Volumes[1].Volume
+	s.refuse(&logv1.GrowVolumeOp{Name: own, SizeMib: 20}, logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CopiesOfOwnDisk, own, "db")
+	s.accept(&logv1.GrowVolumeOp{Name: "data", SizeMib: 200})
+	s.wantSet(s.ant, s.bee)
+	s.accept(&logv1.DeleteVMOp{Name: "db"})
+	s.fenceHost(s.ant, false)
+	s.runHosts()
+	wantEqual(t, s.Volume(own).Deleting, true)
+	wantEqual(t, s.Volume("data").NodeId, s.bee)
+}
+
+func TestDefaultCopiesSkipVMsThatCannotHaveThem(t *testing.T) {
+	s := newSite(t)
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DefaultCopies: 3}})
+	for name, want := range map[string]uint32{"plain": 2, "replaced": 0, "shared": 0} {
+		spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
+		if spec.OnHostLoss = 0; name == "replaced" {
+			spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_REPLACE
+		} else if name == "shared" {
+			spec.Shares = []*logv1.Share{{Tag: "www", Source: "/srv"}}
+		}
+		wantEqual(t, s.accept(createCmd(name, spec)).GetVm().Spec.Copies, want)
+	}
+	s.refuseField(&logv1.UpdateVMOp{Name: "plain", Merge: true, Spec: &logv1.VMSpec{Copies: 3}},
+		logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "spec.copies", text.CopiesNeedHosts, 3, 2)
+}

@@ -1,0 +1,16 @@
+// Package copies decides which hosts keep the copies of a replicated volume, and which copy is the writer.
+// Package replica has the hosts' side.
+//
+//	planned ──► made ──► catching up ──Add──► in the set ──promotion──► writer
+//	                          ▲                   │  ▲                     │
+//	                          └───────Drop────────┘  └─────────────────────┘
+//
+// These rules keep each write that a guest was told is durable:
+//   - Only the writer's session adds a copy to the set or drops one, and only with the set's current version.
+//     The cluster itself drops only a copy whose file or host is gone.
+//   - Only a copy in the set becomes the writer, and only while no instance can use the volume.
+//   - A copy that may have newer data than the writer loses its record. Its host then keeps it as a left-behind disk.
+//   - A copy is removed only when it is outside the set, and the set has enough others.
+//
+// The package does no I/O, and modifies no record that it is given.
+package copies

@@ -1,0 +1,240 @@
+package copies
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// zoneLabel is the label of hosts that can fail together.
+const zoneLabel = "zone"
+
+// maxMirrors leaves room for the replacement of a copy, and for the target of a live move.
+const maxMirrors = 5
+
+// Site is the part of the state that the decisions depend on, at one log entry.
+type Site struct {
+	Generation, Index uint64
+	Now               uint64 // logged time, in nanoseconds
+	Settings          *logv1.Settings
+	Node              func(id uint64) *logv1.Node
+	Labels            func(*logv1.Node) map[string]string
+	// Unsettled is set while instances from before a restore may run.
+	Unsettled bool
+	// HasAllReports reports whether each host has listed its files since a restore.
+	HasAllReports func() bool
+}
+
+// Group is the volumes that one VM writes, or a single volume. Their copies belong on the same hosts.
+type Group struct {
+	Volumes []*logv1.ClusterVolume
+	// Host has the VM, or a volume of it that is not replicated; 0: none.
+	Host uint64
+	// Target is the target of the VM's live migration, which needs copies too; 0: none.
+	Target uint64
+	// IsInUse is set if an instance may have one of the volumes open.
+	IsInUse bool
+	// Candidates yields the hosts that could run the VM and have so many MiB of disk, the emptiest first.
+	Candidates func(mib uint64) iter.Seq[*logv1.Node]
+}
+
+func isMember(n *logv1.Node) bool { return n.GetHost() != nil && !n.Lost }
+
+func responds(n *logv1.Node) bool {
+	return isMember(n) && !n.Host.Suspect && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+}
+
+// IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. It is cheap.
+func (s Site) IsAtRest(v *logv1.ClusterVolume) bool {
+	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
+	r := v.Replication
+	return r == nil || v.Deleting || !r.Searching && r.RecoverFrom == 0 && isSteady(v.NodeId) && len(v.Copies) == Wanted(v)-1 &&
+		v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY &&
+		!slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+			return !c.Mirror.GetInSync() || c.Mirror.Retiring || c.Mirror.AbsentSince != 0 || c.Mirror.Error != "" || !isSteady(c.NodeId)
+		})
+}
+
+// IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
+func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
+	return responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+		m := c.Mirror
+		return responds(s.Node(c.NodeId)) && (c.Removing || m != nil && m.Error == "" && (!m.InSync || m.Retiring))
+	})
+}
+
+// Plan returns the next version of each replicated volume of a group, in the group's order.
+func (s Site) Plan(g Group) (edits []*Edit) {
+	for _, v := range g.Volumes {
+		e := s.Edit(v)
+		if edits = append(edits, e); v.Replication.RecoverFrom != 0 {
+			e.continueRecovery(g.IsInUse)
+		}
+		if e.Volume.Replication.Searching {
+			e.continueSearch()
+		}
+		if !e.Volume.Replication.Searching {
+			e.trackAbsence()
+		}
+	}
+	if slices.ContainsFunc(edits, func(e *Edit) bool { return e.Volume.Replication.Searching || e.Volume.NodeId == 0 }) {
+		return edits
+	}
+	if !g.IsInUse {
+		s.promoteIdle(g, edits)
+	}
+	hosts := s.chooseHosts(g, edits)
+	for _, e := range edits {
+		e.moveCopies(hosts[:min(len(hosts), Wanted(e.Volume))], g.Target)
+	}
+	return edits
+}
+
+// trackAbsence notes since when each mirror is unusable, and forgets those whose host is gone.
+func (e *Edit) trackAbsence() {
+	for _, c := range slices.Clone(e.Volume.Copies) {
+		switch n, m := e.site.Node(c.NodeId), c.Mirror; {
+		case m == nil:
+		case !isMember(n):
+			e.forget(c.NodeId)
+		case responds(n) && m.Error == "":
+			m.AbsentSince = 0
+		case m.AbsentSince == 0:
+			m.AbsentSince = max(e.site.Now, 1)
+		}
+	}
+}
+
+// promoteIdle promotes a mirror of each unused volume whose writer can't stay. A session on the new writer then
+// replaces missing copies. All volumes of the group get the same writer, if they can.
+func (s Site) promoteIdle(g Group, edits []*Edit) {
+	isGood := func(id uint64) bool { return responds(s.Node(id)) && s.Node(id).Drain == nil }
+	for _, e := range edits {
+		v := e.Volume
+		hosts := Startable(v)
+		if v.NodeId == g.Host || len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) {
+			continue
+		}
+		if hosts[0] == v.NodeId && isMember(s.Node(v.NodeId)) || len(hosts) > 1 {
+			hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId || !isGood(id) })
+		}
+		if i := slices.Index(hosts, cmp.Or(g.Host, edits[0].Volume.NodeId)); len(hosts) > 0 {
+			e.Promote(hosts[max(i, 0)])
+		}
+	}
+}
+
+// chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
+func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
+	hosts, wanted := []uint64{cmp.Or(g.Host, edits[0].Volume.NodeId)}, 0
+	score := map[uint64]int{}
+	var existing []uint64
+	for _, e := range edits {
+		v := e.Volume
+		wanted, existing = max(wanted, Wanted(v)), append(existing, v.NodeId)
+		score[v.NodeId] += 2
+		for _, c := range v.Copies {
+			if m := c.Mirror; m != nil && !m.Retiring {
+				existing = append(existing, c.NodeId)
+				if score[c.NodeId]++; m.InSync {
+					score[c.NodeId]++
+				}
+			}
+		}
+	}
+	slices.SortFunc(existing, func(a, b uint64) int { return cmp.Or(score[b]-score[a], cmp.Compare(a, b)) })
+	for _, id := range slices.Compact(existing) {
+		if n := s.Node(id); len(hosts) < wanted && id != hosts[0] && isMember(n) && n.Drain == nil && s.canKeep(g, edits, n) {
+			hosts = append(hosts, id)
+		}
+	}
+	for len(hosts) < wanted {
+		id := s.chooseNewHost(g, edits, hosts, existing)
+		if id == 0 {
+			break
+		}
+		hosts = append(hosts, id)
+	}
+	return hosts
+}
+
+// canKeep reports whether a host with some copies of a group has none that is absent for too long, and can get the others.
+func (s Site) canKeep(g Group, edits []*Edit, n *logv1.Node) bool {
+	var missing uint64
+	for _, e := range edits {
+		switch c := On(e.Volume, n.Id); {
+		case e.Volume.NodeId == n.Id:
+		case c.GetMirror() == nil && hasOtherFile(e.Volume, n):
+			return false
+		case c.GetMirror() == nil && Wanted(e.Volume) > 1:
+			missing += e.Volume.Spec.SizeMib
+		case c.GetMirror().GetAbsentSince() != 0 && s.Now >= c.Mirror.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*1e6:
+			return false
+		}
+	}
+	return missing <= freeMiB(n)
+}
+
+// chooseNewHost returns the emptiest candidate in a zone that none of hosts is in, or else the emptiest one, or 0.
+func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) (best uint64) {
+	var mib uint64
+	for _, e := range edits {
+		if Wanted(e.Volume) > len(hosts) {
+			mib += e.Volume.Spec.SizeMib
+		}
+	}
+	for n := range g.Candidates(mib) {
+		if slices.Contains(hosts, n.Id) || slices.Contains(existing, n.Id) || slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
+			continue
+		}
+		zone := s.Labels(n)[zoneLabel]
+		if zone == "" || !slices.ContainsFunc(hosts, func(id uint64) bool { return s.Labels(s.Node(id))[zoneLabel] == zone }) {
+			return n.Id
+		}
+		best = cmp.Or(best, n.Id)
+	}
+	return best
+}
+
+// hasOtherFile reports whether a host has a file of a volume that can't become a mirror now.
+func hasOtherFile(v *logv1.ClusterVolume, n *logv1.Node) bool {
+	return On(v, n.Id) != nil || slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == v.Uid })
+}
+
+func freeMiB(n *logv1.Node) uint64 {
+	capacity := n.GetHost().GetFacts().GetCapacity().GetDiskMib()
+	return capacity - min(capacity, n.GetHost().GetAllocated().GetDiskMib())
+}
+
+// moveCopies adds the mirrors that hosts and target lack. Others are retired once enough copies on hosts are in the set.
+func (e *Edit) moveCopies(hosts []uint64, target uint64) {
+	v, s := e.Volume, e.site
+	inSet := InSet(v)
+	current := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return !slices.Contains(inSet, id) })
+	if target != 0 && !slices.Contains(hosts, target) {
+		hosts = append(slices.Clip(hosts), target)
+	}
+	for _, id := range hosts {
+		n := s.Node(id)
+		if id == v.NodeId || len(inSet) == 0 || !responds(n) || hasOtherFile(v, n) || freeMiB(n) < v.Spec.SizeMib || len(v.Copies) >= maxMirrors {
+			continue
+		}
+		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: s.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})
+		e.Reorder()
+		e.addEvent("CopyPlanned", id, text.CopyPlanned)
+	}
+	for _, c := range v.Copies {
+		switch m := c.Mirror; {
+		case m == nil || v.Replication.RecoverFrom == c.NodeId:
+		case m.Retiring && !m.InSync && len(inSet) > 0 && responds(s.Node(v.NodeId)) && len(current) >= Wanted(v), !m.Made && !slices.Contains(hosts, c.NodeId):
+			e.addEvent("CopyRemoved", c.NodeId, text.CopyRemoved)
+			e.remove(c)
+		case m.Retiring != (len(current) >= Wanted(v) && !slices.Contains(hosts, c.NodeId)):
+			m.Retiring = !m.Retiring
+			e.Reorder()
+		}
+	}
+}

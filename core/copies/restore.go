@@ -1,0 +1,194 @@
+package copies
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// The set in a backup may be outdated, so a restored cluster ignores it. The label with the highest epoch as
+// writer names all copies that could have been promoted after it. If all of those have reported, none was,
+// and that label's copy has the newest data.
+
+const (
+	maxMembers = 8
+	maxFound   = 16
+)
+
+// StartSearch voids the set of a volume, in a restored cluster.
+func (e *Edit) StartSearch() {
+	v := e.Volume
+	v.Replication = &logv1.Replication{Searching: true}
+	for _, c := range v.Copies {
+		if c.Mirror != nil { // made keeps the host from creating a file that could pass for a member
+			c.Mirror = &logv1.Mirror{Made: true, Partial: true}
+		}
+	}
+	v.Status.Message = text.CopiesSearched.With(v.Name)
+	e.Reorder()
+}
+
+// Find records a labelled copy in a host's first report after a restore. The volume may have got its copies
+// after the backup.
+func (e *Edit) Find(node uint64, r *logv1.VolumeReport) {
+	v, label := e.Volume, r.Replication.GetLabel()
+	if label == nil || len(label.Members) > maxMembers || len(r.Replication.Key) != keyBytes || r.Absent || v.Deleting {
+		return
+	}
+	if v.Replication == nil {
+		v.Spec.Copies, v.Spec.Format = uint32(min(max(len(label.Members), 2), vmspec.MaxCopies)), logv1.VolumeFormat_VOLUME_FORMAT_RAW
+		e.StartSearch()
+	}
+	if s := v.Replication; s.Searching && len(s.Found) < maxFound && foundOn(v, node) == nil {
+		id := &logv1.CopyID{NodeId: node, Copy: r.Copy}
+		s.Found = append(s.Found, &logv1.FoundCopy{Id: id, Label: label, Key: r.Replication.Key, SizeMib: r.SizeMib})
+		slices.SortFunc(s.Found, func(a, b *logv1.FoundCopy) int { return cmp.Compare(a.Id.NodeId, b.Id.NodeId) })
+	}
+}
+
+func foundOn(v *logv1.ClusterVolume, node uint64) *logv1.FoundCopy {
+	found := v.Replication.GetFound()
+	if i := slices.IndexFunc(found, func(f *logv1.FoundCopy) bool { return f.Id.NodeId == node }); i >= 0 {
+		return found[i]
+	}
+	return nil
+}
+
+// newestWriter returns the found copy that was the writer last, or nil.
+func newestWriter(v *logv1.ClusterVolume) (newest *logv1.FoundCopy) {
+	for _, f := range v.Replication.Found {
+		if replica.CompareEpochs(f.Label.Wrote, newest.GetLabel().GetWrote()) > 0 {
+			newest = f
+		}
+	}
+	return newest
+}
+
+// continueSearch ends the search if the reports show the newest copy. Until the cluster has settled, it waits
+// for all hosts: an operator may have recovered the volume from a copy that no label lists.
+func (e *Edit) continueSearch() {
+	v, s := e.Volume, e.site
+	v.Replication.Found = slices.DeleteFunc(v.Replication.Found, func(f *logv1.FoundCopy) bool { return !isMember(s.Node(f.Id.NodeId)) })
+	hasAllReports := s.HasAllReports()
+	if s.Unsettled && !hasAllReports {
+		return
+	}
+	newest := newestWriter(v)
+	isMissing := func(id *logv1.CopyID) bool {
+		f := foundOn(v, id.NodeId)
+		return f == nil || !replica.SameCopy(f.Id, id)
+	}
+	// A copy that has seen a session of another, unreported writer.
+	isAhead := func(f *logv1.FoundCopy) bool {
+		return replica.CompareEpochs(f.Label.Session, newest.GetLabel().GetWrote()) > 0
+	}
+	switch own := foundOn(v, v.NodeId); {
+	case slices.ContainsFunc(v.Replication.Found, isAhead):
+	case newest != nil:
+		if !newest.Label.Partial && !slices.ContainsFunc(newest.Label.Members, isMissing) {
+			e.endSearch(newest)
+		}
+	case own != nil && own.Id.Copy == v.Copy && !own.Label.Partial: // no session has ever begun
+		e.endSearch(own)
+	case hasAllReports && own == nil: // the file has no label or does not exist, as its host will report
+		v.Replication, v.Status.Message = &logv1.Replication{}, ""
+		e.Reorder()
+	}
+}
+
+// endSearch makes a found copy the writer, alone in the set. Other copies become its mirrors, unless they may
+// have data that it lacks.
+func (e *Edit) endSearch(writer *logv1.FoundCopy) {
+	v, found := e.Volume, e.Volume.Replication.Found
+	isOutdated := func(f *logv1.FoundCopy) bool {
+		listed := slices.ContainsFunc(writer.Label.GetMembers(), func(id *logv1.CopyID) bool { return replica.SameCopy(id, f.Id) })
+		wasOverwritten := f.Label.Wrote == nil || replica.CompareEpochs(f.Label.Session, f.Label.Wrote) > 0
+		return v.Replication.RecoverFrom == 0 && (listed || wasOverwritten)
+	}
+	v.Spec.SizeMib = max(v.Spec.SizeMib, min(writer.SizeMib, vmspec.MaxReplicatedMiB))
+	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+		return !c.Removing || c.NodeId == writer.Id.NodeId || foundOn(v, c.NodeId) != nil
+	})
+	for _, f := range found {
+		if f != writer && f.Id.NodeId != writer.Id.NodeId && isOutdated(f) {
+			v.Copies = append(v.Copies, &logv1.VolumeCopy{
+				NodeId: f.Id.NodeId, Copy: f.Id.Copy, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Made: true, Key: f.Key, Partial: f.Label.Partial},
+			})
+		}
+	}
+	v.NodeId, v.Node, v.Copy = writer.Id.NodeId, e.site.Node(writer.Id.NodeId).GetName(), writer.Id.Copy
+	v.Replication = &logv1.Replication{Key: writer.Key}
+	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: cmp.Or(writer.SizeMib, v.Status.GetSizeMib())}
+	e.Reorder()
+	e.addEvent("CopyFound", v.NodeId, text.CopyFound)
+}
+
+// WhyNotRecoverable returns why a volume can't be recovered from the copy on a host, or nil.
+func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1.Error {
+	refuse := func(t *text.Template, args ...any) *logv1.Error {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, append([]any{v.Name, from.Name}, args...)...)
+	}
+	m, found := On(v, from.Id).GetMirror(), foundOn(v, from.Id)
+	isUsable := v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST && responds(s.Node(v.NodeId))
+	switch searching := v.Replication.GetSearching(); {
+	case searching && found == nil, !searching && !m.GetMade() && v.NodeId != from.Id, v.Deleting:
+		return refuse(text.RecoverWithoutCopy)
+	case searching && found.Label.Partial, m.GetPartial() && !searching && !m.InSync:
+		return refuse(text.RecoverPartial)
+	case searching:
+	case isUsable || v.NodeId == from.Id:
+		return refuse(text.RecoverNeedless, v.Node)
+	case slices.ContainsFunc(InSet(v), func(id uint64) bool { return id != v.NodeId && responds(s.Node(id)) }):
+		return refuse(text.RecoverHasCurrent)
+	}
+	if !responds(from) {
+		return refuse(text.RecoverFromSilent)
+	}
+	return nil
+}
+
+// Recover orders the recovery of the volumes of a group that have no current copy on a host. The error is that
+// of the first one which can't be recovered.
+func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error) {
+	for _, v := range g.Volumes {
+		if slices.Contains(InSet(v), from.Id) {
+			continue
+		}
+		if err := s.WhyNotRecoverable(v, from); err != nil {
+			return nil, err
+		}
+		e := s.Edit(v)
+		e.Volume.Replication.RecoverFrom = from.Id
+		e.addEvent("RecoveryOrdered", from.Id, text.RecoveryOrdered)
+		edits = append(edits, e)
+	}
+	return edits, nil
+}
+
+// continueRecovery carries out Replication.recover_from if no instance can use the volume. It withdraws the order
+// if that has become needless or impossible.
+func (e *Edit) continueRecovery(isInUse bool) {
+	v := e.Volume
+	from := e.site.Node(v.Replication.RecoverFrom)
+	switch {
+	case from == nil || e.site.WhyNotRecoverable(v, from) != nil:
+		e.addEvent("RecoveryCancelled", v.Replication.RecoverFrom, text.RecoveryCancelled)
+		v.Replication.RecoverFrom = 0
+		return
+	case isInUse || e.site.Unsettled:
+		return
+	case v.Replication.Searching:
+		e.endSearch(foundOn(v, from.Id))
+	default:
+		newer := append(InSet(v), v.NodeId)
+		e.Promote(from.Id)
+		for _, node := range newer {
+			e.forget(node)
+		}
+	}
+	e.addEvent("VolumeRecovered", from.Id, text.VolumeRecovered)
+}

@@ -1,0 +1,195 @@
+package copies
+
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Wanted returns the number of copies that a volume should have, including the writer's.
+func Wanted(v *logv1.ClusterVolume) int { return int(max(v.GetSpec().GetCopies(), 1)) }
+
+// InSet returns the hosts whose copies are current, the writer's first. A writer whose file is lost is left out.
+func InSet(v *logv1.ClusterVolume) (nodes []uint64) {
+	if v.GetNodeId() == 0 || v.Replication.GetSearching() {
+		return nil
+	}
+	if v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
+		nodes = append(nodes, v.NodeId)
+	}
+	for _, c := range v.Copies {
+		if c.Mirror.GetInSync() {
+			nodes = append(nodes, c.NodeId)
+		}
+	}
+	return nodes
+}
+
+// Startable returns the hosts on which a VM can start with a replicated volume. A failed writer is left out
+// if another copy is current.
+func Startable(v *logv1.ClusterVolume) []uint64 {
+	nodes := InSet(v)
+	if len(nodes) > 1 && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_FAILED {
+		return nodes[1:]
+	}
+	return nodes
+}
+
+// Survives reports whether a VM would start on another host with all its data, if its host were lost now.
+func Survives(vm *logv1.VM) bool {
+	return len(vm.GetCopyNodes()) > 0 && vm.Spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+}
+
+// CommonHosts returns VM.copy_nodes. The result is nil if the VM has data that no mirror has.
+func CommonHosts(vm *logv1.VM, volume func(uid string) *logv1.ClusterVolume) (nodes []uint64) {
+	if len(vm.Disks) > 0 || len(vm.Spec.Shares) > 0 {
+		return nil
+	}
+	for i, h := range vm.Volumes {
+		v := volume(h.Uid)
+		if h.ReadOnly || v.GetReplication() == nil {
+			return nil
+		}
+		if i == 0 {
+			nodes = InSet(v)
+		}
+		nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == vm.Placement.GetNodeId() || !slices.Contains(InSet(v), id) })
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+// On returns the record of a volume's copy on a host other than the writer's, or nil.
+func On(v *logv1.ClusterVolume, node uint64) *logv1.VolumeCopy {
+	if i := slices.IndexFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == node }); i >= 0 {
+		return v.Copies[i]
+	}
+	return nil
+}
+
+// Event describes a change of a volume for people.
+type Event struct{ Type, Node, Message string }
+
+// Edit is a new version of a replicated volume.
+type Edit struct {
+	Volume *logv1.ClusterVolume
+	Events []Event
+	site   Site
+	old    *logv1.ClusterVolume
+}
+
+// Edit begins to change a volume in the entry of the site.
+func (s Site) Edit(v *logv1.ClusterVolume) *Edit {
+	return &Edit{Volume: proto.CloneOf(v), site: s, old: v}
+}
+
+// IsChanged reports whether the volume differs from the one that the edit began with.
+func (e *Edit) IsChanged() bool { return !proto.Equal(e.old, e.Volume) }
+
+// Reorder sends new orders to all hosts of the volume. That voids each proposal which is under way.
+func (e *Edit) Reorder() {
+	e.Volume.OrderRevision = e.site.Index
+	for _, c := range e.Volume.Copies {
+		if c.Mirror != nil {
+			c.OrderRevision = e.site.Index
+		}
+	}
+}
+
+func (e *Edit) addEvent(kind string, node uint64, t *text.Template, args ...any) {
+	name := e.site.Node(node).GetName()
+	e.Events = append(e.Events, Event{kind, name, t.With(append([]any{e.Volume.Name, name}, args...)...)})
+}
+
+// SetWanted sets the number of copies. Plan then adds or removes them.
+func (e *Edit) SetWanted(copies uint32) {
+	v := e.Volume
+	if v.Spec.Copies = copies; copies > 1 && v.Replication == nil {
+		v.Replication, v.Spec.Format = &logv1.Replication{}, logv1.VolumeFormat_VOLUME_FORMAT_RAW
+		e.Reorder()
+	}
+}
+
+// Grow sets the size of a volume and its mirrors, and returns their hosts.
+func (e *Edit) Grow(mib uint64) (nodes []uint64) {
+	v := e.Volume
+	v.Spec.SizeMib, nodes = mib, []uint64{v.NodeId}
+	for _, c := range v.Copies {
+		if c.Mirror != nil {
+			c.SizeMib, nodes = mib, append(nodes, c.NodeId)
+		}
+	}
+	if v.NodeId != 0 {
+		v.Status.Message = text.VolumeGrowing.With(v.Node)
+		e.Reorder()
+	}
+	return nodes
+}
+
+// Promote makes the mirror on a host the writer. No instance may have the volume open, except a source that
+// has handed its guest over. The caller has checked that the host is one of Startable.
+func (e *Edit) Promote(node uint64) {
+	v, c := e.Volume, On(e.Volume, node)
+	r, from, phase := v.Replication, v.NodeId, v.Status.GetPhase()
+	old := &logv1.Mirror{InSync: phase != logv1.VolumePhase_VOLUME_PHASE_FAILED, Made: true, Key: r.Key}
+	v.NodeId, c.NodeId, v.Copy, c.Copy = c.NodeId, v.NodeId, c.Copy, v.Copy
+	v.Node, r.Key, r.SessionKey, r.RecoverFrom, c.Mirror = e.site.Node(node).GetName(), c.Mirror.Key, nil, 0, old
+	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: v.Status.GetSizeMib()}
+	switch {
+	case e.site.Node(from).GetHost() == nil:
+		e.forget(from)
+	case phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
+		e.remove(c)
+	}
+	e.Reorder()
+	e.addEvent("CopyPromoted", node, text.CopyPromoted)
+}
+
+// remove orders a host to delete its mirror, which leaves the set.
+func (e *Edit) remove(c *logv1.VolumeCopy) {
+	c.Mirror, c.Removing, c.OrderRevision = nil, true, e.site.Index
+	e.Reorder()
+}
+
+// forget deletes the record of a copy. Its file, if there is one, becomes a left-behind disk.
+func (e *Edit) forget(node uint64) {
+	e.Volume.Copies = slices.DeleteFunc(e.Volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == node })
+	e.Reorder()
+}
+
+// Order returns the order for the copy of a replicated volume on a host, or nil if that copy is to be removed.
+// prefetch returns the files that the volume's VM needs.
+func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv1.ArtifactSource) *logv1.ReplicationOrder {
+	r, c := v.Replication, On(v, node)
+	if r == nil || v.Deleting || c != nil && c.Mirror == nil {
+		return nil
+	}
+	o := &logv1.ReplicationOrder{
+		Generation: s.Generation, Version: v.OrderRevision, Epoch: r.Epoch, SessionKey: r.SessionKey, Id: &logv1.CopyID{NodeId: node, Copy: v.Copy},
+	}
+	if c != nil {
+		o.Id.Copy, o.Prefetch = c.Copy, prefetch()
+		return o
+	}
+	o.Writer, o.CatchUpBytesPerSecond = !r.Searching, uint64(s.Settings.GetCatchUpMib())<<20
+	for _, c := range v.Copies {
+		if m := c.Mirror; m.GetMade() {
+			o.Peers = append(o.Peers, &logv1.CopyPeer{
+				Id: &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}, Address: s.Node(c.NodeId).GetAddress(), Key: m.Key, InSync: m.InSync, Retiring: m.Retiring,
+			})
+		}
+	}
+	return o
+}
+
+// Reservations returns the hosts that reserve space for a volume, and the MiB of each.
+func Reservations(v *logv1.ClusterVolume) map[uint64]int64 {
+	mib := map[uint64]int64{v.NodeId: int64(v.Spec.SizeMib)}
+	for _, c := range v.Copies {
+		mib[c.NodeId] += int64(c.SizeMib)
+	}
+	return mib
+}

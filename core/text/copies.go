@@ -1,0 +1,48 @@
+package text
+
+// In the sentences about one copy, the first argument is the volume and the second its host.
+var (
+	CopiesNeedHosts = define("CopiesNeedHosts", "%[1]s copies require as many hosts, and the cluster has %[2]s",
+		"add a machine with 'blixard node invite', or ask for fewer copies")
+	CopiesNeedDisks = define("CopiesNeedDisks", "the disks of %[1]s are missing, or are being restored", "see 'blixard vm explain %[1]s', and try again when it runs")
+	CopiesNeedImage = define("CopiesNeedImage", "only the disks of VMs with a container image or a kernel can have copies", "remove copies from the spec")
+	CopiesOfOwnDisk = define("CopiesOfOwnDisk", "the volume %[1]s is a disk of the VM %[2]s", "change that VM with 'blixard vm update %[2]s'")
+	CopiesSearched  = define("CopiesSearched",
+		"the cluster was restored, and the hosts have not shown which copy is the newest; 'blixard volume recover %[1]s --from HOST' chooses one", "")
+	CopiesSnapshots   = define("CopiesSnapshots", "VMs whose disks have copies have no snapshots yet", "")
+	CopiesTooLarge    = define("CopiesTooLarge", "a disk with copies can have at most 4 TiB", "use several smaller disks")
+	CopiesUnsupported = define("CopiesUnsupported", "the volume %[1]s has copies, which the VM's hypervisor can't write", "use QEMU, or attach the volume read-only")
+	CopiesWithDevices = define("CopiesWithDevices", "a VM with PCI devices can't have copies", "remove the devices, or copies")
+	CopiesWithReplace = define("CopiesWithReplace", "a VM with copies starts elsewhere with its data, and on_host_loss replace would start it with empty disks",
+		"remove on_host_loss, or copies")
+	CopiesWithShares = define("CopiesWithShares", "a VM with shared directories can't have copies", "use a volume in place of the share, or remove copies")
+	CopyAdded        = define("CopyAdded", "the copy of %[1]s on %[2]s is up to date", "")
+	CopyDropped      = define("CopyDropped", "the copy of %[1]s on %[2]s is not up to date any more", "")
+	CopyFailed       = define("CopyFailed", "the copy of %[1]s on %[2]s has failed: %[3]s", "")
+	CopyFound        = define("CopyFound", "the newest copy of %[1]s is on %[2]s", "")
+	CopyLost         = define("CopyLost", "the copy of %[1]s on %[2]s has disappeared", "")
+	CopyPlanned      = define("CopyPlanned", "%[2]s gets a copy of %[1]s", "")
+	CopyPromoted     = define("CopyPromoted", "the copy of %[1]s on %[2]s is the writer now", "")
+	CopyRemoved      = define("CopyRemoved", "the copy of %[1]s on %[2]s is removed", "")
+
+	CopiesCatchUp     = define("CopiesCatchUp", "the copies on %[1]s are catching up", "")
+	CopiesKeepItSafe  = define("CopiesKeepItSafe", "%[1]s can take over with all its data", "")
+	CopiesLackMemory  = define("CopiesLackMemory", "%[1]s has all its data, but could not run it now", "")
+	CopiesNeedRestart = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
+	CopiesNotCurrent  = define("CopiesNotCurrent", "it would not survive the loss of its host, because no other host has a current copy of all its data", "")
+	CopyOnTargetLost  = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
+	LeavesFailedDisk  = define("LeavesFailedDisk", "the VM moves to a host with a current copy of its disks", "")
+	NoCurrentCopy     = define("NoCurrentCopy", "has no current copy of %[1]s", "")
+	OrRecoverVolume   = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")
+	OwnMountInSpec    = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
+
+	RecoverFromSilent = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")
+	RecoverHasCurrent = define("RecoverHasCurrent", "%[1]s has a current copy, so nothing has to be given up for the one on %[2]s", "see 'blixard volume get %[1]s'")
+	RecoverNeedless   = define("RecoverNeedless", "the writer of %[1]s is on %[3]s, so the copy on %[2]s is not needed", "see 'blixard volume get %[1]s'")
+	RecoverPartial    = define("RecoverPartial", "the copy of %[1]s on %[2]s is only partly caught up, so its file system may be damaged",
+		"bring the writer's host back, choose another copy, or restore a backup")
+	RecoverWithoutCopy = define("RecoverWithoutCopy", "%[2]s has reported no copy of %[1]s", "'blixard volume get %[1]s' lists the copies")
+	RecoveryCancelled  = define("RecoveryCancelled", "%[1]s is not recovered from %[2]s, because its copies have changed", "")
+	RecoveryOrdered    = define("RecoveryOrdered", "%[1]s is recovered from %[2]s as soon as no instance can use it", "")
+	VolumeRecovered    = define("VolumeRecovered", "%[1]s continues with the copy on %[2]s; newer copies become left-behind disks", "")
+)

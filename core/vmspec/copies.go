@@ -1,0 +1,113 @@
+package vmspec
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
+)
+
+// The limits of replicated disks. A writer has two bitmaps of a disk for each other copy.
+const (
+	MaxCopies        = 3
+	MaxReplicatedMiB = 4 << 20
+)
+
+// Copies is the capability to write replicated volumes.
+var (
+	Copies     = hypervisor.Of(logv1.Capability_CAPABILITY_COPIES)
+	WantCopies = schedule.Want{Bit: uint64(Copies), Name: hypervisor.Name(logv1.Capability_CAPABILITY_COPIES)}
+)
+
+func checkCopies(s *logv1.VMSpec) *logv1.Error {
+	const field = "spec.copies"
+	switch {
+	case slices.ContainsFunc(s.Volumes, (*logv1.VolumeMount).GetOwn):
+		return invalidField("spec.volumes", text.OwnMountInSpec)
+	case s.Copies > MaxCopies:
+		return invalidField(field, text.OutOfRange, s.Copies, 1, MaxCopies)
+	case s.Copies <= 1:
+	case s.GetImage() == nil:
+		return invalidField(field, text.CopiesNeedImage)
+	case len(s.Shares) > 0:
+		return invalidField(field, text.CopiesWithShares)
+	case len(s.Devices) > 0:
+		return invalidField(field, text.CopiesWithDevices)
+	case s.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
+		return invalidField(field, text.CopiesWithReplace)
+	case slices.ContainsFunc(s.GetImage().Disks, func(d *logv1.Disk) bool { return !d.GetReadOnly() && d.GetSizeMib() > MaxReplicatedMiB }):
+		return invalidField(field, text.CopiesTooLarge)
+	}
+	return nil
+}
+
+// OwnMount returns the mount of the volume that holds a VM's own disk, or nil.
+func OwnMount(spec *logv1.VMSpec, disk string) *logv1.VolumeMount {
+	if i := slices.IndexFunc(spec.GetVolumes(), func(m *logv1.VolumeMount) bool { return m.GetOwn() && m.Disk == disk }); i >= 0 {
+		return spec.Volumes[i]
+	}
+	return nil
+}
+
+// SizeOfOwn returns the MiB of the disk that an own mount holds, or 0 for another mount.
+func SizeOfOwn(spec *logv1.VMSpec, m *logv1.VolumeMount) uint64 {
+	for _, d := range spec.GetImage().GetDisks() {
+		if m.Own && d.Name == m.Disk {
+			return d.SizeMib
+		}
+	}
+	return 0
+}
+
+// WithoutOwnMounts returns a shallow copy of a VM's spec that ValidateVM accepts.
+func WithoutOwnMounts(spec *logv1.VMSpec) *logv1.VMSpec {
+	spec = shallowCopy(spec)
+	spec.Volumes = slices.DeleteFunc(slices.Clone(spec.Volumes), (*logv1.VolumeMount).GetOwn)
+	return spec
+}
+
+// DefaultCopies returns the number of copies for a new VM: that of its spec, or else standard if the VM keeps data
+// and can have copies.
+func DefaultCopies(spec *logv1.VMSpec, standard uint32) uint32 {
+	if spec.Copies != 0 || standard <= 1 || !KeepsData(spec) || spec.DeleteAfterEnd {
+		return spec.Copies
+	}
+	with := shallowCopy(spec)
+	if with.Copies = standard; ValidateVM("a", with) != nil {
+		return 0
+	}
+	return standard
+}
+
+// WithOwnMounts returns the next spec of a VM, with the number of copies and the own mounts of its present one.
+// With more than one copy, each other writable disk gets an own mount too. The error is that of a spec which
+// can't have copies.
+func WithOwnMounts(next *logv1.VMSpec, vm *logv1.VM) (*logv1.VMSpec, *logv1.Error) {
+	spec := WithoutOwnMounts(next)
+	spec.Copies = cmp.Or(spec.Copies, vm.Spec.Copies)
+	hasMounts := slices.ContainsFunc(vm.Spec.Volumes, (*logv1.VolumeMount).GetOwn)
+	if spec.Copies <= 1 && !hasMounts {
+		return spec, nil
+	}
+	replicated := shallowCopy(spec)
+	if replicated.Copies = max(spec.Copies, 2); ValidateVM(vm.Name, replicated) != nil {
+		return nil, ValidateVM(vm.Name, replicated)
+	}
+	for _, name := range OwnDisks(spec) {
+		if m := OwnMount(vm.Spec, name); m != nil {
+			spec.Volumes = append(spec.Volumes, m)
+		} else if spec.Copies > 1 {
+			spec.Volumes = append(spec.Volumes, &logv1.VolumeMount{Volume: fmt.Sprintf("%s.%s.%s", vm.Name, name, vm.Uid), Disk: name, Own: true})
+		}
+	}
+	return spec, nil
+}
+
+// Supports reports whether one of the hypervisors that can run a spec has a capability.
+func Supports(spec *logv1.VMSpec, c hypervisor.Set) bool {
+	return slices.ContainsFunc(Kinds(spec, Wanted(spec)|c), func(k *hypervisor.Kind) bool { return k.Can().Has(c) })
+}

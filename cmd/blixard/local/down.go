@@ -8,9 +8,11 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/network/router"
 )
 
 // Down stops the VMs and the daemon. The next start runs these VMs again.
@@ -36,7 +38,8 @@ func (m *Machine) Down(ctx context.Context) error {
 		return err
 	}
 	state.Down = true
-	return errors.Join(m.Service.disable(ctx), writeJSON(m.stateFile(), state), m.Node.KillVMs()) // VMs that have not stopped in time
+	// A daemon that is only stopped leaves its router, and VMs may not have stopped in time.
+	return errors.Join(m.Service.disable(ctx), writeJSON(m.stateFile(), state), m.Node.KillVMs(), daemon.EndRouters(ctx, m.Node.RunDir, router.Leave))
 }
 
 // stop shuts the VMs down, then ends the daemon.

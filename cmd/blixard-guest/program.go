@@ -50,7 +50,9 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 
 	ns, program := &namespace{ready: make(chan struct{})}, agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname, "container=blixard"}, c.Env...), Dir: c.Dir, User: c.User}
-	go pid1.ServeAgent(out, p, &agent.Server{Defaults: command, Start: ns.startInside, Main: program, Restored: refresher(interfaces)})
+	go pid1.ServeAgent(out, p, &agent.Server{
+		Defaults: command, Start: ns.startInside, Main: program, Restored: refresher(interfaces), Freezer: pid1.FileSystems{Hidden: c.Layer()},
+	})
 	if c.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
 	}

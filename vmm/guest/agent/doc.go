@@ -56,6 +56,7 @@ const (
 	opPack     = "pack"
 	opUnpack   = "unpack"
 	opRestored = "restored"
+	opFreeze   = "freeze"
 )
 
 type request struct {

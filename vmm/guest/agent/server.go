@@ -26,6 +26,8 @@ type Server struct {
 	Main *Main
 	// Restored updates the guest, and returns by how much it moved the clock.
 	Restored func(Restored) (time.Duration, error)
+	// Freezer freezes the file systems for a backup.
+	Freezer Freezer
 }
 
 // Serve serves one connection after another, until a read or a write fails. The error is io.EOF
@@ -115,6 +117,8 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 		err = archive.Unpack(&streamReader{stream: st}, r.Copy.Path, archive.Options{
 			Directory: r.Copy.Directory, KeepOwners: r.Copy.KeepOwners, KeepSetID: true,
 		})
+	case r.Op == opFreeze && s.Freezer != nil:
+		err = s.freeze(st)
 	case r.Op == opRestored && s.Restored != nil:
 		var step time.Duration
 		step, err = s.Restored(r.Restored)

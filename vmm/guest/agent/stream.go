@@ -23,7 +23,7 @@ const (
 	kindData    kind = 5
 	kindStderr  kind = 6 // from the guest
 	kindEOF     kind = 7 // from the host: no more data
-	kindStarted kind = 8 // from the guest: the program runs
+	kindStarted kind = 8 // from the guest: the program runs, or the file systems are frozen
 	kindResult  kind = 9 // from the guest: a result
 )
 

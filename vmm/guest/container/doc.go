@@ -50,6 +50,8 @@ type Config struct {
 	Mounts      []Mount `json:"mounts,omitempty"`
 	// Token begins each vsock connection of LogPort and ExitPort. The program can't read this file.
 	Token string `json:"token,omitempty"`
+
+	layer *os.File
 }
 
 // Mount is a volume or a directory of the host. One of Disk and Share is set.

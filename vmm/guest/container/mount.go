@@ -38,6 +38,9 @@ func (c *Config) Enter(p boot.Params) (used bool, err error) {
 	if used, err = mountRoot(p); err != nil {
 		return used, err
 	}
+	if c.layer, err = os.Open(layerDir); err != nil {
+		return used, err
+	}
 	if err := switchRoot(); err != nil {
 		return used, err
 	}
@@ -51,6 +54,9 @@ func (c *Config) Enter(p boot.Params) (used bool, err error) {
 	}
 	return used, os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755)
 }
+
+// Layer returns the root of the writable layer, to which no path leads after Enter; nil if Enter has failed earlier.
+func (c *Config) Layer() *os.File { return c.layer }
 
 // Leave writes all data to the disks. The volumes are unmounted, because a read-only disk can't
 // replay a journal.

@@ -1,0 +1,55 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// maxFreeze is how long file systems stay frozen if the host does not thaw them.
+const maxFreeze = 10 * time.Second
+
+// Freezer freezes the file systems of a guest.
+type Freezer interface {
+	// Sync writes cached data, so that Freeze takes less time.
+	Sync()
+	// Freeze returns when all file systems are frozen. Each is thawed when ctx ends, also after an error.
+	Freeze(ctx context.Context) error
+}
+
+// WhileFrozen calls do while the guest's file systems are frozen. The result is nil only if they were frozen
+// for the whole call.
+func (c *Client) WhileFrozen(ctx context.Context, do func() error) error {
+	s, err := c.openStream(ctx, request{Op: opFreeze})
+	if err != nil {
+		return err
+	}
+	called := false
+	_, err = awaitResult(s, Output{Started: func() error {
+		called = true
+		return cmp.Or(do(), s.send(kindEOF, nil))
+	}})
+	if err == nil && !called {
+		return errors.New("the agent has not frozen the file systems")
+	}
+	return err
+}
+
+// freeze keeps the file systems frozen until the host ends its input, the host leaves, or maxFreeze has passed.
+func (s *Server) freeze(st *stream) error {
+	s.Freezer.Sync()
+	ctx, thaw := context.WithTimeout(st.ctx, maxFreeze)
+	defer thaw()
+	if err := s.Freezer.Freeze(ctx); err != nil {
+		return err
+	}
+	if err := st.send(kindStarted, nil); err != nil {
+		return err
+	}
+	if _, err := st.receive(); err != nil || ctx.Err() != nil {
+		return fmt.Errorf("the agent has thawed the file systems after %s, before the disks were captured", maxFreeze)
+	}
+	return nil
+}

@@ -1,0 +1,96 @@
+//go:build linux && amd64
+
+package pid1
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// FIFREEZE and FITHAW of linux/fs.h.
+const (
+	ioctlFreeze = 0xc0045877
+	ioctlThaw   = 0xc0045878
+)
+
+// FileSystems implements agent.Freezer for the writable file systems on the guest's disks.
+type FileSystems struct {
+	// Hidden is a directory in a file system that no path leads to, or nil.
+	Hidden *os.File
+}
+
+// Sync implements agent.Freezer.
+func (FileSystems) Sync() { unix.Sync() }
+
+// Freeze implements agent.Freezer. The newest mount is first, because it may be stored in an older one.
+func (s FileSystems) Freeze(ctx context.Context) error {
+	mounts, err := os.ReadFile("/proc/1/mountinfo") // /proc may be that of a container, which has no "self" for the agent
+	if err != nil {
+		return err
+	}
+	var dirs []*os.File
+	for _, path := range slices.Backward(writableMounts(string(mounts))) {
+		if f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0); err == nil { // another mount may cover the path
+			defer f.Close()
+			dirs = append(dirs, f)
+		}
+	}
+	if s.Hidden != nil {
+		dirs = append(dirs, s.Hidden)
+	}
+	frozen := false
+	for _, dir := range dirs {
+		switch err := freezeUntilDone(ctx, dir); {
+		case err == nil:
+			frozen = true
+		case err != unix.EBUSY && err != unix.EOPNOTSUPP: // a second mount of a frozen file system, or one like vfat
+			return fmt.Errorf("freeze the file system at %s: %w", dir.Name(), err)
+		}
+	}
+	if !frozen {
+		return errors.New("the guest has no file system that can be frozen")
+	}
+	return nil
+}
+
+func freezeUntilDone(ctx context.Context, dir *os.File) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	fd, err := unix.FcntlInt(dir.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	if err := unix.IoctlSetInt(fd, ioctlFreeze, 0); err != nil {
+		unix.Close(fd)
+		return err
+	}
+	context.AfterFunc(ctx, func() {
+		_ = unix.IoctlSetInt(fd, ioctlThaw, 0) // fails if a user has thawed it
+		unix.Close(fd)
+	})
+	return nil
+}
+
+// writableMounts returns the mount points of writable file systems on block devices: see proc_pid_mountinfo(5).
+func writableMounts(mountinfo string) (paths []string) {
+	for line := range strings.Lines(mountinfo) {
+		before, after, _ := strings.Cut(line, " - ")
+		mount, system := strings.Split(before, " "), strings.Split(after, " ")
+		if len(mount) < 5 || len(system) < 3 || !strings.HasPrefix(system[1], "/dev/") || !strings.HasPrefix(system[2], "rw") {
+			continue
+		}
+		path, err := strconv.Unquote(`"` + strings.ReplaceAll(mount[4], `"`, `\"`) + `"`) // a space is \040
+		if err == nil {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}

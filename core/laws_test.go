@@ -60,7 +60,7 @@ var layers = []string{
 	"vmm/driver/microvm",
 	"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/process vmm/driver/qemu vmm/guestconn",
 	"vmm/driver/*",
-	"vmm/migrate vmm/network/router/routerproc",
+	"vmm/backup vmm/migrate vmm/network/router/routerproc",
 	"vmm/driver",
 	"vmm/storage vmm/network vmm/isolate",
 	"vmm/network/*",

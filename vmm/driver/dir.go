@@ -97,6 +97,9 @@ func (d Dir) GrantSocket(socket string) error { return d.chownToHypervisor(socke
 // GrantDir lets the hypervisor write to a directory of the daemon.
 func (d Dir) GrantDir(dir string) error { return d.chownToHypervisor(dir, unix.S_IFDIR) }
 
+// GrantFile lets the hypervisor open a file of the daemon.
+func (d Dir) GrantFile(file string) error { return d.chownToHypervisor(file, unix.S_IFREG) }
+
 // chownToHypervisor makes the running hypervisor's user the owner of path, which must have the file
 // type kind.
 func (d Dir) chownToHypervisor(path string, kind uint32) error {

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage"
 )
 
 // Driver starts and monitors one kind of hypervisor.
@@ -94,6 +96,27 @@ type Saver interface {
 // host's time with it. KVM does that only on a host whose clock is the TSC. The hypervisor has exited,
 // and another one can load the memory with Boot.KeepClock.
 var ErrNoClock = errors.New("the snapshot does not have the time of its host")
+
+// Capturer is a session that can read the disks of a running guest. Any goroutine may call it.
+type Capturer interface {
+	// PrepareCapture prepares the disks with these names. The session calls abort if it has to end the
+	// capture. The caller closes the capture in any case.
+	PrepareCapture(ctx context.Context, disks []string, abort func(error)) (Capture, error)
+}
+
+// Capture is the content of disks at one moment. No failure of a capture affects the guest.
+type Capture interface {
+	// Take makes the present the moment of all disks.
+	Take(context.Context) error
+	// Dial connects to an NBD server, which exports each disk under its name.
+	Dial(context.Context) (net.Conn, error)
+	// SavedData has the data of a disk that the guest has overwritten since, and holes elsewhere; nil for a read-only disk.
+	SavedData(disk string) storage.RawDisk
+	// UsedBytes returns the space in the VM's directory for the saved data of all disks.
+	UsedBytes() int64
+	// Close releases that space. The call may overlap with the others.
+	Close()
+}
 
 // Ballooner is a session whose guest has a balloon. Sizes are in MiB.
 //

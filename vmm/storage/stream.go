@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"math"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -51,8 +52,43 @@ var (
 	ErrWritten = fmt.Errorf("%w: the disk was written during the copy; the VM may have been started or resumed", ErrTransfer)
 )
 
+// RawDisk is content that may have holes. The caller reads in ascending order.
+type RawDisk interface {
+	io.ReaderAt
+	// SkipHole returns the first position from offset on that may have data, or one beyond the content.
+	SkipHole(offset int64) (int64, error)
+}
+
+// SparseFile implements RawDisk.
+type SparseFile struct{ *os.File }
+
+// SkipHole implements RawDisk.
+func (f SparseFile) SkipHole(offset int64) (int64, error) {
+	switch data, err := f.Seek(offset, unix.SEEK_DATA); {
+	case errors.Is(err, unix.ENXIO):
+		return math.MaxInt64, nil
+	case err == nil:
+		return data, nil
+	}
+	return offset, nil
+}
+
+// SendRaw sends a raw disk whose content does not change.
+func SendRaw(ctx context.Context, d RawDisk, size int64, send func(*logv1.VolumeData) error) error {
+	header := &logv1.VolumeHeader{Format: logv1.VolumeFormat_VOLUME_FORMAT_RAW, Bytes: uint64(size), SizeMib: (uint64(size) + 1<<20 - 1) >> 20}
+	sum, err := sendContent(ctx, d, header, send)
+	if err != nil {
+		return err
+	}
+	return send(sum.endMessage())
+}
+
 // sendFile sends a file's header and chunks. The caller sends the end message.
 func sendFile(ctx context.Context, f *os.File, header *logv1.VolumeHeader, send func(*logv1.VolumeData) error) (*chunkSum, error) {
+	return sendContent(ctx, SparseFile{f}, header, send)
+}
+
+func sendContent(ctx context.Context, f RawDisk, header *logv1.VolumeHeader, send func(*logv1.VolumeData) error) (*chunkSum, error) {
 	if err := send(&logv1.VolumeData{Part: &logv1.VolumeData_Header{Header: header}}); err != nil {
 		return nil, err
 	}
@@ -64,15 +100,12 @@ func sendFile(ctx context.Context, f *os.File, header *logv1.VolumeHeader, send 
 }
 
 // eachChunk calls take with each non-zero chunk of a file. Holes are not read.
-func eachChunk(ctx context.Context, f *os.File, size int64, yield func(*logv1.VolumeChunk) error) error {
+func eachChunk(ctx context.Context, f RawDisk, size int64, yield func(*logv1.VolumeChunk) error) error {
 	buf := make([]byte, maxChunkBytes)
 	for at := int64(0); at < size; {
-		data, err := unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
-		if errors.Is(err, unix.ENXIO) {
-			return nil // only holes are left
-		}
-		if err == nil {
-			at = data
+		var err error
+		if at, err = f.SkipHole(at); err != nil || at >= size {
+			return err
 		}
 		if err := ctx.Err(); err != nil {
 			return err

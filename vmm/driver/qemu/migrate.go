@@ -21,6 +21,8 @@ import (
 
 var errMigrating = errors.New("the VM is migrating to another host, and must not run here")
 
+const migrationBegan = "the VM has begun to migrate to another host"
+
 // resumeIfAllowed resumes a paused guest, unless the guest is migrating or may have left.
 func (s *Session) resumeIfAllowed(ctx context.Context, c *qmp.Client) error {
 	s.resumeMu.Lock()
@@ -84,7 +86,7 @@ func (s *Session) BeginSend() <-chan struct{} {
 
 // SendTo implements migrate.Migrator.
 func (s *Session) SendTo(ctx context.Context, socket string) error {
-	if err := s.dir.GrantSocket(socket); err != nil {
+	if err := errors.Join(s.abortCapture(ctx, migrationBegan), s.dir.GrantSocket(socket)); err != nil {
 		return err
 	}
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error {
@@ -163,7 +165,7 @@ func (s *Session) ExportDisk(ctx context.Context, drive string) error {
 
 // StartMirror implements migrate.Migrator.
 func (s *Session) StartMirror(ctx context.Context, socket, drive string) error {
-	if err := s.dir.GrantSocket(socket); err != nil {
+	if err := errors.Join(s.abortCapture(ctx, migrationBegan), s.dir.GrantSocket(socket)); err != nil {
 		return err
 	}
 	return s.withQMP(ctx, func(ctx context.Context, c *qmp.Client) error { return c.Mirror(ctx, s.socketArg(socket), drive) })

@@ -31,6 +31,8 @@ type Session struct {
 
 	layerBytes int64 // as last measured; used only in serveConn's goroutine
 
+	captures captureSlot
+
 	resumeMu sync.Mutex // held while resuming; guards offered
 	offered  bool       // the guest may have left for another host
 
@@ -120,6 +122,7 @@ func (s *Session) serveConn(ctx context.Context, c *qmp.Client) {
 	if s.cancelOrphanedMigration(ctx, c) != nil {
 		return
 	}
+	s.removeOrphanedCapture(ctx, c)
 	poll := time.NewTicker(50 * time.Millisecond) // until the guest was seen to run
 	defer poll.Stop()
 	tick := time.NewTicker(sessionTick)
@@ -163,6 +166,7 @@ func (s *Session) serveConn(ctx context.Context, c *qmp.Client) {
 			cancel()
 			query = false
 		case <-tick.C:
+			s.removeOrphanedCapture(ctx, c)
 			s.guardLayer(ctx, c)
 			s.resumeIfSpace(ctx, c)
 			boot.resetIfStuck(ctx, c)

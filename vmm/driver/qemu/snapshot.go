@@ -55,6 +55,9 @@ func (d *Driver) PrepareRestore(ctx context.Context, b driver.Boot, _ string) (d
 
 // SaveMemory implements driver.Saver.
 func (s *Session) SaveMemory(ctx context.Context, dir string) error {
+	if err := s.abortCapture(ctx, "a snapshot of the VM was taken during the backup"); err != nil {
+		return err
+	}
 	socket := filepath.Join(s.dir.Run, saveSocket)
 	if err := hostfs.RemoveStale(s.dir.Run, saveSocket); err != nil {
 		return err

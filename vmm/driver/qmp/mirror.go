@@ -52,9 +52,7 @@ func (c *Client) Export(ctx context.Context, socket, drive string) error {
 		return err
 	}
 	if len(exports) == 0 {
-		addr := map[string]any{"type": "unix", "data": map[string]any{"path": socket}}
-		err = c.Execute(ctx, "nbd-server-start", map[string]any{"addr": addr}, nil)
-		if err != nil && !strings.Contains(err.Error(), "already running") {
+		if err := c.startNBDServer(ctx, socket); err != nil && !strings.Contains(err.Error(), "already running") {
 			return err
 		}
 	}
@@ -66,6 +64,11 @@ func (c *Client) Export(ctx context.Context, socket, drive string) error {
 	return c.Execute(ctx, "block-export-add", map[string]any{
 		"type": "nbd", "id": mirrorPrefix + drive, "node-name": node, "name": drive, "writable": true,
 	}, nil)
+}
+
+func (c *Client) startNBDServer(ctx context.Context, socket string) error {
+	addr := map[string]any{"type": "unix", "data": map[string]any{"path": socket}}
+	return c.Execute(ctx, "nbd-server-start", map[string]any{"addr": addr}, nil)
 }
 
 // Unexport removes all exports. Afterwards, only the guest can write to the disks.
@@ -213,18 +216,23 @@ func (c *Client) RemoveMirrors(ctx context.Context) error {
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
+	nodes, err := c.listNodes(ctx, mirrorPrefix)
+	for i := 0; i < len(nodes) && err == nil; i++ {
+		err = c.Execute(ctx, "blockdev-del", map[string]any{"node-name": nodes[i]}, nil)
+	}
+	return err
+}
+
+// listNodes returns the block nodes whose names have a prefix.
+func (c *Client) listNodes(ctx context.Context, prefix string) (names []string, err error) {
 	var nodes []struct {
 		Name string `json:"node-name"`
 	}
-	if err := c.Execute(ctx, "query-named-block-nodes", map[string]any{"flat": true}, &nodes); err != nil {
-		return err
-	}
+	err = c.Execute(ctx, "query-named-block-nodes", map[string]any{"flat": true}, &nodes)
 	for _, n := range nodes {
-		if strings.HasPrefix(n.Name, mirrorPrefix) {
-			if err := c.Execute(ctx, "blockdev-del", map[string]any{"node-name": n.Name}, nil); err != nil {
-				return err
-			}
+		if strings.HasPrefix(n.Name, prefix) {
+			names = append(names, n.Name)
 		}
 	}
-	return nil
+	return names, err
 }

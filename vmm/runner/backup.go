@@ -1,0 +1,38 @@
+package runner
+
+import (
+	"context"
+	"errors"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/backup"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/guest/agent"
+)
+
+// CaptureDisks sends the content that disks of a running VM have at one moment: see backup.Source.Send.
+func (h *Host) CaptureDisks(ctx context.Context, uid string, disks []string, moment func(unfrozen string) error, send func(*logv1.VolumeData) error) error {
+	h.mu.Lock()
+	v := h.vms[uid]
+	h.mu.Unlock()
+	sessions := make(chan driver.Session, 1)
+	if v == nil || !v.q.push(func() { sessions <- v.session }) {
+		return ErrNotRunning
+	}
+	var session driver.Session
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case session = <-sessions:
+	}
+	capturer, ok := session.(driver.Capturer)
+	switch {
+	case session == nil:
+		return ErrNotRunning
+	case !ok:
+		return errors.New("the hypervisor can't copy the disks of a running VM")
+	}
+	return backup.Source{Session: capturer, Dir: v.paths.State, WithAgent: func(ctx context.Context, do func(*agent.Client) error) error {
+		return h.agents.WithConn(ctx, v.paths.Run, do)
+	}}.Send(ctx, disks, moment, send)
+}

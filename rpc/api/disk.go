@@ -75,6 +75,11 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 		return nil, nil, err
 	}
 	vm := view.VM(name)
+	for _, m := range vm.GetSpec().GetVolumes() {
+		if m.Own && m.Disk == disk && view.Volume(m.Volume).GetStatus().GetMade() { // until then, the disk is the VM's file
+			return s.locateDisk(ctx, m.Volume, "", "")
+		}
+	}
 	host := view.Node(vm.GetPlacement().GetNodeId())
 	has := slices.ContainsFunc(vm.GetSpec().GetImage().GetDisks(), func(d *logv1.Disk) bool { return d.Name == disk }) ||
 		slices.ContainsFunc(vm.GetDisks(), func(d *logv1.VMDisk) bool { return d.Name == disk }) // of an earlier spec

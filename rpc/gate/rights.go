@@ -42,7 +42,7 @@ var methodRights = invertRights(map[cluster.Right][]string{
 		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs",
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
-		"CreateVolume", "UpdateVolume", "RecoverVolume", "DeleteVolume", "ReadDisk", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
+		"CreateVolume", "UpdateVolume", "RecoverVolume", "DeleteVolume", "ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
 	},
 	cluster.Exec: {"ExecVM", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.

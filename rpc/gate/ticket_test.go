@@ -166,6 +166,7 @@ func TestServerNeedsATicketWhileTheHostHasALease(t *testing.T) {
 	b := newTicketFixture(t, false)
 	for _, path := range []string{
 		hostv1connect.HostServiceReadLogProcedure, hostv1connect.HostServiceReadDiskProcedure, hostv1connect.HostServiceWriteDiskProcedure,
+		hostv1connect.HostServiceCaptureDisksProcedure,
 		blixardv1connect.GuestServiceExecVMProcedure, blixardv1connect.GuestServiceCopyToVMProcedure,
 		blixardv1connect.GuestServiceCopyFromVMProcedure, blixardv1connect.GuestServiceWriteVMConsoleProcedure,
 	} {
@@ -281,6 +282,7 @@ func TestTicketDoesNotOpenAnotherObject(t *testing.T) {
 		hostv1connect.HostServiceReadClosureProcedure:   firstError(host.ReadClosure(ctx, &hostv1.ReadClosureRequest{StorePath: rpctest.StorePath})),
 		hostv1connect.HostServiceReadLogProcedure:       firstError(host.ReadLog(ctx, &hostv1.ReadLogRequest{VmUid: "1-1"})),
 		hostv1connect.HostServiceReadDiskProcedure:      firstError(host.ReadDisk(ctx, &hostv1.ReadDiskRequest{Disk: disk})),
+		hostv1connect.HostServiceCaptureDisksProcedure:  firstError(host.CaptureDisks(ctx, &hostv1.CaptureDisksRequest{VmUid: "1-1"})),
 		hostv1connect.HostServiceReadDirectoryProcedure: firstError(host.ReadDirectory(ctx, &hostv1.ReadDirectoryRequest{VmUid: "1-1"})),
 	}
 	write, err := host.WriteDisk(ctx)

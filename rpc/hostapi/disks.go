@@ -21,6 +21,9 @@ type Disks interface {
 	// ReadDisk sends the content of a volume or, if volume is empty, of a VM's disk. The data is valid
 	// only if ReadDisk returns nil.
 	ReadDisk(ctx context.Context, volume, vm, disk string, send func(*logv1.VolumeData) error) error
+	// CaptureDisks calls moment, and then sends the content that disks of a running VM had at that moment. The
+	// argument of moment is why the guest's file systems were not frozen, or "".
+	CaptureDisks(ctx context.Context, vm string, disks []string, moment func(unfrozen string) error, send func(*logv1.VolumeData) error) error
 	// WriteVolume atomically fills a newly created volume with the data that next returns.
 	WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error
 	// ReadSnapshot sends the files of a snapshot. WriteSnapshot atomically creates a snapshot from such

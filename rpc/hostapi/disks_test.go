@@ -22,6 +22,7 @@ import (
 
 // fakeDisks has volumes and snapshots of any name, each with the same chunks. The name "broken" fails.
 type fakeDisks struct {
+	hostapi.Disks
 	chunks int
 	data   []byte
 	// written gets the number of chunks of each write, or -1 if the write has failed.

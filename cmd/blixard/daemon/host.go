@@ -80,6 +80,14 @@ func (l localHost) ReadDisk(ctx context.Context, volume, vm, disk string, send f
 	return h.ReadDisk(ctx, volume, vm, disk, send)
 }
 
+func (l localHost) CaptureDisks(ctx context.Context, vm string, disks []string, moment func(string) error, send func(*logv1.VolumeData) error) error {
+	h, err := l.runner()
+	if err != nil {
+		return err
+	}
+	return h.CaptureDisks(ctx, vm, disks, moment, send)
+}
+
 func (l localHost) WriteVolume(ctx context.Context, volume string, next func() (*logv1.VolumeData, error)) error {
 	h, err := l.runner()
 	if err != nil {

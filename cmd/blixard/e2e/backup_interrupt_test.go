@@ -5,23 +5,32 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver/fakevmm"
 )
 
-// A backup that ends early, however that happens, leaves its VM running and no file.
+// A backup that pauses its VM and ends early, however that happens, leaves the VM running and no file.
 func TestInterruptedBackupResumesVM(t *testing.T) {
 	skipUnlessSlow(t)
-	guestFiles(t)
 	t.Parallel()
-	c := startCluster(t, 1)
-	create := pushGuest(c)
-	c.Must(create("web", "--disk", "name=own,size=8")...)
-	c.awaitTick("web", 1)
+	programs := t.TempDir()
+	if err := os.Symlink(orPanic(os.Executable()), filepath.Join(programs, fakevmm.CloudHypervisor)); err != nil {
+		t.Fatal(err)
+	}
+	c := startCluster(t, 1, func(o *options) {
+		o.change = func(_ int, n *Node) { n.Env = append(n.Env, "BLIXARD_KVM=yes", "PATH="+programs+":"+os.Getenv("PATH")) }
+	})
+	kernel := filepath.Join(programs, "kernel")
+	putFile(t, kernel, "\x7fELF"+strings.Repeat("long enough to stop its download", 1<<20))
+	c.Must("vm", "create", "web", "--hypervisor", "cloud-hypervisor", "--memory", "192", "--kernel", kernel, "--disk", "name=own,size=8",
+		"--cmdline", "blixard.tick=1s")
+	c.Fails(failure.ExitConflict, []string{"while it runs", "or use --pause"}, "vm", "backup", "web", "-")
 	dir := t.TempDir()
 	for _, how := range []struct {
 		name string
@@ -46,7 +55,8 @@ func TestInterruptedBackupResumesVM(t *testing.T) {
 		c.Await("web", 90*time.Second, how.name+": continues", func(v *logv1.VM, _ string) bool {
 			return !v.GetPaused() && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
 		})
-		c.awaitTick("web", c.tickCount("web")+1)
+		tick := c.lastTick("web")
+		c.Await("web", 90*time.Second, how.name+": ticks", func(*logv1.VM, string) bool { return c.lastTick("web") > tick })
 		if left, _ := os.ReadDir(dir); len(left) > 0 {
 			t.Errorf("%s: it has left %v", how.name, left)
 		}

@@ -12,7 +12,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// A backup recreates a VM on another cluster, with the content of its own disks and of its raw and
+// A backup of a running VM recreates it on another cluster, with the content of its own disks and of its raw and
 // qcow2 volumes.
 func TestVMBackupRestoresDisks(t *testing.T) {
 	guestFiles(t)
@@ -25,31 +25,31 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 	c.awaitTick("web", 1)
 	vm, _ := c.VM("web")
 	file := filepath.Join(t.TempDir(), "web.backup")
-	if r := c.Run("vm", "backup", "web", file); r.code == 0 || !strings.Contains(r.String(), "or use --pause") {
-		t.Fatal(r)
+	piped := c.Run("--timeout", "120s", "vm", "backup", "web", "-")
+	if piped.code != 0 || !strings.Contains(piped.err, "3 disks") || !strings.Contains(piped.err, "as after a power failure: the agent does not support") {
+		t.Fatal(piped.code, piped.err)
 	}
-	if r := c.Must("--timeout", "120s", "vm", "backup", "--pause", "web", file); !strings.Contains(r, "3 disks") || !strings.Contains(r, "as after a power failure") {
-		t.Fatal(r)
+	putFile(t, file, piped.out)
+	c.awaitTick("web", c.tickCount("web")+1)
+	if events := c.Must("events"); strings.Contains(strings.ToLower(events), "pause") {
+		t.Errorf("the VM was paused:\n%s", events)
 	}
-	n := c.tickCount("web")
-	c.awaitTick("web", n+1) // the VM has resumed
-	c.Fails(failure.ExitConflict, []string{"the VM uses volumes", "vm backup --pause web"}, "vm", "backup", "--memory", "web", file+".none")
-
-	bad := filepath.Join(t.TempDir(), "bad")
-	b, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b[len(b)/2] ^= 1
-	if err := os.WriteFile(bad, b, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if r := c.Run("vm", "restore", bad, "--name", "copy"); r.code == 0 || !strings.Contains(r.String(), "not a complete VM backup") {
-		t.Fatal(r)
-	}
+	c.Fails(failure.ExitConflict, []string{"the VM uses volumes", "vm backup web"}, "vm", "backup", "--memory", "web", file+".none")
 
 	other := startCluster(t, 1)
-	other.Must("--timeout", "120s", "vm", "restore", file, "--name", "copy")
+	damaged := []byte(piped.out)
+	damaged[len(damaged)-1] ^= 1
+	if r := other.RunInput(string(damaged), "vm", "restore", "-"); r.code == 0 || !strings.Contains(r.err, "the checksum does not match") {
+		t.Fatal(r)
+	}
+	for _, kind := range []string{"vm", "volume", "image"} {
+		if out := other.Must(kind, "list", "-o", "name"); out != "" {
+			t.Errorf("a damaged backup has created the %s %s", kind, out)
+		}
+	}
+	if r := other.RunInput(piped.out, "--timeout", "120s", "vm", "restore", "-", "--name", "copy"); r.code != 0 {
+		t.Fatal(r)
+	}
 	for disk, bytes := range map[string]int{"data": 16 << 20, "images": 16 << 20, "own": 8 << 20} {
 		words := fmt.Sprintf("disk %s of %d holds %q", disk, bytes, "uid="+vm.GetUid()+" attempt=1")
 		other.Eventually(90*time.Second, words, func() error {

@@ -38,11 +38,11 @@ type VMBackup struct {
 	Images []*ImageRef `protobuf:"bytes,9,rep,name=images,proto3" json:"images,omitempty"`
 	// The disks, in the order in which they follow.
 	Disks []*VMBackupDisk `protobuf:"bytes,10,rep,name=disks,proto3" json:"disks,omitempty"`
-	// The VM was paused, so its disks are in the same state as after a power failure.
-	Paused bool `protobuf:"varint,11,opt,name=paused,proto3" json:"paused,omitempty"`
 	// Set if the backup has the memory. The disks are then files of a snapshot, with the paths
 	// disks/NAME.raw.
-	Memory        *VMBackupMemory `protobuf:"bytes,12,opt,name=memory,proto3" json:"memory,omitempty"`
+	Memory *VMBackupMemory `protobuf:"bytes,12,opt,name=memory,proto3" json:"memory,omitempty"`
+	// Set in the output of the command if the VM was running or paused. The file does not have this field.
+	Moment        *DiskMoment `protobuf:"bytes,13,opt,name=moment,proto3" json:"moment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -147,16 +147,16 @@ func (x *VMBackup) GetDisks() []*VMBackupDisk {
 	return nil
 }
 
-func (x *VMBackup) GetPaused() bool {
-	if x != nil {
-		return x.Paused
-	}
-	return false
-}
-
 func (x *VMBackup) GetMemory() *VMBackupMemory {
 	if x != nil {
 		return x.Memory
+	}
+	return nil
+}
+
+func (x *VMBackup) GetMoment() *DiskMoment {
+	if x != nil {
+		return x.Moment
 	}
 	return nil
 }
@@ -411,7 +411,7 @@ var File_blixard_v1_backup_proto protoreflect.FileDescriptor
 const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/backup.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/disk.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf6\x04\n" +
+	"blixard.v1\x1a\x15blixard/v1/disk.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x05\n" +
 	"\bVMBackup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1d\n" +
@@ -425,15 +425,15 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12,\n" +
 	"\x06images\x18\t \x03(\v2\x14.blixard.v1.ImageRefR\x06images\x12.\n" +
 	"\x05disks\x18\n" +
-	" \x03(\v2\x18.blixard.v1.VMBackupDiskR\x05disks\x12\x16\n" +
-	"\x06paused\x18\v \x01(\bR\x06paused\x122\n" +
-	"\x06memory\x18\f \x01(\v2\x1a.blixard.v1.VMBackupMemoryR\x06memory\x1a9\n" +
+	" \x03(\v2\x18.blixard.v1.VMBackupDiskR\x05disks\x122\n" +
+	"\x06memory\x18\f \x01(\v2\x1a.blixard.v1.VMBackupMemoryR\x06memory\x12.\n" +
+	"\x06moment\x18\r \x01(\v2\x16.blixard.v1.DiskMomentR\x06moment\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb0\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\v\x10\f\"\xb0\x01\n" +
 	"\x0eVMBackupMemory\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -475,8 +475,9 @@ var file_blixard_v1_backup_proto_goTypes = []any{
 	(*VMSpec)(nil),                // 6: blixard.v1.VMSpec
 	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
 	(*ImageRef)(nil),              // 8: blixard.v1.ImageRef
-	(Hypervisor)(0),               // 9: blixard.v1.Hypervisor
-	(*DiskData)(nil),              // 10: blixard.v1.DiskData
+	(*DiskMoment)(nil),            // 9: blixard.v1.DiskMoment
+	(Hypervisor)(0),               // 10: blixard.v1.Hypervisor
+	(*DiskData)(nil),              // 11: blixard.v1.DiskData
 }
 var file_blixard_v1_backup_proto_depIdxs = []int32{
 	4,  // 0: blixard.v1.VMBackup.labels:type_name -> blixard.v1.VMBackup.LabelsEntry
@@ -486,14 +487,15 @@ var file_blixard_v1_backup_proto_depIdxs = []int32{
 	8,  // 4: blixard.v1.VMBackup.images:type_name -> blixard.v1.ImageRef
 	2,  // 5: blixard.v1.VMBackup.disks:type_name -> blixard.v1.VMBackupDisk
 	1,  // 6: blixard.v1.VMBackup.memory:type_name -> blixard.v1.VMBackupMemory
-	9,  // 7: blixard.v1.VMBackupMemory.hypervisor:type_name -> blixard.v1.Hypervisor
-	10, // 8: blixard.v1.VMBackupPart.disk:type_name -> blixard.v1.DiskData
-	10, // 9: blixard.v1.VMBackupPart.file:type_name -> blixard.v1.DiskData
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	9,  // 7: blixard.v1.VMBackup.moment:type_name -> blixard.v1.DiskMoment
+	10, // 8: blixard.v1.VMBackupMemory.hypervisor:type_name -> blixard.v1.Hypervisor
+	11, // 9: blixard.v1.VMBackupPart.disk:type_name -> blixard.v1.DiskData
+	11, // 10: blixard.v1.VMBackupPart.file:type_name -> blixard.v1.DiskData
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_backup_proto_init() }

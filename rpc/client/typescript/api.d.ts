@@ -737,6 +737,27 @@ export interface DiskEnd {
   sha256?: string;
 }
 
+export interface CaptureDisksRequest {
+  /** The name of the VM. */
+  vm?: string;
+  /** The names that the disks and volumes have in the VM. */
+  disks?: string[];
+}
+
+/** CaptureDisksResponse is first the moment, and then the raw content of each disk, in the order of the request. */
+export interface CaptureDisksResponse {
+  moment?: DiskMoment;
+  data?: DiskData;
+}
+
+/** DiskMoment describes the moment at which the disks of a running or paused VM were copied. */
+export interface DiskMoment {
+  /** The file systems of the guest were frozen. Otherwise, the disks are in the same state as after a power failure. */
+  frozen?: boolean;
+  /** Why the file systems were not frozen: a sentence for people. */
+  reason?: string;
+}
+
 export interface ListLeftDisksRequest {
 }
 

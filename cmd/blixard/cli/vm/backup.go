@@ -1,10 +1,10 @@
 package vm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -16,19 +16,30 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/version"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 type backupCmd struct {
-	Name  string `arg:"" help:"Name of the VM. It must be stopped, unless --pause or --memory is set." predictor:"vm"`
-	File  string `arg:"" help:"File to write." predictor:"file"`
-	Pause bool   `xor:"how" help:"Pause a running VM while its disks are copied."`
+	Name  string `arg:"" help:"Name of the VM." predictor:"vm"`
+	File  string `arg:"" help:"File to write, or - for standard output." predictor:"file"`
+	Pause bool   `xor:"how" help:"Allow a pause during the copy. Only hypervisors other than QEMU need one."`
 
 	Memory   bool   `xor:"how" help:"Include the memory of a running VM."`
 	Snapshot string `xor:"how" placeholder:"NAME" help:"Back up an existing snapshot, including memory." predictor:"snapshot"`
 }
 
 func (c *backupCmd) Run(s *session.Session) error {
+	switch {
+	case c.File != backupfile.Standard:
+	case output.IsTerminal(s.Out):
+		return &failure.Failure{
+			Code: failure.ExitUsage, What: "cannot write the backup to a terminal", Why: "a backup is binary data",
+			Next: "name a file, or pipe the output to another program",
+		}
+	case s.Format.IsData():
+		return failure.Usagef("-o cannot be used with the file -, because standard output has the backup")
+	}
 	s.ExtendTimeout(session.BuildTimeout)
 	err := c.runBackup(s)
 	if err != nil && s.Context().Err() != nil { // unlike other changes, a backup ends with its command
@@ -37,6 +48,9 @@ func (c *backupCmd) Run(s *session.Session) error {
 			What: fmt.Sprintf("the backup of %s is not done within %s", c.Name, s.TimeLimit()),
 			Why:  "the incomplete file was removed, and the VM is unchanged",
 			Next: "increase --timeout",
+		}
+		if c.File == backupfile.Standard {
+			f.Why = "the output is incomplete, and the VM is unchanged"
 		}
 		if errors.Is(s.Context().Err(), context.Canceled) {
 			f.Code, f.What, f.Next = failure.ExitInterrupted, "the backup of "+c.Name+" was interrupted", ""
@@ -50,115 +64,129 @@ func (c *backupCmd) runBackup(s *session.Session) error {
 	if c.Memory || c.Snapshot != "" {
 		return c.backupWithMemory(s)
 	}
-	vm, err := getQuiescedVM(s, c.Name)
-	if errors.Is(err, errVMRunning) && c.Pause {
-		return s.WithClusterSession(func(id uint64) error {
-			if err := pauseFor(s, c.Name, id); err != nil {
-				return err
-			}
-			vm, err := getQuiescedVM(s, c.Name) // now with the spec that the paused guest runs
-			if err != nil {
-				return err
-			}
-			return c.backupDisks(s, vm)
-		})
-	}
-	if err != nil {
+	vm, err := getVMToCopy(s, c.Name)
+	switch {
+	case err != nil:
 		return err
-	}
-	return c.backupDisks(s, vm)
-}
-
-// backupDisks backs up a stopped or paused VM, and fails if the VM ran or changed during the copy.
-func (c *backupCmd) backupDisks(s *session.Session, vm *blixardv1.VM) error {
-	image := vm.GetEffectiveSpec().GetBoot()
-	if image == nil {
+	case !isRunning(vm) || vm.GetStatus().GetHypervisor() == blixardv1.Hypervisor_HYPERVISOR_QEMU:
+		return c.backupDisks(s, vm)
+	case !c.Pause:
 		return &failure.Failure{
-			Code: failure.ExitConflict,
-			What: fmt.Sprintf("VM %s cannot be backed up", c.Name),
-			Why:  "the VM does not boot from an image",
-			Next: "copy its data from inside the VM",
+			Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up while it runs", c.Name),
+			Why:  resource.HypervisorName(vm.GetStatus().GetHypervisor()) + " cannot copy disks that a guest writes to",
+			Next: fmt.Sprintf("blixard vm stop %s, or use --pause to pause the VM during the copy", c.Name),
 		}
 	}
-	f, err := backupfile.Create(c.File)
+	return s.WithClusterSession(func(id uint64) error {
+		if err := pauseFor(s, c.Name, id); err != nil {
+			return err
+		}
+		vm, err := getVMToCopy(s, c.Name)
+		if err != nil {
+			return err
+		}
+		return c.backupDisks(s, vm)
+	})
+}
+
+func isRunning(vm *blixardv1.VM) bool {
+	return vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING
+}
+
+func (c *backupCmd) backupDisks(s *session.Session, vm *blixardv1.VM) error {
+	header, err := describeBackup(s, vm)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	if err := backupVM(s, vm, f); err != nil {
+	err = backupfile.WriteVM(s.Context(), c.File, s.Out, header, 0, func(w *backupfile.Writer) (err error) {
+		if err := backupImages(s, header, w); err != nil {
+			return err
+		}
+		if isRunning(vm) {
+			header.Moment, err = captureDisks(s, vm, header.Disks, w)
+		} else {
+			header.Moment, err = readDisks(s, vm, header.Disks, w)
+		}
 		return err
-	}
-	now, err := getQuiescedVM(s, c.Name)
-	if err != nil || now.GetUid() != vm.GetUid() || now.GetStatus().GetStartCount() != vm.GetStatus().GetStartCount() ||
-		now.GetGeneration() != vm.GetGeneration() || now.GetPauseRevision() != vm.GetPauseRevision() {
-		return errors.Join(&failure.Failure{
-			Code: failure.ExitConflict,
-			What: "the backup failed",
-			Why:  "the VM was started, resumed or changed while its disks were copied",
-			Next: "run the command again",
-		}, err)
-	}
-	header, err := commitBackup(f)
+	})
 	if err != nil {
 		return err
 	}
+	note := ""
+	if m := header.Moment; m.GetFrozen() {
+		note = "The file systems were frozen for the moment of the backup."
+	} else if m != nil {
+		note = "The disks in the backup are in the same state as after a power failure: " + output.OneLine(m.GetReason()) + "."
+	}
+	return c.printResult(s, header, output.Count(len(header.GetDisks()), "disk"), note)
+}
+
+func (c *backupCmd) printResult(s *session.Session, header *blixardv1.VMBackup, content, note string) error {
 	if s.Format.IsData() {
 		return s.PrintData(header)
 	}
-	fmt.Fprintf(s.Out, "%s contains VM %s with %s.\n", c.File, header.GetName(), output.Count(len(header.GetDisks()), "disk"))
-	if header.GetPaused() {
-		fmt.Fprintln(s.Out, "The VM was paused: the disks in the backup are in the same state as after a power failure.")
+	to, name := s.Out, c.File
+	if c.File == backupfile.Standard {
+		to, name = s.Err, "The backup"
+	}
+	fmt.Fprintf(to, "%s contains VM %s with %s.\n", name, header.GetName(), content)
+	if note != "" {
+		fmt.Fprintln(to, note)
 	}
 	return nil
 }
 
-// commitBackup verifies a backup by reading all of it, and then gives the file its final name.
-func commitBackup(f *backupfile.File) (*blixardv1.VMBackup, error) {
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return nil, err
-	}
-	header, err := backupfile.VerifyVM(f)
-	if err == nil {
-		err = f.Commit()
-	}
-	return header, err
-}
-
-var errVMRunning = errors.New("the VM runs")
-
-// getQuiescedVM returns a VM if it is stopped or paused, and otherwise an error that wraps
-// errVMRunning. A paused VM is returned with the spec it was started with, because an update may
-// have changed the disks.
-func getQuiescedVM(s *session.Session, name string) (*blixardv1.VM, error) {
+// getVMToCopy returns a VM if it is running, paused or down. A running or paused VM has the spec that it
+// was started with, because an update may have changed the disks.
+func getVMToCopy(s *session.Session, name string) (*blixardv1.VM, error) {
 	vm, err := s.GetVM(name)
 	if err != nil {
 		return nil, err
 	}
-	switch p := vm.GetStatus().GetPhase(); {
-	case p == blixardv1.VMPhase_VM_PHASE_STOPPED && !vmview.ShouldRun(vm):
+	refuse := func(why, next string) error {
+		return &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", name), Why: why, Next: next}
+	}
+	switch p, runs := vm.GetStatus().GetPhase(), vm.GetStatus().GetGeneration(); {
+	case vm.GetEffectiveSpec().GetBoot() == nil:
+		return nil, refuse("the VM does not boot from an image", "copy its data from inside the VM")
+	case p == blixardv1.VMPhase_VM_PHASE_STOPPED, p == blixardv1.VMPhase_VM_PHASE_FAILED:
 		return vm, nil
-	case p == blixardv1.VMPhase_VM_PHASE_PAUSED && vmview.ShouldPause(vm):
-		runs := vm.GetStatus().GetGeneration()
-		if runs == vm.GetGeneration() {
+	case !isRunning(vm) && (p != blixardv1.VMPhase_VM_PHASE_PAUSED || !vmview.ShouldPause(vm)):
+		return nil, refuse("the VM is "+vmview.Phase(vm), "repeat the command when 'blixard vm get "+name+"' shows Running or Stopped")
+	case runs == vm.GetGeneration():
+		return vm, nil
+	}
+	r, err := s.API.VM.ListVMGenerations(s.Context(), &blixardv1.ListVMGenerationsRequest{Name: name})
+	if err != nil {
+		return nil, err
+	}
+	for _, g := range r.GetGenerations() {
+		if g.GetGeneration() == vm.GetStatus().GetGeneration() && g.GetEffectiveSpec().GetBoot() != nil {
+			vm.EffectiveSpec = g.EffectiveSpec
 			return vm, nil
 		}
-		r, err := s.API.VM.ListVMGenerations(s.Context(), &blixardv1.ListVMGenerationsRequest{Name: name})
-		if err != nil {
-			return nil, err
-		}
-		for _, g := range r.GetGenerations() {
-			if g.GetGeneration() == runs {
-				vm.EffectiveSpec = g.EffectiveSpec
-				return vm, nil
-			}
-		}
-		return nil, &failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", name),
-			Why:  "the VM runs with a spec that is no longer in its history, and may write other disks than its newest spec names",
-			Next: "blixard vm restart " + name}
 	}
-	return nil, errors.Join(&failure.Failure{Code: failure.ExitConflict, What: fmt.Sprintf("VM %s is %s", name, vmview.Phase(vm)),
-		Why:  "a copy of disks that the VM writes to would be inconsistent",
-		Next: fmt.Sprintf("blixard vm stop %s, or use --pause to pause the VM during the copy", name)}, errVMRunning)
+	return nil, refuse("the VM runs with a spec that is no longer in its history, and may write other disks than its newest spec names",
+		"blixard vm restart "+name)
+}
+
+// checkUnchanged returns an error if a VM was started, resumed or changed since getVMToCopy returned it.
+func checkUnchanged(s *session.Session, vm *blixardv1.VM) error {
+	now, err := s.GetVM(vm.GetName())
+	if err != nil {
+		return err
+	}
+	if now.GetUid() != vm.GetUid() || now.GetStatus().GetStartCount() != vm.GetStatus().GetStartCount() ||
+		now.GetStatus().GetPhase() != vm.GetStatus().GetPhase() || now.GetGeneration() != vm.GetGeneration() ||
+		now.GetPauseRevision() != vm.GetPauseRevision() {
+		return &failure.Failure{
+			Code: failure.ExitConflict,
+			What: "the backup failed",
+			Why:  "the VM was started, resumed or changed while its disks were copied",
+			Next: "run the command again",
+		}
+	}
+	return nil
 }
 
 // pauseFor pauses a VM for as long as a session lasts, and waits until it is paused.
@@ -172,48 +200,94 @@ func pauseFor(s *session.Session, name string, id uint64) error {
 	})
 }
 
-func backupVM(s *session.Session, vm *blixardv1.VM, to io.Writer) error {
+// describeBackup returns the header of a backup without memory.
+func describeBackup(s *session.Session, vm *blixardv1.VM) (*blixardv1.VMBackup, error) {
 	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	image := vm.GetEffectiveSpec().GetBoot()
 	h := &blixardv1.VMBackup{
 		Name: vm.GetName(), Uid: vm.GetUid(), ClusterId: status.GetId(), Spec: vm.GetEffectiveSpec(), CreateTime: timestamppb.Now(),
-		Version: version.String(), Images: []*blixardv1.ImageRef{image.GetKernel()}, Paused: vmview.ShouldPause(vm),
+		Version: version.String(), Images: []*blixardv1.ImageRef{image.GetKernel()},
 		Labels: vm.GetLabels(), Annotations: vm.GetAnnotations(),
 	}
 	if image.GetInitrd() != nil {
 		h.Images = append(h.Images, image.GetInitrd())
 	}
-	var reads []*blixardv1.ReadDiskRequest
 	for _, d := range image.GetDisks() {
 		if image.GetProgram() != nil && d.GetName() == bootspec.RootDisk { // the VM has no copy of its container image
 			h.Images = append(h.Images, d.GetSource())
 			continue
 		}
 		h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
-		reads = append(reads, &blixardv1.ReadDiskRequest{Vm: vm.GetName(), Disk: d.GetName()})
 	}
 	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
 		h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: m.GetDisk(), Volume: m.GetVolume()})
-		reads = append(reads, &blixardv1.ReadDiskRequest{Volume: m.GetVolume()})
 	}
-	w, err := backupfile.NewWriter(to, h)
+	return h, nil
+}
+
+// captureDisks copies the disks of a running VM.
+func captureDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBackupDisk, w *backupfile.Writer) (*blixardv1.DiskMoment, error) {
+	if len(disks) == 0 {
+		return nil, nil
+	}
+	r := &blixardv1.CaptureDisksRequest{Vm: vm.GetName()}
+	for _, d := range disks {
+		r.Disks = append(r.Disks, d.GetDisk())
+	}
+	ctx, cancel := context.WithCancel(s.Context())
+	stream, err := s.API.Disk.CaptureDisks(ctx, r)
 	if err != nil {
-		return err
+		cancel()
+		return nil, err
 	}
+	defer stream.Close()
+	defer cancel() // first, or Close would continue to read
+	if !stream.Receive() {
+		return nil, cmp.Or(stream.Err(), backupfile.ErrIncomplete)
+	}
+	moment, missing := stream.Msg().GetMoment(), len(disks)
+	if err := checkUnchanged(s, vm); err != nil { // later changes don't affect the content
+		return nil, err
+	}
+	err = copyDiskStream(stream, func(p *blixardv1.DiskData) error {
+		if p.GetEnd() != nil {
+			missing--
+		}
+		return w.WriteDiskPart(p)
+	})
+	if err == nil && missing != 0 {
+		err = backupfile.ErrIncomplete
+	}
+	return moment, err
+}
+
+// readDisks copies the disks of a VM that is paused or down.
+func readDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBackupDisk, w *backupfile.Writer) (moment *blixardv1.DiskMoment, err error) {
+	for _, d := range disks {
+		r := &blixardv1.ReadDiskRequest{Volume: d.GetVolume()}
+		if r.Volume == "" {
+			r.Vm, r.Disk = vm.GetName(), d.GetDisk()
+		}
+		if err := readDisk(s, r, w); err != nil {
+			return nil, fmt.Errorf("disk %s: %w", d.GetDisk(), err)
+		}
+	}
+	if vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_PAUSED {
+		moment = &blixardv1.DiskMoment{Reason: "the VM was paused"}
+	}
+	return moment, checkUnchanged(s, vm)
+}
+
+func backupImages(s *session.Session, h *blixardv1.VMBackup, w *backupfile.Writer) error {
 	for _, ref := range h.Images {
 		if err := backupImage(s, ref, w); err != nil {
 			return err
 		}
 	}
-	for i, r := range reads {
-		if err := readDisk(s, r, w); err != nil {
-			return fmt.Errorf("disk %s: %w", h.Disks[i].GetDisk(), err)
-		}
-	}
-	return w.WriteTrailer()
+	return nil
 }
 
 func backupImage(s *session.Session, ref *blixardv1.ImageRef, w *backupfile.Writer) error {

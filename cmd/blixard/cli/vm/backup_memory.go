@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
@@ -36,38 +35,15 @@ func (c *backupCmd) backupWithMemory(s *session.Session) error {
 	return s.WithClusterSession(func(id uint64) error {
 		name := tempSnapshotName("backup", c.Name)
 		if err := takeSnapshot(s, id, name, c.Name); err != nil {
-			return c.advisePause(s, err)
+			return c.adviseDisksOnly(s, err)
 		}
 		return c.saveSnapshot(s, name)
 	})
 }
 
-func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
-	f, err := backupfile.Create(c.File)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if err := backupSnapshot(s, name, c.Name, f); err != nil {
-		return err
-	}
-	header, err := commitBackup(f)
-	if err != nil {
-		return err
-	}
-	if s.Format.IsData() {
-		return s.PrintData(header)
-	}
-	m := header.GetMemory()
-	fmt.Fprintf(s.Out, "%s contains VM %s with its memory and %s.\n", c.File, header.GetName(), output.Count(len(header.GetDisks()), "disk"))
-	fmt.Fprintf(s.Out, "The VM can only be restored with its memory by %s %s, on %s.\n", resource.HypervisorName(m.GetHypervisor()),
-		m.GetHypervisorVersion(), m.GetMachine())
-	return nil
-}
-
-// advisePause adds the advice to use --pause if a snapshot was refused for a VM that boots from an
+// adviseDisksOnly adds the advice to omit the memory if a snapshot was refused for a VM that boots from an
 // image.
-func (c *backupCmd) advisePause(s *session.Session, err error) error {
+func (c *backupCmd) adviseDisksOnly(s *session.Session, err error) error {
 	f := *failure.AsFailure(err)
 	if connect.CodeOf(err) != connect.CodeFailedPrecondition || f.Next != "" {
 		return err
@@ -76,7 +52,11 @@ func (c *backupCmd) advisePause(s *session.Session, err error) error {
 	if getErr != nil || vm.GetEffectiveSpec().GetBoot() == nil || vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED {
 		return err
 	}
-	f.Next = fmt.Sprintf("'blixard vm backup --pause %s %s' copies the disks and volumes, without the memory", c.Name, c.File)
+	pause := "--pause "
+	if vm.GetStatus().GetHypervisor() == blixardv1.Hypervisor_HYPERVISOR_QEMU {
+		pause = ""
+	}
+	f.Next = fmt.Sprintf("'blixard vm backup %s%s %s' copies the disks and volumes, without the memory", pause, c.Name, c.File)
 	return &f
 }
 
@@ -99,7 +79,8 @@ func takeSnapshot(s *session.Session, sessionID uint64, name, vm string) error {
 	})
 }
 
-func backupSnapshot(s *session.Session, name, vm string, to *backupfile.File) error {
+func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
+	vm := c.Name
 	status, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
 	if err != nil {
 		return err
@@ -151,37 +132,16 @@ func backupSnapshot(s *session.Session, name, vm string, to *backupfile.File) er
 	for _, a := range h.Images {
 		need += a.GetSizeBytes()
 	}
-	if err := checkFreeSpace(to, need); err != nil {
-		return err
-	}
-	w, err := backupfile.NewWriter(to, h)
+	err = backupfile.WriteVM(s.Context(), c.File, s.Out, h, need, func(w *backupfile.Writer) error {
+		if err := backupImages(s, h, w); err != nil {
+			return err
+		}
+		return copyDiskStream(stream, w.WriteFilePart)
+	})
 	if err != nil {
 		return err
 	}
-	for _, a := range h.Images {
-		if err := backupImage(s, a, w); err != nil {
-			return err
-		}
-	}
-	if err := copyDiskStream(stream, w.WriteFilePart); err != nil {
-		return err
-	}
-	return w.WriteTrailer()
-}
-
-// checkFreeSpace returns an error if the file system of f has less than need bytes free.
-func checkFreeSpace(f *backupfile.File, need uint64) error {
-	var st unix.Statfs_t
-	if err := unix.Fstatfs(int(f.Fd()), &st); err != nil {
-		return err
-	}
-	if free := st.Bavail * uint64(st.Bsize); free < need {
-		return &failure.Failure{
-			Code: failure.ExitError,
-			What: "no space for the backup",
-			Why:  fmt.Sprintf("the backup needs about %d MiB, and %d MiB are free", need>>20, free>>20),
-			Next: "use a file on another disk",
-		}
-	}
-	return nil
+	return c.printResult(s, h, "its memory and "+output.Count(len(h.Disks), "disk"),
+		fmt.Sprintf("The VM can only be restored with its memory by %s %s, on %s.",
+			resource.HypervisorName(st.GetHypervisor()), st.GetHypervisorVersion(), st.GetMachine()))
 }

@@ -13,13 +13,14 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
 type restoreCmd struct {
-	File string `arg:"" help:"File written by 'blixard vm backup'." predictor:"file"`
+	File string `arg:"" help:"File written by 'blixard vm backup', or - for standard input." predictor:"file"`
 	Name string `placeholder:"NAME" help:"Name of the restored VM (default: its old name)."`
 	Host string `placeholder:"NODE" help:"Host to restore to (default: any suitable host)." predictor:"node"`
 
@@ -27,9 +28,9 @@ type restoreCmd struct {
 }
 
 func (c *restoreCmd) Run(s *session.Session) error {
-	f, err := os.Open(c.File)
+	f, name, err := c.openBackup(s)
 	if err != nil {
-		return &failure.Failure{Code: failure.ExitUsage, What: "cannot read the backup", Why: err.Error(), Next: "use a file written by 'blixard vm backup'"}
+		return err
 	}
 	defer f.Close()
 	header, err := backupfile.VerifyVM(f)
@@ -39,13 +40,43 @@ func (c *restoreCmd) Run(s *session.Session) error {
 	if err != nil {
 		return &failure.Failure{
 			Code: failure.ExitUsage,
-			What: "cannot restore " + c.File,
+			What: "cannot restore " + name,
 			Why:  err.Error(),
 			Next: "use a complete file written by 'blixard vm backup'",
 		}
 	}
 	s.ExtendTimeout(session.BuildTimeout)
 	return s.WithClusterSession(func(id uint64) error { return c.runRestore(s, id, header, f) })
+}
+
+// openBackup returns the file, and its name for errors. Standard input is stored first, because its checksum is at the end.
+func (c *restoreCmd) openBackup(s *session.Session) (f *os.File, name string, err error) {
+	unreadable := &failure.Failure{Code: failure.ExitUsage, What: "cannot read the backup", Next: "use a file written by 'blixard vm backup'"}
+	if c.File != backupfile.Standard {
+		if f, err = os.Open(c.File); err != nil {
+			unreadable.Why = err.Error()
+			return nil, "", unreadable
+		}
+		return f, c.File, nil
+	}
+	if output.IsTerminal(s.In) {
+		unreadable.Why = "standard input is a terminal"
+		return nil, "", unreadable
+	}
+	defer s.SuspendTimeout()()
+	if f, err = draft.ScratchFile(); err == nil {
+		if err = backupfile.Spool(s.Context(), f, s.In); err == nil {
+			return f, "from standard input", nil
+		}
+		f.Close()
+	}
+	if s.Context().Err() != nil {
+		return nil, "", err
+	}
+	return nil, "", &failure.Failure{
+		Code: failure.ExitError, What: "cannot store standard input in " + os.TempDir(), Why: err.Error(),
+		Next: "set TMPDIR to a directory with space for the whole backup",
+	}
 }
 
 func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1.VMBackup, f io.Reader) error {
@@ -105,7 +136,7 @@ func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []stri
 		})
 		names = append(names, v)
 	}
-	if len(names) > 0 {
+	if len(names) > 0 && spec.Copies < 2 {
 		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
 	return spec, names

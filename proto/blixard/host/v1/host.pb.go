@@ -316,6 +316,142 @@ func (x *ReadDiskResponse) GetData() *v1.VolumeData {
 	return nil
 }
 
+type CaptureDisksRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	VmUid string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	// The names that the disks and volumes have in the VM.
+	Disks         []string `protobuf:"bytes,2,rep,name=disks,proto3" json:"disks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CaptureDisksRequest) Reset() {
+	*x = CaptureDisksRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CaptureDisksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CaptureDisksRequest) ProtoMessage() {}
+
+func (x *CaptureDisksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CaptureDisksRequest.ProtoReflect.Descriptor instead.
+func (*CaptureDisksRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CaptureDisksRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *CaptureDisksRequest) GetDisks() []string {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+// CaptureDisksResponse is first the moment, and then the content of each disk.
+type CaptureDisksResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Part:
+	//
+	//	*CaptureDisksResponse_Moment
+	//	*CaptureDisksResponse_Data
+	Part          isCaptureDisksResponse_Part `protobuf_oneof:"part"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CaptureDisksResponse) Reset() {
+	*x = CaptureDisksResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CaptureDisksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CaptureDisksResponse) ProtoMessage() {}
+
+func (x *CaptureDisksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CaptureDisksResponse.ProtoReflect.Descriptor instead.
+func (*CaptureDisksResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *CaptureDisksResponse) GetPart() isCaptureDisksResponse_Part {
+	if x != nil {
+		return x.Part
+	}
+	return nil
+}
+
+func (x *CaptureDisksResponse) GetMoment() *v11.DiskMoment {
+	if x != nil {
+		if x, ok := x.Part.(*CaptureDisksResponse_Moment); ok {
+			return x.Moment
+		}
+	}
+	return nil
+}
+
+func (x *CaptureDisksResponse) GetData() *v1.VolumeData {
+	if x != nil {
+		if x, ok := x.Part.(*CaptureDisksResponse_Data); ok {
+			return x.Data
+		}
+	}
+	return nil
+}
+
+type isCaptureDisksResponse_Part interface {
+	isCaptureDisksResponse_Part()
+}
+
+type CaptureDisksResponse_Moment struct {
+	Moment *v11.DiskMoment `protobuf:"bytes,1,opt,name=moment,proto3,oneof"`
+}
+
+type CaptureDisksResponse_Data struct {
+	Data *v1.VolumeData `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
+}
+
+func (*CaptureDisksResponse_Moment) isCaptureDisksResponse_Part() {}
+
+func (*CaptureDisksResponse_Data) isCaptureDisksResponse_Part() {}
+
 // WriteDiskRequest is first the disk, then its data, and then the commit.
 type WriteDiskRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -331,7 +467,7 @@ type WriteDiskRequest struct {
 
 func (x *WriteDiskRequest) Reset() {
 	*x = WriteDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -343,7 +479,7 @@ func (x *WriteDiskRequest) String() string {
 func (*WriteDiskRequest) ProtoMessage() {}
 
 func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[5]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -356,7 +492,7 @@ func (x *WriteDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskRequest.ProtoReflect.Descriptor instead.
 func (*WriteDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{5}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WriteDiskRequest) GetPart() isWriteDiskRequest_Part {
@@ -426,7 +562,7 @@ type WriteDiskResponse struct {
 
 func (x *WriteDiskResponse) Reset() {
 	*x = WriteDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -438,7 +574,7 @@ func (x *WriteDiskResponse) String() string {
 func (*WriteDiskResponse) ProtoMessage() {}
 
 func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[6]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -451,7 +587,7 @@ func (x *WriteDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteDiskResponse.ProtoReflect.Descriptor instead.
 func (*WriteDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{6}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WriteDiskResponse) GetImage() *v1.SnapshotImage {
@@ -469,7 +605,7 @@ type ListLeftDisksRequest struct {
 
 func (x *ListLeftDisksRequest) Reset() {
 	*x = ListLeftDisksRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -481,7 +617,7 @@ func (x *ListLeftDisksRequest) String() string {
 func (*ListLeftDisksRequest) ProtoMessage() {}
 
 func (x *ListLeftDisksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[7]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -494,7 +630,7 @@ func (x *ListLeftDisksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLeftDisksRequest.ProtoReflect.Descriptor instead.
 func (*ListLeftDisksRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{7}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
 type ListLeftDisksResponse struct {
@@ -506,7 +642,7 @@ type ListLeftDisksResponse struct {
 
 func (x *ListLeftDisksResponse) Reset() {
 	*x = ListLeftDisksResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +654,7 @@ func (x *ListLeftDisksResponse) String() string {
 func (*ListLeftDisksResponse) ProtoMessage() {}
 
 func (x *ListLeftDisksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[8]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +667,7 @@ func (x *ListLeftDisksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLeftDisksResponse.ProtoReflect.Descriptor instead.
 func (*ListLeftDisksResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{8}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ListLeftDisksResponse) GetDisks() []*v1.LeftDisk {
@@ -551,7 +687,7 @@ type AttachLeftDiskRequest struct {
 
 func (x *AttachLeftDiskRequest) Reset() {
 	*x = AttachLeftDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -563,7 +699,7 @@ func (x *AttachLeftDiskRequest) String() string {
 func (*AttachLeftDiskRequest) ProtoMessage() {}
 
 func (x *AttachLeftDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[9]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -576,7 +712,7 @@ func (x *AttachLeftDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachLeftDiskRequest.ProtoReflect.Descriptor instead.
 func (*AttachLeftDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{9}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AttachLeftDiskRequest) GetId() string {
@@ -601,7 +737,7 @@ type AttachLeftDiskResponse struct {
 
 func (x *AttachLeftDiskResponse) Reset() {
 	*x = AttachLeftDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -613,7 +749,7 @@ func (x *AttachLeftDiskResponse) String() string {
 func (*AttachLeftDiskResponse) ProtoMessage() {}
 
 func (x *AttachLeftDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[10]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -626,7 +762,7 @@ func (x *AttachLeftDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachLeftDiskResponse.ProtoReflect.Descriptor instead.
 func (*AttachLeftDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 type DeleteLeftDiskRequest struct {
@@ -638,7 +774,7 @@ type DeleteLeftDiskRequest struct {
 
 func (x *DeleteLeftDiskRequest) Reset() {
 	*x = DeleteLeftDiskRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -650,7 +786,7 @@ func (x *DeleteLeftDiskRequest) String() string {
 func (*DeleteLeftDiskRequest) ProtoMessage() {}
 
 func (x *DeleteLeftDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[11]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -663,7 +799,7 @@ func (x *DeleteLeftDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteLeftDiskRequest.ProtoReflect.Descriptor instead.
 func (*DeleteLeftDiskRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DeleteLeftDiskRequest) GetId() string {
@@ -681,7 +817,7 @@ type DeleteLeftDiskResponse struct {
 
 func (x *DeleteLeftDiskResponse) Reset() {
 	*x = DeleteLeftDiskResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -693,7 +829,7 @@ func (x *DeleteLeftDiskResponse) String() string {
 func (*DeleteLeftDiskResponse) ProtoMessage() {}
 
 func (x *DeleteLeftDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[12]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -706,7 +842,7 @@ func (x *DeleteLeftDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteLeftDiskResponse.ProtoReflect.Descriptor instead.
 func (*DeleteLeftDiskResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 type ReadDirectoryRequest struct {
@@ -719,7 +855,7 @@ type ReadDirectoryRequest struct {
 
 func (x *ReadDirectoryRequest) Reset() {
 	*x = ReadDirectoryRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -731,7 +867,7 @@ func (x *ReadDirectoryRequest) String() string {
 func (*ReadDirectoryRequest) ProtoMessage() {}
 
 func (x *ReadDirectoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[13]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -744,7 +880,7 @@ func (x *ReadDirectoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadDirectoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadDirectoryRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReadDirectoryRequest) GetVmUid() string {
@@ -770,7 +906,7 @@ type ReadArtifactRequest struct {
 
 func (x *ReadArtifactRequest) Reset() {
 	*x = ReadArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -782,7 +918,7 @@ func (x *ReadArtifactRequest) String() string {
 func (*ReadArtifactRequest) ProtoMessage() {}
 
 func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[14]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -795,7 +931,7 @@ func (x *ReadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*ReadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReadArtifactRequest) GetDigest() string {
@@ -819,7 +955,7 @@ type WriteArtifactRequest struct {
 
 func (x *WriteArtifactRequest) Reset() {
 	*x = WriteArtifactRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -831,7 +967,7 @@ func (x *WriteArtifactRequest) String() string {
 func (*WriteArtifactRequest) ProtoMessage() {}
 
 func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[15]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -844,7 +980,7 @@ func (x *WriteArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactRequest.ProtoReflect.Descriptor instead.
 func (*WriteArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WriteArtifactRequest) GetPart() isWriteArtifactRequest_Part {
@@ -896,7 +1032,7 @@ type WriteArtifactResponse struct {
 
 func (x *WriteArtifactResponse) Reset() {
 	*x = WriteArtifactResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -908,7 +1044,7 @@ func (x *WriteArtifactResponse) String() string {
 func (*WriteArtifactResponse) ProtoMessage() {}
 
 func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[16]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -921,7 +1057,7 @@ func (x *WriteArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteArtifactResponse.ProtoReflect.Descriptor instead.
 func (*WriteArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 type ReadClosureRequest struct {
@@ -933,7 +1069,7 @@ type ReadClosureRequest struct {
 
 func (x *ReadClosureRequest) Reset() {
 	*x = ReadClosureRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1081,7 @@ func (x *ReadClosureRequest) String() string {
 func (*ReadClosureRequest) ProtoMessage() {}
 
 func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[17]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1094,7 @@ func (x *ReadClosureRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadClosureRequest.ProtoReflect.Descriptor instead.
 func (*ReadClosureRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReadClosureRequest) GetStorePath() string {
@@ -980,7 +1116,7 @@ type EvaluateFlakeRequest struct {
 
 func (x *EvaluateFlakeRequest) Reset() {
 	*x = EvaluateFlakeRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1128,7 @@ func (x *EvaluateFlakeRequest) String() string {
 func (*EvaluateFlakeRequest) ProtoMessage() {}
 
 func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[18]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1141,7 @@ func (x *EvaluateFlakeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeRequest.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *EvaluateFlakeRequest) GetFlake() *v1.Flake {
@@ -1039,7 +1175,7 @@ type EvaluateFlakeResponse struct {
 
 func (x *EvaluateFlakeResponse) Reset() {
 	*x = EvaluateFlakeResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1187,7 @@ func (x *EvaluateFlakeResponse) String() string {
 func (*EvaluateFlakeResponse) ProtoMessage() {}
 
 func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[19]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1200,7 @@ func (x *EvaluateFlakeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvaluateFlakeResponse.ProtoReflect.Descriptor instead.
 func (*EvaluateFlakeResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *EvaluateFlakeResponse) GetResult() *v11.EvaluateFlakeResponse {
@@ -1083,7 +1219,7 @@ type GetHostKeyRequest struct {
 
 func (x *GetHostKeyRequest) Reset() {
 	*x = GetHostKeyRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1231,7 @@ func (x *GetHostKeyRequest) String() string {
 func (*GetHostKeyRequest) ProtoMessage() {}
 
 func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[20]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1244,7 @@ func (x *GetHostKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetHostKeyRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetHostKeyRequest) GetVmUid() string {
@@ -1128,7 +1264,7 @@ type GetHostKeyResponse struct {
 
 func (x *GetHostKeyResponse) Reset() {
 	*x = GetHostKeyResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1140,7 +1276,7 @@ func (x *GetHostKeyResponse) String() string {
 func (*GetHostKeyResponse) ProtoMessage() {}
 
 func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[21]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1153,7 +1289,7 @@ func (x *GetHostKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHostKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetHostKeyResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetHostKeyResponse) GetPrivateKey() []byte {
@@ -1173,7 +1309,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1185,7 +1321,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[22]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1198,7 +1334,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -1225,7 +1361,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1237,7 +1373,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[23]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1250,7 +1386,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -1264,7 +1400,7 @@ var File_blixard_host_v1_host_proto protoreflect.FileDescriptor
 
 const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x19blixard/log/v1/disk.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x16blixard/v1/flake.proto\"7\n" +
+	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x19blixard/log/v1/disk.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/disk.proto\x1a\x16blixard/v1/flake.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition\"\x90\x01\n" +
@@ -1284,7 +1420,14 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x0fReadDiskRequest\x12)\n" +
 	"\x04disk\x18\x01 \x01(\v2\x15.blixard.host.v1.DiskR\x04disk\"B\n" +
 	"\x10ReadDiskResponse\x12.\n" +
-	"\x04data\x18\x01 \x01(\v2\x1a.blixard.log.v1.VolumeDataR\x04data\"\x93\x01\n" +
+	"\x04data\x18\x01 \x01(\v2\x1a.blixard.log.v1.VolumeDataR\x04data\"B\n" +
+	"\x13CaptureDisksRequest\x12\x15\n" +
+	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x14\n" +
+	"\x05disks\x18\x02 \x03(\tR\x05disks\"\x82\x01\n" +
+	"\x14CaptureDisksResponse\x120\n" +
+	"\x06moment\x18\x01 \x01(\v2\x16.blixard.v1.DiskMomentH\x00R\x06moment\x120\n" +
+	"\x04data\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeDataH\x00R\x04dataB\x06\n" +
+	"\x04part\"\x93\x01\n" +
 	"\x10WriteDiskRequest\x12+\n" +
 	"\x04disk\x18\x01 \x01(\v2\x15.blixard.host.v1.DiskH\x00R\x04disk\x120\n" +
 	"\x04data\x18\x02 \x01(\v2\x1a.blixard.log.v1.VolumeDataH\x00R\x04data\x12\x18\n" +
@@ -1332,10 +1475,11 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
 	"\asecrets\x18\x02 \x03(\tR\asecrets\"1\n" +
 	"\x15MergeKeyringsResponse\x12\x18\n" +
-	"\asecrets\x18\x01 \x03(\tR\asecrets2\x92\t\n" +
+	"\asecrets\x18\x01 \x03(\tR\asecrets2\xf1\t\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12Q\n" +
-	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12T\n" +
+	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
+	"\fCaptureDisks\x12$.blixard.host.v1.CaptureDisksRequest\x1a%.blixard.host.v1.CaptureDisksResponse0\x01\x12T\n" +
 	"\tWriteDisk\x12!.blixard.host.v1.WriteDiskRequest\x1a\".blixard.host.v1.WriteDiskResponse(\x01\x12c\n" +
 	"\rListLeftDisks\x12%.blixard.host.v1.ListLeftDisksRequest\x1a&.blixard.host.v1.ListLeftDisksResponse\"\x03\x90\x02\x01\x12a\n" +
 	"\x0eAttachLeftDisk\x12&.blixard.host.v1.AttachLeftDiskRequest\x1a'.blixard.host.v1.AttachLeftDiskResponse\x12a\n" +
@@ -1361,82 +1505,89 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                     // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),            // 1: blixard.host.v1.ReadLogRequest
 	(*Disk)(nil),                      // 2: blixard.host.v1.Disk
 	(*ReadDiskRequest)(nil),           // 3: blixard.host.v1.ReadDiskRequest
 	(*ReadDiskResponse)(nil),          // 4: blixard.host.v1.ReadDiskResponse
-	(*WriteDiskRequest)(nil),          // 5: blixard.host.v1.WriteDiskRequest
-	(*WriteDiskResponse)(nil),         // 6: blixard.host.v1.WriteDiskResponse
-	(*ListLeftDisksRequest)(nil),      // 7: blixard.host.v1.ListLeftDisksRequest
-	(*ListLeftDisksResponse)(nil),     // 8: blixard.host.v1.ListLeftDisksResponse
-	(*AttachLeftDiskRequest)(nil),     // 9: blixard.host.v1.AttachLeftDiskRequest
-	(*AttachLeftDiskResponse)(nil),    // 10: blixard.host.v1.AttachLeftDiskResponse
-	(*DeleteLeftDiskRequest)(nil),     // 11: blixard.host.v1.DeleteLeftDiskRequest
-	(*DeleteLeftDiskResponse)(nil),    // 12: blixard.host.v1.DeleteLeftDiskResponse
-	(*ReadDirectoryRequest)(nil),      // 13: blixard.host.v1.ReadDirectoryRequest
-	(*ReadArtifactRequest)(nil),       // 14: blixard.host.v1.ReadArtifactRequest
-	(*WriteArtifactRequest)(nil),      // 15: blixard.host.v1.WriteArtifactRequest
-	(*WriteArtifactResponse)(nil),     // 16: blixard.host.v1.WriteArtifactResponse
-	(*ReadClosureRequest)(nil),        // 17: blixard.host.v1.ReadClosureRequest
-	(*EvaluateFlakeRequest)(nil),      // 18: blixard.host.v1.EvaluateFlakeRequest
-	(*EvaluateFlakeResponse)(nil),     // 19: blixard.host.v1.EvaluateFlakeResponse
-	(*GetHostKeyRequest)(nil),         // 20: blixard.host.v1.GetHostKeyRequest
-	(*GetHostKeyResponse)(nil),        // 21: blixard.host.v1.GetHostKeyResponse
-	(*MergeKeyringsRequest)(nil),      // 22: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),     // 23: blixard.host.v1.MergeKeyringsResponse
-	(*v1.VolumeData)(nil),             // 24: blixard.log.v1.VolumeData
-	(*v1.SnapshotImage)(nil),          // 25: blixard.log.v1.SnapshotImage
-	(*v1.LeftDisk)(nil),               // 26: blixard.log.v1.LeftDisk
-	(*v1.Artifact)(nil),               // 27: blixard.log.v1.Artifact
-	(*v1.Flake)(nil),                  // 28: blixard.log.v1.Flake
-	(*v11.VMSelection)(nil),           // 29: blixard.v1.VMSelection
-	(*v11.EvaluateFlakeResponse)(nil), // 30: blixard.v1.EvaluateFlakeResponse
+	(*CaptureDisksRequest)(nil),       // 5: blixard.host.v1.CaptureDisksRequest
+	(*CaptureDisksResponse)(nil),      // 6: blixard.host.v1.CaptureDisksResponse
+	(*WriteDiskRequest)(nil),          // 7: blixard.host.v1.WriteDiskRequest
+	(*WriteDiskResponse)(nil),         // 8: blixard.host.v1.WriteDiskResponse
+	(*ListLeftDisksRequest)(nil),      // 9: blixard.host.v1.ListLeftDisksRequest
+	(*ListLeftDisksResponse)(nil),     // 10: blixard.host.v1.ListLeftDisksResponse
+	(*AttachLeftDiskRequest)(nil),     // 11: blixard.host.v1.AttachLeftDiskRequest
+	(*AttachLeftDiskResponse)(nil),    // 12: blixard.host.v1.AttachLeftDiskResponse
+	(*DeleteLeftDiskRequest)(nil),     // 13: blixard.host.v1.DeleteLeftDiskRequest
+	(*DeleteLeftDiskResponse)(nil),    // 14: blixard.host.v1.DeleteLeftDiskResponse
+	(*ReadDirectoryRequest)(nil),      // 15: blixard.host.v1.ReadDirectoryRequest
+	(*ReadArtifactRequest)(nil),       // 16: blixard.host.v1.ReadArtifactRequest
+	(*WriteArtifactRequest)(nil),      // 17: blixard.host.v1.WriteArtifactRequest
+	(*WriteArtifactResponse)(nil),     // 18: blixard.host.v1.WriteArtifactResponse
+	(*ReadClosureRequest)(nil),        // 19: blixard.host.v1.ReadClosureRequest
+	(*EvaluateFlakeRequest)(nil),      // 20: blixard.host.v1.EvaluateFlakeRequest
+	(*EvaluateFlakeResponse)(nil),     // 21: blixard.host.v1.EvaluateFlakeResponse
+	(*GetHostKeyRequest)(nil),         // 22: blixard.host.v1.GetHostKeyRequest
+	(*GetHostKeyResponse)(nil),        // 23: blixard.host.v1.GetHostKeyResponse
+	(*MergeKeyringsRequest)(nil),      // 24: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),     // 25: blixard.host.v1.MergeKeyringsResponse
+	(*v1.VolumeData)(nil),             // 26: blixard.log.v1.VolumeData
+	(*v11.DiskMoment)(nil),            // 27: blixard.v1.DiskMoment
+	(*v1.SnapshotImage)(nil),          // 28: blixard.log.v1.SnapshotImage
+	(*v1.LeftDisk)(nil),               // 29: blixard.log.v1.LeftDisk
+	(*v1.Artifact)(nil),               // 30: blixard.log.v1.Artifact
+	(*v1.Flake)(nil),                  // 31: blixard.log.v1.Flake
+	(*v11.VMSelection)(nil),           // 32: blixard.v1.VMSelection
+	(*v11.EvaluateFlakeResponse)(nil), // 33: blixard.v1.EvaluateFlakeResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	2,  // 0: blixard.host.v1.ReadDiskRequest.disk:type_name -> blixard.host.v1.Disk
-	24, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	2,  // 2: blixard.host.v1.WriteDiskRequest.disk:type_name -> blixard.host.v1.Disk
-	24, // 3: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	25, // 4: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
-	26, // 5: blixard.host.v1.ListLeftDisksResponse.disks:type_name -> blixard.log.v1.LeftDisk
-	27, // 6: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
-	28, // 7: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
-	29, // 8: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	30, // 9: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
-	1,  // 10: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
-	3,  // 11: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
-	5,  // 12: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
-	7,  // 13: blixard.host.v1.HostService.ListLeftDisks:input_type -> blixard.host.v1.ListLeftDisksRequest
-	9,  // 14: blixard.host.v1.HostService.AttachLeftDisk:input_type -> blixard.host.v1.AttachLeftDiskRequest
-	11, // 15: blixard.host.v1.HostService.DeleteLeftDisk:input_type -> blixard.host.v1.DeleteLeftDiskRequest
-	13, // 16: blixard.host.v1.HostService.ReadDirectory:input_type -> blixard.host.v1.ReadDirectoryRequest
-	14, // 17: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
-	15, // 18: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
-	17, // 19: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
-	18, // 20: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
-	20, // 21: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	22, // 22: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	0,  // 23: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 24: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	6,  // 25: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	8,  // 26: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
-	10, // 27: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
-	12, // 28: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
-	0,  // 29: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
-	0,  // 30: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	16, // 31: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 32: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	19, // 33: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	21, // 34: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	23, // 35: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	23, // [23:36] is the sub-list for method output_type
-	10, // [10:23] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	26, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	27, // 2: blixard.host.v1.CaptureDisksResponse.moment:type_name -> blixard.v1.DiskMoment
+	26, // 3: blixard.host.v1.CaptureDisksResponse.data:type_name -> blixard.log.v1.VolumeData
+	2,  // 4: blixard.host.v1.WriteDiskRequest.disk:type_name -> blixard.host.v1.Disk
+	26, // 5: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	28, // 6: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
+	29, // 7: blixard.host.v1.ListLeftDisksResponse.disks:type_name -> blixard.log.v1.LeftDisk
+	30, // 8: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
+	31, // 9: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
+	32, // 10: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	33, // 11: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	1,  // 12: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
+	3,  // 13: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
+	5,  // 14: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
+	7,  // 15: blixard.host.v1.HostService.WriteDisk:input_type -> blixard.host.v1.WriteDiskRequest
+	9,  // 16: blixard.host.v1.HostService.ListLeftDisks:input_type -> blixard.host.v1.ListLeftDisksRequest
+	11, // 17: blixard.host.v1.HostService.AttachLeftDisk:input_type -> blixard.host.v1.AttachLeftDiskRequest
+	13, // 18: blixard.host.v1.HostService.DeleteLeftDisk:input_type -> blixard.host.v1.DeleteLeftDiskRequest
+	15, // 19: blixard.host.v1.HostService.ReadDirectory:input_type -> blixard.host.v1.ReadDirectoryRequest
+	16, // 20: blixard.host.v1.HostService.ReadArtifact:input_type -> blixard.host.v1.ReadArtifactRequest
+	17, // 21: blixard.host.v1.HostService.WriteArtifact:input_type -> blixard.host.v1.WriteArtifactRequest
+	19, // 22: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
+	20, // 23: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
+	22, // 24: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
+	24, // 25: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	0,  // 26: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 27: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	6,  // 28: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	8,  // 29: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	10, // 30: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
+	12, // 31: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
+	14, // 32: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
+	0,  // 33: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
+	0,  // 34: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	18, // 35: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	0,  // 36: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	21, // 37: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	23, // 38: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	25, // 39: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	26, // [26:40] is the sub-list for method output_type
+	12, // [12:26] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_blixard_host_v1_host_proto_init() }
@@ -1444,12 +1595,16 @@ func file_blixard_host_v1_host_proto_init() {
 	if File_blixard_host_v1_host_proto != nil {
 		return
 	}
-	file_blixard_host_v1_host_proto_msgTypes[5].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[6].OneofWrappers = []any{
+		(*CaptureDisksResponse_Moment)(nil),
+		(*CaptureDisksResponse_Data)(nil),
+	}
+	file_blixard_host_v1_host_proto_msgTypes[7].OneofWrappers = []any{
 		(*WriteDiskRequest_Disk)(nil),
 		(*WriteDiskRequest_Data)(nil),
 		(*WriteDiskRequest_Commit)(nil),
 	}
-	file_blixard_host_v1_host_proto_msgTypes[15].OneofWrappers = []any{
+	file_blixard_host_v1_host_proto_msgTypes[17].OneofWrappers = []any{
 		(*WriteArtifactRequest_Artifact)(nil),
 		(*WriteArtifactRequest_Data)(nil),
 	}
@@ -1459,7 +1614,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

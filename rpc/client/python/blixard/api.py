@@ -774,6 +774,27 @@ class DiskEnd(TypedDict, total=False):
     sha256: str
 
 
+class CaptureDisksRequest(TypedDict, total=False):
+    # The name of the VM.
+    vm: str
+    # The names that the disks and volumes have in the VM.
+    disks: list[str]
+
+
+class CaptureDisksResponse(TypedDict, total=False):
+    """CaptureDisksResponse is first the moment, and then the raw content of each disk, in the order of the request."""
+    moment: DiskMoment
+    data: DiskData
+
+
+class DiskMoment(TypedDict, total=False):
+    """DiskMoment describes the moment at which the disks of a running or paused VM were copied."""
+    # The file systems of the guest were frozen. Otherwise, the disks are in the same state as after a power failure.
+    frozen: bool
+    # Why the file systems were not frozen: a sentence for people.
+    reason: str
+
+
 class ListLeftDisksRequest(TypedDict, total=False):
     pass
 

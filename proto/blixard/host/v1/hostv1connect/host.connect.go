@@ -37,6 +37,9 @@ const (
 	HostServiceReadLogProcedure = "/blixard.host.v1.HostService/ReadLog"
 	// HostServiceReadDiskProcedure is the fully-qualified name of the HostService's ReadDisk RPC.
 	HostServiceReadDiskProcedure = "/blixard.host.v1.HostService/ReadDisk"
+	// HostServiceCaptureDisksProcedure is the fully-qualified name of the HostService's CaptureDisks
+	// RPC.
+	HostServiceCaptureDisksProcedure = "/blixard.host.v1.HostService/CaptureDisks"
 	// HostServiceWriteDiskProcedure is the fully-qualified name of the HostService's WriteDisk RPC.
 	HostServiceWriteDiskProcedure = "/blixard.host.v1.HostService/WriteDisk"
 	// HostServiceListLeftDisksProcedure is the fully-qualified name of the HostService's ListLeftDisks
@@ -75,6 +78,8 @@ type HostServiceClient interface {
 	ReadLog(context.Context, *v1.ReadLogRequest) (*connect.ServerStreamForClient[v1.Chunk], error)
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error)
+	// CaptureDisks streams the content that disks of a running VM have at one moment. The object is the VM, as a Disk without a name.
+	CaptureDisks(context.Context, *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error)
 	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
 	WriteDisk(context.Context) (*connect.ClientStreamForClientSimple[v1.WriteDiskRequest, v1.WriteDiskResponse], error)
 	// ListLeftDisks lists the disks that no VM uses and that no user has deleted.
@@ -124,6 +129,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			httpClient,
 			baseURL+HostServiceReadDiskProcedure,
 			connect.WithSchema(hostServiceMethods.ByName("ReadDisk")),
+			connect.WithClientOptions(opts...),
+		),
+		captureDisks: connect.NewClient[v1.CaptureDisksRequest, v1.CaptureDisksResponse](
+			httpClient,
+			baseURL+HostServiceCaptureDisksProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("CaptureDisks")),
 			connect.WithClientOptions(opts...),
 		),
 		writeDisk: connect.NewClient[v1.WriteDiskRequest, v1.WriteDiskResponse](
@@ -200,6 +211,7 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 type hostServiceClient struct {
 	readLog        *connect.Client[v1.ReadLogRequest, v1.Chunk]
 	readDisk       *connect.Client[v1.ReadDiskRequest, v1.ReadDiskResponse]
+	captureDisks   *connect.Client[v1.CaptureDisksRequest, v1.CaptureDisksResponse]
 	writeDisk      *connect.Client[v1.WriteDiskRequest, v1.WriteDiskResponse]
 	listLeftDisks  *connect.Client[v1.ListLeftDisksRequest, v1.ListLeftDisksResponse]
 	attachLeftDisk *connect.Client[v1.AttachLeftDiskRequest, v1.AttachLeftDiskResponse]
@@ -221,6 +233,11 @@ func (c *hostServiceClient) ReadLog(ctx context.Context, req *v1.ReadLogRequest)
 // ReadDisk calls blixard.host.v1.HostService.ReadDisk.
 func (c *hostServiceClient) ReadDisk(ctx context.Context, req *v1.ReadDiskRequest) (*connect.ServerStreamForClient[v1.ReadDiskResponse], error) {
 	return c.readDisk.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// CaptureDisks calls blixard.host.v1.HostService.CaptureDisks.
+func (c *hostServiceClient) CaptureDisks(ctx context.Context, req *v1.CaptureDisksRequest) (*connect.ServerStreamForClient[v1.CaptureDisksResponse], error) {
+	return c.captureDisks.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // WriteDisk calls blixard.host.v1.HostService.WriteDisk.
@@ -304,6 +321,8 @@ type HostServiceHandler interface {
 	ReadLog(context.Context, *v1.ReadLogRequest, *connect.ServerStream[v1.Chunk]) error
 	// ReadDisk streams the content of a disk. The object is the disk.
 	ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error
+	// CaptureDisks streams the content that disks of a running VM have at one moment. The object is the VM, as a Disk without a name.
+	CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error
 	// WriteDisk fills a new volume or snapshot atomically. The object is the disk.
 	WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error)
 	// ListLeftDisks lists the disks that no VM uses and that no user has deleted.
@@ -349,6 +368,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		HostServiceReadDiskProcedure,
 		svc.ReadDisk,
 		connect.WithSchema(hostServiceMethods.ByName("ReadDisk")),
+		connect.WithHandlerOptions(opts...),
+	)
+	hostServiceCaptureDisksHandler := connect.NewServerStreamHandlerSimple(
+		HostServiceCaptureDisksProcedure,
+		svc.CaptureDisks,
+		connect.WithSchema(hostServiceMethods.ByName("CaptureDisks")),
 		connect.WithHandlerOptions(opts...),
 	)
 	hostServiceWriteDiskHandler := connect.NewClientStreamHandlerSimple(
@@ -424,6 +449,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceReadLogHandler.ServeHTTP(w, r)
 		case HostServiceReadDiskProcedure:
 			hostServiceReadDiskHandler.ServeHTTP(w, r)
+		case HostServiceCaptureDisksProcedure:
+			hostServiceCaptureDisksHandler.ServeHTTP(w, r)
 		case HostServiceWriteDiskProcedure:
 			hostServiceWriteDiskHandler.ServeHTTP(w, r)
 		case HostServiceListLeftDisksProcedure:
@@ -461,6 +488,10 @@ func (UnimplementedHostServiceHandler) ReadLog(context.Context, *v1.ReadLogReque
 
 func (UnimplementedHostServiceHandler) ReadDisk(context.Context, *v1.ReadDiskRequest, *connect.ServerStream[v1.ReadDiskResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.ReadDisk is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) CaptureDisks(context.Context, *v1.CaptureDisksRequest, *connect.ServerStream[v1.CaptureDisksResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.CaptureDisks is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) WriteDisk(context.Context, *connect.ClientStream[v1.WriteDiskRequest]) (*v1.WriteDiskResponse, error) {

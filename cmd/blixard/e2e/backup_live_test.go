@@ -1,0 +1,164 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
+)
+
+// recipe is the section "Nightly backups" of docs/backup.md, with its paths moved to a directory.
+type recipe struct {
+	*Cluster
+	root     string
+	consoles []string // the commands of each console block
+}
+
+func installRecipe(t *testing.T, c *Cluster) *recipe {
+	r := &recipe{Cluster: c, root: t.TempDir()}
+	_, text, _ := strings.Cut(string(orPanic(os.ReadFile("../../../docs/backup.md"))), "\n## Nightly backups\n")
+	text = regexp.MustCompile(`/etc/|/usr/local/|/var/`).ReplaceAllString(text, r.root+"$0")
+	text = regexp.MustCompile(`sftp:\S+`).ReplaceAllString(text, r.root+"/repository")
+	for _, block := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(text, -1) {
+		if block[1] == "console" {
+			r.consoles = append(r.consoles, regexp.MustCompile(`(?m)^\$ `).ReplaceAllString(block[2], ""))
+			continue
+		}
+		path := regexp.MustCompile(`(?m)^# (/\S+)$`).FindStringSubmatch(block[2])[1]
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(block[2]), 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return r
+}
+
+// shell runs commands with the cluster's address. systemctl only edits the links in the recipe's directory.
+func (r *recipe) shell(commands string) result {
+	r.t.Helper()
+	cmd := exec.CommandContext(r.t.Context(), "bash", "-e", "-o", "pipefail", "-c", strings.ReplaceAll(commands, "enable --now", "enable --root ."))
+	cmd.Dir, cmd.Env = r.root, append(r.Command(r.t.Context()).Env, "PATH="+bin+":"+os.Getenv("PATH"))
+	return runAndCapture(r.t, cmd, "")
+}
+
+func (r *recipe) mustShell(commands string) result {
+	r.t.Helper()
+	res := r.shell(commands)
+	if res.code != 0 {
+		r.t.Fatalf("%s: %v", commands, res)
+	}
+	return res
+}
+
+func TestNightlyBackupRecipe(t *testing.T) {
+	skipUnlessSlow(t)
+	for _, program := range []string{"restic", "jq", "systemd-analyze"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skip(err)
+		}
+	}
+	t.Parallel()
+	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/var/mail/": {}}}))
+	c := upForImages(t, 1, longLease)
+	r := installRecipe(t, c)
+	r.mustShell(r.consoles[0])
+	if res := r.mustShell("systemd-analyze verify etc/systemd/system/blixard-backup.*"); strings.Contains(res.err, "blixard-backup") {
+		t.Error(res)
+	}
+	const environment = "set -a; . $(sed -n 's/^EnvironmentFile=//p' etc/systemd/system/*.service); "
+	const service = environment + "$(sed -n 's/^ExecStart=//p' etc/systemd/system/*.service)"
+
+	c.Must("run", "-d", "--name", "db", image)
+	c.Must("vm", "create", "excluded", "--label", "backup=no", "--process", "--", "/bin/sleep", "1000000")
+	c.Must("exec", "db", "sh", "-c", "echo first | tee /srv/layer /var/mail/volume") // without a sync
+	if res := r.mustShell(service); !strings.Contains(res.err, "The file systems were frozen") {
+		t.Error(res)
+	}
+	c.Must("exec", "db", "sh", "-c", "echo second | tee /srv/layer /var/mail/volume; sync")
+
+	// The next backup of the same day breaks off, and so does an earlier run of the script.
+	r.mustShell(environment + "echo killed | restic backup --tag unconfirmed --stdin --stdin-filename vm-db")
+	res := r.shell(`blixard() { if [[ $* = *"vm backup"* ]]; then command blixard "$@" | head -c 5000000; else command blixard "$@"; fi; }
+		export -f blixard; ` + service)
+	if res.code != 1 || !strings.Contains(res.err, "the backup vm-db has failed") {
+		t.Error(res)
+	}
+	list := r.mustShell(environment + `restic snapshots --json | jq -r '.[] | .paths[0] + " " + .tags[0]' | sort | uniq -c | grep -v '/cluster blixard'`)
+	if strings.TrimSpace(list.out) != "1 /vm-db blixard" {
+		t.Error(list)
+	}
+
+	r.mustShell(r.consoles[1])
+	c.expectOutput(`^first\nfirst\n$`, "exec", "db2", "cat", "/srv/layer", "/var/mail/volume")
+	if _, err := backupfile.VerifyCluster(orPanic(os.Open(filepath.Join(r.root, "last.backup")))); err != nil {
+		t.Error(err)
+	}
+}
+
+// The VM runs on another node than the server, and writes all the time.
+func TestGuestSurvivesFailedBackups(t *testing.T) {
+	skipUnlessSlow(t)
+	t.Parallel()
+	image := startRegistry(t).Add("db", idleImage(v1.Config{}))
+	c := upForImages(t, 2, longLease)
+	c.Must("node", "cordon", "n1")
+	c.Must("run", "-d", "--name", "db", image, "sh", "-c", "while sleep 1; do date >>/srv/log && sync || exit; done")
+	c.Must("node", "uncordon", "n1")
+	c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).server())
+	c.Must("exec", "db", "sh", "-c", "for i in $(seq 64); do cat /bin/bash; done >/srv/data") // more than the buffers on the way
+	before, _ := c.VM("db")
+	scratchFiles := func() (n int) {
+		for _, fd := range orPanic(filepath.Glob("/proc/[0-9]*/fd/*")) {
+			if path, _ := os.Readlink(fd); strings.HasPrefix(path, c.Node(2).DataDir) && strings.Contains(path, "backup.tmp") {
+				n++
+			}
+		}
+		return n
+	}
+	for _, how := range []struct {
+		name string
+		fail func(*exec.Cmd)
+	}{
+		{"killed client", func(cmd *exec.Cmd) { cmd.Process.Kill() }},
+		{"killed daemon", func(*exec.Cmd) { c.Node(2).Kill(); c.Node(2).Start().Await(); c.AwaitReady() }},
+		{"migration", func(*exec.Cmd) { c.Must("vm", "migrate", "db") }},
+	} {
+		cmd := c.Command(t.Context(), "vm", "backup", "db", "-")
+		out := orPanic(cmd.StdoutPipe())
+		cmd.Stderr = os.Stderr
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		for scratchFiles() == 0 {
+			if _, err := io.CopyN(io.Discard, out, 2<<20); err != nil {
+				t.Fatalf("%s: the backup has ended too early: %v", how.name, err)
+			}
+		}
+		c.Must("exec", "db", "sh", "-c", "date >/srv/during; sync")
+		how.fail(cmd)
+		c.Eventually(2*time.Minute, how.name+": the saved data are released", func() error {
+			if n := scratchFiles(); n > 0 {
+				return fmt.Errorf("%d files are open", n)
+			}
+			return nil
+		})
+		_, _ = io.Copy(io.Discard, out)
+		if !errors.As(cmd.Wait(), new(*exec.ExitError)) {
+			t.Errorf("%s: the backup has succeeded", how.name)
+		}
+		c.Must("exec", "db", "sh", "-c", "date >/srv/after; sync")
+		if now, _ := c.VM("db"); how.name != "migration" && now.GetStatus().GetAttempt() != before.GetStatus().GetAttempt() {
+			t.Errorf("%s: the VM was restarted", how.name)
+		}
+	}
+	c.expectOutput(`"frozen": true`, "vm", "backup", "db", filepath.Join(t.TempDir(), "backup"), "-o", "json")
+}

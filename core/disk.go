@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -94,7 +95,7 @@ func (r Refusal) Error() string { return r.Cause.Message + ": " + r.Cause.Advice
 
 // Found returns the first batch of the first node of a new cluster.
 func Found(id Identity, f Founding, now Time) (Batch, error) {
-	settings, err := cluster.CompleteSettings(f.Settings)
+	settings, err := policy.Complete(f.Settings)
 	if err != nil {
 		return Batch{}, err
 	}

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
@@ -46,14 +46,14 @@ type host struct {
 	planContext  vmm.Context
 
 	lastNonce     uint64
-	pendingSyncs  map[uint64]int64   // send time of each unanswered Sync, by nonce
-	oldestNonce   uint64             // oldest nonce that pendingSyncs may contain
-	lastSyncAt    int64              // send time of the last Sync
-	lastRenewalAt int64              // send time of the last Sync that asked for a Grant
-	grantedSyncAt int64              // send time of the newest Sync that was granted
-	grantedTime   cluster.LeaderTime // in the answer to that Sync
-	leaderHint    uint64             // id of the presumed leader, or 0
-	serverCursor  int                // round-robin position in the search for a leader
+	pendingSyncs  map[uint64]int64  // send time of each unanswered Sync, by nonce
+	oldestNonce   uint64            // oldest nonce that pendingSyncs may contain
+	lastSyncAt    int64             // send time of the last Sync
+	lastRenewalAt int64             // send time of the last Sync that asked for a Grant
+	grantedSyncAt int64             // send time of the newest Sync that was granted
+	grantedTime   permit.LeaderTime // in the answer to that Sync
+	leaderHint    uint64            // id of the presumed leader, or 0
+	serverCursor  int               // round-robin position in the search for a leader
 
 	// sequence is the number of the last observation or volume inventory. Numbering starts at the
 	// BOOTTIME of the daemon's start, so it keeps increasing across restarts without being stored.
@@ -435,7 +435,7 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 		h.enterEpoch(g.Epoch)
 	}
 	if sent >= h.grantedSyncAt {
-		h.grantedSyncAt, h.grantedTime = sent, cluster.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
+		h.grantedSyncAt, h.grantedTime = sent, permit.LeaderTime{Term: g.Term, Logged: g.LoggedTime}
 	}
 	h.takeShutdown(g)
 	h.takeNetworkPage(g)

@@ -50,7 +50,7 @@ var layers = []string{
 	"core/bolt core/disktest core/rehearse",
 	"core",
 	"core/cluster",
-	"core/copies core/floating core/nettable core/settings",
+	"core/backup core/command core/copies core/describe core/floating core/nettable core/permit core/policy",
 	"core/ipam",
 	"core/vmspec",
 	"core/epoch core/schedule core/text/texttest",
@@ -90,7 +90,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
-	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/settings",
+	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
 	"core/ipam", "core/nettable", "core/rehearse", "core/schedule", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage",
 }

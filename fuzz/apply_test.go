@@ -6,11 +6,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func newState() *cluster.State {
-	settings, err := cluster.CompleteSettings(nil)
+	settings, err := policy.Complete(nil)
 	if err != nil {
 		panic(err)
 	}

@@ -4,7 +4,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
@@ -55,7 +55,7 @@ func (c *Config) setDefaults() {
 		m := CalmMix()
 		c.Mix = &m
 	}
-	settings, err := cluster.CompleteSettings(c.Settings)
+	settings, err := policy.Complete(c.Settings)
 	if err != nil {
 		panic("sim: settings: " + err.Error())
 	}

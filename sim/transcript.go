@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/fault"
 	"github.com/blixard/blixard/sim/fieldtext"
@@ -61,7 +61,7 @@ func (t Transcript) String() string {
 
 // StandardSettings returns the defaults of production.
 func StandardSettings() *logv1.Settings {
-	s, err := cluster.CompleteSettings(nil)
+	s, err := policy.Complete(nil)
 	if err != nil {
 		panic("sim: " + err.Error())
 	}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
 
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -35,7 +36,7 @@ type driver struct {
 
 func newDriver() *driver {
 	d := &driver{State: New(), term: 1, alive: map[string]string{}}
-	settings, _ := CompleteSettings(nil)
+	settings, _ := policy.Complete(nil)
 	d.applyNext(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
 		ClusterId: "c", Generation: 1, Settings: settings,
 		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, Level: 1},
@@ -573,7 +574,7 @@ func TestClusterIsInitialisedOnceAndFirst(t *testing.T) {
 	wantEqual(t, s.Apply(1, 2, nil), nil)
 	wantProto(t, s.Apply(4, 2, commandOf(&logv1.PlaceOp{})), &logv1.Response{Revision: 4, Error: text.Error(codePrecondition, "", text.NotInitialised)})
 	init := commandOf(&logv1.InitOp{
-		ClusterId: "c", Generation: 7, Settings: DefaultSettings(), Authority: &logv1.Authority{},
+		ClusterId: "c", Generation: 7, Settings: policy.Defaults(), Authority: &logv1.Authority{},
 		Node: &logv1.AddNodeOp{Name: "ant", Address: "ant:1", Server: true, Level: Level},
 	})
 	init.LoggedTime, init.WallTime = 50, 1_700_000_000e9+999_999_999

@@ -10,8 +10,10 @@ import (
 	"testing"
 	"testing/iotest"
 
+	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/backup"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -40,7 +42,7 @@ func TestBackupIsWholeOrRefused(t *testing.T) {
 	whole = newDriver().takeBackup(t) // a small file, because the cost grows with the square of its size
 	bad := func(what string, b []byte) {
 		t.Helper()
-		if _, s, err := ReadBackup(bytes.NewReader(b)); !errors.Is(err, ErrBackup) || s != nil {
+		if _, s, err := ReadBackup(bytes.NewReader(b)); !errors.Is(err, backup.ErrBackup) || s != nil {
 			t.Errorf("%s: %v, %v", what, s != nil, err)
 		}
 	}
@@ -112,9 +114,10 @@ func TestWriteBackupReturnsEveryWriteError(t *testing.T) {
 
 func TestReadBackupNamesTheDamage(t *testing.T) {
 	file := func(messages ...proto.Message) string {
-		b := bytes.NewBufferString(backupMagic)
+		b := bytes.NewBufferString(backup.Magic)
 		for _, m := range messages {
-			wantEqual(t, writeDelimited(b, m), nil)
+			_, err := protodelim.MarshalTo(b, m)
+			wantEqual(t, err, nil)
 		}
 		return b.String()
 	}
@@ -143,8 +146,8 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 
 func TestBackupFromBrokenStreamIsReportedAsTruncated(t *testing.T) {
 	for _, end := range []error{io.EOF, io.ErrUnexpectedEOF} {
-		stream := io.MultiReader(strings.NewReader(backupMagic), iotest.ErrReader(fmt.Errorf("receive: %w", end)))
-		if _, _, err := ReadBackup(stream); !errors.Is(err, ErrBackup) || !strings.HasSuffix(err.Error(), "the file ends here") {
+		stream := io.MultiReader(strings.NewReader(backup.Magic), iotest.ErrReader(fmt.Errorf("receive: %w", end)))
+		if _, _, err := ReadBackup(stream); !errors.Is(err, backup.ErrBackup) || !strings.HasSuffix(err.Error(), "the file ends here") {
 			t.Errorf("%v: got %v", end, err)
 		}
 	}

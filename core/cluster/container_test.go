@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -56,7 +57,7 @@ func (c *containers) deleteImage(name string) *logv1.Response {
 func newContainers(t *testing.T) *containers {
 	c := &containers{t: t, s: New()}
 	c.must(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: "c", Generation: 1, Settings: DefaultSettings(), Node: &logv1.AddNodeOp{Name: "n1", Address: "a:1", Server: true, Host: true, Level: Level}}}})
+		ClusterId: "c", Generation: 1, Settings: policy.Defaults(), Node: &logv1.AddNodeOp{Name: "n1", Address: "a:1", Server: true, Host: true, Level: Level}}}})
 	return c
 }
 

@@ -4,7 +4,6 @@ import (
 	"iter"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/schedule"
@@ -22,7 +21,7 @@ const maxRepairs = 64
 func copySite(s *State) copies.Site {
 	return copies.Site{
 		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
-		Node: s.Node, Labels: LabelsOf, Unsettled: s.meta.Unsettled,
+		Node: s.Node, Volume: s.VolumeByUID, Labels: LabelsOf, Unsettled: s.meta.Unsettled,
 		HasAllReports: func() bool {
 			return !slices.ContainsFunc(slices.Collect(s.Nodes), func(n *logv1.Node) bool { return n.Host.GetUnsearched() })
 		},
@@ -187,33 +186,11 @@ func promoteVolumes(tx *tx, vm *logv1.VM, node uint64) {
 	}
 }
 
-// replicatedVolumes returns the replicated volumes that a VM holds.
-func replicatedVolumes(s *State, vm *logv1.VM) (list []*logv1.ClusterVolume) {
-	for _, h := range vm.Volumes {
-		if v := s.VolumeByUID(h.Uid); v.GetReplication() != nil {
-			list = append(list, v)
-		}
-	}
-	return list
-}
-
-// hasCopiesOn reports whether a host is in the set of each replicated volume of a VM.
-func hasCopiesOn(s *State, vm *logv1.VM, node uint64) bool {
-	return !slices.ContainsFunc(replicatedVolumes(s, vm), func(v *logv1.ClusterVolume) bool { return !slices.Contains(copies.InSet(v), node) })
-}
-
-// awaitsWriter reports whether a placed VM can't start, because its host is not the writer of a replicated volume.
-func awaitsWriter(s *State, vm *logv1.VM) bool {
-	return slices.ContainsFunc(replicatedVolumes(s, vm), func(v *logv1.ClusterVolume) bool {
-		return v.Replication.Searching || v.NodeId != vm.Placement.NodeId
-	})
-}
-
 // followCopies updates a VM's copy_nodes and lease, continues its live migration, and releases it from a host that it can't stay on.
 func followCopies(tx *tx, old *logv1.VM) {
 	vm := copyVM(old)
 	vm.Disks = slices.DeleteFunc(vm.Disks, func(d *logv1.VMDisk) bool { return ownVolume(tx.State, vm, d.Name).GetStatus().GetMade() })
-	vm.CopyNodes = copies.CommonHosts(vm, tx.VolumeByUID)
+	vm.CopyNodes = copySite(tx.State).CommonHosts(vm)
 	node := tx.Node(vm.Placement.GetNodeId())
 	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) {
 		tx.putRecord(vmKey(vm.Name), vm)
@@ -227,7 +204,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 		return
 	}
 	node = copyNode(node)
-	volumes := replicatedVolumes(tx.State, vm)
+	volumes := copySite(tx.State).VolumesOf(vm)
 	isRecovered := slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return v.Replication.RecoverFrom != 0 })
 	mustLeave := isRecovered || slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool {
 		hosts := copies.Startable(v)
@@ -238,7 +215,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 	case isMigrating(vm):
 		hasMirrors := !slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
 		isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
-		if isCurrent := hasCopiesOn(tx.State, vm, target.NodeId); mustLeave || !hasMirrors || !isCurrent && !isPreparing {
+		if isCurrent := copySite(tx.State).HasCopiesOn(vm, target.NodeId); mustLeave || !hasMirrors || !isCurrent && !isPreparing {
 			tx.abortMigration(vm, nil, text.CopyOnTargetLost.With(target.Node))
 			tx.putRecord(vmKey(vm.Name), vm)
 		} else if isCurrent && isPreparing && vm.Migration.Listening {
@@ -308,31 +285,4 @@ func replicationOrder(s *State, v *logv1.ClusterVolume, node uint64) *logv1.Repl
 		vm, _ := usersOf(s, v)
 		return artifactSources(s, inputArtifacts(vm.GetSpec(), vm.GetPins()))
 	})
-}
-
-// describeCopies returns whether a placed VM with replicated volumes would survive the loss of its host, or "".
-func describeCopies(s *State, vm *logv1.VM) string {
-	volumes := replicatedVolumes(s, vm)
-	if len(volumes) == 0 || vm.Placement == nil || vm.Deleting {
-		return ""
-	}
-	var names []string
-	fits, need := false, s.vmNeed(vm)
-	for _, id := range vm.CopyNodes {
-		names, fits = append(names, s.Node(id).GetName()), fits || s.fitsNode(need, s.Node(id))
-	}
-	switch {
-	case fits:
-		return "; " + text.CopiesKeepItSafe.With(strings.Join(names, " or "))
-	case len(names) > 0:
-		return "; " + text.CopiesLackMemory.With(strings.Join(names, " or "))
-	case !isUnresponsive(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && volumes[0].Replication.Epoch == nil:
-		return "; " + text.CopiesNeedRestart.With(vm.Name)
-	}
-	for _, c := range volumes[0].Copies {
-		if n := s.Node(c.NodeId); n != nil && copySite(s).WhyNotRecoverable(volumes[0], n) == nil {
-			return "; " + text.OrRecoverVolume.With(volumes[0].Name, n.Name)
-		}
-	}
-	return "; " + text.CopiesNotCurrent.With()
 }

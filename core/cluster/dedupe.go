@@ -3,11 +3,11 @@ package cluster
 import (
 	"bytes"
 	"encoding/binary"
-	"strconv"
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
 
+	"github.com/blixard/blixard/core/command"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -28,15 +28,6 @@ const maxRemembered = 200_000
 
 // An answer counts once more for each answerBytes of its size: a small request can return a large VM.
 const answerBytes = 1 << 10
-
-// RequestRevision returns the revision in a request id, or false if the id is not in canonical form.
-func RequestRevision(id string) (revision uint64, ok bool) {
-	digits, random, _ := strings.Cut(id, "-")
-	revision, err := strconv.ParseUint(digits, 10, 64)
-	ok = err == nil && strconv.FormatUint(revision, 10) == digits &&
-		len(random) == 32 && strings.Trim(random, "0123456789abcdef") == ""
-	return revision, ok
-}
 
 func dedupeKey(cmd *logv1.Command) string {
 	return dedupePrefix + cmd.GetPrincipal() + "\x00" + cmd.GetRequestId()
@@ -70,7 +61,7 @@ func (tx *tx) checkRequestID() *logv1.Response {
 	if id == "" {
 		return nil
 	}
-	revision, ok := RequestRevision(id)
+	revision, ok := command.RequestRevision(id)
 	floor := max(tx.meta.Restored, getRecord[*logv1.DedupeFloor](tx.State, floorPrefix+tx.cmd.GetPrincipal()).GetIndex())
 	switch {
 	case !ok:
@@ -122,7 +113,7 @@ func (tx *tx) expireAnswers() {
 func (tx *tx) forgetAnswer(key string, renew bool) {
 	d := getRecord[*logv1.DedupeRecord](tx.State, key)
 	user, id := splitDedupeKey(d.Key)
-	revision, _ := RequestRevision(id)
+	revision, _ := command.RequestRevision(id)
 	if renew && revision >= tx.meta.Applied {
 		d = clone(d)
 		d.LoggedTime = tx.meta.LoggedTime

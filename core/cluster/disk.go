@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -321,7 +322,7 @@ func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
 			}
 			return true
 		})
-		return "DisksSearched", text.DisksSearched.With(abbreviateNames(silent))
+		return "DisksSearched", text.DisksSearched.With(describe.Names(silent))
 	}
 	if missing := missingDisks(vm); len(missing) > 0 && !vm.Searching && waitsForHost(vm) {
 		return "DiskMissing", text.DiskMissingWhy.With(missing[0].Name, missing[0].Missing, diskAdvice(vm, missing))

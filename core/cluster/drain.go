@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -258,17 +259,6 @@ func (s *State) canDrainLive(n *logv1.Node, vm *logv1.VM) bool {
 	return why == ""
 }
 
-// whyLeft returns the reason for which a VM leaves its host.
-func whyLeft(vm *logv1.VM) string {
-	switch {
-	case isMigratingOffline(vm), vm.Placement.GetEvacuated():
-		return text.ToStartElsewhere.With()
-	case vm.Placement.GetUnlessRun():
-		return text.WhereItDidNotStart.With()
-	}
-	return text.WhichIsDrained.With()
-}
-
 // drainStep returns a drain's next step for a VM on n, ignoring the capacity of other hosts.
 func (s *State) drainStep(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.DrainStep {
 	p := vm.Placement
@@ -440,7 +430,7 @@ func (s *State) DrainMoves(stopLocal bool, nodes ...*logv1.Node) (list []*logv1.
 func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside []uint64) (list []*logv1.DrainMove) {
 	lost := ""
 	if n.GetHost() != nil && isUnresponsive(n) {
-		lost = "; " + text.HostNotResponding.With(silentSince(n))
+		lost = "; " + text.HostNotResponding.With(describe.SilentSince(n))
 	}
 	for _, vm := range s.placedByPriority(n.Id) {
 		noRoom := ""

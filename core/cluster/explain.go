@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -50,7 +51,8 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 		out.Verdicts = append(out.Verdicts, v)
 		return true
 	})
-	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + describeCopies(s, vm) + ipam.DescribeConflicts(out.Vm.PortConflicts))
+	survival := copySite(s).Describe(vm, func(node *logv1.Node) bool { return s.fitsNode(n, node) })
+	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + ipam.DescribeConflicts(out.Vm.PortConflicts))
 	return out, nil
 }
 
@@ -75,7 +77,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 			return text.WaitsForHostWith.With(l[0].Where, l[0].What, fits, hosts)
 		}
 		why := text.WaitsForHost.With(fits, hosts)
-		if l := describeHostLoss(vm); l != "" {
+		if l := describe.HostLoss(vm); l != "" {
 			why += "; " + l
 		}
 		return why
@@ -99,7 +101,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 	case lacksData != "":
 		why += "; " + text.But.With(lacksData)
 	case isMigrating(vm):
-		why += "; " + text.BeingMigrated.With(describeMigration(vm), vm.Migration.Message)
+		why += "; " + text.BeingMigrated.With(describe.Migration(vm), vm.Migration.Message)
 	case isMigratingOffline(vm) && p.Leaving, p.Evacuated:
 		why += "; " + text.LeavesIt.With()
 	case p.Leaving && p.UnlessRun:
@@ -114,18 +116,18 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why += "; " + text.PausedBecause.With(vm.Status.Message)
 	case vm.GetStatus().GetReason() == "DiskMissing", vm.Status.GetBoot() != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.Message != "":
 		why += "; " + text.But.With(vm.Status.Message)
-	case describeCrashLoop(vm) != "":
-		why += "; " + describeCrashLoop(vm)
-	case describeHostLoss(vm) != "":
-		why += "; " + describeHostLoss(vm)
-	case describeRestart(vm) != "":
-		why += "; " + describeRestart(vm)
+	case describe.CrashLoop(vm) != "":
+		why += "; " + describe.CrashLoop(vm)
+	case describe.HostLoss(vm) != "":
+		why += "; " + describe.HostLoss(vm)
+	case describe.Restart(vm) != "":
+		why += "; " + describe.Restart(vm)
 	case vm.PauseSession != 0:
 		why += "; " + text.PausedWhileBackedUp.With()
 	case vm.Paused:
 		why += "; " + text.PausedUntilResume.With(vm.Name)
 	}
-	if t := describeEarlierHost(vm); t != "" && !vm.Deleting {
+	if t := describe.EarlierHost(vm); t != "" && !vm.Deleting {
 		why += "; " + t
 	}
 	if r := s.describeResize(vm); r != "" && !isUnresponsive(node) {

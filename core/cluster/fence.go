@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -82,7 +84,7 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 			vm = clone(vm)
 			vm.HostLoss = lossOf(vm, n)
 			if vm.HostLoss != nil {
-				tx.addEvent("VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(silentSince(n)))
+				tx.addEvent("VMHostLost", vm.Name, n.Name, text.HostLostVMStays.With(describe.SilentSince(n)))
 			}
 			message := text.HostLostMayRun.With(n.Name)
 			if op.Off {
@@ -117,7 +119,9 @@ func (s *State) baseLeaseMs(long bool) uint32 {
 }
 
 // LeastWindow returns the window of an empty host in O(1), as a lower bound for WindowOf.
-func (s *State) LeastWindow(long bool) int64 { return Window(s.meta.Settings, s.baseLeaseMs(long)) }
+func (s *State) LeastWindow(long bool) int64 {
+	return policy.Window(s.meta.Settings, s.baseLeaseMs(long))
+}
 
 // WindowOf returns how long the leader must wait after a host's last grant before fencing it, in
 // nanoseconds of the leader's clock. The window covers SHORT leases or, if long, all leases. The
@@ -131,5 +135,5 @@ func (s *State) WindowOf(n *logv1.Node, long bool) int64 {
 		}
 		return true
 	})
-	return Window(s.meta.Settings, longest)
+	return policy.Window(s.meta.Settings, longest)
 }

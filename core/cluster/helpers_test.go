@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -37,7 +38,7 @@ func newFixture(t *testing.T, hosts ...string) fixture {
 	f.Reconfigure(f.index, f.term, []uint64{FirstID}, nil)
 	f.known.tampered = true // every test has the same first entries
 	f.apply(&logv1.InitOp{
-		ClusterId: "c", Generation: 7, Settings: DefaultSettings(),
+		ClusterId: "c", Generation: 7, Settings: policy.Defaults(),
 		Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, Level: Level},
 	})
 	f.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: FirstID})

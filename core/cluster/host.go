@@ -3,6 +3,7 @@ package cluster
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -100,7 +101,7 @@ func (s *State) Unready(n *logv1.Node) string {
 	case h.Shutdown.GetComplete():
 		return text.NodeShutDown.With()
 	case isUnresponsive(n):
-		return text.NodeSilent.With(silentSince(n), n.Name)
+		return text.NodeSilent.With(describe.SilentSince(n), n.Name)
 	case h.Shutdown != nil:
 		return text.HostShutsDown.With()
 	case n.Drain != nil:

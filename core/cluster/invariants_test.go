@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/command"
 	"github.com/blixard/blixard/core/text/texttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -107,7 +108,7 @@ func (d *driver) checkImmutable(changes []Change) string {
 // checkUserFields checks that only an entry about a VM changes the fields that its user controls.
 func (d *driver) checkUserFields(cmd *logv1.Command, is *logv1.VM) string {
 	was := d.known.vms[is.Name]
-	if _, name := subjectOf(cmd); was == nil || was.Uid != is.Uid || name == is.Name {
+	if _, name := command.Subject(cmd); was == nil || was.Uid != is.Uid || name == is.Name {
 		return ""
 	}
 	switch op := cmd.GetOp().(type) {
@@ -148,7 +149,7 @@ func (d *driver) checkResponse(cmd *logv1.Command, resp *logv1.Response) string 
 	if r == nil || resp.GetError() != nil || cmd.GetRequestId() == "" || resp.Revision != d.index {
 		return ""
 	}
-	if kind, name := subjectOf(cmd); kind != 0 && kind != logv1.Kind_KIND_IMAGE && cmd.GetCloneSnapshot() == nil && cmd.GetRestoreSnapshot() == nil && cmd.GetRemoveNode() == nil {
+	if kind, name := command.Subject(cmd); kind != 0 && kind != logv1.Kind_KIND_IMAGE && cmd.GetCloneSnapshot() == nil && cmd.GetRestoreSnapshot() == nil && cmd.GetRemoveNode() == nil {
 		if got := r.ProtoReflect().Get(r.ProtoReflect().Descriptor().Fields().ByName("name")).String(); got != name {
 			return fmt.Sprintf("the answer about %s is about %s", name, got)
 		}

@@ -1,14 +1,13 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// Level is the highest Settings.level that this code supports. Raise it with every change to Apply's
-// behaviour, and keep the old behaviour for lower levels. In a rolling upgrade, binaries of two
-// levels apply the same entries.
-const Level = 1
+// Level is the highest Settings.level that this code supports.
+const Level = policy.Level
 
 // setNodeLevel records the level that a node supports.
 func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {

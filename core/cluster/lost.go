@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -176,7 +177,7 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	if why := s.Refused(n); why != "" {
 		return text.HostWithoutLease.With(n.Name, why)
 	}
-	why := text.HostSilent.With(n.Name, silentSince(n))
+	why := text.HostSilent.With(n.Name, describe.SilentSince(n))
 	if n.Lost {
 		why += ", " + text.AndRemovedAsLost.With()
 	}
@@ -211,5 +212,5 @@ func (s *State) windowEndClause(n *logv1.Node, long bool) string {
 	if t == nil {
 		return ""
 	}
-	return ", " + text.AboutTime.With(clockText(&timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/1e9 + 1}))
+	return ", " + text.AboutTime.With(describe.Time(&timestamppb.Timestamp{Seconds: t.Seconds + s.WindowOf(n, long)/1e9 + 1}))
 }

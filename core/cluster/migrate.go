@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -151,19 +152,19 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 	case len(s.snapshotOrders(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
 	case isMigrating(vm), vm.GetMigration().GetOther() != nil, isMigratingOffline(vm):
-		return text.IsBeingMigrated.With(describeMigration(vm)), text.WatchOrCancelMove.With(vm.Name)
+		return text.IsBeingMigrated.With(describe.Migration(vm)), text.WatchOrCancelMove.With(vm.Name)
 	case NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
 	case p == nil, !vm.Run, HasFinished(vm):
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:
-		return text.IsLeavingHost.With(p.Node, whyLeft(vm)), ""
+		return text.IsLeavingHost.With(p.Node, describe.WhyLeft(vm)), ""
 	case p.Held:
 		return text.IsHeldStopped.With(p.Node), text.RestoreNodeFirst.With(p.Node)
 	case s.Unsettled(vm):
 		return text.NotSettled.With(), text.WaitUntilSettled.With()
 	case isUnresponsive(s.Node(p.NodeId)):
-		return text.HostSilent.With(p.Node, silentSince(s.Node(p.NodeId))), text.WaitForHost.With()
+		return text.HostSilent.With(p.Node, describe.SilentSince(s.Node(p.NodeId))), text.WaitForHost.With()
 	}
 	return "", ""
 }
@@ -220,7 +221,7 @@ func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
 	case vm.Paused:
 		return text.IsPaused.With(), text.ResumeFirst.With(vm.Name)
 	case st.GetPhase() != logv1.Phase_PHASE_RUNNING:
-		return text.IsNotRunning.With(phaseText(st.GetPhase())), text.WaitOr.With(offline)
+		return text.IsNotRunning.With(describe.Phase(st.GetPhase())), text.WaitOr.With(offline)
 	case st.SpecGeneration != vm.SpecGeneration && s.generationBeforeResize(vm) == nil:
 		return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
 	}
@@ -301,12 +302,12 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) (*schedule.Hos
 	fits := func(h *schedule.Host) bool {
 		return h.ID != from.Id && (to == nil || h.ID == to.Id) && s.whyUnfitTarget(vm, from, s.Node(h.ID)) == ""
 	}
-	if volumes := replicatedVolumes(s, vm); len(volumes) > 0 { // a host with copies needs no space for them
+	if volumes := copySite(s).VolumesOf(vm); len(volumes) > 0 { // a host with copies needs no space for them
 		less := need
 		for _, v := range volumes {
 			less.DiskMiB -= v.Spec.SizeMib
 		}
-		if h, ok := r.claimMatching(vm, less, func(h *schedule.Host) bool { return hasCopiesOn(s, vm, h.ID) && fits(h) }); ok {
+		if h, ok := r.claimMatching(vm, less, func(h *schedule.Host) bool { return copySite(s).HasCopiesOn(vm, h.ID) && fits(h) }); ok {
 			return h, true
 		}
 	}
@@ -547,7 +548,7 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 		case logv1.MigrationStep_MIGRATION_STEP_LISTENING:
 			if m.Loaded {
 				tx.abortMigration(vm, n, text.GuestGoneFromTarget.With(m.To))
-			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING && !hasCopiesOn(tx.State, vm, n.Id) {
+			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING && !copySite(tx.State).HasCopiesOn(vm, n.Id) {
 				m.Listening, m.Message = true, text.CopiesCatchUp.With(m.To)
 			} else if m.State == logv1.MigrationState_MIGRATION_STATE_PREPARING {
 				m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(m.To)
@@ -566,7 +567,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	old := tx.VM(op.Name)
 	m := old.GetMigration()
 	from, to := tx.Node(old.GetPlacement().GetNodeId()), tx.Node(m.GetOther().GetNodeId())
-	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() && hasCopiesOn(tx.State, old, to.GetId())
+	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() && copySite(tx.State).HasCopiesOn(old, to.GetId())
 	if !ready || op.Term != tx.term {
 		return nil
 	}
@@ -602,20 +603,11 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	return vmResponse(vm)
 }
 
-// describeMigration describes the kind and the hosts of a move.
-func describeMigration(vm *logv1.VM) string {
-	m := vm.Migration
-	if m.GetOffline() {
-		return text.OfflineFrom.With(m.From)
-	}
-	return text.LiveFromTo.With(m.GetFrom(), m.GetTo())
-}
-
 // refuseIfMigrating returns a refusal if the VM is migrating live. what names the operation, such as
 // "paused".
 func (s *State) refuseIfMigrating(vm *logv1.VM, what string) *logv1.Response {
 	if !isMigrating(vm) {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, describeMigration(vm), what)
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, describe.Migration(vm), what)
 }

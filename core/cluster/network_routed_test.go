@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/nettable"
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -36,7 +37,7 @@ func (s *State) tableSince(revision uint64) *logv1.NetworkTable {
 func TestDefaultNetworkAvoidsTheRoutesOfItsHosts(t *testing.T) {
 	d := &driver{State: New()}
 	founder := &logv1.AddNodeOp{Name: "ant", Server: true, Host: true, Level: Level, Routes: []string{"10.210.3.0/24"}}
-	d.applyNext(commandOf(&logv1.InitOp{ClusterId: "c", Generation: 1, Settings: DefaultSettings(), Node: founder}))
+	d.applyNext(commandOf(&logv1.InitOp{ClusterId: "c", Generation: 1, Settings: policy.Defaults(), Node: founder}))
 	wantEqual(t, d.Network("default").Spec.Cidr, "10.211.0.0/16")
 
 	s := newSite(t)

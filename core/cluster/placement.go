@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -297,7 +298,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 			vm.Status.Reason, vm.Status.Message = NoHostCan, why
 		}
 		if from := tx.Node(vm.Restore.GetNodeId()); from != nil && isUnresponsive(from) {
-			vm.Status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, silentSince(from))
+			vm.Status.Message = text.SnapshotHostSilent.With(vm.Restore.Name, from.Name, describe.SilentSince(from))
 		}
 		tx.putRecord(vmKey(vm.Name), vm)
 		return false
@@ -370,7 +371,7 @@ func (s *State) whyNoHostCan(n schedule.Need) string {
 		if i == 3 {
 			return text.AndOthers.With(why)
 		}
-		why += map[bool]string{true: ": ", false: "; "}[i == 0] + describeHosts(names[w]) + " " + w
+		why += map[bool]string{true: ": ", false: "; "}[i == 0] + describe.Hosts(names[w]) + " " + w
 	}
 	return why
 }
@@ -385,18 +386,6 @@ func (s *State) asEmptyHost(node *logv1.Node, n schedule.Need) *schedule.Host {
 	s.fillTakenPorts(h, n, "")
 	s.findTakenInterfaces(h, n, "")
 	return h
-}
-
-// describeHosts names up to three hosts, or two and the number of the others.
-func describeHosts(names []string) string {
-	switch n := len(names); {
-	case n == 1:
-		return names[0]
-	case n <= 3:
-		return text.EachOf.With(strings.Join(names[:n-1], ", "), names[n-1])
-	default:
-		return text.EachOfMore.With(names[0], names[1], n-2)
-	}
 }
 
 // accountPlacement adds a placement's resources to the allocation of node, or subtracts them if sign

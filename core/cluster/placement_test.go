@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -86,7 +87,7 @@ func TestDescribeHostsAbbreviates(t *testing.T) {
 	for want, names := range map[string][]string{
 		"a": {"a"}, "each of a and b": {"a", "b"}, "each of a, b and c": {"a", "b", "c"}, "each of a, b and 2 more": {"a", "b", "c", "d"},
 	} {
-		if got := text.Sentence(describeHosts(names)); got != want {
+		if got := text.Sentence(describe.Hosts(names)); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -3,6 +3,8 @@ package cluster
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -25,7 +27,7 @@ func resourceSize(m proto.Message) int {
 
 // CheckQuota refuses a user's command that adds to a full state. A repeated request passes, to get its first answer.
 func (s *State) CheckQuota(cmd *logv1.Command) *logv1.Error {
-	if cmd.Credential == nil || !AddsData(cmd) {
+	if cmd.Credential == nil || !command.AddsData(cmd) {
 		return nil
 	}
 	role, used, quota := s.Principal(cmd.Credential).Role, s.resourceBytes>>20, userQuotaMiB
@@ -35,16 +37,5 @@ func (s *State) CheckQuota(cmd *logv1.Command) *logv1.Error {
 	if used < quota || s.recallAnswer(cmd) != nil {
 		return nil
 	}
-	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.StateFull, used, roleName(role), quota)
-}
-
-// AddsData reports whether commands of this kind can enlarge the state without another limit.
-func AddsData(cmd *logv1.Command) bool {
-	switch cmd.Op.(type) {
-	case *logv1.Command_CreateVm, *logv1.Command_UpdateVm, *logv1.Command_RollbackVm, *logv1.Command_BuildVm, *logv1.Command_SetHostKey,
-		*logv1.Command_CreateSnapshot, *logv1.Command_AddSnapshot, *logv1.Command_CloneSnapshot, *logv1.Command_RestoreSnapshot,
-		*logv1.Command_CreateVolume, *logv1.Command_CreateNetwork, *logv1.Command_Tag, *logv1.Command_AddContainer:
-		return true
-	}
-	return len(cmd.Tags.GetLabels()) > 0 || len(cmd.Tags.GetAnnotations()) > 0
+	return text.Error(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", text.StateFull, used, describe.Role(role), quota)
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -69,7 +70,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 		case vm.Deleting:
 			tx.releasePlacement(vm, n, text.HostDeletedIt.With())
 		case p.Leaving:
-			tx.releasePlacement(vm, n, text.HasLeft.With(n.Name, whyLeft(vm)))
+			tx.releasePlacement(vm, n, text.HasLeft.With(n.Name, describe.WhyLeft(vm)))
 		}
 		return
 	}

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -29,7 +30,7 @@ func Memory(vm *logv1.VM) string {
 	}
 	switch {
 	case has != min(want, boot) && st.GetMemoryMessage() != "":
-		why += "; " + text.MemoryTargetBut.With(min(want, boot), firstLine(st.GetMemoryMessage()))
+		why += "; " + text.MemoryTargetBut.With(min(want, boot), describe.FirstLine(st.GetMemoryMessage()))
 	case has != min(want, boot):
 		why += "; " + text.MemoryTargetPending.With(min(want, boot))
 	}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/command"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -69,69 +70,10 @@ func (s *State) Resource(kind logv1.Kind, name string) Resource {
 	return found
 }
 
-// subjectOf returns the existing resource that an operation changes; kind is 0 for none.
-func subjectOf(cmd *logv1.Command) (kind logv1.Kind, name string) {
-	switch op := cmd.GetOp().(type) {
-	case *logv1.Command_DeleteVm:
-		return logv1.Kind_KIND_VM, op.DeleteVm.GetName()
-	case *logv1.Command_UpdateVm:
-		return logv1.Kind_KIND_VM, op.UpdateVm.GetName()
-	case *logv1.Command_RollbackVm:
-		return logv1.Kind_KIND_VM, op.RollbackVm.GetName()
-	case *logv1.Command_BuildVm:
-		return logv1.Kind_KIND_VM, op.BuildVm.GetName()
-	case *logv1.Command_Power:
-		return logv1.Kind_KIND_VM, op.Power.GetName()
-	case *logv1.Command_Pause:
-		return logv1.Kind_KIND_VM, op.Pause.GetName()
-	case *logv1.Command_MigrateVm:
-		return logv1.Kind_KIND_VM, op.MigrateVm.GetName()
-	case *logv1.Command_CancelMigration:
-		return logv1.Kind_KIND_VM, op.CancelMigration.GetName()
-	case *logv1.Command_Cordon:
-		return logv1.Kind_KIND_NODE, op.Cordon.GetName()
-	case *logv1.Command_Drain:
-		return logv1.Kind_KIND_NODE, op.Drain.GetName()
-	case *logv1.Command_RestoreNode:
-		return logv1.Kind_KIND_NODE, op.RestoreNode.GetName()
-	case *logv1.Command_ConfirmOff:
-		return logv1.Kind_KIND_NODE, op.ConfirmOff.GetName()
-	case *logv1.Command_RemoveNode:
-		return logv1.Kind_KIND_NODE, op.RemoveNode.GetName()
-	case *logv1.Command_SetCopies:
-		return logv1.Kind_KIND_VOLUME, op.SetCopies.GetName()
-	case *logv1.Command_RecoverVolume:
-		return logv1.Kind_KIND_VOLUME, op.RecoverVolume.GetName()
-	case *logv1.Command_GrowVolume:
-		return logv1.Kind_KIND_VOLUME, op.GrowVolume.GetName()
-	case *logv1.Command_DeleteVolume:
-		return logv1.Kind_KIND_VOLUME, op.DeleteVolume.GetName()
-	case *logv1.Command_AllowHostPorts:
-		return logv1.Kind_KIND_NETWORK, op.AllowHostPorts.GetName()
-	case *logv1.Command_DeleteNetwork:
-		return logv1.Kind_KIND_NETWORK, op.DeleteNetwork.GetName()
-	case *logv1.Command_DeleteSnapshot:
-		return logv1.Kind_KIND_SNAPSHOT, op.DeleteSnapshot.GetName()
-	case *logv1.Command_RestoreSnapshot:
-		return logv1.Kind_KIND_SNAPSHOT, op.RestoreSnapshot.GetName()
-	case *logv1.Command_CloneSnapshot:
-		return logv1.Kind_KIND_SNAPSHOT, op.CloneSnapshot.GetName()
-	case *logv1.Command_AddContainer:
-		return logv1.Kind_KIND_IMAGE, op.AddContainer.GetDigest()
-	case *logv1.Command_DeleteImage:
-		return logv1.Kind_KIND_IMAGE, op.DeleteImage.GetName()
-	case *logv1.Command_Tag:
-		return logv1.Kind_KIND_IMAGE, op.Tag.GetDigest()
-	case *logv1.Command_TagOnly:
-		return op.TagOnly.GetKind(), op.TagOnly.GetName()
-	}
-	return 0, ""
-}
-
 // checkPreconditions refuses a command whose if_uid or if_revision does not match, or whose labels
 // or annotations are invalid. The operation itself reports a missing resource.
 func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
-	kind, name := subjectOf(cmd)
+	kind, name := command.Subject(cmd)
 	r := s.Resource(kind, name)
 	if r != nil && cmd.GetIfUid() != "" && cmd.GetIfUid() != UIDOf(r) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_CONFLICT, text.UIDDiffers, name, UIDOf(r), cmd.IfUid)
@@ -146,7 +88,7 @@ func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 	if r != nil {
 		old = r.GetTags()
 	}
-	next := applyTagChange(old, cmd.Tags, 0)
+	next := command.ApplyTags(old, cmd.Tags, 0)
 	err := vmspec.ValidateLabels("labels", next.Labels)
 	if err == nil {
 		err = vmspec.ValidateAnnotations("annotations", next.Annotations)
@@ -155,32 +97,6 @@ func (s *State) checkPreconditions(cmd *logv1.Command) *logv1.Response {
 		return &logv1.Response{Error: err}
 	}
 	return nil
-}
-
-// applyTagChange returns a copy of old with c applied.
-func applyTagChange(old *logv1.Tags, c *logv1.TagChange, index uint64) *logv1.Tags {
-	next := &logv1.Tags{
-		Labels:         patchMap(old.GetLabels(), c.GetRemoveLabels(), c.GetLabels()),
-		Annotations:    patchMap(old.GetAnnotations(), c.GetRemoveAnnotations(), c.GetAnnotations()),
-		LabelsRevision: old.GetLabelsRevision(),
-	}
-	if !maps.Equal(old.GetLabels(), next.Labels) {
-		next.LabelsRevision = index
-	}
-	return next
-}
-
-func patchMap(old map[string]string, remove []string, set map[string]string) map[string]string {
-	next := map[string]string{}
-	maps.Copy(next, old)
-	for _, k := range remove {
-		if k == "*" {
-			clear(next)
-		}
-		delete(next, k)
-	}
-	maps.Copy(next, set)
-	return next
 }
 
 // recordUserChange sets the change revision, labels and annotations of the resource in resp, and
@@ -202,7 +118,7 @@ func (tx *tx) recordUserChange(resp *logv1.Response) {
 	}
 	tags := r.GetTags()
 	if tx.cmd.Tags != nil {
-		tags = applyTagChange(tags, tx.cmd.Tags, tx.index)
+		tags = command.ApplyTags(tags, tx.cmd.Tags, tx.index)
 	}
 	switch old := r.(type) {
 	case *logv1.VM:
@@ -300,7 +216,7 @@ func LabelsOf(n *logv1.Node) map[string]string {
 	if len(set) == 0 {
 		return facts
 	}
-	return patchMap(facts, nil, set)
+	return command.PatchMap(facts, nil, set)
 }
 
 // mergeUpdate converts an update of some fields into an update of the whole spec.
@@ -339,7 +255,7 @@ func syncSpecLabels(vm *logv1.VM, old map[string]string, index uint64) {
 		return
 	}
 	c := &logv1.TagChange{RemoveLabels: slices.Sorted(maps.Keys(old)), Labels: labels}
-	vm.Tags = applyTagChange(vm.Tags, c, index)
+	vm.Tags = command.ApplyTags(vm.Tags, c, index)
 }
 
 // generateName returns an unused VM name that starts with prefix.

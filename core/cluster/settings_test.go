@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -18,19 +20,19 @@ func TestSettingsErrorsUseReadableNamesAndUnits(t *testing.T) {
 		"the lease (7.5s) must be at least three times":            {LeaseMs: 7_500},
 		"the long lease (14s) must be longer than the lease (15s)": {LongLeaseMs: 14_000},
 	} {
-		if _, err := CompleteSettings(given); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := policy.Complete(given); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", want, err)
 		}
 	}
 	for ms, want := range map[uint32]string{0: "0ms", 1: "1ms", 1500: "1.5s", 60_000: "1m", 90_500: "1m30.5s", 3_600_000: "1h", 5_460_000: "1h31m"} {
-		if got := msText(ms); got != want {
+		if got := text.Millis(ms).String(); got != want {
 			t.Errorf("%d ms is %q, want %q", ms, got, want)
 		}
 	}
 }
 
 func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
-	defaults, _ := CompleteSettings(nil)
+	defaults, _ := policy.Complete(nil)
 	loose := &logv1.Settings{RenewMs: 100, LeaseMs: 180_000, LongLeaseMs: 86_400_000}
 	for field, c := range map[string]struct {
 		low, usual, high uint32
@@ -50,7 +52,7 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 		for value, valid := range map[uint32]bool{c.low - 1: false, c.low: true, c.high: true, c.high + 1: false} {
 			given := edited(loose, fields{field: value})
 			given.LeaseMs = min(given.LeaseMs, given.LongLeaseMs-1)
-			got, err := CompleteSettings(given)
+			got, err := policy.Complete(given)
 			if valid {
 				wantFields(t, got, fields{field: value})
 			} else if err == nil || !strings.HasSuffix(err.Error(), "must be "+c.words) {
@@ -62,5 +64,5 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 }
 
 func TestWindowAllowsForDriftOfBothClocks(t *testing.T) {
-	wantEqual(t, Window(&logv1.Settings{DriftPpm: 250_000, KillMs: 8000}, 30_000), (30/0.75+8)*1.25*1e9)
+	wantEqual(t, policy.Window(&logv1.Settings{DriftPpm: 250_000, KillMs: 8000}, 30_000), (30/0.75+8)*1.25*1e9)
 }

@@ -2,11 +2,10 @@ package cluster
 
 import (
 	"fmt"
-	"strings"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -15,11 +14,11 @@ import (
 // immediately. A shorter one takes effect for each VM when its host acknowledges it.
 func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	old := tx.meta.Settings
-	next, err := MergeSettings(old, op.Settings)
+	next, err := policy.Merge(old, op.Settings)
 	if err != nil {
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.SettingsInvalid, string(err.(invalidSettings)))
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.SettingsInvalid, string(err.(policy.InvalidError)))
 	}
-	if changedSettings(old, next) == "" {
+	if policy.DescribeChanges(old, next) == "" {
 		return settingsResponse(old)
 	}
 	if resp := tx.checkSettings(next); resp != nil {
@@ -38,25 +37,9 @@ func (tx *tx) setSettings(op *logv1.SetSettingsOp) *logv1.Response {
 	if next.CatchUpMib != old.CatchUpMib {
 		editReplicated(tx, (*copies.Edit).Reorder)
 	}
-	tx.addEvent("SettingsChanged", "", "", changedSettings(old, next))
+	tx.addEvent("SettingsChanged", "", "", policy.DescribeChanges(old, next))
 	tx.updateLeases()
 	return settingsResponse(next)
-}
-
-// MergeSettings returns old with the non-zero fields of given applied, or an error if a value is out
-// of range.
-func MergeSettings(old, given *logv1.Settings) (*logv1.Settings, error) {
-	if l := given.GetLevel(); l != 0 && l != old.GetLevel() {
-		return nil, invalidSettings(text.LevelIsAutomatic.With(l))
-	}
-	next := clone(old)
-	proto.Merge(next, given)
-	next.Level = min(next.Level, Level) // the level of a newer release would fail the range check
-	next, err := CompleteSettings(next)
-	if next != nil {
-		next.Level = old.GetLevel()
-	}
-	return next, err
 }
 
 // checkSettings refuses settings that conflict with the leases or vCPU reservations of existing VMs.
@@ -71,10 +54,10 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 		return true
 	})
 	if len(short) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, abbreviateNames(short), msText(next.RenewMs))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooShort, describe.Names(short), text.Millis(next.RenewMs))
 	}
 	if len(long) > 0 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, abbreviateNames(long), msText(next.MaxVmLeaseMs))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, describe.Names(long), text.Millis(next.MaxVmLeaseMs))
 	}
 	s.Nodes(func(n *logv1.Node) bool {
 		h := loadOf(n, uint64(next.VcpuOvercommitMilli))
@@ -85,7 +68,7 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 	})
 	if len(full) > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OvercommitTooLow,
-			abbreviateNames(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
+			describe.Names(full), fmt.Sprintf("%.3g", float64(next.VcpuOvercommitMilli)/1000))
 	}
 	return nil
 }
@@ -102,29 +85,6 @@ func (s *State) rekeyHosts(old *logv1.Settings) {
 	})
 }
 
-// changedSettings describes the differences between old and next.
-func changedSettings(old, next *logv1.Settings) string {
-	var list []string
-	for _, f := range settingsOf(next) {
-		if was := *f.of(old); was != *f.value {
-			list = append(list, text.SettingChanged.With(f.name, f.text(*f.value), f.text(was)))
-		}
-	}
-	if old.GetBlockLan() != next.GetBlockLan() {
-		list = append(list, text.SettingChanged.With("block LAN", next.GetBlockLan(), old.GetBlockLan()))
-	}
-	return strings.Join(list, "; ")
-}
-
 func settingsResponse(s *logv1.Settings) *logv1.Response {
 	return &logv1.Response{Result: &logv1.Response_Settings{Settings: s}}
-}
-
-// abbreviateNames lists up to five names, and counts the rest.
-func abbreviateNames(names []string) string {
-	const most = 5
-	if len(names) > most {
-		return text.AndMore.With(strings.Join(names[:most], ", "), len(names)-most)
-	}
-	return strings.Join(names, ", ")
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -15,7 +16,7 @@ func settingsOp(change fields) *logv1.SetSettingsOp {
 
 func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 	s := webScene(t, statelessSpec())
-	wantProto(t, s.ignore(settingsOp(fields{"Level": Level})).GetSettings(), DefaultSettings())
+	wantProto(t, s.ignore(settingsOp(fields{"Level": Level})).GetSettings(), policy.Defaults())
 	for why, change := range map[string]fields{
 		text.LevelIsAutomatic.With(Level + 1):        {"Level": Level + 1},
 		text.LeaseBelowRenewals.With("8.999s", "3s"): {"LeaseMs": 8999},
@@ -24,7 +25,7 @@ func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 		s.refuse(settingsOp(change), codeInvalid, text.SettingsInvalid, why)
 	}
 	change := fields{"LeaseMs": 21_000, "RenewMs": 7000}
-	wantProto(t, s.accept(settingsOp(change)).GetSettings(), edited(DefaultSettings(), change))
+	wantProto(t, s.accept(settingsOp(change)).GetSettings(), edited(policy.Defaults(), change))
 	s.wantEvents(event{"SettingsChanged", "", "", clauses(text.SettingChanged.With("renew", "7s", "3s"), text.SettingChanged.With("lease", "21s", "15s"))})
 	s.wantVM("web", fields{"Placement.LeaseMs": 21_000})
 }

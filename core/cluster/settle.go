@@ -7,7 +7,9 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -57,7 +59,7 @@ func (s *State) UnsettledUntil() string {
 	}
 	why := text.OldVMsStartLater.With()
 	if m.SettlesAbout != 0 {
-		why += ", " + text.AboutTime.With(clockText(&timestamppb.Timestamp{Seconds: m.SettlesAbout / 1e9}))
+		why += ", " + text.AboutTime.With(describe.Time(&timestamppb.Timestamp{Seconds: m.SettlesAbout / 1e9}))
 	}
 	if m.OldOff {
 		return text.OrWhenHostsReport.With(why)
@@ -86,7 +88,7 @@ func (s *State) recordOldLeases() {
 // expired, in nanoseconds. The kill time and the clock drift may have been raised after the backup,
 // so their largest values count.
 func (s *State) SettledAfter() int64 {
-	return Window(&logv1.Settings{KillMs: maxKillMs, DriftPpm: maxDriftPpm}, s.meta.OldLeaseMs)
+	return policy.Window(&logv1.Settings{KillMs: policy.MaxKillMs, DriftPpm: policy.MaxDriftPpm}, s.meta.OldLeaseMs)
 }
 
 // OldHosts returns the hosts of the earlier generation: those that do not respond, and those that do.

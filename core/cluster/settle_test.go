@@ -3,6 +3,8 @@ package cluster
 import (
 	"testing"
 
+	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -31,7 +33,7 @@ func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
 	s.ignore(edited(op, fields{"Term": 8}))
 	s.ignore(edited(op, fields{"WaitedNs": op.WaitedNs - 1, "Accounted": true}))
 	wantEqual(t, s.Meta().SettlesAbout, s.wall+1)
-	wantEqual(t, s.UnsettledUntil(), text.OrAfterConfirmOff.With(text.OldVMsStartLater.With()+", "+text.AboutTime.With(clockText(s.wallTime()))))
+	wantEqual(t, s.UnsettledUntil(), text.OrAfterConfirmOff.With(text.OldVMsStartLater.With()+", "+text.AboutTime.With(describe.Time(s.wallTime()))))
 	s.wantVM("web", fields{"Revision": revision})
 	s.apply(op)
 	s.wantEvent("ClusterSettled", "", "", text.ClusterSettled.With(7))
@@ -86,7 +88,7 @@ func TestRestoreWaitsForLongestLeaseThatBackupAllows(t *testing.T) {
 	old := webScene(t, statelessSpec())
 	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 600_000}})
 	s := old.restored()
-	want := Window(loosest, 600_000)
+	want := policy.Window(loosest, 600_000)
 	wantEqual(t, s.SettledAfter(), want)
 
 	// Lower settings, a lost host and a second restore shorten nothing.
@@ -97,7 +99,7 @@ func TestRestoreWaitsForLongestLeaseThatBackupAllows(t *testing.T) {
 	wantEqual(t, s.restored().SettledAfter(), want)
 
 	s.apply(&logv1.SettleOp{Term: s.term, WaitedNs: s.SettledAfter()})
-	wantEqual(t, s.restored().SettledAfter(), Window(loosest, 20_000))
+	wantEqual(t, s.restored().SettledAfter(), policy.Window(loosest, 20_000))
 }
 
 func TestHostThatIsOffInBackupNeedsConfirmation(t *testing.T) {
@@ -110,7 +112,7 @@ func TestHostThatIsOffInBackupNeedsConfirmation(t *testing.T) {
 func TestRestoreWaitsForLeaseThatHostHasNotShortenedYet(t *testing.T) {
 	old := webScene(t, statefulSpec())
 	old.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}})
-	wantEqual(t, old.restored().SettledAfter(), Window(loosest, 3_600_000))
+	wantEqual(t, old.restored().SettledAfter(), policy.Window(loosest, 3_600_000))
 }
 
 func TestOwnLeaseStaysWithinSettings(t *testing.T) {

@@ -3,6 +3,7 @@ package cluster
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -63,7 +64,7 @@ func (tx *tx) handleStartFailure(n *logv1.Node, vm *logv1.VM, o *logv1.Observati
 	}, need); !ok {
 		return
 	}
-	why := o.Reason + ": " + firstLine(o.Message)
+	why := o.Reason + ": " + describe.FirstLine(o.Message)
 	vm.StartFailures = slices.DeleteFunc(vm.StartFailures, func(f *logv1.StartFailure) bool { return f.NodeId == n.Id })
 	vm.StartFailures = append(vm.StartFailures, &logv1.StartFailure{NodeId: n.Id, Node: n.Name, Message: why, LoggedTime: tx.meta.LoggedTime})
 	if k := len(vm.StartFailures); k > maxStartFailures {
@@ -111,37 +112,10 @@ func (s *State) whyAvoided(vm *logv1.VM, node uint64) string {
 	return ""
 }
 
-// describeEarlierHost returns where else a VM was tried before it was placed on its host; "" if nowhere.
-func describeEarlierHost(vm *logv1.VM) string {
-	for _, f := range slices.Backward(vm.StartFailures) {
-		if f.NodeId != vm.GetPlacement().GetNodeId() {
-			return text.DidNotStartBefore.With(f.Node, f.Message)
-		}
-	}
-	return ""
-}
-
 // lossOf returns the loss of the host that a VM is placed on; nil if the host is not lost.
 func lossOf(vm *logv1.VM, n *logv1.Node) *logv1.HostLoss {
 	if !vm.Run || HasFinished(vm) || n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return nil
 	}
 	return &logv1.HostLoss{Node: n.Name, Time: n.Host.SilentSince}
-}
-
-// describeHostLoss returns which host was lost before a VM was started where it is; "" if none was, or if
-// the VM has failed by itself since.
-func describeHostLoss(vm *logv1.VM) string {
-	l, f := vm.HostLoss, vm.GetStatus().GetLastFailure()
-	if l == nil || !vm.Run || f != nil && f.Time.AsTime().After(l.Time.AsTime()) {
-		return ""
-	}
-	when := ""
-	if l.Time != nil {
-		when = " " + text.At.With(l.Time.AsTime().Format("2006-01-02 15:04:05 UTC"))
-	}
-	if l.Node == vm.GetPlacement().GetNode() {
-		return text.HostReturnedRestarted.With(when)
-	}
-	return text.EarlierHostLost.With(l.Node, when)
 }

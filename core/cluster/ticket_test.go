@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -44,7 +45,7 @@ func (d *driver) expectUses(t *testing.T, object string, want ...string) {
 	for _, holder := range []string{"a", "b", "c"} {
 		for _, target := range []string{"a", "b", "c"} {
 			for p := range logv1.Purpose(len(logv1.Purpose_name) + 1) {
-				if holder != target && d.AllowedUse(Use{holder, target, p, object}) == nil {
+				if holder != target && d.AllowedUse(permit.Use{holder, target, p, object}) == nil {
 					got = append(got, fmt.Sprint(holder, " ", strings.TrimPrefix(p.String(), "PURPOSE_"), " ", target))
 				}
 			}
@@ -62,7 +63,7 @@ func evictCmd(name string, off bool) *logv1.Command {
 func TestHostMayReadOnlyTheImagesOfItsVMs(t *testing.T) {
 	d := newKeyedCluster(t, replaceableImageSpec())
 	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c")
-	for _, object := range []string{"", lock1, d.VM("web").Uid, MigrationObject(d.VM("web").Uid, 0)} {
+	for _, object := range []string{"", lock1, d.VM("web").Uid, permit.MigrationObject(d.VM("web").Uid, 0)} {
 		d.expectUses(t, object)
 	}
 	d.must(t, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: "web"}}})
@@ -75,8 +76,8 @@ func TestOnlyTheSourceOfALiveMoveMaySend(t *testing.T) {
 	vm := d.VM("web")
 	move := fmt.Sprint(vm.Uid, "/", vm.Migration.Id)
 	d.expectUses(t, move, "a MIGRATION b")
-	d.expectUses(t, MigrationObject(vm.Uid, vm.Migration.Id+1))
-	d.expectUses(t, MigrationObject("other", vm.Migration.Id))
+	d.expectUses(t, permit.MigrationObject(vm.Uid, vm.Migration.Id+1))
+	d.expectUses(t, permit.MigrationObject("other", vm.Migration.Id))
 	d.expectUses(t, aKernel.Digest, "a IMAGE b", "a IMAGE c", "b IMAGE a", "b IMAGE c")
 	wantAccepted(t, d.requestCancel("web", false))
 	d.expectUses(t, move)
@@ -90,11 +91,11 @@ func TestOnlyTheTargetOfAnOfflineMoveMayReadTheDisks(t *testing.T) {
 	d.reportBuilt(d.VM("web"), "/nix/store/a")
 	d.reportDisks("web")
 	vm := d.must(t, &logv1.Command{Op: &logv1.Command_MigrateVm{MigrateVm: &logv1.MigrateVMOp{Name: "web", To: "b", Offline: true}}})
-	d.expectUses(t, MigrationObject(vm.Uid, vm.Migration.Id), "b DIRECTORY a")
-	d.expectUses(t, MigrationObject(vm.Uid, vm.Migration.Id-1))
+	d.expectUses(t, permit.MigrationObject(vm.Uid, vm.Migration.Id), "b DIRECTORY a")
+	d.expectUses(t, permit.MigrationObject(vm.Uid, vm.Migration.Id-1))
 	d.expectUses(t, "/nix/store/a", "b BUILD a")
 	wantAccepted(t, d.requestCancel("web", false))
-	d.expectUses(t, MigrationObject(vm.Uid, vm.Migration.Id))
+	d.expectUses(t, permit.MigrationObject(vm.Uid, vm.Migration.Id))
 }
 
 func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
@@ -122,17 +123,17 @@ func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
 }
 
 func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
-	d, now := newKeyedCluster(t, replaceableImageSpec()), LeaderTime{Term: 3, Logged: 5e9}
+	d, now := newKeyedCluster(t, replaceableImageSpec()), permit.LeaderTime{Term: 3, Logged: 5e9}
 	const exec, image = logv1.Purpose_PURPOSE_EXEC, logv1.Purpose_PURPOSE_IMAGE
 	want := &logv1.Ticket{
 		Holder:    &logv1.Node{Id: d.NodeByName("s").Id, Name: "s", Address: "s:1", Server: logv1.ServerState_SERVER_STATE_JOINING, Key: "s"},
 		TargetKey: "a", Purpose: exec, Object: "x", Term: 3, Deadline: 65e9,
 	}
-	if got, err := d.IssueTicket(Use{"s", "a", exec, "x"}, now); err != nil || !proto.Equal(got, want) {
+	if got, err := d.IssueTicket(permit.Use{"s", "a", exec, "x"}, now); err != nil || !proto.Equal(got, want) {
 		t.Errorf("%v, %v", got, err)
 	}
 	d.must(t, evictCmd("a", false))
-	for u, why := range map[Use]string{
+	for u, why := range map[permit.Use]string{
 		{"b", "c", image, "x"}:            "no VM of b needs the image x at c",
 		{"a", "s", image, aKernel.Digest}: "not a member",
 		{"s", "a", exec, "x"}:             "not a member",
@@ -148,16 +149,16 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 func TestTicketIsValidForOneUseAndOneMinute(t *testing.T) {
 	const build = logv1.Purpose_PURPOSE_BUILD
 	ticket := &logv1.Ticket{Holder: &logv1.Node{Key: "a"}, TargetKey: "b", Purpose: build, Object: "x", Term: 3, Deadline: 100e9}
-	for _, u := range []Use{{"c", "b", build, "x"}, {"a", "c", build, "x"}, {"b", "a", build, "x"}, {"a", "b", build + 1, "x"}, {"a", "b", build, "y"}} {
-		if err := CheckTicket(ticket, u, LeaderTime{Term: 3}); err.GetCode() != denied || err.Reason != "TicketForOtherUse" {
+	for _, u := range []permit.Use{{"c", "b", build, "x"}, {"a", "c", build, "x"}, {"b", "a", build, "x"}, {"a", "b", build + 1, "x"}, {"a", "b", build, "y"}} {
+		if err := permit.Check(ticket, u, permit.LeaderTime{Term: 3}); err.GetCode() != denied || err.Reason != "TicketForOtherUse" {
 			t.Errorf("%v: %v", u, err)
 		}
 	}
-	for now, valid := range map[LeaderTime]bool{
+	for now, valid := range map[permit.LeaderTime]bool{
 		{3, 100e9, 0}: true, {3, 100e9 + 1, 0}: false, {3, 30e9, 70e9}: true, {3, 30e9, 70e9 + 1}: false,
 		{4, 0, 0}: false, {}: false, {1, 0, 0}: true, {2, 500e9, 60e9}: true, {2, 0, 60e9 + 1}: false,
 	} {
-		err := CheckTicket(ticket, Use{"a", "b", build, "x"}, now)
+		err := permit.Check(ticket, permit.Use{"a", "b", build, "x"}, now)
 		if (err == nil) != valid || err != nil && (err.Code != denied || err.Reason != "TicketExpired") {
 			t.Errorf("%+v: %v", now, err)
 		}

@@ -2,8 +2,8 @@ package cluster
 
 import (
 	"slices"
-	"strings"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -96,21 +96,8 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 		t.Name, t.Role = op.Name, op.Role
 	}
 	tx.putRecord(tokenPrefix+t.Hash, t)
-	tx.addEvent("TokenCreated", "", "", describeToken(t))
+	tx.addEvent("TokenCreated", "", "", describe.Token(t))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: t}}
-}
-
-// describeToken returns the message of an event about a token.
-func describeToken(t *logv1.Token) string {
-	switch {
-	case t.Kind == logv1.TokenKind_TOKEN_KIND_API:
-		return text.TokenForAPI.With(t.Id, t.Name, roleName(t.Role))
-	case t.Kind == logv1.TokenKind_TOKEN_KIND_USER:
-		return text.TokenForUser.With(t.Id, t.Name, roleName(t.Role))
-	case t.NodeRole == logv1.NodeRole_NODE_ROLE_UNSPECIFIED:
-		return text.TokenForNode.With(t.Id, "auto")
-	}
-	return text.TokenForNode.With(t.Id, strings.ToLower(strings.TrimPrefix(t.NodeRole.String(), "NODE_ROLE_")))
 }
 
 func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
@@ -118,7 +105,7 @@ func (tx *tx) deleteToken(op *logv1.DeleteTokenOp) *logv1.Response {
 	if len(deleted) == 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.TokenNotFound, op.GetId())
 	}
-	tx.addEvent("TokenRevoked", "", "", describeToken(deleted[0]))
+	tx.addEvent("TokenRevoked", "", "", describe.Token(deleted[0]))
 	return &logv1.Response{Result: &logv1.Response_Token{Token: deleted[0]}}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -321,7 +322,7 @@ func TestUpdateRefusals(t *testing.T) {
 
 	s.reportRunning("web")
 	vm := s.accept(&logv1.MigrateVMOp{Name: "web"}).GetVm()
-	refuseAll(codePrecondition, text.BusyMoving, "web", describeMigration(vm), "changed")
+	refuseAll(codePrecondition, text.BusyMoving, "web", describe.Migration(vm), "changed")
 	s.accept(&logv1.CancelMigrationOp{Name: "web"})
 	s.refuse(updateCmd("web", specWithVolumes("data")), codePrecondition, text.VolumesWhileMoving, "web")
 	s.accept(updateCmd("web", imageSpec()))

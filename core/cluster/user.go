@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -93,7 +94,7 @@ func (tx *tx) putUser(event string, u *logv1.User) *logv1.Response {
 	if u.Role != logv1.Role_ROLE_ADMIN {
 		tx.revokeTokensOf(u)
 	}
-	tx.addEvent(event, "", "", text.UserHasRole.With(u.Name, roleName(u.Role)))
+	tx.addEvent(event, "", "", text.UserHasRole.With(u.Name, describe.Role(u.Role)))
 	return userResponse(u)
 }
 

@@ -3,8 +3,7 @@ package cluster
 import (
 	"strings"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -53,7 +52,7 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 		vm.Status.Reason, vm.Status.Message = "HostRefused", text.HostWithoutLease.With(n.Name, refused)
 		return vm
 	}
-	vm.Status.Message = text.HostSilentBefore.With(n.Name, silentSince(n), phaseText(st.GetPhase()))
+	vm.Status.Message = text.HostSilentBefore.With(n.Name, describe.SilentSince(n), describe.Phase(st.GetPhase()))
 	return vm
 }
 
@@ -79,19 +78,6 @@ func (s *State) One(name string) *One {
 // isUnresponsive reports whether a host is suspect or has no active epoch.
 func isUnresponsive(n *logv1.Node) bool {
 	return n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE
-}
-
-func silentSince(n *logv1.Node) string {
-	if t := n.Host.GetSilentSince(); t != nil {
-		return " " + text.SinceTime.With(clockText(t))
-	}
-	return " lately"
-}
-
-func clockText(t *timestamppb.Timestamp) string { return t.AsTime().Format("2006-01-02 15:04:05 UTC") }
-
-func phaseText(p logv1.Phase) string {
-	return strings.ToLower(strings.TrimPrefix(p.String(), "PHASE_"))
 }
 
 // VMByUID returns a VM by its uid, or nil.

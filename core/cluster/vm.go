@@ -91,7 +91,7 @@ func (s *State) checkLeaseLength(spec *logv1.VMSpec) *logv1.Response {
 	case l != 0 && l < 3*renew:
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooShort, l, renew, 3*renew)
 	case l > limit:
-		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooLong, msText(l), msText(limit))
+		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.LeaseTooLong, text.Millis(l), text.Millis(limit))
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -286,7 +287,7 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 		for _, vm := range list {
 			names = append(names, vm.Name)
 		}
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, op.Name, abbreviateNames(names))
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.SnapshotInUse, op.Name, describe.Names(names))
 	}
 	p := clone(old)
 	p.State = logv1.SnapshotState_SNAPSHOT_STATE_DELETING
@@ -521,5 +522,5 @@ func (s *State) checkNoSnapshots(n *logv1.Node) *logv1.Response {
 	if len(names) == 0 {
 		return nil
 	}
-	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, n.Name, abbreviateNames(names))
+	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasSnapshots, n.Name, describe.Names(names))
 }

@@ -21,6 +21,7 @@ type Site struct {
 	Now               uint64 // logged time, in nanoseconds
 	Settings          *logv1.Settings
 	Node              func(id uint64) *logv1.Node
+	Volume            func(uid string) *logv1.ClusterVolume
 	Labels            func(*logv1.Node) map[string]string
 	// Unsettled is set while instances from before a restore may run.
 	Unsettled bool

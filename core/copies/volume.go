@@ -38,30 +38,6 @@ func Startable(v *logv1.ClusterVolume) []uint64 {
 	return nodes
 }
 
-// Survives reports whether a VM would start on another host with all its data, if its host were lost now.
-func Survives(vm *logv1.VM) bool {
-	return len(vm.GetCopyNodes()) > 0 && vm.Spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-}
-
-// CommonHosts returns VM.copy_nodes. The result is nil if the VM has data that no mirror has.
-func CommonHosts(vm *logv1.VM, volume func(uid string) *logv1.ClusterVolume) (nodes []uint64) {
-	if len(vm.Disks) > 0 || len(vm.Spec.Shares) > 0 {
-		return nil
-	}
-	for i, h := range vm.Volumes {
-		v := volume(h.Uid)
-		if h.ReadOnly || v.GetReplication() == nil {
-			return nil
-		}
-		if i == 0 {
-			nodes = InSet(v)
-		}
-		nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == vm.Placement.GetNodeId() || !slices.Contains(InSet(v), id) })
-	}
-	slices.Sort(nodes)
-	return nodes
-}
-
 // On returns the record of a volume's copy on a host other than the writer's, or nil.
 func On(v *logv1.ClusterVolume, node uint64) *logv1.VolumeCopy {
 	if i := slices.IndexFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == node }); i >= 0 {

@@ -16,6 +16,8 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -81,7 +83,7 @@ func (s clusterService) checkLocalViewer(ctx context.Context) (err error) {
 	if st.Identity.Server {
 		var view *cluster.State
 		if view, err = s.store.State(ctx, true); err == nil {
-			err = apierr.From(view.Allowed(c.Credential, cluster.View))
+			err = apierr.From(view.Allowed(c.Credential, permit.View))
 		}
 	} else {
 		err = s.checkViewerAtServer(ctx, c.Credential.LocalUser)
@@ -98,11 +100,11 @@ func (s clusterService) checkViewerAtServer(ctx context.Context, localUser strin
 	servers.ResponseTimeout = statusTimeout / 2
 	ctx, call := connect.NewClientContext(ctx)
 	call.RequestHeader().Set(gate.LocalUserHeader, localUser)
-	r, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(cluster.View)})
+	r, err := servers.API.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: string(permit.View)})
 	if err != nil {
 		return apierr.FailedPrecondition("this host can't ask a server about your role", "run the command as root")
 	}
-	return apierr.From(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(cluster.View))
+	return apierr.From(cluster.Principal{Name: r.Principal, Role: logv1.Role(r.Role)}.Allowed(permit.View))
 }
 
 // describeCluster returns this node's view of its cluster.
@@ -144,7 +146,7 @@ func (s clusterService) CreateCluster(ctx context.Context, req *blixardv1.Create
 	if err := cmp.Or(apierr.From(refusal), s.checkNotMember(), checkAdvertise(req.Advertise)); err != nil {
 		return nil, err
 	}
-	if _, err := cluster.CompleteSettings(settings); err != nil {
+	if _, err := policy.Complete(settings); err != nil {
 		return nil, apierr.Invalid("settings", err.Error(), "leave a field empty for its default")
 	}
 	if refusal := vmspec.ValidateNetwork(vmspec.DefaultNetwork, &logv1.NetworkSpec{Cidr: req.NetworkCidr}); refusal != nil {

@@ -12,6 +12,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -156,7 +157,7 @@ func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.V
 		return nil, nil, apierr.FailedPrecondition(fmt.Sprintf("the VM %s has no host", name), "'blixard vm explain "+name+"' shows the reason")
 	}
 	if mayReachHost(one) {
-		err = gate.Require(ctx, cluster.ReachHost)
+		err = gate.Require(ctx, permit.ReachHost)
 	}
 	return one.VM, one.Node, err
 }
@@ -167,12 +168,12 @@ func mayReachHost(one *cluster.One) bool {
 	running := one.VM.GetStatus().GetSpecGeneration()
 	known := running == 0 || running == one.VM.SpecGeneration
 	for _, g := range one.History {
-		if g.SpecGeneration >= running && cluster.ReachesHost(g.Spec) {
+		if g.SpecGeneration >= running && permit.ReachesHost(g.Spec) {
 			return true
 		}
 		known = known || g.SpecGeneration == running
 	}
-	return !known || cluster.ReachesHost(one.VM.Spec)
+	return !known || permit.ReachesHost(one.VM.Spec)
 }
 
 // statsTimeout limits the wait for hosts that don't respond.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -221,7 +222,7 @@ func (s vmService) validateSpec(ctx context.Context, name string, spec *logv1.VM
 	if err := apierr.From(vmspec.ValidateVM(name, spec)); err != nil || s.checkVM == nil {
 		return err
 	}
-	if err := gate.Require(ctx, cluster.ReachHost); err != nil && cluster.ReachesHost(spec) { // before Nix reads it
+	if err := gate.Require(ctx, permit.ReachHost); err != nil && permit.ReachesHost(spec) { // before Nix reads it
 		return err
 	}
 	return s.checkVM(ctx, spec)

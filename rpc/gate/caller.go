@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -34,7 +35,7 @@ type Caller struct {
 	// Owner reports whether the local caller is root or the daemon's user, who can read the node's key.
 	Owner bool
 	// use, ticket and address are what another node requests, shows and has called.
-	use             cluster.Use
+	use             permit.Use
 	ticket, address string
 }
 
@@ -97,7 +98,7 @@ func AsServer(ctx context.Context, self core.Identity) context.Context {
 }
 
 // Require returns why the caller lacks a right that depends on the content of its request.
-func Require(ctx context.Context, right cluster.Right) error {
+func Require(ctx context.Context, right permit.Right) error {
 	return apierr.From(CallerOf(ctx).Allowed(right))
 }
 

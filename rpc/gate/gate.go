@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -92,7 +93,7 @@ func WireError(path string, err error) error {
 	return err
 }
 
-func errUnknownCaller() error { return apierr.From(cluster.Principal{}.Allowed(cluster.Known)) }
+func errUnknownCaller() error { return apierr.From(cluster.Principal{}.Allowed(permit.Known)) }
 
 // authorize returns the caller with its principal, or why it may not use a path.
 func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, error) {
@@ -135,7 +136,7 @@ func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, er
 // allowedLocally reports whether this node accepts a request at its Unix socket without a look at the state.
 func allowedLocally(c Caller, self core.Identity, path string) bool {
 	switch right := rightFor(path); {
-	case right == cluster.AsNode, right == cluster.AsServer, right == cluster.Join:
+	case right == permit.AsNode, right == permit.AsServer, right == permit.Join:
 		return false
 	case self.ClusterID == "", path == blixardv1connect.ClusterServiceGetClusterProcedure:
 		return true
@@ -146,7 +147,7 @@ func allowedLocally(c Caller, self core.Identity, path string) bool {
 }
 
 // authorizeAtHost accepts only the servers in the last Grant, and nodes with a ticket.
-func (g *Gate) authorizeAtHost(ctx context.Context, c Caller, right cluster.Right) (Caller, error) {
+func (g *Gate) authorizeAtHost(ctx context.Context, c Caller, right permit.Right) (Caller, error) {
 	if c.Local {
 		return c, apierr.PermissionDenied("only a node, or the owner of this machine, may do this", "")
 	}
@@ -191,7 +192,7 @@ func (g *Gate) VerifyNode(ctx context.Context, address, key string) error {
 	if st := g.store.Status(); n == nil && st.Identity.Server && !slices.Contains(backend.ServerAddresses(st), address) { // the node may be new
 		err := g.store.Decide(ctx, func(view *cluster.State) *logv1.Error {
 			n = view.Member(key)
-			return view.Allowed(&logv1.Credential{Key: key}, cluster.AsNode)
+			return view.Allowed(&logv1.Credential{Key: key}, permit.AsNode)
 		})
 		if err != nil && !apierr.IsDenial(err) {
 			return err

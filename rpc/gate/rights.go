@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/proto/blixard/host/v1/hostv1connect"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -24,30 +24,30 @@ const grpcHealthPath = "/grpc.health.v1.Health/Check"
 
 // methodRights has the right that each method of the public API requires at least. A change may
 // require more: see cluster.State.AllowedCommand.
-var methodRights = invertRights(map[cluster.Right][]string{
-	cluster.Login: {"Login"},
-	cluster.Known: {"CheckAccess", "GetAuthority", "GetRevision"},
-	cluster.View: {
+var methodRights = invertRights(map[permit.Right][]string{
+	permit.Login: {"Login"},
+	permit.Known: {"CheckAccess", "GetAuthority", "GetRevision"},
+	permit.View: {
 		"GetVM", "ListVMs", "WaitVM", "ListVMGenerations", "ExplainVM", "StreamVMLogs", "ListVMStats",
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListLeftDisks", "GetAddress", "ListAddresses",
 		"EnsureHostKey", // a new key requires more
 	},
-	cluster.Operate: {
+	permit.Operate: {
 		"StartVM", "StopVM", "RestartVM", "PauseVM", "ResumeVM", "MigrateVM", "CancelVMMigration",
 		"CordonNode", "UncordonNode", "DrainNode", "RestoreNode", "CreateSession", "RenewSession", "DeleteSession",
 	},
-	cluster.Edit: {
+	permit.Edit: {
 		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs",
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "DeleteVolume", "ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
 	},
-	cluster.Exec: {"ExecVM", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
+	permit.Exec: {"ExecVM", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.
-	cluster.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
-	cluster.Administer: {
+	permit.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
+	permit.Administer: {
 		"CreateCluster", "JoinCluster", "RejoinCluster", "BackupCluster", "RestoreCluster", "ConfirmClusterOff",
 		"RemoveNode", "UpdateNode", "ConfirmNodeOff", "UpdateSettings", "SetPins", "SetKernel",
 		"CreateNetwork", "UpdateNetwork", "AllowHostPorts", "DeleteNetwork", "AddAddress", "DeleteAddress",
@@ -56,10 +56,10 @@ var methodRights = invertRights(map[cluster.Right][]string{
 })
 
 // pathRights has the rights for all other paths, except those that only servers may call.
-var pathRights = invertRights(map[cluster.Right][]string{
-	cluster.View: {WatchPath, MetricsPath},
-	cluster.Join: {logv1connect.MemberServiceAddMemberProcedure},
-	cluster.AsNode: {
+var pathRights = invertRights(map[permit.Right][]string{
+	permit.View: {WatchPath, MetricsPath},
+	permit.Join: {logv1connect.MemberServiceAddMemberProcedure},
+	permit.AsNode: {
 		logv1connect.MemberServiceReadmitProcedure, logv1connect.MemberServiceRenewCertificateProcedure,
 		logv1connect.MemberServiceIssueTicketProcedure, hostv1connect.HostServiceGetHostKeyProcedure,
 		hostv1connect.HostServiceReadArtifactProcedure, hostv1connect.HostServiceReadClosureProcedure,
@@ -67,8 +67,8 @@ var pathRights = invertRights(map[cluster.Right][]string{
 	},
 })
 
-func invertRights(lists map[cluster.Right][]string) map[string]cluster.Right {
-	rights := map[string]cluster.Right{}
+func invertRights(lists map[permit.Right][]string) map[string]permit.Right {
+	rights := map[string]permit.Right{}
 	for right, names := range lists {
 		for _, name := range names {
 			rights[name] = right
@@ -78,14 +78,14 @@ func invertRights(lists map[cluster.Right][]string) map[string]cluster.Right {
 }
 
 // rightFor returns the right that a path requires.
-func rightFor(path string) cluster.Right {
+func rightFor(path string) permit.Right {
 	switch {
 	case strings.HasPrefix(path, "/blixard.v1."):
-		return cmp.Or(methodRights[Method(path)], cluster.Administer)
+		return cmp.Or(methodRights[Method(path)], permit.Administer)
 	case strings.HasPrefix(path, "/grpc.reflection."):
-		return cluster.Known
+		return permit.Known
 	}
-	return cmp.Or(pathRights[path], cluster.AsServer)
+	return cmp.Or(pathRights[path], permit.AsServer)
 }
 
 // recoveryPaths are open to the owner of a server, who can read its disk anyway. They help after

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/command"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
@@ -31,7 +32,7 @@ func (s *Submitter) Submit(ctx context.Context, requestID string, cmd *logv1.Com
 		return nil, err
 	}
 	id := strings.ToLower(requestID)
-	if _, ok := cluster.RequestRevision(id); !ok && id != "" {
+	if _, ok := command.RequestRevision(id); !ok && id != "" {
 		return nil, apierr.Invalid("request_id", fmt.Sprintf("%.80q is not REVISION-RANDOM", requestID),
 			"leave the field empty, or send an id such as "+client.NewRequestID(s.store.Status().Applied))
 	}
@@ -50,7 +51,7 @@ func (s *Submitter) Submit(ctx context.Context, requestID string, cmd *logv1.Com
 
 // admit returns why the caller's command must not enter the log.
 func (s *Submitter) admit(ctx context.Context, cmd *logv1.Command) error {
-	if cluster.AddsData(cmd) {
+	if command.AddsData(cmd) {
 		if err := s.store.Decide(ctx, func(view *cluster.State) *logv1.Error { return view.CheckQuota(cmd) }); err != nil {
 			return err
 		}

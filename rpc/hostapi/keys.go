@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -53,7 +54,7 @@ func (k *Keys) Ensure(ctx context.Context, vm, replaces string) (*logv1.HostKey,
 		if old := view.HostKey(vm); old != nil && old.PublicKey != replaces {
 			return old, nil
 		}
-		if err := gate.Require(ctx, cluster.ReachHost); err != nil {
+		if err := gate.Require(ctx, permit.ReachHost); err != nil {
 			return nil, err
 		}
 		if err := k.replicateKeyring(ctx, view); err != nil {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -133,7 +134,7 @@ func (w waitedVM) hasBooted() (bool, *logv1.Error) {
 		return w.failWait("has ended before it has booted: "+st.Message, "blixard vm logs NAME")
 	case started && st.Boot.GetState() != logv1.BootState_BOOT_STATE_BOOTING:
 		return true, nil
-	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Failures >= cluster.CrashLoops:
+	case w.inPhase(logv1.Phase_PHASE_FAILED) && st.Failures >= describe.CrashLoops:
 		return w.failWait(fmt.Sprintf("has failed %d times in a row: %s", st.Failures, st.Message), "blixard vm logs NAME")
 	}
 	return false, nil

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -36,7 +37,7 @@ type World struct {
 
 func newWorld(t testing.TB, nodes ...*Node) *World {
 	w := &World{State: cluster.New()}
-	settings := cluster.DefaultSettings()
+	settings := policy.Defaults()
 	for i, n := range nodes {
 		add := &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: !n.HostOnly, Host: true, Level: cluster.Level, Key: n.Key}
 		cmd := &logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}}

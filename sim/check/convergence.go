@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
@@ -42,7 +43,7 @@ func (w *env) leaseRecoveryLimit() time.Duration {
 
 // recoveryTime counts the window of a lease twice, because a new leader starts it again.
 func (w *env) recoveryTime(leaseMs uint32) time.Duration {
-	return 2*time.Duration(cluster.Window(w.Settings, leaseMs)) + time.Minute
+	return 2*time.Duration(policy.Window(w.Settings, leaseMs)) + time.Minute
 }
 
 // placementLimit is how long a VM may wait although a host is suitable.

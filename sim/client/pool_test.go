@@ -4,13 +4,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/sim/world"
 )
 
 // newTestPool returns the clients of a world with one server, which is off.
 func newTestPool(t *testing.T, mix *Workload) *Pool {
-	settings, err := cluster.CompleteSettings(nil)
+	settings, err := policy.Complete(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/client"
@@ -55,7 +55,7 @@ func (f Settle) inject(w *target) bool {
 		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), LayerOvercommitMilli: uint32(f.Layers),
 		BlockLan: proto.Bool(f.Lease/time.Second%2 == 0), UnprivilegedPortStart: uint32(f.Layers / 10), // any values that vary
 	}
-	next, err := cluster.MergeSettings(w.Settings, given)
+	next, err := policy.Merge(w.Settings, given)
 	if err != nil {
 		return false
 	}

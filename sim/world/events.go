@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/disk"
 	"github.com/blixard/blixard/sim/network"
@@ -125,7 +126,7 @@ type (
 	// UseDecided has the decision of a state about a request between nodes. Refusal is nil if the request is allowed.
 	UseDecided struct {
 		State   *cluster.State
-		Use     cluster.Use
+		Use     permit.Use
 		Refusal *logv1.Error
 	}
 	// TicketRejected has a new ticket that a host has rejected.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -14,7 +15,7 @@ func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string)
 	if peer == m {
 		return true
 	}
-	u := cluster.Use{Holder: m.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
+	u := permit.Use{Holder: m.Sender.Key, Target: peer.Sender.Key, Purpose: purpose, Object: object}
 	if peer.Server {
 		state := peer.Daemon.Node.State()
 		return state != nil && w.allowsUse(state, u, state.AllowedUse(u))
@@ -32,7 +33,7 @@ func (d *Daemon) mayRequest(peer *Machine, purpose logv1.Purpose, object string)
 		return false
 	}
 	w.CountEvent("TicketShown")
-	if refusal = cluster.CheckTicket(ticket, u, host.LeaderTime); refusal != nil {
+	if refusal = permit.Check(ticket, u, host.LeaderTime); refusal != nil {
 		Emit(w, TicketRejected{m, peer, leader, ticket, refusal})
 	}
 	return refusal == nil
@@ -58,7 +59,7 @@ func (d *Daemon) fetchImages(a *logv1.Assignment) (err string) {
 }
 
 // allowsUse publishes the decision of a state about a request, and reports whether the request is allowed.
-func (w *World) allowsUse(state *cluster.State, u cluster.Use, refusal *logv1.Error) bool {
+func (w *World) allowsUse(state *cluster.State, u permit.Use, refusal *logv1.Error) bool {
 	Emit(w, UseDecided{state, u, refusal})
 	return refusal == nil
 }

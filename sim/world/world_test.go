@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
 )
 
 // newTestWorld returns a world of one server without faults.
 func newTestWorld(t testing.TB) *World {
-	settings, err := cluster.CompleteSettings(nil)
+	settings, err := policy.Complete(nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
-	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/describe"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -56,7 +56,7 @@ health:
 	}
 
 	l.Close()
-	c.Await("web", 60*time.Second, "is in a crash loop", func(v *logv1.VM, _ string) bool { return v.GetStatus().GetFailures() >= cluster.CrashLoops })
+	c.Await("web", 60*time.Second, "is in a crash loop", func(v *logv1.VM, _ string) bool { return v.GetStatus().GetFailures() >= describe.CrashLoops })
 	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "CrashLoop") || !strings.Contains(out, "vm logs web") {
 		t.Errorf("vm get:\n%s", out)
 	}

@@ -1,18 +1,27 @@
-package cluster
+// Package policy has the defaults and the ranges of a cluster's settings, and the waiting time that follows from them.
+package policy
 
 import (
 	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// The largest kill time and clock drift. The wait after a restore depends on them.
-const maxKillMs, maxDriftPpm = 60_000, 200_000
+// Level is the highest Settings.level that this code supports. Raise it with every change to Apply's
+// behaviour, and keep the old behaviour for lower levels. In a rolling upgrade, binaries of two
+// levels apply the same entries.
+const Level = 1
 
-// DefaultSettings returns the default settings of a new cluster.
-func DefaultSettings() *logv1.Settings {
+// MaxKillMs and MaxDriftPpm are the largest kill time and clock drift. The wait after a restore depends on them.
+const MaxKillMs, MaxDriftPpm = 60_000, 200_000
+
+// Defaults returns the default settings of a new cluster.
+func Defaults() *logv1.Settings {
 	return &logv1.Settings{
 		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, MaxVmLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
 		VcpuOvercommitMilli: 4_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
@@ -20,31 +29,31 @@ func DefaultSettings() *logv1.Settings {
 	}
 }
 
-// invalidSettings is a marker of package text.
-type invalidSettings string
+// InvalidError is a marker of package text.
+type InvalidError string
 
-func (e invalidSettings) Error() string { return text.Sentence(string(e)) }
+func (e InvalidError) Error() string { return text.Sentence(string(e)) }
 
-// CompleteSettings returns a copy of given with defaults for zero values, or an error if a value is
+// Complete returns a copy of given with defaults for zero values, or an error if a value is
 // out of range.
-func CompleteSettings(given *logv1.Settings) (*logv1.Settings, error) {
-	s, d := &logv1.Settings{}, DefaultSettings()
+func Complete(given *logv1.Settings) (*logv1.Settings, error) {
+	s, d := &logv1.Settings{}, Defaults()
 	if given != nil {
-		s = clone(given)
+		s = proto.CloneOf(given)
 	}
 	for _, f := range settingsOf(s) {
 		if *f.value == 0 {
 			*f.value = *f.of(d)
 		}
 		if *f.value < f.low || *f.value > f.high {
-			return nil, invalidSettings(text.SettingOutOfRange.With(f.name, f.text(*f.value), f.text(f.low), f.text(f.high)))
+			return nil, InvalidError(text.SettingOutOfRange.With(f.name, f.text(*f.value), f.text(f.low), f.text(f.high)))
 		}
 	}
 	if s.LeaseMs < 3*s.RenewMs {
-		return nil, invalidSettings(text.LeaseBelowRenewals.With(msText(s.LeaseMs), msText(s.RenewMs)))
+		return nil, InvalidError(text.LeaseBelowRenewals.With(msText(s.LeaseMs), msText(s.RenewMs)))
 	}
 	if s.LongLeaseMs <= s.LeaseMs {
-		return nil, invalidSettings(text.LongLeaseTooShort.With(msText(s.LongLeaseMs), msText(s.LeaseMs)))
+		return nil, InvalidError(text.LongLeaseTooShort.With(msText(s.LongLeaseMs), msText(s.LeaseMs)))
 	}
 	return s, nil
 }
@@ -69,8 +78,8 @@ func settingsOf(s *logv1.Settings) []setting {
 		{"lease", func(s *logv1.Settings) *uint32 { return &s.LeaseMs }, nil, 1_000, 3_600_000, msText},
 		{"long lease", func(s *logv1.Settings) *uint32 { return &s.LongLeaseMs }, nil, 10_000, 86_400_000, msText},
 		{"max VM lease", func(s *logv1.Settings) *uint32 { return &s.MaxVmLeaseMs }, nil, 1_000, 3_600_000, msText},
-		{"kill time", func(s *logv1.Settings) *uint32 { return &s.KillMs }, nil, 5_000, maxKillMs, msText},
-		{"clock drift", func(s *logv1.Settings) *uint32 { return &s.DriftPpm }, nil, 1_000, maxDriftPpm, times(1e4, "%")},
+		{"kill time", func(s *logv1.Settings) *uint32 { return &s.KillMs }, nil, 5_000, MaxKillMs, msText},
+		{"clock drift", func(s *logv1.Settings) *uint32 { return &s.DriftPpm }, nil, 1_000, MaxDriftPpm, times(1e4, "%")},
 		{"overcommit", func(s *logv1.Settings) *uint32 { return &s.VcpuOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
 		{"layer overcommit", func(s *logv1.Settings) *uint32 { return &s.LayerOvercommitMilli }, nil, 1_000, 100_000, times(1e3, "")},
 		{"request memory", func(s *logv1.Settings) *uint32 { return &s.DedupeWindowMs }, nil, 60_000, 86_400_000, msText},
@@ -95,4 +104,34 @@ func msText(ms uint32) string { return text.Millis(ms).String() }
 func Window(s *logv1.Settings, leaseMs uint32) int64 {
 	r, k := float64(s.GetDriftPpm())/1e6, float64(s.GetKillMs())
 	return int64((float64(leaseMs)/(1-r) + k) * (1 + r) * 1e6)
+}
+
+// Merge returns old with the non-zero fields of given applied, or an error if a value is out
+// of range.
+func Merge(old, given *logv1.Settings) (*logv1.Settings, error) {
+	if l := given.GetLevel(); l != 0 && l != old.GetLevel() {
+		return nil, InvalidError(text.LevelIsAutomatic.With(l))
+	}
+	next := proto.CloneOf(old)
+	proto.Merge(next, given)
+	next.Level = min(next.Level, Level) // the level of a newer release would fail the range check
+	next, err := Complete(next)
+	if next != nil {
+		next.Level = old.GetLevel()
+	}
+	return next, err
+}
+
+// DescribeChanges describes the differences between old and next.
+func DescribeChanges(old, next *logv1.Settings) string {
+	var list []string
+	for _, f := range settingsOf(next) {
+		if was := *f.of(old); was != *f.value {
+			list = append(list, text.SettingChanged.With(f.name, f.text(*f.value), f.text(was)))
+		}
+	}
+	if old.GetBlockLan() != next.GetBlockLan() {
+		list = append(list, text.SettingChanged.With("block LAN", next.GetBlockLan(), old.GetBlockLan()))
+	}
+	return strings.Join(list, "; ")
 }

@@ -1,0 +1,83 @@
+package copies
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Survives reports whether a VM would start on another host with all its data, if its host were lost now.
+func Survives(vm *logv1.VM) bool {
+	return len(vm.GetCopyNodes()) > 0 && vm.Spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+}
+
+// CommonHosts returns VM.copy_nodes. The result is nil if the VM has data that no mirror has.
+func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
+	if len(vm.Disks) > 0 || len(vm.Spec.Shares) > 0 {
+		return nil
+	}
+	for i, h := range vm.Volumes {
+		v := s.Volume(h.Uid)
+		if h.ReadOnly || v.GetReplication() == nil {
+			return nil
+		}
+		if i == 0 {
+			nodes = InSet(v)
+		}
+		nodes = slices.DeleteFunc(nodes, func(id uint64) bool { return id == vm.Placement.GetNodeId() || !slices.Contains(InSet(v), id) })
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+// VolumesOf returns the replicated volumes that a VM holds.
+func (s Site) VolumesOf(vm *logv1.VM) (list []*logv1.ClusterVolume) {
+	for _, h := range vm.Volumes {
+		if v := s.Volume(h.Uid); v.GetReplication() != nil {
+			list = append(list, v)
+		}
+	}
+	return list
+}
+
+// HasCopiesOn reports whether a host is in the set of each replicated volume of a VM.
+func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
+	return !slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool { return !slices.Contains(InSet(v), node) })
+}
+
+// AwaitsWriter reports whether a placed VM can't start, because its host is not the writer of a replicated volume.
+func (s Site) AwaitsWriter(vm *logv1.VM) bool {
+	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
+		return v.Replication.Searching || v.NodeId != vm.Placement.NodeId
+	})
+}
+
+// Describe returns whether a placed VM with replicated volumes would survive the loss of its host, or "".
+// fits reports whether a host could run the VM now.
+func (s Site) Describe(vm *logv1.VM, fits func(*logv1.Node) bool) string {
+	volumes := s.VolumesOf(vm)
+	if len(volumes) == 0 || vm.Placement == nil || vm.Deleting {
+		return ""
+	}
+	var names []string
+	canRun := false
+	for _, id := range vm.CopyNodes {
+		names, canRun = append(names, s.Node(id).GetName()), canRun || fits(s.Node(id))
+	}
+	switch {
+	case canRun:
+		return "; " + text.CopiesKeepItSafe.With(strings.Join(names, " or "))
+	case len(names) > 0:
+		return "; " + text.CopiesLackMemory.With(strings.Join(names, " or "))
+	case responds(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && volumes[0].Replication.Epoch == nil:
+		return "; " + text.CopiesNeedRestart.With(vm.Name)
+	}
+	for _, c := range volumes[0].Copies {
+		if n := s.Node(c.NodeId); n != nil && s.WhyNotRecoverable(volumes[0], n) == nil {
+			return "; " + text.OrRecoverVolume.With(volumes[0].Name, n.Name)
+		}
+	}
+	return "; " + text.CopiesNotCurrent.With()
+}

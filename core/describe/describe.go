@@ -1,0 +1,157 @@
+// Package describe turns records of the state into the clauses of events, refusals and explanations. Most
+// results are markers of package text.
+package describe
+
+import (
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// FirstLine returns a message up to its first line break.
+func FirstLine(text string) string {
+	line, _, _ := strings.Cut(text, "\n")
+	return line
+}
+
+// CrashLoops is the number of failures without a stable run in between that counts as a crash loop.
+const CrashLoops = 3
+
+// Restart returns the failure after which a VM was restarted, or "".
+func Restart(vm *logv1.VM) string {
+	f, st := vm.GetStatus().GetLastFailure(), vm.GetStatus()
+	if f == nil || st.GetAttempt() <= f.Attempt || !vm.Run || vm.Paused {
+		return ""
+	}
+	why := f.Reason + ": " + FirstLine(f.Message)
+	if f.Reason == "Unhealthy" {
+		why = FirstLine(f.Message)
+	}
+	return text.RestartedBecause.With(f.Time.AsTime().Format("2006-01-02 15:04:05 UTC"), f.Attempt, why)
+}
+
+// CrashLoop returns a message with advice if the VM is in a crash loop, or "".
+func CrashLoop(vm *logv1.VM) string {
+	st := vm.GetStatus()
+	if st.GetFailures() < CrashLoops || !vm.Run {
+		return ""
+	}
+	return text.InCrashLoop.With(st.GetFailures(), LastEnd(st), vm.Name)
+}
+
+// LastEnd returns how a VM ended last, as a clause that follows "it ended". A VM that has never run,
+// because its build failed or a port was in use, has no exit code.
+func LastEnd(st *logv1.VMStatus) string {
+	reason := st.GetLastFailure().GetReason()
+	if st.GetPhase() == logv1.Phase_PHASE_FAILED {
+		reason = st.GetReason()
+	}
+	if st.GetExitCode() == 0 && reason != "" {
+		return text.Sentence(text.BySignal.With(reason))
+	}
+	return text.Sentence(text.WithExitCode.With(st.GetExitCode()))
+}
+
+// EarlierHost returns where else a VM was tried before it was placed on its host; "" if nowhere.
+func EarlierHost(vm *logv1.VM) string {
+	for _, f := range slices.Backward(vm.StartFailures) {
+		if f.NodeId != vm.GetPlacement().GetNodeId() {
+			return text.DidNotStartBefore.With(f.Node, f.Message)
+		}
+	}
+	return ""
+}
+
+// HostLoss returns which host was lost before a VM was started where it is; "" if none was, or if
+// the VM has failed by itself since.
+func HostLoss(vm *logv1.VM) string {
+	l, f := vm.HostLoss, vm.GetStatus().GetLastFailure()
+	if l == nil || !vm.Run || f != nil && f.Time.AsTime().After(l.Time.AsTime()) {
+		return ""
+	}
+	when := ""
+	if l.Time != nil {
+		when = " " + text.At.With(l.Time.AsTime().Format("2006-01-02 15:04:05 UTC"))
+	}
+	if l.Node == vm.GetPlacement().GetNode() {
+		return text.HostReturnedRestarted.With(when)
+	}
+	return text.EarlierHostLost.With(l.Node, when)
+}
+
+// Token returns the message of an event about a token.
+func Token(t *logv1.Token) string {
+	switch {
+	case t.Kind == logv1.TokenKind_TOKEN_KIND_API:
+		return text.TokenForAPI.With(t.Id, t.Name, Role(t.Role))
+	case t.Kind == logv1.TokenKind_TOKEN_KIND_USER:
+		return text.TokenForUser.With(t.Id, t.Name, Role(t.Role))
+	case t.NodeRole == logv1.NodeRole_NODE_ROLE_UNSPECIFIED:
+		return text.TokenForNode.With(t.Id, "auto")
+	}
+	return text.TokenForNode.With(t.Id, strings.ToLower(strings.TrimPrefix(t.NodeRole.String(), "NODE_ROLE_")))
+}
+
+// Role returns the name of a role, such as "admin".
+func Role(r logv1.Role) string { return strings.ToLower(strings.TrimPrefix(r.String(), "ROLE_")) }
+
+// Migration describes the kind and the hosts of a move.
+func Migration(vm *logv1.VM) string {
+	m := vm.Migration
+	if m.GetOffline() {
+		return text.OfflineFrom.With(m.From)
+	}
+	return text.LiveFromTo.With(m.GetFrom(), m.GetTo())
+}
+
+// WhyLeft returns the reason for which a VM leaves its host.
+func WhyLeft(vm *logv1.VM) string {
+	switch {
+	case vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING, vm.Placement.GetEvacuated():
+		return text.ToStartElsewhere.With()
+	case vm.Placement.GetUnlessRun():
+		return text.WhereItDidNotStart.With()
+	}
+	return text.WhichIsDrained.With()
+}
+
+// SilentSince returns since when a host does not respond, with a leading space, or "".
+func SilentSince(n *logv1.Node) string {
+	if t := n.Host.GetSilentSince(); t != nil {
+		return " " + text.SinceTime.With(Time(t))
+	}
+	return " lately"
+}
+
+// Time returns a time in UTC, to the second.
+func Time(t *timestamppb.Timestamp) string { return t.AsTime().Format("2006-01-02 15:04:05 UTC") }
+
+// Phase returns the name of a phase in lower case.
+func Phase(p logv1.Phase) string {
+	return strings.ToLower(strings.TrimPrefix(p.String(), "PHASE_"))
+}
+
+// Hosts names up to three hosts, or two and the number of the others.
+func Hosts(names []string) string {
+	switch n := len(names); {
+	case n == 1:
+		return names[0]
+	case n <= 3:
+		return text.EachOf.With(strings.Join(names[:n-1], ", "), names[n-1])
+	default:
+		return text.EachOfMore.With(names[0], names[1], n-2)
+	}
+}
+
+// Names lists up to five names, and counts the rest.
+func Names(names []string) string {
+	const most = 5
+	if len(names) > most {
+		return text.AndMore.With(strings.Join(names[:most], ", "), len(names)-most)
+	}
+	return strings.Join(names, ", ")
+}

@@ -567,7 +567,8 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	old := tx.VM(op.Name)
 	m := old.GetMigration()
 	from, to := tx.Node(old.GetPlacement().GetNodeId()), tx.Node(m.GetOther().GetNodeId())
-	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() && copySite(tx.State).HasCopiesOn(old, to.GetId())
+	ready := m.GetId() == op.Id && m.GetState() == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER && m.GetLoaded() &&
+		copySite(tx.State).HasCopiesOn(old, to.GetId())
 	if !ready || op.Term != tx.term {
 		return nil
 	}

@@ -188,7 +188,8 @@ func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) (b
 		}
 	}
 	for n := range g.Candidates(mib) {
-		if slices.Contains(hosts, n.Id) || slices.Contains(existing, n.Id) || slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
+		if slices.Contains(hosts, n.Id) || slices.Contains(existing, n.Id) ||
+			slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
 			continue
 		}
 		zone := s.Labels(n)[zoneLabel]

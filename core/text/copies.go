@@ -4,14 +4,16 @@ package text
 var (
 	CopiesNeedHosts = define("CopiesNeedHosts", "%[1]s copies require as many hosts, and the cluster has %[2]s",
 		"add a machine with 'blixard node invite', or ask for fewer copies")
-	CopiesNeedDisks = define("CopiesNeedDisks", "the disks of %[1]s are missing, or are being restored", "see 'blixard vm explain %[1]s', and try again when it runs")
+	CopiesNeedDisks = define("CopiesNeedDisks", "the disks of %[1]s are missing, or are being restored",
+		"see 'blixard vm explain %[1]s', and try again when it runs")
 	CopiesNeedImage = define("CopiesNeedImage", "only the disks of VMs with a container image or a kernel can have copies", "remove copies from the spec")
 	CopiesOfOwnDisk = define("CopiesOfOwnDisk", "the volume %[1]s is a disk of the VM %[2]s", "change that VM with 'blixard vm update %[2]s'")
 	CopiesSearched  = define("CopiesSearched",
 		"the cluster was restored, and the hosts have not shown which copy is the newest; 'blixard volume recover %[1]s --from HOST' chooses one", "")
 	CopiesSnapshots   = define("CopiesSnapshots", "VMs whose disks have copies have no snapshots yet", "")
 	CopiesTooLarge    = define("CopiesTooLarge", "a disk with copies can have at most 4 TiB", "use several smaller disks")
-	CopiesUnsupported = define("CopiesUnsupported", "the volume %[1]s has copies, which the VM's hypervisor can't write", "use QEMU, or attach the volume read-only")
+	CopiesUnsupported = define("CopiesUnsupported", "the volume %[1]s has copies, which the VM's hypervisor can't write",
+		"use QEMU, or attach the volume read-only")
 	CopiesWithDevices = define("CopiesWithDevices", "a VM with PCI devices can't have copies", "remove the devices, or copies")
 	CopiesWithReplace = define("CopiesWithReplace", "a VM with copies starts elsewhere with its data, and on_host_loss replace would start it with empty disks",
 		"remove on_host_loss, or copies")
@@ -37,9 +39,10 @@ var (
 	OwnMountInSpec    = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
 
 	RecoverFromSilent = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")
-	RecoverHasCurrent = define("RecoverHasCurrent", "%[1]s has a current copy, so nothing has to be given up for the one on %[2]s", "see 'blixard volume get %[1]s'")
-	RecoverNeedless   = define("RecoverNeedless", "the writer of %[1]s is on %[3]s, so the copy on %[2]s is not needed", "see 'blixard volume get %[1]s'")
-	RecoverPartial    = define("RecoverPartial", "the copy of %[1]s on %[2]s is only partly caught up, so its file system may be damaged",
+	RecoverHasCurrent = define("RecoverHasCurrent", "%[1]s has a current copy, so nothing has to be given up for the one on %[2]s",
+		"see 'blixard volume get %[1]s'")
+	RecoverNeedless = define("RecoverNeedless", "the writer of %[1]s is on %[3]s, so the copy on %[2]s is not needed", "see 'blixard volume get %[1]s'")
+	RecoverPartial  = define("RecoverPartial", "the copy of %[1]s on %[2]s is only partly caught up, so its file system may be damaged",
 		"bring the writer's host back, choose another copy, or restore a backup")
 	RecoverWithoutCopy = define("RecoverWithoutCopy", "%[2]s has reported no copy of %[1]s", "'blixard volume get %[1]s' lists the copies")
 	RecoveryCancelled  = define("RecoveryCancelled", "%[1]s is not recovered from %[2]s, because its copies have changed", "")

@@ -97,6 +97,8 @@ type Steps struct {
 	Sockets []string   `json:"sockets,omitempty"` // absolute, or relative to Dir
 	Stop    []string   `json:"stop,omitempty"`
 	Seconds uint32     `json:"seconds,omitempty"` // default: 60
+	// FinishSeconds is how long Beside may run after the end of the program. They get a SIGTERM at that time.
+	FinishSeconds uint32 `json:"finishSeconds,omitempty"`
 }
 
 // Self as the first word of a step, or of Argv where there are Steps, is the shim's own
@@ -206,7 +208,7 @@ func (s *Steps) validate() error {
 	if s == nil {
 		return nil
 	}
-	if len(s.Before) > 16 || len(s.Beside) > 64 || len(s.Sockets) > 64 || s.Seconds > 3600 {
+	if len(s.Before) > 16 || len(s.Beside) > 64 || len(s.Sockets) > 64 || max(s.Seconds, s.FinishSeconds) > 3600 {
 		return errors.New("steps: at most 16 before, 64 beside, 64 sockets and 3600 seconds")
 	}
 	for _, argv := range slices.Concat([][]string{s.Stop}, s.Beside, s.Before) {

@@ -27,6 +27,9 @@ type stepRunner struct {
 	beside     map[int][]string // what runs beside the program, by pid
 }
 
+// reaped is stepRunner.main after the end of the program.
+const reaped = -1
+
 const (
 	defaultStepTimeout = 60 * time.Second
 	socketPollInterval = 20 * time.Millisecond
@@ -48,6 +51,7 @@ func (s *stepRunner) run(argv []string) int {
 	raiseLimits()
 	unix.Write(initCtl, []byte("started"))
 	end := s.runSteps(argv)
+	s.finishHelpers()
 	if unix.Getpid() != 1 {
 		killChildren()
 	}
@@ -74,8 +78,25 @@ func (s *stepRunner) runSteps(argv []string) shim.Status {
 		if end != nil {
 			return *end
 		}
-		if beside := s.beside[ended.pid]; beside != nil {
-			return s.awaitAfterHelper(beside, ended.status)
+		if ended.helper != nil {
+			return s.awaitAfterHelper(ended.helper, ended.status)
+		}
+	}
+}
+
+// finishHelpers gives the helpers Steps.FinishSeconds to end, if the program has ended.
+func (s *stepRunner) finishHelpers() {
+	if s.steps.FinishSeconds == 0 || s.main != reaped {
+		return
+	}
+	for pid := range s.beside {
+		unix.Kill(pid, unix.SIGTERM) // not reaped yet, so the pid is valid
+	}
+	late := time.NewTimer(time.Duration(s.steps.FinishSeconds) * time.Second)
+	defer late.Stop()
+	for len(s.beside) > 0 {
+		if ended, _ := s.awaitChild(late.C); ended == nil {
+			return
 		}
 	}
 }
@@ -144,8 +165,8 @@ func (s *stepRunner) startHelpers() *shim.Status {
 		switch {
 		case end != nil:
 			return end
-		case ended != nil && s.beside[ended.pid] != nil:
-			return s.failureStatus(s.beside[ended.pid], "the process ended with "+describeStatus(ended.status))
+		case ended != nil && ended.helper != nil:
+			return s.failureStatus(ended.helper, "the process ended with "+describeStatus(ended.status))
 		}
 		missing := ""
 		for _, p := range s.steps.Sockets {
@@ -166,6 +187,7 @@ func (s *stepRunner) startHelpers() *shim.Status {
 type childExit struct {
 	pid    int
 	status shim.Status
+	helper []string // the command, if the child ran beside the program
 }
 
 // awaitChild handles signals until a child ends, or the timer fires (nil, nil). A status means that the
@@ -178,11 +200,14 @@ func (s *stepRunner) awaitChild(timer <-chan time.Time) (*childExit, *shim.Statu
 			st := statusOf(ws)
 			switch pid {
 			case s.main:
+				s.main = reaped
 				return nil, &st
 			case s.stop:
 				s.stop = 0
 			}
-			return &childExit{pid, st}, nil
+			helper := s.beside[pid]
+			delete(s.beside, pid)
+			return &childExit{pid, st, helper}, nil
 		}
 		select {
 		case <-timer:
@@ -201,7 +226,7 @@ func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 	case sig == unix.SIGCHLD:
 	case s.main == 0 && (sig == unix.SIGTERM || sig == unix.SIGINT):
 		return &shim.Status{Signal: int(sig)}
-	case s.main == 0:
+	case s.main == 0, s.main == reaped:
 	case sig != unix.SIGTERM || len(s.steps.Stop) == 0:
 		unix.Kill(s.main, sig) // not reaped yet, so the pid is valid
 	case s.stop == 0:

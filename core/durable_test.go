@@ -26,6 +26,8 @@ var mayWriteDirectly = []struct{ files, reason string }{
 	{"vmm/network/kernel/forwarding.go vmm/network/router/routerproc/main.go", "also write to the kernel's control files"},
 	{"vmm/shim/shimproc/jail.go vmm/shim/shimproc/user.go", "create mount points"},
 	{"vmm/shim/shimproc/share.go", "renames a socket"},
+	{"vmm/storage/blockserver/process.go", "renames a socket, and names its process"},
+	{"vmm/storage/blockserver/file.go", "changes disks and labels in place"},
 	{"vmm/nix/build.go", "writes the input of one build, which the next start removes"},
 }
 

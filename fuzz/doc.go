@@ -2,6 +2,7 @@
 // and specs. Decoders with unexported parts are fuzzed in their own packages:
 //   - lease pages and the shim's protocol in vmm/shim
 //   - database files in core/bolt
+//   - the requests of a hypervisor in vmm/storage/nbd, and the streams and labels of copies in vmm/storage/blockserver
 //   - frames in rpc
 //   - spec files in rpc/specfile
 //

@@ -1,0 +1,307 @@
+package blockserver
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/storage/nbd"
+)
+
+func TestGuestWritesBothCopiesAndClosesCleanly(t *testing.T) {
+	r := newRig(t, testUser())
+	g := r.startGuest()
+	g.flush() // as QEMU does on the target of a move
+	g.send(nbd.Read, 0, 4, nil)
+	g.expectSilence(200 * time.Millisecond)
+	r.activate(g)
+	data := make([]byte, 4)
+	if g.expect(nbd.OK, data); string(data) != "old!" {
+		t.Fatalf("read %q", data)
+	}
+	g.write(5<<20, strings.Repeat("x", nbd.MaxData))
+	g.send(nbd.Trim, 100, 200_000, nil)
+	g.expect(nbd.OK, nil)
+	g.send(nbd.Write, sizeMiB<<20-1, 2, []byte("no"))
+	g.expect(nbd.EINVAL, nil)
+	g.flush()
+	await(t, "the mirror is in the set", r.isInSync)
+	r.requireEqual()
+	if got := r.mirror.content(); got[100] != 0 || got[5<<20] != 'x' || len(got) != sizeMiB<<20 || r.mirror.report().Label.Closed {
+		t.Fatal("the mirror lacks a write, or its label is closed")
+	}
+	g.write(0, "not flushed")
+	g.send(nbd.Disconnect, 0, 0, nil)
+	check(t, g.server.Wait())
+	if r.requireEqual(); !r.writer.report().Label.Closed || !r.mirror.report().Label.Closed {
+		t.Fatal("the labels are not closed")
+	}
+}
+
+func TestFlushWaitsForTheDropOfALostMirror(t *testing.T) {
+	r := newRig(t, testUser())
+	g := r.activate(r.startGuest())
+	g.write(0, "first")
+	g.flush()
+	await(t, "the mirror is in the set", r.isInSync)
+	r.with(func() { r.noQuorum = true })
+	r.mirror.crash()
+	g.write(1<<20, "second")
+	g.send(nbd.Flush, 0, 0, nil)
+	await(t, "the writer proposes a drop", func() bool {
+		report := &logv1.ReplicationReport{}
+		r.writer.daemon.Load().Report(volume, report)
+		return report.Change.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_DROP
+	})
+	r.writer.restartDaemon() // the proposal must outlast it
+	g.expectSilence(200 * time.Millisecond)
+	r.with(func() { r.noQuorum = false })
+	if g.expect(nbd.OK, nil); r.isInSync() {
+		t.Fatal("the flush was answered with the lost mirror in the set")
+	}
+	r.mirror.restartDaemon()
+	await(t, "the mirror returns", r.isInSync)
+	r.requireEqual()
+}
+
+func TestStreamSurvivesDaemonsAndStrangers(t *testing.T) {
+	r := newRig(t, testUser())
+	g := r.activate(r.startGuest())
+	g.write(0, "first")
+	g.flush()
+	await(t, "the mirror is in the set", r.isInSync)
+	key, epoch := r.mirror.report().Key, r.mirror.report().Label.Epoch
+	dial := func() net.Conn {
+		c, err := net.Dial("tcp", r.mirror.port.Addr().String())
+		check(t, err)
+		t.Cleanup(func() { c.Close() })
+		c.SetDeadline(time.Now().Add(patience))
+		c.Write(append([]byte{Marker}, key...))
+		return c
+	}
+	for range 3 * maxHandshakes {
+		dial()
+	}
+	_, private, _ := ed25519.GenerateKey(nil)
+	certificate, err := certificateOf(private)
+	check(t, err)
+	await(t, "the receiver rejects another key", func() bool {
+		stranger := tls.Client(dial(), pinnedTLS(certificate, key))
+		writeHello(stranger, epoch, sizeMiB<<20)
+		_, err := readWelcome(stranger)
+		if err == nil {
+			t.Fatal("the receiver has accepted a stranger")
+		}
+		return strings.Contains(err.Error(), "bad certificate")
+	})
+	if err := tls.Client(dial(), pinnedTLS(certificate, private.Public().(ed25519.PublicKey))).Handshake(); !errors.Is(err, errWrongKey) {
+		t.Fatalf("the handshake with a mirror that has another key gives %v", err)
+	}
+	r.writer.daemon.Load().Close()
+	r.mirror.daemon.Load().Close() // so only the first stream can answer
+	g.write(1<<20, "second")
+	g.flush()
+	r.requireEqual()
+}
+
+func TestHandOverClosesTheSessionAndKeepsTheProcess(t *testing.T) {
+	r := newRig(t, testUser())
+	g := r.activate(r.startGuest())
+	g.write(0, "last")
+	await(t, "the mirror is in the set", r.isInSync)
+	r.with(func() { r.guest = ""; r.step() })
+	r.writer.daemon.Load().AwaitClosed(g.name)
+	if r.requireEqual(); !r.writer.report().Label.Closed || !r.mirror.report().Label.Closed {
+		t.Fatal("the labels are not closed")
+	}
+	g.send(nbd.Write, 0, 4, []byte("late"))
+	g.expectSilence(200 * time.Millisecond)
+	r.takeChanges()
+	next := r.activate(r.startGuest())
+	next.write(8, "next")
+	next.flush()
+	if changes := r.takeChanges(); len(changes) != 1 || !bytes.HasPrefix(r.mirror.content(), []byte("lastold!next")) {
+		t.Fatalf("the next session has proposed %v, and the mirror has %.12q", changes, r.mirror.content())
+	}
+}
+
+// failWrites makes the writes of a process fail behind the first MiB of a file.
+func failWrites(t *testing.T, socket string) {
+	c, err := dialControl(socket)
+	check(t, err)
+	defer c.Close()
+	withFD(c, func(fd int) {
+		peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+		check(t, err)
+		check(t, unix.Prlimit(int(peer.Pid), unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: 1 << 20, Max: 1 << 20}, nil))
+	})
+}
+
+func TestFailedDisks(t *testing.T) {
+	r := newRig(t, nil)
+	g := r.activate(r.startGuest())
+	g.write(0, "first")
+	await(t, "the mirror is in the set", r.isInSync)
+	receivers, _ := filepath.Glob(filepath.Join(r.mirror.run, "b", "*"))
+	failWrites(t, receivers[0])
+	g.write(2<<20, "second")
+	if g.flush(); r.isInSync() || r.mirror.daemon.Load().Report(volume, nil) == "" {
+		t.Fatal("the failed mirror is in the set, or reports no error")
+	}
+	check(t, Kill(filepath.Dir(receivers[0])))
+	await(t, "a new receiver catches up", func() bool { return r.isInSync() && r.mirror.daemon.Load().Report(volume, nil) == "" })
+	r.requireEqual()
+
+	failWrites(t, filepath.Join(r.writer.run, "b", g.name))
+	await(t, "the writer has seen the Add", func() bool {
+		report := &logv1.ReplicationReport{}
+		r.writer.daemon.Load().Report(volume, report)
+		return report.Change == nil
+	})
+	g.send(nbd.Write, 3<<20, 5, []byte("third"))
+	if result, err := g.receive(patience, nil); err == nil || g.server.Wait() == nil {
+		t.Fatalf("the guest got the result %d, or the server has ended without an error", result)
+	}
+	await(t, "the writer reports its disk", func() bool { return strings.Contains(r.writer.daemon.Load().Report(volume, nil), errDisk.Error()) })
+}
+
+// confinedMain tries what a compromised receiver would, in threads from before and after the filter.
+func confinedMain() int {
+	runtime.LockOSThread()
+	parent := os.Getppid()
+	if err := confine(options{IsMirror: true}); err != nil {
+		fmt.Println(err)
+		return 1
+	}
+	var threads, locked sync.WaitGroup
+	locked.Add(20)
+	for range 20 {
+		threads.Go(func() {
+			runtime.LockOSThread()
+			locked.Done()
+			locked.Wait()
+			_, opened := unix.Open("/etc/passwd", unix.O_RDONLY, 0)
+			_, connected := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
+			if got := []error{opened, connected, unix.Kill(parent, 0), unix.Tgkill(parent, parent, 0)}; slices.Contains(got, nil) {
+				fmt.Println("allowed:", got)
+			}
+		})
+	}
+	threads.Wait()
+	return 0
+}
+
+func TestReceiverCanOpenNothing(t *testing.T) {
+	cmd := &exec.Cmd{Path: "/proc/self/exe", Args: []string{"confined"}}
+	if out, err := cmd.CombinedOutput(); err != nil || len(out) > 0 {
+		t.Fatalf("%v: %s", err, out)
+	}
+}
+
+func TestTornLabelKeepsThePreviousOne(t *testing.T) {
+	dir := t.TempDir()
+	check(t, CreateLabel(dir, &logv1.CopyLabel{}))
+	f, err := os.OpenFile(filepath.Join(dir, LabelFile), os.O_RDWR, 0)
+	check(t, err)
+	defer f.Close()
+	file, _, err := openCopy([]*os.File{f, f}, func() {})
+	check(t, err)
+	for index := range uint64(3) {
+		check(t, file.StoreLabel(&logv1.CopyLabel{Epoch: &logv1.Incarnation{Index: index + 1}}))
+	}
+	for _, want := range []uint64{3, 2} {
+		if r, err := ReadLabel(dir); err != nil || r.Label.Epoch.Index != want {
+			t.Fatalf("got %v (%v), want the epoch %d", r, err, want)
+		}
+		f.WriteAt([]byte("torn"), slotBytes+600)
+	}
+	f.WriteAt([]byte("torn"), 600)
+	if _, err := ReadLabel(dir); !errors.Is(err, errLabelDamaged) {
+		t.Fatalf("a file without a valid slot gives %v", err)
+	}
+}
+
+func TestStatusOfAMirrorProposesNothing(t *testing.T) {
+	change := &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, SessionKey: make([]byte, 32)}
+	progress := append([]*logv1.CopyProgress{nil, {Id: &logv1.CopyID{}, Percent: 101}}, slices.Repeat([]*logv1.CopyProgress{{Id: &logv1.CopyID{}}}, 99)...)
+	mirror := status{Change: change, Progress: progress, Error: strings.Repeat("a\n\xff", 999)}
+	session := mirror
+	mirror.sanitize(true)
+	session.sanitize(false)
+	if mirror.Change != nil || mirror.Progress != nil || len(mirror.Error) > 300 || session.Change == nil || len(session.Progress) != maxCopies-2 {
+		t.Fatalf("the mirror has %+v, and the session %+v", mirror, session)
+	}
+}
+
+// FuzzLabel gives the slots a valid checksum, as a compromised block server would.
+func FuzzLabel(f *testing.F) {
+	valid, _ := proto.Marshal(&logv1.CopyLabel{Closed: true, Members: []*logv1.CopyID{{NodeId: 1}}})
+	f.Add(append(be.AppendUint16(make([]byte, 8), uint16(len(valid))), valid...))
+	f.Add(append(make([]byte, 8), 0xff, 0xff))
+	f.Fuzz(func(t *testing.T, content []byte) {
+		file := make([]byte, 2*slotBytes)
+		copy(file[4:slotBytes], content)
+		sealSlot(file[:slotBytes])
+		if label, _, err := readSlots(bytes.NewReader(file)); err == nil && proto.Size(label) > 300 {
+			t.Fatalf("the daemon would report a label of %d bytes", proto.Size(label))
+		}
+	})
+}
+
+// memoryFile is a mirror that panics for a range outside of it.
+type memoryFile []byte
+
+func (f memoryFile) Read(offset, length uint64) ([]byte, error) {
+	return f[offset : offset+length], nil
+}
+func (f memoryFile) Write(offset, length uint64, data []byte) error {
+	clear(f[offset : offset+length])
+	copy(f[offset:][:len(data)], data)
+	return nil
+}
+func (memoryFile) StoreLabel(*logv1.CopyLabel) error { return nil }
+func (memoryFile) Sync() error                       { return nil }
+func (memoryFile) Grow(uint64) error                 { return nil }
+
+func FuzzStream(f *testing.F) {
+	var seed bytes.Buffer
+	for _, m := range []replica.Message{
+		{Kind: replica.Adopt}, {Kind: replica.Write, Offset: 990, Length: 2, Data: []byte("hi")}, {Kind: replica.Write, Length: 1000},
+		{Kind: replica.Check, Length: 100, Data: make([]byte, 64)}, {Kind: replica.FlushWhole}, {Kind: replica.Close},
+	} {
+		writeMessage(&seed, m)
+	}
+	f.Add(seed.Bytes())
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if label, err := readWelcome(bytes.NewReader(data)); err == nil && len(label.Members) > maxCopies {
+			t.Fatalf("the label has %d members", len(label.Members))
+		}
+		stream, _, err := replica.NewReceiver(make(memoryFile, 1000), &logv1.CopyLabel{}, 64).Accept(nil, 1000)
+		for messages := (messageReader{r: bytes.NewReader(data)}); err == nil; {
+			var m replica.Message
+			if m, err = messages.next(); err == nil {
+				_, err = stream.Handle(m)
+			}
+			if len(messages.buffer) > nbd.MaxData {
+				t.Fatalf("the reader has allocated %d bytes", len(messages.buffer))
+			}
+		}
+	})
+}

@@ -1,0 +1,22 @@
+// Package blockserver has the processes that run package replica, and the daemon's side of them.
+//
+//	QEMU ── NBD ──► session ══ TLS, through the port of the other node ══► receiver
+//	                   ▲                                                      ▲
+//	              Supervisor ◄───────── orders and proposals ──────────► Supervisor
+//
+// Each process has one copy of one volume, and is the daemon's executable under the name blixard-disk. It opens no file
+// of the copy: the [Supervisor] passes descriptors over a control socket. A lock on the label admits one process at a time.
+//
+//	role                     started by       user                ends
+//	session for a guest      the VM's shim    the VM's            with the VM, and the VM with it
+//	session without a guest  the Supervisor   an unprivileged one when it is not needed, or the daemon ends
+//	receiver                 the Supervisor   an unprivileged one when it is not needed, or has neither a daemon nor a stream
+//
+// A seccomp filter limits a receiver to its descriptors. The daemon treats labels and statuses as untrusted.
+//
+// A program that has a Supervisor must begin with
+//
+//	if blockserver.Called() {
+//		os.Exit(blockserver.Main())
+//	}
+package blockserver

@@ -1,0 +1,122 @@
+package blockserver
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// errDisk marks a failure of this host's disk.
+var errDisk = errors.New("the disk of this host has failed")
+
+func diskError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", errDisk, err)
+}
+
+// copyFile implements replica.Mirror with two descriptors.
+type copyFile struct {
+	disk, label *os.File
+	fd          int    // of disk, which is never closed
+	labelNumber uint64 // of the newest slot
+	onLabel     func()
+	maxSize     atomic.Uint64 // the limit of Grow
+}
+
+// openCopy returns the copy with the descriptors of a begin command, and its label.
+func openCopy(files []*os.File, onLabel func()) (*copyFile, *logv1.CopyLabel, error) {
+	if len(files) != 2 {
+		return nil, nil, fmt.Errorf("the daemon has passed %d files instead of the disk and the label", len(files))
+	}
+	label, number, err := readSlots(files[1])
+	return &copyFile{disk: files[0], label: files[1], fd: int(files[0].Fd()), labelNumber: number, onLabel: onLabel}, label, diskError(err)
+}
+
+func (f *copyFile) Read(offset, length uint64) ([]byte, error) {
+	if at, err := unix.Seek(f.fd, int64(offset), unix.SEEK_DATA); err == unix.ENXIO || err == nil && uint64(at) >= offset+length {
+		return nil, nil
+	}
+	data := make([]byte, length)
+	return data, f.readAt(data, offset)
+}
+
+func (f *copyFile) readAt(data []byte, offset uint64) error {
+	_, err := f.disk.ReadAt(data, int64(offset))
+	return diskError(err)
+}
+
+// readCached reports whether it could fill data without waiting for the disk.
+func (f *copyFile) readCached(data []byte, offset uint64) bool {
+	n, err := unix.Preadv2(f.fd, [][]byte{data}, int64(offset), unix.RWF_NOWAIT)
+	return err == nil && n == len(data)
+}
+
+func (f *copyFile) Write(offset, length uint64, data []byte) error {
+	if data != nil || length == 0 {
+		_, err := f.disk.WriteAt(data, int64(offset))
+		return diskError(err)
+	}
+	err := unix.Fallocate(f.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(offset), int64(length))
+	if err != unix.EOPNOTSUPP && err != unix.EINTR {
+		return diskError(os.NewSyscallError("fallocate", err))
+	}
+	zeros := make([]byte, min(length, 1<<20))
+	for end := offset + length; offset < end; offset += uint64(len(zeros)) {
+		if _, err := f.disk.WriteAt(zeros[:min(end-offset, uint64(len(zeros)))], int64(offset)); err != nil {
+			return diskError(err)
+		}
+	}
+	return nil
+}
+
+func (f *copyFile) Sync() error { return syncFile(f.disk) }
+
+// syncFile makes a file durable. After a failure, Linux marks the unwritten pages as clean, and a later comparison
+// would take them for the content of the disk. So they are dropped.
+func syncFile(f *os.File) error {
+	err := unix.Fdatasync(int(f.Fd()))
+	if err != nil {
+		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) // fails only for pipes
+	}
+	return diskError(os.NewSyscallError("fdatasync", err))
+}
+
+func (f *copyFile) size() (uint64, error) {
+	var st unix.Stat_t
+	err := unix.Fstat(f.fd, &st)
+	return uint64(st.Size), diskError(err)
+}
+
+func (f *copyFile) Grow(size uint64) error {
+	if limit := f.maxSize.Load(); size > limit {
+		return fmt.Errorf("the writer has %d bytes, and the volume only %d", size, limit)
+	}
+	if now, err := f.size(); err != nil || now >= size {
+		return err
+	}
+	return diskError(f.disk.Truncate(int64(size)))
+}
+
+func (f *copyFile) StoreLabel(label *logv1.CopyLabel) error {
+	next := f.labelNumber + 1
+	slot, err := encodeSlot(next, label)
+	if err == nil {
+		_, err = f.label.WriteAt(slot, int64(next%2*slotBytes))
+	}
+	if err != nil {
+		return diskError(err)
+	}
+	if err := syncFile(f.label); err != nil {
+		return err
+	}
+	f.labelNumber = next
+	f.onLabel()
+	return nil
+}

@@ -1,0 +1,142 @@
+package blockserver
+
+import (
+	"bufio"
+	"errors"
+	"net"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/storage/nbd"
+)
+
+// maxWaiting bounds the reads and flushes in progress. QEMU has at most 16 requests at a time.
+const maxWaiting = 32
+
+// serveGuest serves one connection of the hypervisor, and then closes the session. There is no second one, because
+// a client that reconnects does not repeat its unflushed writes.
+func (s *session) serveGuest(l *net.UnixListener) {
+	c, err := l.Accept()
+	l.Close()
+	if err == nil {
+		err = s.serveNBD(c)
+	}
+	if errors.Is(err, nbd.ErrProtocol) {
+		s.process.fail(err)
+		return
+	}
+	s.releaseGuest()
+	s.close()
+}
+
+func (s *session) serveNBD(c net.Conn) error {
+	in := bufio.NewReaderSize(c, streamBuffer)
+	if err := nbd.Negotiate(in, c, s.size); err != nil {
+		return err
+	}
+	var replying sync.Mutex
+	reply := func(q nbd.Request, result nbd.Errno, data []byte) {
+		replying.Lock()
+		defer replying.Unlock()
+		_ = nbd.WriteReply(c, q.Cookie, result, data) // the next read fails, too
+	}
+	waiting := make(chan struct{}, maxWaiting)
+	later := func(f func()) {
+		waiting <- struct{}{}
+		go func() { f(); <-waiting }()
+	}
+	for buffer := make([]byte, nbd.MaxData); ; {
+		q, err := nbd.ReadRequest(in, s.size)
+		if err != nil || q.Command == nbd.Disconnect {
+			return err
+		}
+		switch q.Command {
+		case nbd.Invalid:
+			reply(q, nbd.EINVAL, nil)
+		case nbd.Read:
+			if s.awaitOpen(); s.file.readCached(buffer[:q.Length], q.Offset) {
+				reply(q, nbd.OK, buffer[:q.Length])
+				break
+			}
+			later(func() {
+				data := make([]byte, q.Length)
+				if err := s.file.readAt(data, q.Offset); err != nil {
+					reply(q, s.resultOf(err), nil)
+				} else {
+					reply(q, nbd.OK, data)
+				}
+			})
+		default:
+			if result := s.resultOf(s.write(q)); result != nbd.OK || q.Command != nbd.Flush && !q.FUA {
+				reply(q, result, nil)
+				break
+			}
+			done := s.flush()
+			later(func() {
+				<-done
+				reply(q, nbd.OK, nil)
+			})
+		}
+	}
+}
+
+// awaitOpen waits until the guest may read. After the end of the session, it never returns.
+func (s *session) awaitOpen() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for !s.isOpen {
+		s.changed.Wait()
+	}
+}
+
+// write performs the change of a request, if it has one. A trim writes zeros, so that the copies stay equal.
+func (s *session) write(q nbd.Request) error {
+	if q.Command == nbd.Flush || q.Length == 0 {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for !s.isOpen || !s.writer.CanWrite() {
+		s.changed.Wait()
+	}
+	s.hasWritten = true
+	err := s.writer.Write(q.Offset, q.Length, q.Data)
+	s.failIfMovable(err) // with the lock, so that no mirror gets the damaged range
+	return err
+}
+
+// flush returns a channel that is closed when all earlier writes are durable on all copies in the set.
+func (s *session) flush() <-chan struct{} {
+	done := make(chan struct{})
+	s.with(func() {
+		switch {
+		case !s.hasWritten: // the target of a move has no session yet
+			close(done)
+		case s.isOpen:
+			s.lastFlush++
+			s.flushes[s.lastFlush] = done
+			s.writer.Flush(s.lastFlush)
+		}
+	})
+	return done
+}
+
+// failIfMovable ends the session after an error of the local disk, if the VM can continue on another copy.
+func (s *session) failIfMovable(err error) {
+	if err != nil && s.writer.HasOtherCopy() {
+		s.writer.Fail(err)
+	}
+}
+
+// resultOf returns the guest's result for an error of the local disk. If the session has ended instead, it never returns.
+func (s *session) resultOf(err error) nbd.Errno {
+	if err == nil {
+		return nbd.OK
+	}
+	s.with(func() { s.failIfMovable(err) })
+	if s.awaitOpen(); errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+		return nbd.ENOSPC // QEMU pauses the guest
+	}
+	return nbd.EIO
+}

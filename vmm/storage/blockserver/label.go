@@ -1,0 +1,132 @@
+package blockserver
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"os"
+	"path/filepath"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// Files in the directory of a copy.
+const (
+	DiskFile  = "disk"
+	LabelFile = "label"
+	keyFile   = "key" // the seed of an Ed25519 key
+)
+
+// The label file has two slots, which are written in turn. So a process with only a descriptor can replace the label
+// atomically, and needs no free space. A slot has a CRC-32 of the rest, a number, a length, and the label.
+const (
+	slotBytes  = 4096
+	slotHeader = 4 + 8 + 2
+	// maxCopies bounds the lists that a block server reports.
+	maxCopies = 8
+)
+
+var be = binary.BigEndian
+
+var errLabelDamaged = errors.New("the label is damaged")
+
+func encodeSlot(number uint64, label *logv1.CopyLabel) ([]byte, error) {
+	data, err := proto.Marshal(label)
+	slot := make([]byte, slotBytes)
+	be.PutUint64(slot[4:], number)
+	be.PutUint16(slot[12:], uint16(len(data)))
+	copy(slot[slotHeader:], data)
+	sealSlot(slot)
+	return slot, err
+}
+
+func sealSlot(slot []byte) { be.PutUint32(slot, crc32.ChecksumIEEE(slot[4:])) }
+
+// decodeLabel decodes an untrusted label.
+func decodeLabel(data []byte) (*logv1.CopyLabel, error) {
+	label := new(logv1.CopyLabel)
+	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(data, label); err != nil || len(label.Members) > maxCopies {
+		return nil, errLabelDamaged
+	}
+	return label, nil
+}
+
+// readSlots returns the newest complete label of a file, and its number.
+func readSlots(f io.ReaderAt) (label *logv1.CopyLabel, number uint64, err error) {
+	var b [2 * slotBytes]byte
+	if _, err := f.ReadAt(b[:], 0); errors.Is(err, io.EOF) {
+		return nil, 0, errLabelDamaged
+	} else if err != nil {
+		return nil, 0, err
+	}
+	err = errLabelDamaged
+	for i, slot := range [][]byte{b[:slotBytes], b[slotBytes:]} {
+		n, end := be.Uint64(slot[4:]), slotHeader+int(be.Uint16(slot[12:]))
+		if be.Uint32(slot) == crc32.ChecksumIEEE(slot[4:]) && end <= slotBytes && n%2 == uint64(i) && n >= number {
+			number = n
+			label, err = decodeLabel(slot[slotHeader:end])
+		}
+	}
+	return label, number, err
+}
+
+// CreateLabel gives the copy in a directory a key and a label, unless it has them.
+func CreateLabel(dir string, label *logv1.CopyLabel) error {
+	if path := filepath.Join(dir, keyFile); !hostfs.Exists(path) {
+		seed := make([]byte, ed25519.SeedSize)
+		rand.Read(seed) // never fails
+		if err := durable.WriteFile(path, seed, 0o600); err != nil {
+			return err
+		}
+	}
+	if HasLabel(dir) {
+		return nil
+	}
+	slot, err := encodeSlot(0, label)
+	if err != nil {
+		return err
+	}
+	return durable.WriteFile(filepath.Join(dir, LabelFile), append(slot, make([]byte, slotBytes)...), 0o600)
+}
+
+// HasLabel reports whether the directory of a volume has a label, even a damaged one.
+func HasLabel(dir string) bool { return hostfs.Exists(filepath.Join(dir, LabelFile)) }
+
+// ReadLabel returns the label and the public key of the copy in a directory.
+func ReadLabel(dir string) (*logv1.ReplicationReport, error) {
+	f, err := os.Open(filepath.Join(dir, LabelFile))
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	label, _, err := readSlots(f)
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w; if you delete the file, Blixard writes a new one and compares the copies", f.Name(), err)
+	}
+	key, err := readKey(dir)
+	if err != nil {
+		return nil, err
+	}
+	return &logv1.ReplicationReport{Label: label, Key: key.Public().(ed25519.PublicKey)}, nil
+}
+
+func readKey(dir string) (ed25519.PrivateKey, error) {
+	path := filepath.Join(dir, keyFile)
+	seed, err := vmdir.ReadFile(path, 2*ed25519.SeedSize)
+	if err != nil {
+		return nil, err
+	}
+	if len(seed) != ed25519.SeedSize {
+		return nil, fmt.Errorf("%s is not a key; if you delete the file, Blixard writes a new one", path)
+	}
+	return ed25519.NewKeyFromSeed(seed), nil
+}

@@ -1,0 +1,282 @@
+package blockserver
+
+import (
+	"bytes"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage/nbd"
+)
+
+func TestMain(m *testing.M) {
+	if Called() {
+		os.Exit(Main())
+	}
+	if os.Args[0] == "confined" {
+		os.Exit(confinedMain())
+	}
+	os.Exit(m.Run())
+}
+
+const (
+	volume   = "1-1"
+	sizeMiB  = 8
+	patience = time.Minute
+)
+
+// rig has two hosts with real processes, and a stub of the cluster that accepts each proposal.
+type rig struct {
+	t              *testing.T
+	writer, mirror *host
+
+	mu       sync.Mutex
+	order    *logv1.ReplicationOrder // the writer's
+	guest    string
+	noQuorum bool
+	changes  []logv1.SetChangeKind
+}
+
+type host struct {
+	t        *testing.T
+	dir, run string
+	user     *shim.User
+	port     net.Listener
+	daemon   atomic.Pointer[Supervisor]
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func await(t *testing.T, what string, isDone func() bool) {
+	t.Helper()
+	for end := time.Now().Add(patience); !isDone(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("timeout: %s", what)
+		}
+	}
+}
+
+func testUser() *shim.User {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	return &shim.User{UID: 1900000001, GID: 1900000000}
+}
+
+func newHost(t *testing.T, user *shim.User, label *logv1.CopyLabel) *host {
+	run, err := os.MkdirTemp("", "b") // a short path
+	check(t, err)
+	h := &host{t: t, dir: t.TempDir(), run: run, user: user}
+	check(t, os.WriteFile(h.disk(), nil, 0o600))
+	check(t, os.Truncate(h.disk(), sizeMiB<<20))
+	check(t, CreateLabel(h.dir, label))
+	h.port, err = net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	h.restartDaemon()
+	go func() {
+		for {
+			c, err := h.port.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				c.Read(make([]byte, 1))
+				h.daemon.Load().Accept(c.(*net.TCPConn))
+			}()
+		}
+	}()
+	t.Cleanup(func() {
+		h.port.Close()
+		h.crash()
+		os.RemoveAll(run)
+	})
+	return h
+}
+
+func (h *host) disk() string { return filepath.Join(h.dir, DiskFile) }
+
+func (h *host) content() []byte {
+	b, err := os.ReadFile(h.disk())
+	check(h.t, err)
+	return b
+}
+
+func (h *host) report() *logv1.ReplicationReport {
+	r, err := ReadLabel(h.dir)
+	check(h.t, err)
+	return r
+}
+
+func (h *host) restartDaemon() {
+	if s := h.daemon.Load(); s != nil {
+		s.Close()
+	}
+	s, err := NewSupervisor(Config{Dir: filepath.Join(h.run, "b"), User: h.user, Log: slog.New(slog.NewTextHandler(h.t.Output(), nil)), Changed: func() {}})
+	check(h.t, err)
+	h.daemon.Store(s)
+}
+
+func (h *host) crash() {
+	h.daemon.Load().Close()
+	check(h.t, Kill(filepath.Join(h.run, "b")))
+}
+
+// newRig returns a rig whose mirror has joined the set through a session without a guest.
+func newRig(t *testing.T, user *shim.User) *rig {
+	r := &rig{t: t, writer: newHost(t, user, &logv1.CopyLabel{}), mirror: newHost(t, user, &logv1.CopyLabel{Partial: true})}
+	check(t, os.WriteFile(r.writer.disk(), append(bytes.Repeat([]byte("old!"), 1<<18), make([]byte, (sizeMiB-1)<<20)...), 0o600))
+	r.order = &logv1.ReplicationOrder{
+		Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true, CatchUpBytesPerSecond: 1 << 30,
+		Peers: []*logv1.CopyPeer{{Id: &logv1.CopyID{NodeId: 2, Copy: 7}, Address: r.mirror.port.Addr().String(), Key: r.mirror.report().Key}},
+	}
+	stop, stopped := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for {
+			select {
+			case <-stop:
+				return
+			case <-time.After(5 * time.Millisecond):
+				r.with(r.step)
+			}
+		}
+	}()
+	t.Cleanup(func() { close(stop); <-stopped })
+	await(t, "the first session closes", func() bool { return r.writer.report().Label.Closed && r.mirror.report().Label.Closed })
+	r.requireEqual()
+	r.takeChanges()
+	return r
+}
+
+func (r *rig) with(f func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	f()
+}
+
+func (r *rig) step() {
+	report := &logv1.ReplicationReport{}
+	r.writer.daemon.Load().Report(volume, report)
+	if c := report.Change; c.GetVersion() == r.order.Version && !r.noQuorum {
+		r.order, r.changes = proto.CloneOf(r.order), append(r.changes, c.Kind)
+		if r.order.Version++; c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_OPEN {
+			r.order.Epoch, r.order.SessionKey = &logv1.Incarnation{Generation: 1, Index: r.order.Version}, c.SessionKey
+		} else {
+			r.order.Peers[0].InSync = c.Kind == logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+		}
+	}
+	var wants []Want
+	if r.guest != "" || replica.NeedsSession(r.order) {
+		wants = []Want{{volume, r.writer.dir, &logv1.VolumeOrder{SizeMib: sizeMiB, Replication: r.order}, r.guest}}
+	}
+	r.writer.daemon.Load().Set(wants)
+	mirrors := &logv1.ReplicationOrder{Generation: 1, Version: r.order.Version, Epoch: r.order.Epoch, SessionKey: r.order.SessionKey}
+	r.mirror.daemon.Load().Set([]Want{{volume, r.mirror.dir, &logv1.VolumeOrder{SizeMib: sizeMiB, Copy: 7, Replication: mirrors}, ""}})
+}
+
+func (r *rig) isInSync() (inSync bool) {
+	r.with(func() { inSync = r.order.Peers[0].InSync })
+	return inSync
+}
+
+func (r *rig) takeChanges() (changes []logv1.SetChangeKind) {
+	r.with(func() { changes, r.changes = r.changes, nil })
+	return changes
+}
+
+func (r *rig) requireEqual() {
+	r.t.Helper()
+	if !bytes.Equal(r.writer.content(), r.mirror.content()) {
+		r.t.Fatal("the copies differ")
+	}
+}
+
+// guest is an NBD client with its block server.
+type guest struct {
+	t      *testing.T
+	name   string
+	conn   net.Conn
+	server *exec.Cmd
+}
+
+// startGuest connects to a new block server. The guest may not run before activate.
+func (r *rig) startGuest() *guest {
+	g, socket := &guest{t: r.t, name: NewGuestName()}, filepath.Join(r.writer.run, "nbd")
+	os.Remove(socket)
+	argv, err := r.writer.daemon.Load().GuestStep(g.name, socket, sizeMiB<<20, r.writer.user)
+	check(r.t, err)
+	g.server = exec.Command(argv[0], argv[1:]...)
+	g.server.Stderr = os.Stderr
+	check(r.t, g.server.Start())
+	r.t.Cleanup(func() { g.server.Process.Kill(); g.server.Wait() })
+	await(r.t, "the NBD socket", func() bool { g.conn, err = net.Dial("unix", socket); return err == nil })
+	r.t.Cleanup(func() { g.conn.Close() })
+	g.conn.Write([]byte("\x00\x00\x00\x03IHAVEOPT\x00\x00\x00\x07\x00\x00\x00\x00"))
+	_, err = io.ReadFull(g.conn, make([]byte, 18+(20+12)+(20+14)+20))
+	check(r.t, err)
+	return g
+}
+
+func (r *rig) activate(g *guest) *guest {
+	r.with(func() { r.guest = g.name })
+	return g
+}
+
+func (g *guest) send(command nbd.Command, offset uint64, length uint32, data []byte) {
+	b := be.AppendUint16(be.AppendUint16(be.AppendUint32(nil, 0x25609513), 0), uint16(command))
+	_, err := g.conn.Write(append(be.AppendUint32(be.AppendUint64(be.AppendUint64(b, 1), offset), length), data...))
+	check(g.t, err)
+}
+
+func (g *guest) receive(timeout time.Duration, data []byte) (nbd.Errno, error) {
+	g.conn.SetReadDeadline(time.Now().Add(timeout))
+	var b [16]byte
+	_, err := io.ReadFull(g.conn, b[:])
+	if err == nil {
+		_, err = io.ReadFull(g.conn, data)
+	}
+	return nbd.Errno(be.Uint32(b[4:])), err
+}
+
+func (g *guest) expect(want nbd.Errno, data []byte) {
+	g.t.Helper()
+	if got, err := g.receive(patience, data); err != nil || got != want {
+		g.t.Fatalf("the result is %d (%v), want %d", got, err, want)
+	}
+}
+
+func (g *guest) expectSilence(wait time.Duration) {
+	g.t.Helper()
+	if got, err := g.receive(wait, nil); !os.IsTimeout(err) {
+		g.t.Fatalf("the result is %d (%v), want no answer yet", got, err)
+	}
+}
+
+func (g *guest) write(offset uint64, text string) {
+	g.t.Helper()
+	g.send(nbd.Write, offset, uint32(len(text)), []byte(text))
+	g.expect(nbd.OK, nil)
+}
+
+func (g *guest) flush() {
+	g.t.Helper()
+	g.send(nbd.Flush, 0, 0, nil)
+	g.expect(nbd.OK, nil)
+}

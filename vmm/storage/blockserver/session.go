@@ -1,0 +1,201 @@
+package blockserver
+
+import (
+	"crypto/ed25519"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+const (
+	tickInterval     = 100 * time.Millisecond
+	progressInterval = 2 * time.Second
+	// CloseTimeout is how long a session waits for its mirrors at the end. The next session then compares the copies.
+	CloseTimeout = 5 * time.Second
+)
+
+var errCloseTimeout = errors.New("the mirrors have not confirmed the end of the session")
+
+// session is the role that runs a replica.Writer. It implements replica.Effects, whose methods run with mu held.
+type session struct {
+	process     *process
+	certificate tls.Certificate
+	file        *copyFile
+	syncWanted  chan struct{}
+
+	mu      sync.Mutex
+	changed sync.Cond // the guest may be able to continue
+	size    uint64
+	writer  *replica.Writer // nil before begin
+	peers   map[copyKey]*peer
+	// hasGuest keeps the process after a clean end, because its exit would end a VM that was handed over.
+	hasGuest              bool
+	isOpen, isEnded       bool
+	hasWritten            bool
+	syncNumber, lastFlush uint64
+	flushes               map[uint64]chan struct{}
+}
+
+// newSession returns a session that waits for its copy. hypervisor is nil without a guest.
+func newSession(p *process, size uint64, hypervisor *net.UnixListener) *session {
+	s := &session{
+		process: p, size: size, hasGuest: hypervisor != nil,
+		syncWanted: make(chan struct{}, 1), peers: map[copyKey]*peer{}, flushes: map[uint64]chan struct{}{},
+	}
+	s.changed.L = &s.mu
+	if s.hasGuest {
+		go s.serveGuest(hypervisor)
+	}
+	return s
+}
+
+// with calls f with mu held, and then starts what f has made possible.
+func (s *session) with(f func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f()
+	s.changed.Broadcast()
+}
+
+func (s *session) begin(_ command, files []*os.File) error {
+	file, label, err := openCopy(files, s.process.reportLabel)
+	if err != nil {
+		return err
+	}
+	size, err := file.size()
+	if err != nil {
+		return err
+	}
+	public, private, _ := ed25519.GenerateKey(nil) // never fails
+	if s.certificate, err = certificateOf(private); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.isEnded:
+		return errors.New("the VM has ended")
+	case size < s.size:
+		return fmt.Errorf("the copy has %d bytes, and the guest's disk has %d", size, s.size)
+	case s.size == 0:
+		s.size = size
+	}
+	s.file, s.writer = file, replica.NewWriter(replica.DefaultConfig(s.size), file, label, public, s, 0)
+	go s.syncLoop()
+	go s.tickLoop()
+	return nil
+}
+
+func (s *session) update(cmd command) {
+	s.with(func() {
+		s.writer.Update(cmd.Order)
+		s.connectPeers()
+	})
+}
+
+func (s *session) close() {
+	s.with(func() {
+		if s.writer == nil {
+			s.End(nil)
+			return
+		}
+		s.writer.Close()
+		time.AfterFunc(CloseTimeout, func() { s.with(func() { s.writer.Fail(errCloseTimeout) }) })
+	})
+}
+
+// releaseGuest lets the process exit when the session has ended.
+func (s *session) releaseGuest() {
+	s.with(func() {
+		if s.hasGuest = false; s.isEnded {
+			s.process.end(nil)
+		}
+	})
+}
+
+// daemonLeft closes a session without a guest, because only a daemon can pass its proposals on.
+func (s *session) daemonLeft() {
+	s.mu.Lock()
+	hasGuest := s.hasGuest
+	s.mu.Unlock()
+	if !hasGuest {
+		s.close()
+	}
+}
+
+func (s *session) syncLoop() {
+	for range s.syncWanted {
+		s.mu.Lock()
+		number := s.syncNumber
+		s.mu.Unlock()
+		err := s.file.Sync()
+		s.with(func() {
+			if err != nil {
+				s.writer.Fail(err)
+			} else {
+				s.writer.Synced(number)
+				s.connectPeers()
+			}
+		})
+	}
+}
+
+// tickLoop gives the writer a clock that omits the stalls of this process, so that they don't count against a mirror.
+func (s *session) tickLoop() {
+	var now, progressAt time.Duration
+	var reported []*logv1.CopyProgress
+	for last := time.Now(); ; {
+		time.Sleep(tickInterval)
+		s.with(func() {
+			now, last = now+min(time.Since(last), 2*tickInterval), time.Now()
+			s.writer.Tick(int64(now))
+			s.connectPeers()
+			progress := s.writer.Progress()
+			if now >= progressAt && !slices.EqualFunc(progress, reported, func(a, b *logv1.CopyProgress) bool { return proto.Equal(a, b) }) {
+				reported, progressAt = progress, now+progressInterval
+				s.process.report(func(st *status) { st.Progress = progress })
+			}
+		})
+	}
+}
+
+func (s *session) Sync(number uint64) {
+	s.syncNumber = number
+	signal(s.syncWanted)
+}
+
+func (s *session) Propose(c *logv1.SetChange) { s.process.report(func(st *status) { st.Change = c }) }
+
+func (s *session) Open() { s.isOpen = true }
+
+func (s *session) Complete(id uint64) {
+	close(s.flushes[id])
+	delete(s.flushes, id)
+}
+
+func (s *session) End(err error) {
+	s.isOpen, s.isEnded = false, true
+	if s.file != nil {
+		s.file.label.Close() // releases the lock
+	}
+	if err != nil && err != errCloseTimeout {
+		s.process.fail(err)
+		return
+	}
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "%s: %v\n", Name, err)
+	}
+	if s.process.report(func(st *status) { st.Ended = true }); !s.hasGuest {
+		s.process.end(nil)
+	}
+}

@@ -1,0 +1,331 @@
+package blockserver
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	// pollInterval is the time between two looks at a socket or a lock. It also limits the rate of statuses.
+	pollInterval = 10 * time.Millisecond
+	// restartDelay follows the end of a process that is still wanted.
+	restartDelay = time.Second
+	// stopTimeout is how long a process may take for a close command.
+	stopTimeout = CloseTimeout + 2*time.Second
+)
+
+// worker is the goroutine that supervises one block server.
+type worker struct {
+	s      *Supervisor
+	want   Want
+	socket string
+	wake   chan struct{}
+	done   chan struct{}
+
+	// Supervisor.mu guards these fields.
+	order      *logv1.VolumeOrder
+	isStopping bool
+	control    *net.UnixConn // nil unless connected
+	key        []byte        // the public key of a mirror
+	status     status
+}
+
+// startWorker replaces the worker with a name. The new one begins when the old one has ended.
+func (s *Supervisor) startWorker(name string, want Want, isStopping bool) {
+	if s.ctx.Err() != nil {
+		return
+	}
+	before := s.workers[name]
+	w := &worker{
+		s: s, want: want, order: want.Order, isStopping: isStopping, socket: filepath.Join(s.cfg.Dir, name),
+		wake: make(chan struct{}, 1), done: make(chan struct{}),
+	}
+	s.workers[name] = w
+	s.running.Go(func() {
+		defer close(w.done)
+		if before != nil {
+			<-before.done
+		}
+		w.run()
+		w.change(func() {
+			if s.workers[name] == w {
+				delete(s.workers, name)
+			}
+		})
+	})
+}
+
+// change calls f with the Supervisor's lock, and announces the change.
+func (w *worker) change(f func()) {
+	w.s.mu.Lock()
+	f()
+	w.s.mu.Unlock()
+	w.s.cfg.Changed()
+}
+
+func (w *worker) current() (order *logv1.VolumeOrder, isStopping bool) {
+	w.s.mu.Lock()
+	defer w.s.mu.Unlock()
+	return w.order, w.isStopping
+}
+
+func (w *worker) run() {
+	for w.s.ctx.Err() == nil {
+		_, isStopping := w.current()
+		c, err := dialControl(w.socket)
+		delay := restartDelay
+		switch {
+		case err == nil:
+		case isStopping:
+		case w.want.Guest != "": // the shim is starting the process, or ending the VM
+			delay = 3 * pollInterval
+		case w.s.Failure(w.want.Volume) == "": // a session would drop the copies that the cluster can move to
+			if c, err = w.spawn(); err != nil && w.s.ctx.Err() == nil {
+				w.s.cfg.Log.Warn("failed to start the block server of a copy", "volume", w.want.Volume, "err", err)
+				w.accept(status{Error: "start the block server: " + err.Error()})
+				delay = 10 * restartDelay
+			}
+		}
+		if c != nil {
+			isStopping = w.serve(c)
+		}
+		if isStopping && w.s.ctx.Err() == nil {
+			_ = os.Remove(w.socket) // the process may never have created it
+			return
+		}
+		w.pause(delay)
+	}
+}
+
+// pause waits for a time, unless the worker must stop.
+func (w *worker) pause(delay time.Duration) {
+	for end := time.After(delay); ; {
+		if _, isStopping := w.current(); isStopping {
+			return
+		}
+		select {
+		case <-w.wake:
+		case <-end:
+			return
+		case <-w.s.ctx.Done():
+			return
+		}
+	}
+}
+
+// spawn starts a process in a session of its own, and connects to it.
+func (w *worker) spawn() (*net.UnixConn, error) {
+	// Not a pipe: the process outlives the daemon.
+	fd, err := unix.MemfdCreate("stderr", unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("memfd_create", err)
+	}
+	log := os.NewFile(uintptr(fd), "stderr")
+	cmd := &exec.Cmd{
+		Path:        "/proc/self/exe", // an upgrade may have replaced the file
+		Args:        []string{Name, options{Control: w.socket, IsMirror: w.want.isMirror(), User: w.s.cfg.User}.String()},
+		Env:         []string{}, // the daemon's environment may have secrets
+		Dir:         "/",
+		Stderr:      log,
+		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
+	}
+	if w.s.cfg.Cgroup != "" {
+		f, err := os.Open(w.s.cfg.Cgroup)
+		if err != nil {
+			return nil, errors.Join(err, log.Close())
+		}
+		defer f.Close()
+		cmd.SysProcAttr.UseCgroupFD, cmd.SysProcAttr.CgroupFD = true, int(f.Fd())
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, errors.Join(err, log.Close())
+	}
+	ended := make(chan error, 1)
+	go func() {
+		defer log.Close()
+		err, text := cmd.Wait(), make([]byte, 1024)
+		n, _ := log.ReadAt(text, 0)
+		if ended <- fmt.Errorf("%q (%w)", bytes.TrimSpace(text[:n]), err); err != nil && w.s.ctx.Err() == nil {
+			w.s.cfg.Log.Warn("the block server of a copy has failed", "volume", w.want.Volume, "err", err, "output", string(text[:n]))
+		}
+	}()
+	for timeout := time.After(firstDaemonTimeout); ; {
+		if c, err := dialControl(w.socket); err == nil {
+			return c, nil
+		}
+		select {
+		case err := <-ended:
+			return nil, err
+		case <-timeout:
+			return nil, errors.Join(errors.New("the process does not respond"), cmd.Process.Kill())
+		case <-w.s.ctx.Done():
+			return nil, errors.Join(w.s.ctx.Err(), cmd.Process.Kill())
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// accept records an untrusted status.
+func (w *worker) accept(st status) {
+	st.sanitize(w.want.isMirror())
+	w.change(func() {
+		if st.DiskFailed && !w.status.DiskFailed && !w.want.isMirror() {
+			w.s.failures[w.want.Volume] = failure{st.Error, time.Now().Add(FailureTime)}
+		}
+		if st.Error != "" && st.Error != w.status.Error {
+			w.s.cfg.Log.Warn("a block server reports an error", "volume", w.want.Volume, "err", st.Error)
+		}
+		w.status = st
+	})
+}
+
+// readStatuses returns a channel that is closed when the connection has ended. The caller must drain it.
+func readStatuses(c *net.UnixConn) <-chan status {
+	statuses := make(chan status)
+	go func() {
+		defer close(statuses)
+		for buffer := make([]byte, maxPacket); ; time.Sleep(pollInterval) {
+			var st status
+			n, err := c.Read(buffer)
+			if errors.Is(err, unix.ECONNRESET) { // the process has exited with an unread command; its last status follows
+				continue
+			}
+			if err != nil || json.Unmarshal(buffer[:n], &st) != nil {
+				return
+			}
+			statuses <- st
+		}
+	}()
+	return statuses
+}
+
+// serve exchanges commands and statuses until the connection ends, and reports whether it has stopped the process.
+func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
+	statuses := readStatuses(c)
+	defer func() {
+		c.Close()
+		for range statuses {
+		}
+		w.change(func() { w.control, w.status.Change, w.status.Progress = nil, nil, nil })
+	}()
+	var (
+		sent            *logv1.VolumeOrder
+		last            *status // nil before the first
+		isBegun         bool
+		retry, deadline <-chan time.Time
+	)
+	for {
+		order, isStopping := w.current()
+		if last != nil && !last.Ended && order != nil {
+			if isBegun = isBegun || last.Begun; !isBegun && !isStopping {
+				if isBegun = w.begin(c); !isBegun {
+					retry = time.After(pollInterval)
+				}
+			}
+			if isBegun && !proto.Equal(order, sent) {
+				if w.sendOrder(c, order) == nil {
+					sent = order
+				} else {
+					retry = time.After(restartDelay)
+				}
+			}
+		}
+		if isStopping && deadline == nil {
+			deadline = time.After(stopTimeout)
+			_ = sendPacket(c, command{Close: true}) // the deadline covers a failure
+		}
+		if isStopping && last != nil && last.Ended && w.want.Guest != "" {
+			return true
+		}
+		select {
+		case st, ok := <-statuses:
+			if !ok {
+				return isStopping
+			}
+			w.accept(st)
+			last = &st
+		case <-w.wake:
+		case <-retry:
+		case <-deadline:
+			w.s.cfg.Log.Warn("killing a block server that does not end", "volume", w.want.Volume, "err", killPeer(c))
+			return true
+		case <-w.s.ctx.Done():
+			return false
+		}
+	}
+}
+
+// sendOrder passes an order on. A receiver gets streams only afterwards.
+func (w *worker) sendOrder(c *net.UnixConn, order *logv1.VolumeOrder) error {
+	cmd := command{Order: proto.CloneOf(order.Replication), MaxSize: order.SizeMib << 20}
+	cmd.Order.Prefetch = nil
+	if err := sendPacket(c, cmd); err != nil || !w.want.isMirror() {
+		return err
+	}
+	key, err := readKey(w.want.Dir)
+	if err == nil {
+		w.change(func() { w.control, w.key = c, key.Public().(ed25519.PublicKey) })
+	}
+	return err
+}
+
+// begin passes the copy to the process, or the reason why that is impossible. It reports false if it must be repeated.
+func (w *worker) begin(c *net.UnixConn) bool {
+	cmd := command{Begin: true}
+	var fds []int
+	var err error
+	for _, name := range []string{DiskFile, LabelFile} {
+		var f *os.File
+		if f, err = os.OpenFile(filepath.Join(w.want.Dir, name), os.O_RDWR|unix.O_NOFOLLOW, 0); err != nil {
+			break
+		}
+		defer f.Close()
+		fds = append(fds, int(f.Fd()))
+	}
+	if err == nil {
+		if err = unix.Flock(fds[1], unix.LOCK_EX|unix.LOCK_NB); err == unix.EWOULDBLOCK {
+			return false // the previous process is ending
+		}
+	}
+	if err == nil && w.want.isMirror() {
+		cmd.Key, err = readKey(w.want.Dir)
+	}
+	if err != nil {
+		cmd, fds = command{Fail: err.Error()}, nil
+	}
+	return sendPacket(c, cmd, fds...) == nil
+}
+
+// withFD calls f with the descriptor of a connection, unless that is closed.
+func withFD(c syscall.Conn, f func(fd int)) {
+	if raw, err := c.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { f(int(fd)) })
+	}
+}
+
+// killPeer kills the process that listens on a control socket.
+func killPeer(c *net.UnixConn) (err error) {
+	withFD(c, func(fd int) {
+		var peer *unix.Ucred
+		if peer, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && peer.Pid > 0 {
+			if err = unix.Kill(int(peer.Pid), unix.SIGKILL); err == unix.ESRCH {
+				err = nil
+			}
+		}
+	})
+	return err
+}

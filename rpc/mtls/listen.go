@@ -12,16 +12,24 @@ import (
 // maxRelays bounds the connections that a host passes on at a time.
 const maxRelays = 1024
 
+// Protocol shares the port of a node with TLS.
+type Protocol struct {
+	// Marker is the first byte of its connections.
+	Marker byte
+	// Accept gets an unauthenticated connection after that byte. The connection is closed when Accept returns.
+	Accept func(*net.TCPConn)
+}
+
 // Listen opens the port of a node. Any client completes the handshake, which only proves its key.
 //
 // While relayTo returns addresses, a connection for ServerName is passed to the first reachable
 // one, unopened. So a host never sees the requests or the token of a user.
-func Listen(address string, t *TLS, relayTo func() []string) (net.Listener, error) {
+func Listen(address string, t *TLS, relayTo func() []string, others ...Protocol) (net.Listener, error) {
 	inner, err := net.Listen("tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	l := &listener{Listener: inner, relayTo: relayTo, relays: make(chan struct{}, maxRelays)}
+	l := &listener{Listener: inner, relayTo: relayTo, others: others, relays: make(chan struct{}, maxRelays)}
 	l.closed, l.cancel = context.WithCancel(context.Background())
 	return tls.NewListener(l, &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -36,6 +44,7 @@ func Listen(address string, t *TLS, relayTo func() []string) (net.Listener, erro
 type listener struct {
 	net.Listener
 	relayTo func() []string
+	others  []Protocol
 	relays  chan struct{}
 	closed  context.Context
 	cancel  context.CancelFunc
@@ -46,7 +55,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &recordingConn{Conn: conn}, nil
+	return &recordingConn{Conn: conn, others: l.others}, nil
 }
 
 func (l *listener) Close() error {
@@ -57,12 +66,26 @@ func (l *listener) Close() error {
 // recordingConn keeps the bytes that are read until the client's hello is complete.
 type recordingConn struct {
 	net.Conn
+	others   []Protocol // nil after the first byte
 	hello    []byte
 	complete bool
 }
 
 func (c *recordingConn) Read(b []byte) (int, error) {
+	if c.others != nil && len(b) > 0 {
+		b = b[:1]
+	}
 	n, err := c.Conn.Read(b)
+	for _, p := range c.others {
+		if n > 0 && b[0] == p.Marker {
+			p.Accept(c.Conn.(*net.TCPConn))
+			c.Close()
+			return 0, io.EOF
+		}
+	}
+	if n > 0 {
+		c.others = nil
+	}
 	if !c.complete {
 		c.hello = append(c.hello, b[:n]...)
 	}

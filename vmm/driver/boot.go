@@ -1,6 +1,8 @@
 package driver
 
 import (
+	"cmp"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network"
 	"github.com/blixard/blixard/vmm/shim"
@@ -21,6 +23,7 @@ type Boot struct {
 	NICs       []network.NIC
 	Devices    []string // PCI addresses of the host
 	Shares     []Share
+	Servers    *shim.Steps // the block servers of the disks that have a Socket, or nil
 	Dir        Dir
 	Q35        bool   // QEMU: a PC with PCI
 	Program    bool   // the guest runs the program of a container image
@@ -76,12 +79,12 @@ func UsesQ35(spec *logv1.VMSpec) bool {
 	return spec.GetMachine() == logv1.Machine_MACHINE_Q35 || spec.GetMachine() == 0 && len(spec.GetDevices()) > 0
 }
 
-// AddShareSteps adds a virtiofsd step for each share to c.
-func (b Boot) AddShareSteps(c Command) Command {
-	if len(b.Shares) == 0 {
+// AddSteps adds the block servers, and a virtiofsd for each share, to c.
+func (b Boot) AddSteps(c Command) Command {
+	if c.Steps = b.Servers; len(b.Shares) == 0 {
 		return c
 	}
-	c.PIDNamespace, c.Shape, c.Steps = true, "", new(shim.Steps) // no shape: open files in a share cannot migrate
+	c.PIDNamespace, c.Shape, c.Steps = true, "", cmp.Or(c.Steps, new(shim.Steps)) // no shape: open files in a share cannot migrate
 	for _, s := range b.Shares {
 		c.Steps.Beside = append(c.Steps.Beside, s.Step)
 		c.Steps.Sockets = append(c.Steps.Sockets, s.Socket)

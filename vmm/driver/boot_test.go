@@ -20,7 +20,7 @@ func TestDevicesMakeQ35TheDefault(t *testing.T) {
 func TestSharesPreventMigration(t *testing.T) {
 	b := Boot{}
 	b.Shares = []Share{{Tag: "a", Socket: "/r/fs,0", Step: []string{"/s"}}}
-	if c := b.AddShareSteps(Command{Shape: "x"}); c.Shape != "" || !c.PIDNamespace || len(c.Steps.Beside) != 1 {
+	if c := b.AddSteps(Command{Shape: "x"}); c.Shape != "" || !c.PIDNamespace || len(c.Steps.Beside) != 1 {
 		t.Errorf("it could be moved, or is not held: %+v", c)
 	}
 }

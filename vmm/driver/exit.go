@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 // The values of vmm.Exit.Reason.
@@ -43,6 +44,8 @@ func StepFailure(e shim.Exit, output string) *vmm.Exit {
 	switch {
 	case e.Code != shim.StepFailed || line == "":
 		return nil
+	case strings.HasSuffix(line, shim.WhileItRan) && strings.HasPrefix(line, shim.StepSays+blockserver.Name):
+		return &vmm.Exit{Code: shim.StepFailed, Reason: Crashed, Message: "the block server of a disk with copies has ended: " + LastLines(output, 2, 600)}
 	case strings.HasSuffix(line, shim.WhileItRan):
 		return &vmm.Exit{Code: shim.StepFailed, Reason: ShareLost, Message: "virtiofsd, which serves its shared directories, has ended: " +
 			LastLines(strings.TrimPrefix(line, shim.StepSays), 1, 300)}

@@ -11,6 +11,7 @@ import (
 const (
 	overheadMiB  = 256  // for the hypervisor and its helpers
 	emulatedMiB  = 1024 // for QEMU's translation cache, without KVM
+	serverMiB    = 64   // for the block server of each replicated volume
 	overheadCPU  = 50   // hundredths of a CPU, for threads other than vCPUs
 	vmTasks      = 1024 // threads and processes, besides the vcpus
 	programTasks = 4096 // threads and processes of a plain program
@@ -25,6 +26,11 @@ func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 	memory += overheadMiB
 	if emulates {
 		memory += emulatedMiB
+	}
+	for _, m := range a.GetVolumes() {
+		if m.GetVolume().GetReplication() != nil {
+			memory += serverMiB
+		}
 	}
 	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: cpus * 100, Processes: cpus + vmTasks}
 	if a.GetSpec().GetProcess() != nil {

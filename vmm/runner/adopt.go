@@ -128,7 +128,9 @@ func (v *vm) adoptInstance() {
 		v.cancelStart()
 	}
 	if v.alive {
-		v.h.volumes.Adopt(v.uid, rec.Volumes)
+		if v.h.volumes.Adopt(v.uid, rec.Volumes); !rec.Incoming && rec.HandedOver == 0 {
+			v.h.volumes.BeginSessions(v.uid, nil)
+		}
 		rec.Exit, rec.NeverRan = nil, false
 	} else {
 		v.releaseResources()

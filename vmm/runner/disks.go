@@ -88,7 +88,13 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 		maps.Copy(r.Own, v.rec.Own)
 	}
 	missing := &missingDisks{}
-	for _, d := range a.Assignment.GetDisks() {
+	disks := slices.Clone(a.Assignment.GetDisks())
+	for _, m := range a.Assignment.GetVolumes() {
+		if m.From != nil && !v.h.volumes.Has(m.GetVolume().GetUid()) { // this start turns the disk into a volume
+			disks = append(disks, m.From)
+		}
+	}
+	for _, d := range disks {
 		path, err := pathOfDisk(a.Assignment.Spec, d.Name)
 		if err != nil {
 			return err

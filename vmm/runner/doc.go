@@ -18,8 +18,10 @@
 //	RUN/host.lock                allows one daemon per host identity
 //	RUN/boot, RUN/kvm.json       the host's boot id; whether KVM is usable
 //	RUN/leases/*.lease           the lease pages, see package lease
+//	RUN/b/                       the control sockets of block servers, see package blockserver
 //	RUN/v/<uid, hashed>/         a VM's run directory, see package vmdir, with:
 //	    qmp con agent            QEMU's sockets
+//	    nbd0, nbd1, ...          the sockets of its block servers
 //	    qemu.log                 QEMU's own output
 //	    api vmm.log              socket and log of cloud-hypervisor or Firecracker
 //	    events                   output of cloud-hypervisor's event monitor

@@ -29,10 +29,14 @@ import (
 	"github.com/blixard/blixard/vmm/shim/lease"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/storage/artifact"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 // TestMain lets the test binary also act as the shim and as a hypervisor.
 func TestMain(m *testing.M) {
+	if blockserver.Called() {
+		os.Exit(blockserver.Main())
+	}
 	if routerproc.Called() {
 		os.Exit(routerproc.Main())
 	}

@@ -22,10 +22,11 @@ func (l layout) runsDir() string { return filepath.Join(l.run, "v") }
 func (l layout) runOf(uid string) string {
 	return filepath.Join(l.runsDir(), hostfs.ShortHash(16, uid))
 }
-func (l layout) leasesDir() string { return filepath.Join(l.run, "leases") }
-func (l layout) routerDir() string { return filepath.Join(l.run, "router") }
-func (l layout) statesDir() string { return filepath.Join(l.state, "vms") }
-func (l layout) trashDir() string  { return filepath.Join(l.state, "trash") }
+func (l layout) leasesDir() string  { return filepath.Join(l.run, "leases") }
+func (l layout) routerDir() string  { return filepath.Join(l.run, "router") }
+func (l layout) serversDir() string { return filepath.Join(l.run, "b") }
+func (l layout) statesDir() string  { return filepath.Join(l.state, "vms") }
+func (l layout) trashDir() string   { return filepath.Join(l.state, "trash") }
 
 func (l layout) stateOf(uid string) string      { return filepath.Join(l.statesDir(), uid) }
 func (l layout) consolePath(uid string) string  { return filepath.Join(l.stateOf(uid), "console.log") }
@@ -41,7 +42,7 @@ func (l layout) createDirs(boot string) error {
 	}
 	bootFile := filepath.Join(l.run, "boot")
 	if last, err := vmdir.ReadFile(bootFile, 100); err == nil && string(last) != boot {
-		if err := errors.Join(os.RemoveAll(l.runsDir()), os.RemoveAll(l.leasesDir()), os.RemoveAll(l.routerDir())); err != nil {
+		if err := errors.Join(os.RemoveAll(l.runsDir()), os.RemoveAll(l.leasesDir()), os.RemoveAll(l.routerDir()), os.RemoveAll(l.serversDir())); err != nil {
 			return fmt.Errorf("remove the files of the last boot: %w", err)
 		}
 	}

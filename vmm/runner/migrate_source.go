@@ -180,6 +180,7 @@ func (v *vm) finishSend(l *outgoingMigration) {
 // recordHandover durably records that the guest has left, and only then reports it. A failed write
 // is retried every second, while the guest runs on neither host.
 func (v *vm) recordHandover(migration uint64) {
+	v.h.volumes.CloseSessions(v.uid) // so that the target's sessions compare nothing
 	if v.checkExit(); !v.alive || v.rec.HandedOver != 0 {
 		// An instance that has exited was reported as Down, and may be restarted here soon. So it must not
 		// be handed over any more.

@@ -77,7 +77,7 @@ func (v *vm) onIncomingState(s driver.State) {
 
 // takeOver resumes a guest that has arrived, after durably clearing the incoming marks of its
 // volumes and record.
-func (v *vm) takeOver(ctx context.Context, i shim.Instance, boot *logv1.BootReport) error {
+func (v *vm) takeOver(ctx context.Context, i shim.Instance, a *logv1.Assignment) error {
 	v.checkExit()
 	if v.rec != nil && v.rec.Instance == i && i.Attempt == 0 { // only its disks have arrived
 		r := *v.rec
@@ -102,11 +102,12 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance, boot *logv1.BootRepo
 	}
 	migrationStepHook(v.paths.Run, "unmarked")
 	v.rec.Incoming = false
-	v.rec.setBoot(boot)
+	v.rec.setBoot(a.GetArrivingBoot())
 	if err := v.rec.writeFile(v.paths.State); err != nil {
 		v.rec.Incoming = true
 		return err
 	}
+	v.h.volumes.BeginSessions(v.uid, a.GetVolumes())                        // the guest's requests wait for them
 	v.incoming, v.ready, v.paused, v.startedAt = 0, true, true, time.Time{} // don't measure a boot time for a migrated guest
 	migrationStepHook(v.paths.Run, "resuming")
 	ctx, cancel := context.WithTimeout(ctx, driver.RequestTimeout)
@@ -226,7 +227,7 @@ func (v *vm) readShape() string {
 func (v *vm) syncDisks() error {
 	var all []error
 	for _, o := range v.rec.Volumes {
-		if o.Writes {
+		if o.Writes && o.Server == "" {
 			all = append(all, durable.SyncFile(v.h.volumes.DiskPath(o.Volume)))
 		}
 	}

@@ -134,7 +134,10 @@ func (v *vm) grantFileAccess(a vmm.Action, c driver.Command) error {
 	}
 	files = append(files, c.ConfigFiles...)
 	var shared []string
-	for _, o := range storage.VolumesOf(a.Assignment) {
+	for _, o := range v.rec.Volumes {
+		if o.Server != "" { // the block server gets descriptors
+			continue
+		}
 		if o.Writes {
 			files = append(files, v.h.volumes.DiskPath(o.Volume))
 		} else {

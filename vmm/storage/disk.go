@@ -25,6 +25,8 @@ type Disk struct {
 	Bytes      int64  // as the guest sees it
 	// Limits in bytes and operations per second; 0 is unlimited.
 	BytesPerSecond, OpsPerSecond uint64
+	// Server names the block server of a replicated disk. The hypervisor must then use its NBD Socket instead of Path.
+	Server, Socket string
 }
 
 // ErrDiskFull means that the host has no space for a disk or a volume.
@@ -70,8 +72,11 @@ func CheckSpaceForImage(state string, image *logv1.Image) error {
 
 // CreateDisk atomically creates a VM's own disk. An existing disk holds the VM's data, and is only
 // grown. With a nil store, the disk stays empty for a migration to fill.
-func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) (err error) {
-	path := DiskPath(state, d.Name)
+func CreateDisk(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk) error {
+	return createDiskAt(ctx, store, DiskPath(state, d.Name), d)
+}
+
+func createDiskAt(ctx context.Context, store *artifact.Store, path string, d *logv1.Disk) (err error) {
 	defer func() {
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EFBIG) {
 			err = fmt.Errorf("%w: disk %s: %w", ErrDiskFull, d.Name, err)

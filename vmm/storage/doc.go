@@ -12,6 +12,8 @@
 // Data moves between hosts as a stream of logv1.VolumeData: a header, the chunks that are not zero, and
 // a checksum. Each Send function has a Receive function, which creates nothing from a damaged stream.
 //
+// A volume can be one of several copies. Package blockserver then writes it: see copies.go.
+//
 // The package has no notion of a running VM. The runner acquires volumes before a start, and releases
 // them after the exit.
 package storage

@@ -151,7 +151,9 @@ func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
 		v.log.Warn("failed to list the volumes", "err", err)
 	}
 	for _, r := range inv.GetVolumes() {
-		if r.Absent || r.Arriving || slices.ContainsFunc(v.orders, func(o *logv1.VolumeOrder) bool { return o.Uid == r.Uid }) {
+		if r.Absent || r.Arriving || slices.ContainsFunc(v.orders, func(o *logv1.VolumeOrder) bool {
+			return o.Uid == r.Uid && (o.Replication == nil || o.Copy == r.Copy || r.Error != "")
+		}) {
 			continue
 		}
 		if st, _ := os.Lstat(v.DiskPath(r.Uid)); isHardLinked(st) {

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/qcow2"
 )
 
@@ -26,6 +28,7 @@ import (
 //
 //	STATE/volumes/<uid>/volume.json   metadata
 //	STATE/volumes/<uid>/disk          data
+//	STATE/volumes/<uid>/label, key    of a replicated volume: see copies.go
 //	STATE/volumes/<uid>.new/          an incomplete volume
 //
 // A volume is created and removed atomically, by a rename. Only an explicit order removes it. A
@@ -43,6 +46,9 @@ type Volumes struct {
 	root, trash string
 	observe     func(*logv1.VolumeInventory)
 	log         *slog.Logger
+	servers     *blockserver.Supervisor
+	ctx         context.Context // ends with Close
+	cancel      context.CancelFunc
 
 	mu           sync.Mutex
 	revision     uint64 // revision of orders
@@ -52,11 +58,18 @@ type Volumes struct {
 	busy         map[string]string          // by volume: why it is reserved
 	failed       map[string]string          // by volume: the last error
 	lastReported *logv1.VolumeInventory
+
+	// These maps are by volume, and concern replicated volumes.
+	lastCopy         map[string]uint64             // the copy that existed refers to
+	guests           map[string]*guestServer       // of the VM that writes the volume
+	assigned         map[string]*logv1.VolumeOrder // from the assignment of that VM
+	conversions      map[string]chan struct{}      // closed at the end
+	conversionErrors map[string]error              // until RetryOrders
 }
 
 const (
 	volumeFile = "volume.json"
-	volumeDisk = "disk"
+	volumeDisk = blockserver.DiskFile
 )
 
 // RetryInterval is how often [Volumes.RetryOrders] should be called.
@@ -76,9 +89,12 @@ type volumeRecord struct {
 
 // NewVolumes returns the volumes below the directory state. observe gets each new inventory.
 func NewVolumes(state, trash string, log *slog.Logger, observe func(*logv1.VolumeInventory)) *Volumes {
+	ctx, cancel := context.WithCancel(context.Background())
 	return &Volumes{
-		root: filepath.Join(state, "volumes"), trash: trash, observe: observe, log: log,
+		root: filepath.Join(state, "volumes"), trash: trash, observe: observe, log: log, ctx: ctx, cancel: cancel,
 		open: map[string]map[string]bool{}, busy: map[string]string{}, existed: map[string]bool{}, failed: map[string]string{},
+		lastCopy: map[string]uint64{}, guests: map[string]*guestServer{}, assigned: map[string]*logv1.VolumeOrder{},
+		conversions: map[string]chan struct{}{}, conversionErrors: map[string]error{},
 	}
 }
 
@@ -87,6 +103,12 @@ func (v *Volumes) Recover() error {
 	incomplete, err := filepath.Glob(filepath.Join(v.root, "*"+tempSuffix))
 	for _, dir := range incomplete {
 		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	converted, _ := filepath.Glob(filepath.Join(v.root, "*", convertedDisk))
+	for _, path := range converted {
+		if r, unreadable := v.readRecord(filepath.Base(filepath.Dir(path))); unreadable == nil {
+			err = errors.Join(err, v.finishConversion(r))
+		}
 	}
 	return errors.Join(err, durable.MkdirAll(v.root, 0o700))
 }
@@ -110,8 +132,12 @@ func (v *Volumes) SetOrders(orders []*logv1.VolumeOrder, revision uint64) {
 	if revision < v.revision {
 		return
 	}
+	isFirst := v.revision == 0
 	v.orders, v.revision = orders, revision
-	v.applyOrders()
+	v.syncServers() // a guest may be waiting for a Drop, and a removal may be slow
+	if v.applyOrders(); isFirst && v.servers != nil {
+		v.servers.Sweep()
+	}
 	v.reportInventory(true)
 }
 
@@ -119,6 +145,7 @@ func (v *Volumes) SetOrders(orders []*logv1.VolumeOrder, revision uint64) {
 func (v *Volumes) RetryOrders() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	clear(v.conversionErrors)
 	v.applyOrders()
 	v.reportInventory(false)
 }
@@ -135,16 +162,19 @@ func (v *Volumes) applyOrders() {
 		case o.Remove:
 			err = v.remove(o)
 		case o.Arriving: // the VM's Receive creates the volume
+		case o.Replication != nil && v.exists(o.Uid):
+			err = v.ensure(o)
 		case v.isOpen(o.Uid) || v.busy[o.Uid] != "": // a volume in use grows later
-		case o.Written && !o.Made && !v.exists(o.Uid): // an upload creates the volume
+		case o.Written && !o.Made && !v.exists(o.Uid) && !isMirror(o): // an upload or a start creates the volume
 		default:
 			err = v.ensure(o)
 		}
-		if err != nil {
+		if err != nil && !errors.Is(err, errOtherCopy) { // the report shows the id of that copy
 			v.failed[o.Uid] = err.Error()
 			v.log.Warn("a volume can't be used", "err", err)
 		}
 	}
+	v.syncServers()
 }
 
 func (v *Volumes) isOpen(uid string) bool { return len(v.open[uid]) > 0 }
@@ -168,11 +198,14 @@ func (v *Volumes) ensure(o *logv1.VolumeOrder) (err error) {
 		if err := v.markArrived(o.Uid, o.Copy); err != nil {
 			return err
 		}
+		if o.Replication != nil {
+			return v.ensureCopy(o)
+		}
 		return v.grow(o)
-	case o.Made || v.existed[o.Uid]:
+	case o.Made || v.hasExisted(o):
 		return fmt.Errorf("the directory %s is missing on this host; Blixard does not create it again, because an empty disk would hide the loss",
 			v.dirOf(o.Uid))
-	case o.Written:
+	case o.Written && !isMirror(o):
 		return errors.New("the data have not arrived yet")
 	}
 	size := int64(o.SizeMib) << 20
@@ -232,6 +265,11 @@ func (v *Volumes) install(o *logv1.VolumeOrder, write func(path string) error) e
 	defer os.RemoveAll(tmp)
 	if err := write(filepath.Join(tmp, volumeDisk)); err != nil {
 		return err
+	}
+	if o.Replication != nil {
+		if err := blockserver.CreateLabel(tmp, firstLabel(o)); err != nil {
+			return err
+		}
 	}
 	if err := vmdir.WriteJSON(tmp, volumeFile, volumeRecord{1, o.Uid, o.Name, o.Format, o.Copy, o.Arriving}); err != nil {
 		return err
@@ -378,18 +416,21 @@ func (v *Volumes) list() (*logv1.VolumeInventory, error) {
 		if r == nil {
 			r = &logv1.VolumeReport{Uid: uid}
 		}
-		v.existed[uid] = !r.Arriving
+		v.existed[uid], v.lastCopy[uid] = !r.Arriving, r.Copy
 		if r.Error = v.failed[uid]; r.Error == "" && err != nil {
 			r.Error = err.Error()
 		}
+		v.reportCopy(r)
 		r.Error = strings.ToValidUTF8(r.Error, "?")
 		inv.Volumes = append(inv.Volumes, r)
 	}
 	for _, o := range v.orders {
 		if why := v.failed[o.Uid]; why != "" && !present[o.Uid] {
-			inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{
-				Uid: o.Uid, Name: o.Name, Format: o.Format, Absent: true, Error: strings.ToValidUTF8(why, "?"),
-			})
+			r := &logv1.VolumeReport{Uid: o.Uid, Name: o.Name, Format: o.Format, Absent: true, Error: strings.ToValidUTF8(why, "?")}
+			if o.Replication != nil {
+				r.Copy = o.Copy
+			}
+			inv.Volumes = append(inv.Volumes, r)
 		}
 	}
 	slices.SortFunc(inv.Volumes, func(a, b *logv1.VolumeReport) int { return strings.Compare(a.Uid, b.Uid) })

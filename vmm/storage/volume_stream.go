@@ -18,7 +18,7 @@ func (v *Volumes) uploadOrder(uid string) *logv1.VolumeOrder {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, o := range v.orders {
-		if o.Uid == uid && o.Written && !o.Remove {
+		if o.Uid == uid && o.Written && !o.Remove && !isMirror(o) {
 			return o
 		}
 	}
@@ -44,12 +44,15 @@ func (v *Volumes) reserve(ctx context.Context, uid string) (o *logv1.VolumeOrder
 		return nil, nil, fmt.Errorf("%w: the volume exists already, or is being written", ErrTransfer)
 	}
 	v.busy[uid] = "the volume is being written"
-	return o, func() {
-		v.mu.Lock()
-		defer v.mu.Unlock()
-		delete(v.busy, uid)
-		v.reportInventory(true)
-	}, nil
+	return o, func() { v.unreserve(uid) }, nil
+}
+
+func (v *Volumes) unreserve(uid string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	delete(v.busy, uid)
+	v.syncServers()
+	v.reportInventory(true)
 }
 
 // Receive atomically creates a volume from the messages that next returns. The cluster's order

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -11,32 +12,44 @@ import (
 type OpenVolume struct {
 	Volume string `json:"volume"`
 	Writes bool   `json:"writes,omitempty"`
+	// Server is Disk.Server.
+	Server string `json:"server,omitempty"`
 }
 
 // VolumesOf returns the volumes that an assignment opens.
 func VolumesOf(a *logv1.Assignment) (list []OpenVolume) {
 	for _, m := range a.GetVolumes() {
-		list = append(list, OpenVolume{m.GetVolume().GetUid(), !m.ReadOnly})
+		list = append(list, OpenVolume{Volume: m.GetVolume().GetUid(), Writes: !m.ReadOnly})
 	}
 	return list
 }
 
 // Acquire creates or grows the volumes of a starting VM, marks them as open, and returns
 // their disks in order. Two VMs can share a volume only if both open it read-only.
-func (v *Volumes) Acquire(vm string, mounts []*logv1.VolumeConfig) (list []Disk, err error) {
+func (v *Volumes) Acquire(vm string, mounts []*logv1.VolumeConfig) ([]Disk, error) {
+	return v.acquire(vm, mounts, false)
+}
+
+// AcquireIncoming is Acquire for the target of a live migration. Mirrors receive their streams until BeginSessions.
+func (v *Volumes) AcquireIncoming(vm string, mounts []*logv1.VolumeConfig) ([]Disk, error) {
+	return v.acquire(vm, mounts, true)
+}
+
+func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bool) (list []Disk, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	defer func() {
 		if err != nil {
 			v.releaseLocked(vm)
 		}
+		v.syncServers()
 		v.reportInventory(false)
 	}()
 	if err := v.checkIncomingSpace(mounts); err != nil {
 		return nil, err
 	}
 	for _, m := range mounts {
-		o := m.GetVolume()
+		o := v.newestOrder(m.GetVolume())
 		if err := CheckUID(o.GetUid()); err != nil {
 			return nil, err
 		}
@@ -60,15 +73,21 @@ func (v *Volumes) Acquire(vm string, mounts []*logv1.VolumeConfig) (list []Disk,
 				return nil, err
 			}
 		}
-		v.markOpen(vm, OpenVolume{o.Uid, !m.ReadOnly})
+		v.markOpen(vm, OpenVolume{Volume: o.Uid, Writes: !m.ReadOnly})
 		format := "raw"
 		if o.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 {
 			format = "qcow2"
 		}
-		list = append(list, Disk{
+		d := Disk{
 			Name: m.Disk, Path: v.DiskPath(o.Uid), ReadOnly: m.ReadOnly, Format: format,
 			BytesPerSecond: m.Limit.GetBytesPerSecond(), OpsPerSecond: m.Limit.GetOpsPerSecond(),
-		})
+		}
+		if o.Replication != nil || blockserver.HasLabel(v.dirOf(o.Uid)) {
+			if err := v.openCopy(vm, o, isIncoming, &d); err != nil {
+				return nil, fmt.Errorf("can't open the volume %s: %w", o.Name, err)
+			}
+		}
+		list = append(list, d)
 	}
 	return list, nil
 }
@@ -81,12 +100,14 @@ func (v *Volumes) markOpen(vm string, o OpenVolume) {
 	v.open[o.Volume][vm] = v.open[o.Volume][vm] || o.Writes
 }
 
-// Adopt records the open volumes of a VM that an earlier daemon started.
+// Adopt records the open volumes of a VM that an earlier daemon started. If its guest may run, BeginSessions must follow.
 func (v *Volumes) Adopt(vm string, list []OpenVolume) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, o := range list {
-		v.markOpen(vm, o)
+		if v.markOpen(vm, o); o.Server != "" {
+			v.guests[o.Volume] = &guestServer{vm: vm, name: o.Server}
+		}
 	}
 }
 
@@ -95,7 +116,11 @@ func (v *Volumes) Adopt(vm string, list []OpenVolume) {
 func (v *Volumes) Release(vm string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.releaseLocked(vm)
+	released := v.releaseLocked(vm)
+	if released {
+		v.syncServers()
+	}
+	return released
 }
 
 func (v *Volumes) releaseLocked(vm string) (released bool) {
@@ -103,7 +128,10 @@ func (v *Volumes) releaseLocked(vm string) (released bool) {
 		if _, has := by[vm]; !has {
 			continue
 		}
-		released = true
+		if released = true; by[vm] {
+			delete(v.guests, uid)
+			delete(v.assigned, uid)
+		}
 		if delete(by, vm); len(by) == 0 {
 			delete(v.open, uid)
 			if err := hostfs.ReclaimFile(v.DiskPath(uid)); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/local"
 	"github.com/blixard/blixard/vmm/network/router/routerproc"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 // Run runs a command line, and returns the exit code. A signal or the end of ctx interrupts the command.
@@ -26,6 +27,9 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	if routerproc.Called() { // and as the router of its host
 		return routerproc.Main()
+	}
+	if blockserver.Called() { // and for each copy of a volume
+		return blockserver.Main()
 	}
 	ctx, stop := signal.NotifyContext(ctx, session.EndSignals(args)...)
 	defer stop()

@@ -325,7 +325,7 @@ func (d *daemon) openListeners() (listeners []net.Listener, err error) {
 		port, err := d.reopenPort()
 		return append(listeners, port...), err
 	}
-	port, err := mtls.Listen(d.cfg.Listen, d.tls, d.relayTargets)
+	port, err := d.listenAt(d.cfg.Listen)
 	if err != nil {
 		return listeners, listenError(d.cfg.Listen, err)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/rpc/socket"
 	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 const (
@@ -98,6 +99,15 @@ func runDirInUse(dataDir string) string {
 func VMDirs(runDir string) []string {
 	dirs, _ := filepath.Glob(filepath.Join(runDir, "*", "v", "*"))
 	return dirs
+}
+
+// KillBlockServers kills the block servers below runDir, as a loss of power would.
+func KillBlockServers(runDir string) (err error) {
+	dirs, _ := filepath.Glob(filepath.Join(runDir, "*", "b"))
+	for _, dir := range dirs {
+		err = errors.Join(err, blockserver.Kill(dir))
+	}
+	return err
 }
 
 // EndRouters calls end, which is router.Leave or router.Kill, for each router below runDir.

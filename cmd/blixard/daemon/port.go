@@ -24,6 +24,7 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
 // A node with Config.Listen = NoPort opens a port when it invites a machine or a user, or joins a
@@ -154,11 +155,20 @@ func (d *daemon) listenFor(advertise string) (net.Listener, error) {
 		return nil, err
 	}
 	if net.ParseIP(host) != nil {
-		if l, err := mtls.Listen(advertise, d.tls, d.relayTargets); !errors.Is(err, syscall.EADDRNOTAVAIL) {
+		if l, err := d.listenAt(advertise); !errors.Is(err, syscall.EADDRNOTAVAIL) {
 			return l, err
 		}
 	}
-	return mtls.Listen(":"+port, d.tls, d.relayTargets)
+	return d.listenAt(":" + port)
+}
+
+// listenAt opens the port of the node, which also takes the streams for the mirrors of volumes.
+func (d *daemon) listenAt(address string) (net.Listener, error) {
+	return mtls.Listen(address, d.tls, d.relayTargets, mtls.Protocol{Marker: blockserver.Marker, Accept: func(c *net.TCPConn) {
+		if h, err := (localHost{d}).runner(); err == nil {
+			h.AcceptCopyStream(c)
+		}
+	}})
 }
 
 // relayTargets returns the servers to which a host passes the connections of users.

@@ -260,13 +260,13 @@ func (n *Node) RunningVMs() map[string]shim.State {
 	return running
 }
 
-// KillVMs kills the shims and VMs that a stopped daemon has left running.
+// KillVMs kills the shims, VMs and block servers that a stopped daemon has left running.
 func (n *Node) KillVMs() error {
 	var errs []error
 	for _, dir := range n.VMDirs() {
 		errs = append(errs, shims.Sweep(dir))
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, daemon.KillBlockServers(n.RunDir))...)
 }
 
 // Release ends the VMs and the router of a stopped node, and removes the run directory that NewNode has created.

@@ -52,7 +52,7 @@ func (d *Driver) newCommand(b driver.Boot, argv []string) (driver.Command, error
 	if err := httpvm.RemoveStale(dir, eventsFile); err != nil {
 		return driver.Command{}, err
 	}
-	return b.AddShareSteps(driver.Command{
+	return b.AddSteps(driver.Command{
 		Argv: argv, Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.Run, BalloonMiB: b.BalloonMiB(),
 		Stdin: dir.ConsoleInput(true), Output: dir.ConsoleLog(), // cloud-hypervisor reads only from a terminal
 		Logs: append(b.VsockLogs(), dir.WithPipe(dir.HypervisorLog(eventsFile)), dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))),

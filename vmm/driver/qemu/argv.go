@@ -43,6 +43,14 @@ func sharedMemory(b driver.Boot) string {
 	return ",memory-backend=" + memoryBackend
 }
 
+const (
+	// nbdFile connects a drive to its block server. If that ends, the delay holds the guest's requests until the shim
+	// has ended the VM. QEMU never reconnects, which would lose writes: a block server accepts only one connection.
+	nbdFile = "file.driver=nbd,file.reconnect-delay=60,file.server.type=unix,file.server.path="
+	// nbdGeometry keeps QEMU from reading the disk at its start, when the block server does not answer yet.
+	nbdGeometry = ",cyls=16383,heads=16,secs=63"
+)
+
 // driveID returns QEMU's name of the disk with index i.
 func driveID(i int) string { return fmt.Sprintf("d%d", i) }
 
@@ -104,9 +112,13 @@ func (m Machine) buildArgv(b driver.Boot) ([]string, error) {
 		if d.OpsPerSecond > 0 {
 			access += fmt.Sprintf(",throttling.iops-total=%d", d.OpsPerSecond)
 		}
+		file, geometry := "file="+escapeCommas(d.Path), ""
+		if d.Socket != "" {
+			file, geometry = nbdFile+escapeCommas(d.Socket), nbdGeometry
+		}
 		argv = append(argv,
-			"-drive", fmt.Sprintf("id=%s,file=%s,if=none,format=%s,cache=writeback,discard=unmap%s", driveID(i), escapeCommas(d.Path), d.Format, access),
-			"-device", fmt.Sprintf("%s,drive=%s,serial=%s", VirtioDevice(b.Q35, "blk"), driveID(i), escapeCommas(d.Name)))
+			"-drive", fmt.Sprintf("id=%s,%s,if=none,format=%s,cache=writeback,discard=unmap%s", driveID(i), file, d.Format, access),
+			"-device", fmt.Sprintf("%s,drive=%s,serial=%s%s", VirtioDevice(b.Q35, "blk"), driveID(i), escapeCommas(d.Name), geometry))
 	}
 	for i, n := range b.NICs {
 		argv = append(argv, InterfaceArgs(b.Q35, fmt.Sprintf("n%d", i), n)...)

@@ -58,11 +58,11 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 		return driver.Command{}, err
 	}
 	for i, disk := range b.Disks {
-		if !disk.ReadOnly {
+		if !disk.ReadOnly && disk.Socket == "" { // the target of a migration has a copy of the others
 			c.WritableDrives = append(c.WritableDrives, driveID(i))
 		}
 	}
-	return b.AddShareSteps(c), nil
+	return b.AddSteps(c), nil
 }
 
 // OpenSession implements driver.Driver. The result is a *Session.

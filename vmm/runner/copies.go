@@ -1,0 +1,115 @@
+package runner
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+)
+
+// startSupervisor prepares the block servers of replicated volumes, before the VMs are adopted.
+func (h *Host) startSupervisor() (err error) {
+	var isQueued atomic.Bool
+	cfg := blockserver.Config{Dir: h.paths.serversDir(), Cgroup: h.cfg.Spawner.Cgroup, Log: h.cfg.Log, Changed: func() {
+		if !isQueued.Swap(true) {
+			h.volumeQueue.push(func() {
+				isQueued.Store(false)
+				h.volumes.Refresh()
+			})
+		}
+	}}
+	if h.users != nil {
+		cfg.User = new(h.users.Last())
+	}
+	h.servers, err = blockserver.NewSupervisor(cfg)
+	h.volumes.UseServers(h.servers)
+	return err
+}
+
+// AcceptCopyStream passes an unauthenticated connection, which has begun with blockserver.Marker, to its mirror.
+func (h *Host) AcceptCopyStream(c *net.TCPConn) { h.servers.Accept(c) }
+
+// serveDisks gives the replicated disks of a boot their sockets, and records their block servers.
+func serveDisks(h *Host, r *record, b *driver.Boot) error {
+	for i := range b.Disks {
+		d := &b.Disks[i]
+		if d.Server == "" {
+			continue
+		}
+		d.Socket = filepath.Join(b.Dir.Run, fmt.Sprintf("nbd%d", i))
+		step, err := h.servers.GuestStep(d.Server, d.Socket, uint64(d.Bytes), r.User)
+		if err != nil {
+			return fmt.Errorf("prepare the block server of the disk %s: %w", d.Name, err)
+		}
+		if b.Servers == nil {
+			b.Servers = &shim.Steps{FinishSeconds: uint32(blockserver.CloseTimeout/time.Second) + 1}
+		}
+		b.Servers.Beside, b.Servers.Sockets = append(b.Servers.Beside, step), append(b.Servers.Sockets, d.Socket)
+		for j, o := range r.Volumes {
+			if h.volumes.DiskPath(o.Volume) == d.Path {
+				r.Volumes[j].Server = d.Server
+			}
+		}
+	}
+	return nil
+}
+
+// prefetcher fetches the artifacts that the VMs of this host's mirrors need for a start. The store keeps an artifact
+// as long as the cluster has it.
+type prefetcher struct {
+	mu        sync.Mutex
+	wanted    []*logv1.ArtifactSource
+	isRunning bool
+}
+
+// setOrders replaces the list, and fetches in the background.
+func (p *prefetcher) setOrders(h *Host, orders []*logv1.VolumeOrder) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.wanted = nil
+	for _, o := range orders {
+		p.wanted = append(p.wanted, o.GetReplication().GetPrefetch()...)
+	}
+	if len(p.wanted) > 0 && !p.isRunning {
+		p.isRunning = true
+		h.workers.Go(func() { p.run(h.ctx, h) })
+	}
+}
+
+func (p *prefetcher) run(ctx context.Context, h *Host) {
+	var fetched []*logv1.ArtifactSource // the list of the last round, if that has succeeded
+	for ctx.Err() == nil {
+		p.mu.Lock()
+		wanted := p.wanted
+		p.isRunning = !slices.EqualFunc(wanted, fetched, func(a, b *logv1.ArtifactSource) bool { return proto.Equal(a, b) })
+		isRunning := p.isRunning
+		p.mu.Unlock()
+		if !isRunning {
+			return
+		}
+		fetched = wanted
+		for _, source := range wanted {
+			if err := h.cfg.Store.Ensure(ctx, h.cfg.Fetcher, source); err != nil && ctx.Err() == nil {
+				h.cfg.Log.Warn("failed to fetch a file for the VM of a copy; trying again", "err", err)
+				fetched = nil
+			}
+		}
+		if fetched == nil && wanted != nil {
+			select {
+			case <-ctx.Done():
+			case <-time.After(prepareRetry):
+			}
+		}
+	}
+}

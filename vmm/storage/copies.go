@@ -1,0 +1,349 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/durable"
+	"github.com/blixard/blixard/vmm/replica"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
+	"github.com/blixard/blixard/vmm/storage/artifact"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
+)
+
+// A copy of a replicated volume is a volume with a label and a key. Only a block server writes to it:
+//
+//	a VM has it open for writing   the order   block server
+//	and its guest may run here     any         the session of that guest
+//	and its guest may not          mirror      a receiver, on the target or the old source of a live migration
+//	without a session              any         none: the VM was started before the volume had copies
+//	no                             mirror      a receiver
+//	no                             writer      a session without a guest, while replica.NeedsSession
+
+// guestServer is the block server under the shim of a VM.
+type guestServer struct {
+	vm, name string
+	isActive bool // the guest may run here
+}
+
+// errOtherCopy means that the directory of a volume has another copy than the order names.
+var errOtherCopy = errors.New("this host has another copy of the volume, which 'blixard disk list --left' shows")
+
+// UseServers sets the supervisor that replicated volumes need. The call must precede all orders and starts.
+func (v *Volumes) UseServers(s *blockserver.Supervisor) { v.servers = s }
+
+// Refresh reports the inventory, if it has changed.
+func (v *Volumes) Refresh() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.reportInventory(false)
+}
+
+// Close cancels the conversions, and waits for them.
+func (v *Volumes) Close() {
+	v.mu.Lock()
+	v.cancel()
+	running := slices.Collect(maps.Values(v.conversions))
+	v.mu.Unlock()
+	for _, done := range running {
+		<-done
+	}
+}
+
+func isMirror(o *logv1.VolumeOrder) bool { return o.GetReplication() != nil && !o.Replication.Writer }
+
+func firstLabel(o *logv1.VolumeOrder) *logv1.CopyLabel {
+	if isMirror(o) {
+		return replica.NewLabel(o.Replication)
+	}
+	return &logv1.CopyLabel{}
+}
+
+// newerOrder returns the order with the higher version, or else a. Either may be nil.
+func newerOrder(a, b *logv1.VolumeOrder) *logv1.VolumeOrder {
+	x, y := a.GetReplication(), b.GetReplication()
+	if y != nil && (x == nil || cmp.Or(cmp.Compare(x.Generation, y.Generation), cmp.Compare(x.Version, y.Version)) < 0) {
+		return b
+	}
+	return a
+}
+
+// newestOrder returns an assignment's order for a volume, unless the host's list has a newer one.
+func (v *Volumes) newestOrder(o *logv1.VolumeOrder) *logv1.VolumeOrder {
+	if i := slices.IndexFunc(v.orders, func(listed *logv1.VolumeOrder) bool { return listed.Uid == o.GetUid() }); i >= 0 {
+		return newerOrder(o, v.orders[i])
+	}
+	return o
+}
+
+// hasExisted reports whether the file of an order was seen since the daemon started.
+func (v *Volumes) hasExisted(o *logv1.VolumeOrder) bool {
+	return v.existed[o.Uid] && (!isMirror(o) || v.lastCopy[o.Uid] == o.Copy)
+}
+
+// ensureCopy prepares an existing directory for an order with replication. What a VM has open is only labelled.
+func (v *Volumes) ensureCopy(o *logv1.VolumeOrder) error {
+	r, err := v.readRecord(o.Uid)
+	if err != nil {
+		return err
+	}
+	if r.Copy != o.Copy {
+		return errOtherCopy
+	}
+	if err := errors.Join(v.finishConversion(r), blockserver.CreateLabel(v.dirOf(o.Uid), firstLabel(o))); err != nil {
+		return err
+	}
+	switch {
+	case v.isOpen(o.Uid) || v.busy[o.Uid] != "":
+		return nil
+	case r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && o.Format != r.Format:
+		return v.startConversion(r)
+	}
+	return v.grow(o)
+}
+
+// syncServers tells the supervisor which block servers should run.
+func (v *Volumes) syncServers() {
+	if v.servers == nil {
+		return
+	}
+	orders := maps.Clone(v.assigned)
+	for _, o := range v.orders {
+		if o.Replication != nil && CheckUID(o.Uid) == nil {
+			orders[o.Uid] = newerOrder(o, orders[o.Uid])
+		}
+	}
+	var wants []blockserver.Want
+	for uid, o := range orders {
+		r, err := v.readRecord(uid)
+		isWritten := slices.Contains(slices.Collect(maps.Values(v.open[uid])), true)
+		switch {
+		case err == nil && r.Copy != o.Copy:
+			delete(orders, uid)
+		case err != nil, r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2, v.busy[uid] != "", !blockserver.HasLabel(v.dirOf(uid)):
+		case isMirror(o) && (!isWritten || v.guests[uid] != nil && !v.guests[uid].isActive), !isWritten && replica.NeedsSession(o.Replication):
+			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Order: o})
+		}
+	}
+	for uid, g := range v.guests {
+		if g.isActive {
+			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Order: orders[uid], Guest: g.name})
+		}
+	}
+	v.servers.Set(wants)
+}
+
+// openCopy completes the disk of a VM for a volume that has a label, and gives a writing guest a block server.
+func (v *Volumes) openCopy(vm string, o *logv1.VolumeOrder, isIncoming bool, d *Disk) error {
+	current, err := v.inspect(o.Uid)
+	if err != nil {
+		return err
+	}
+	isQcow2 := current.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2
+	hasOther := slices.ContainsFunc(o.GetReplication().GetPeers(), func(p *logv1.CopyPeer) bool { return p.InSync })
+	switch {
+	case o.Replication != nil && current.Copy != o.Copy:
+		return errOtherCopy
+	case isMirror(o) && !isIncoming:
+		return errors.New("the copy on this host is not the writer")
+	case d.ReadOnly:
+		d.Format = map[bool]string{true: "qcow2", false: "raw"}[isQcow2]
+		return nil
+	case o.Replication == nil:
+		return errors.New("the volume has copies, and the cluster has not sent their list")
+	case isQcow2:
+		return errors.New("the volume is being converted to raw")
+	case hasOther && v.servers.Failure(o.Uid) != "": // a session would drop the copies that the VM can move to
+		return errors.New(v.servers.Failure(o.Uid))
+	}
+	if _, err := blockserver.ReadLabel(v.dirOf(o.Uid)); err != nil {
+		return err
+	}
+	d.Server, d.Bytes = blockserver.NewGuestName(), int64(current.SizeMib)<<20
+	v.guests[o.Uid], v.assigned[o.Uid] = &guestServer{vm, d.Server, !isIncoming}, o
+	return nil
+}
+
+// BeginSessions gives the block servers of a VM their copies, because its guest may run here. mounts may be nil.
+func (v *Volumes) BeginSessions(vm string, mounts []*logv1.VolumeConfig) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, m := range mounts {
+		if o := m.GetVolume(); v.guests[o.GetUid()] != nil && o.Replication != nil {
+			v.assigned[o.Uid] = newerOrder(o, v.assigned[o.Uid])
+		}
+	}
+	v.setActive(vm, true)
+}
+
+// CloseSessions ends the sessions of a VM whose guest was handed over. The wait for them is bounded.
+func (v *Volumes) CloseSessions(vm string) {
+	v.mu.Lock()
+	names := v.setActive(vm, false)
+	v.mu.Unlock()
+	for _, name := range names {
+		v.servers.AwaitClosed(name)
+	}
+}
+
+func (v *Volumes) setActive(vm string, isActive bool) (names []string) {
+	for _, g := range v.guests {
+		if g.vm == vm {
+			g.isActive, names = isActive, append(names, g.name)
+		}
+	}
+	if len(names) > 0 {
+		v.syncServers()
+	}
+	return names
+}
+
+// reportCopy adds the label of a volume, and the state of its block server, to a report.
+func (v *Volumes) reportCopy(r *logv1.VolumeReport) {
+	if !blockserver.HasLabel(v.dirOf(r.Uid)) {
+		return
+	}
+	var err error
+	if r.Replication, err = blockserver.ReadLabel(v.dirOf(r.Uid)); err != nil {
+		r.Error = cmp.Or(r.Error, err.Error())
+	}
+	if v.servers != nil {
+		r.Error = cmp.Or(v.servers.Report(r.Uid, r.Replication), r.Error)
+	}
+}
+
+// Has reports whether this host has a directory for a volume.
+func (v *Volumes) Has(uid string) bool { return CheckUID(uid) == nil && v.exists(uid) }
+
+// CreateOwn creates the volume that holds the disk d of the VM with the directory state, unless it has existed. The
+// volume takes over the disk's file if m.From names it. Otherwise it has the disk's source, or is blank.
+func (v *Volumes) CreateOwn(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk, m *logv1.VolumeConfig) error {
+	if err := CheckUID(m.GetVolume().GetUid()); err != nil {
+		return err
+	}
+	v.mu.Lock()
+	o, file := v.newestOrder(m.Volume), DiskPath(state, d.Name)
+	isNew := !v.exists(o.Uid) && !o.Made && !v.hasExisted(o) && !isMirror(o) && v.busy[o.Uid] == ""
+	if isNew {
+		v.busy[o.Uid] = "the volume is being created"
+		defer v.unreserve(o.Uid)
+	}
+	v.mu.Unlock()
+	if isNew {
+		d = proto.CloneOf(d)
+		d.SizeMib = o.SizeMib
+		err := v.install(o, func(path string) error {
+			if m.From != nil && hostfs.Exists(file) {
+				if err := errors.Join(os.Link(file, path), hostfs.ReclaimFile(path)); err != nil {
+					return err
+				}
+			}
+			return createDiskAt(ctx, store, path, d) // only grows the linked file
+		})
+		if err != nil {
+			return err
+		}
+	}
+	// The old name goes last, possibly in a later start.
+	old, _ := os.Lstat(file)
+	if now, _ := os.Lstat(v.DiskPath(o.Uid)); !os.SameFile(old, now) {
+		return nil
+	}
+	return errors.Join(os.Remove(file), durable.SyncDir(filepath.Dir(file)))
+}
+
+// convertedDisk is the complete raw file of a conversion. It replaces the disk once the record has the format RAW.
+const convertedDisk = "disk.raw"
+
+// startConversion converts an unused qcow2 volume to raw in the background, or returns why the last attempt has failed.
+func (v *Volumes) startConversion(r volumeRecord) error {
+	if err := cmp.Or(v.ctx.Err(), v.conversionErrors[r.UID]); err != nil {
+		return err
+	}
+	done := make(chan struct{})
+	v.busy[r.UID], v.conversions[r.UID] = "the volume is being converted to raw", done
+	go func() {
+		defer close(done)
+		err := v.convert(r)
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		if r.Format = logv1.VolumeFormat_VOLUME_FORMAT_RAW; err == nil {
+			err = vmdir.WriteJSON(v.dirOf(r.UID), volumeFile, r)
+		}
+		if err != nil {
+			v.conversionErrors[r.UID] = WrapDiskFull(fmt.Errorf("convert the volume to raw: %w", err), ErrDiskFull)
+		}
+		delete(v.busy, r.UID)
+		delete(v.conversions, r.UID)
+		v.applyOrders()
+		v.reportInventory(false)
+	}()
+	return nil
+}
+
+func (v *Volumes) convert(r volumeRecord) error {
+	current, err := v.inspect(r.UID)
+	if err != nil {
+		return err
+	}
+	from, err := os.OpenFile(v.DiskPath(r.UID), os.O_RDONLY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	to, err := durable.Create(filepath.Join(v.dirOf(r.UID), convertedDisk), 0o600)
+	if err != nil {
+		return err
+	}
+	defer to.Close()
+	size := int64(current.SizeMib) << 20
+	if isImage, err := unpackImage(v.ctx, from, to.File, size); err != nil || !isImage {
+		return cmp.Or(err, fmt.Errorf("%s is not a qcow2 image", from.Name()))
+	}
+	if err := to.Truncate(size); err != nil {
+		return err
+	}
+	return to.Commit()
+}
+
+// finishConversion does the last step of a conversion, also after a crash.
+func (v *Volumes) finishConversion(r volumeRecord) error {
+	converted := filepath.Join(v.dirOf(r.UID), convertedDisk)
+	if r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 || !hostfs.Exists(converted) {
+		return nil
+	}
+	return durable.Rename(converted, v.DiskPath(r.UID))
+}
+
+// AwaitConversions converts the volumes of a starting VM to raw, if their orders require that. Acquire reports a failure.
+func (v *Volumes) AwaitConversions(ctx context.Context, mounts []*logv1.VolumeConfig) error {
+	for _, m := range mounts {
+		v.mu.Lock()
+		o := v.newestOrder(m.GetVolume())
+		if o.GetReplication() != nil && v.Has(o.Uid) {
+			_ = v.ensureCopy(o) // Acquire repeats the call
+		}
+		done := v.conversions[o.GetUid()]
+		v.mu.Unlock()
+		if done == nil {
+			continue
+		}
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}

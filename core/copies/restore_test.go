@@ -1,0 +1,83 @@
+package copies
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// label returns the label of a copy that was the writer in one epoch, and has last seen a session in another.
+func label(wrote, session uint64, members ...uint64) *logv1.CopyLabel {
+	l := &logv1.CopyLabel{Session: &logv1.Incarnation{Generation: 1, Index: session}}
+	if wrote != 0 {
+		l.Wrote = &logv1.Incarnation{Generation: 1, Index: wrote}
+	}
+	for _, node := range members {
+		l.Members = append(l.Members, &logv1.CopyID{NodeId: node, Copy: node})
+	}
+	return l
+}
+
+// restored returns a volume of a backup with the writer on host 1 and a mirror on host 2, after the hosts have reported labels.
+func restored(labels map[uint64]*logv1.CopyLabel) (Site, *logv1.ClusterVolume) {
+	s := Site{Generation: 2, Index: 100, HasAllReports: func() bool { return false }, Node: func(id uint64) *logv1.Node {
+		return &logv1.Node{Id: id, Name: fmt.Sprint("n", id), Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+	}}
+	e := s.Edit(&logv1.ClusterVolume{
+		Name: "data", NodeId: 1, Copy: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Status: &logv1.VolumeStatus{Made: true},
+		Replication: &logv1.Replication{}, Copies: []*logv1.VolumeCopy{{NodeId: 2, Copy: 2, Mirror: &logv1.Mirror{InSync: true, Made: true}}},
+	})
+	e.StartSearch()
+	for node, l := range labels {
+		e.Find(node, &logv1.VolumeReport{Copy: node, SizeMib: 1, Replication: &logv1.ReplicationReport{Label: l, Key: make([]byte, keyBytes)}})
+	}
+	e.continueSearch()
+	return s, e.Volume
+}
+
+func describeCopies(v *logv1.ClusterVolume) string {
+	text := fmt.Sprint("set ", InSet(v))
+	for _, c := range v.Copies {
+		text += fmt.Sprint(" mirror ", c.NodeId)
+	}
+	return text
+}
+
+func TestRestoreTakesTheNewestWriterOnceItsMembersHaveReported(t *testing.T) {
+	const waits = "set [] mirror 2"
+	for name, c := range map[string]struct {
+		labels map[uint64]*logv1.CopyLabel
+		want   string
+	}{
+		"nothing has changed":          {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2), 2: label(0, 5)}, "set [1] mirror 2"},
+		"the mirror may have written":  {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2)}, waits},
+		"the writer was alone":         {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1)}, "set [1]"},
+		"the mirror was promoted":      {map[uint64]*logv1.CopyLabel{2: label(9, 9, 2)}, "set [2]"},
+		"only the mirror reports":      {map[uint64]*logv1.CopyLabel{2: label(0, 5)}, waits},
+		"a later copy is the writer":   {map[uint64]*logv1.CopyLabel{1: label(5, 9, 1, 2), 3: label(9, 9, 3, 1)}, "set [3] mirror 1"},
+		"that copy has not reported":   {map[uint64]*logv1.CopyLabel{1: label(5, 9, 1, 2), 2: label(0, 9)}, waits},
+		"a recovery has left a writer": {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1), 2: label(9, 9, 2)}, "set [2]"},
+	} {
+		if _, v := restored(c.labels); describeCopies(v) != c.want {
+			t.Errorf("%s: got %s, want %s", name, describeCopies(v), c.want)
+		}
+	}
+}
+
+func TestRecoveryAfterRestoreRefusesPartialCopy(t *testing.T) {
+	partial := label(0, 5)
+	partial.Partial = true
+	s, v := restored(map[uint64]*logv1.CopyLabel{2: label(0, 5), 3: partial})
+	if err := s.WhyNotRecoverable(v, s.Node(3)); err.GetReason() != text.RecoverPartial.Name {
+		t.Errorf("the partial copy: %v", err)
+	}
+	edits, err := s.Recover(Group{Volumes: []*logv1.ClusterVolume{v}}, s.Node(2))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if edits[0].continueRecovery(false); describeCopies(edits[0].Volume) != "set [2]" {
+		t.Errorf("got %s", describeCopies(edits[0].Volume))
+	}
+}

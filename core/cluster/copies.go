@@ -128,11 +128,14 @@ func repairCopies(tx *tx) {
 		slices.Sort(volumes)
 		for _, name := range slices.Compact(volumes) {
 			if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
-				g, vm := groupOf(tx.State, v)
+				g, _ := groupOf(tx.State, v)
 				for _, e := range copySite(tx.State).Plan(g) {
 					storeEdit(tx, e)
 				}
-				vms = append(vms, vm.GetName())
+				tx.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
+					vms = append(vms, vm.Name)
+					return true
+				})
 			}
 		}
 		slices.Sort(vms)
@@ -205,11 +208,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 	}
 	node = copyNode(node)
 	volumes := copySite(tx.State).VolumesOf(vm)
-	isRecovered := slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return v.Replication.RecoverFrom != 0 })
-	mustLeave := isRecovered || slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool {
-		hosts := copies.Startable(v)
-		return len(hosts) > 0 && hosts[0] != node.Id && (len(vm.CopyNodes) > 0 || v.NodeId != node.Id)
-	})
+	mustLeave := copySite(tx.State).MustLeave(vm)
 	mayFailOver := copies.Survives(vm) || len(vm.CopyNodes) > 0 && node.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
 	switch target := vm.GetMigration().GetOther(); {
 	case isMigrating(vm):
@@ -229,7 +228,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 		} else {
 			tx.putRecord(nodeKey(node.Id), node)
 		}
-	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node):
+	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node) && len(vm.Disks) == 0: // such disks would stay behind
 		vm.Placement.Leaving, vm.Placement.Evacuated, vm.Placement.Held = true, true, false
 		tx.putAssignment(vm, node)
 		tx.addEvent("VMMoving", vm.Name, node.Name, text.LeavesFailedDisk.With())

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
@@ -164,4 +165,22 @@ func recoverVolume(tx *tx, op *logv1.RecoverVolumeOp) *logv1.Response {
 	}
 	repairCopies(tx)
 	return volumeResponse(tx.Volume(v.Name))
+}
+
+// renewOwnVolumes replaces the named disks of vm whose volumes are lost with empty ones. The caller must store the modified vm.
+func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) {
+	for i, h := range vm.Volumes {
+		if j := slices.IndexFunc(names, func(name string) bool { return ownVolume(tx.State, vm, name).GetUid() == h.Uid }); j >= 0 {
+			e := copySite(tx.State).Edit(tx.Volume(h.Volume))
+			e.GiveUp(ownVolumeUID(tx.State, names[j]))
+			vm.Volumes[i] = &logv1.VolumeHold{Volume: h.Volume, Uid: e.Volume.Uid}
+			tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: h.Uid, Name: h.Volume})
+			storeEdit(tx, e)
+		}
+	}
+	if node := tx.Node(vm.Placement.GetNodeId()); node != nil {
+		node = copyNode(node)
+		tx.bindVolumes(vm, node)
+		tx.putRecord(nodeKey(node.Id), node)
+	}
 }

@@ -11,7 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
-// copyFixture is a site with the further hosts cat and dog, and a VM db with two copies of its disk root and
+// copyFixture is a site with the further hosts cat and dog. The VM db has two copies of its disk root and
 // of the volume data. The VM runs on ant, and its mirrors are on bee.
 type copyFixture struct {
 	site
@@ -238,4 +238,37 @@ func TestDefaultCopiesSkipVMsThatCannotHaveThem(t *testing.T) {
 	}
 	s.refuseField(&logv1.UpdateVMOp{Name: "plain", Merge: true, Spec: &logv1.VMSpec{Copies: 3}},
 		logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "spec.copies", text.CopiesNeedHosts, 3, 2)
+}
+
+func TestLostWriterWithoutCurrentCopyIsNotPromoted(t *testing.T) {
+	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT })
+	s.accept(&logv1.CreateVolumeOp{Name: "idle", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.fenceHost(s.ant, false)
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true}) // db keeps the node's record until its long lease has ended
+	wantEqual(t, s.Volume("idle").NodeId, s.ant)
+}
+
+func TestLostOwnVolumeCanBeGivenUp(t *testing.T) {
+	s := newCopyFixture(t)
+	spec := clone(s.VM("db").WrittenSpec)
+	spec.GetImage().Disks = append(spec.GetImage().Disks, &logv1.Disk{Name: "late", SizeMib: 5})
+	s.accept(updateCmd("db", spec))
+	s.fenceHost(s.ant, false)
+	s.fenceHost(s.ant, true)
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	s.refuseInvalid(&logv1.PowerOp{Name: "db", Run: true, NewDisks: []string{"root"}}, "new_disks")
+	s.accept(&logv1.PowerOp{Name: "db", Run: true, NewDisks: []string{"late"}})
+	s.runHosts()
+	s.wantSet(s.bee, s.cat)
+}
+
+func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
+	s := newCopyFixture(t)
+	revision, _ := s.VolumeOrders(s.bee)
+	other := &logv1.VolumeReport{Uid: s.Volume("data").Uid, Copy: 1}
+	for range 2 {
+		s.reportFrom(s.bee, &logv1.HostReportOp{Volumes: s.newsOf(s.bee, revision, other)})
+		revision, _ = s.VolumeOrders(s.bee)
+	}
+	wantEqual(t, copies.On(s.Volume("data"), s.bee), nil)
 }

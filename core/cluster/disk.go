@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -348,7 +349,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 		missing = nil
 	}
 	for _, name := range names {
-		if !slices.ContainsFunc(missing, func(d *logv1.VMDisk) bool { return d.Name == name }) {
+		if !slices.ContainsFunc(missing, func(d *logv1.VMDisk) bool { return d.Name == name }) && !copies.IsLost(ownVolume(tx.State, vm, name)) {
 			return &logv1.Response{Error: invalidField("new_disks", text.DiskNotMissing, vm.Name, name)}
 		}
 	}
@@ -367,6 +368,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 		}
 		return d
 	})
+	renewOwnVolumes(tx, vm, slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !copies.IsLost(ownVolume(tx.State, vm, name)) }))
 	tx.addEvent("DisksGivenUp", vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
 	return nil
 }

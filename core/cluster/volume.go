@@ -467,7 +467,11 @@ func (s *State) UnrecordedVolumes(node uint64, inv *logv1.VolumeInventory) *logv
 	seen := map[string]bool{}
 	for _, r := range inv.Volumes {
 		seen[r.Uid] = true
-		switch v := s.VolumeByUID(r.Uid); {
+		v := s.VolumeByUID(r.Uid)
+		if c := copies.On(v, node); c != nil && v.Replication != nil && !r.Absent && r.Copy != c.Copy && len(news.Orphans) < maxOrphans {
+			news.Orphans = append(news.Orphans, r) // no mirror may be planned there again
+		}
+		switch {
 		case observeCopy(s, node, r, inv.Revision) != nil:
 			news.Changed = append(news.Changed, r)
 		case copies.On(v, node) != nil:

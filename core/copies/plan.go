@@ -48,7 +48,7 @@ func responds(n *logv1.Node) bool {
 	return isMember(n) && !n.Host.Suspect && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
 }
 
-// IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. It is cheap.
+// IsAtRest reports whether Plan certainly changes nothing, if that is true of each volume of the group. The test is cheap.
 func (s Site) IsAtRest(v *logv1.ClusterVolume) bool {
 	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
 	r := v.Replication
@@ -72,7 +72,7 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 	for _, v := range g.Volumes {
 		e := s.Edit(v)
 		if edits = append(edits, e); v.Replication.RecoverFrom != 0 {
-			e.continueRecovery(g.IsInUse)
+			e.continueRecovery(g.IsInUse && !(v.Replication.Searching && g.Host == v.Replication.RecoverFrom))
 		}
 		if e.Volume.Replication.Searching {
 			e.continueSearch()
@@ -119,9 +119,7 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 		if v.NodeId == g.Host || len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) {
 			continue
 		}
-		if hosts[0] == v.NodeId && isMember(s.Node(v.NodeId)) || len(hosts) > 1 {
-			hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId || !isGood(id) })
-		}
+		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId || !isGood(id) })
 		if i := slices.Index(hosts, cmp.Or(g.Host, edits[0].Volume.NodeId)); len(hosts) > 0 {
 			e.Promote(hosts[max(i, 0)])
 		}
@@ -148,7 +146,7 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	}
 	slices.SortFunc(existing, func(a, b uint64) int { return cmp.Or(score[b]-score[a], cmp.Compare(a, b)) })
 	for _, id := range slices.Compact(existing) {
-		if n := s.Node(id); len(hosts) < wanted && id != hosts[0] && isMember(n) && n.Drain == nil && s.canKeep(g, edits, n) {
+		if n := s.Node(id); len(hosts) < wanted && id != hosts[0] && isMember(n) && n.Drain == nil && s.canKeep(edits, n, len(hosts)) {
 			hosts = append(hosts, id)
 		}
 	}
@@ -162,15 +160,16 @@ func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
 	return hosts
 }
 
-// canKeep reports whether a host with some copies of a group has none that is absent for too long, and can get the others.
-func (s Site) canKeep(g Group, edits []*Edit, n *logv1.Node) bool {
+// canKeep reports whether a host with some copies of a group has none that is absent for too long, and can get the
+// others. rank is the number of better hosts.
+func (s Site) canKeep(edits []*Edit, n *logv1.Node, rank int) bool {
 	var missing uint64
 	for _, e := range edits {
 		switch c := On(e.Volume, n.Id); {
-		case e.Volume.NodeId == n.Id:
+		case e.Volume.NodeId == n.Id, Wanted(e.Volume) <= rank:
 		case c.GetMirror() == nil && hasOtherFile(e.Volume, n):
 			return false
-		case c.GetMirror() == nil && Wanted(e.Volume) > 1:
+		case c.GetMirror() == nil:
 			missing += e.Volume.Spec.SizeMib
 		case c.GetMirror().GetAbsentSince() != 0 && s.Now >= c.Mirror.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*1e6:
 			return false

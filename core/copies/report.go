@@ -2,6 +2,7 @@ package copies
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/text"
@@ -67,7 +68,9 @@ func (e *Edit) changeSet(change *logv1.SetChange) {
 
 func (e *Edit) observeMirror(c *logv1.VolumeCopy, r *logv1.VolumeReport) {
 	m, key := c.Mirror, r.Replication.GetKey()
-	if r.Absent && m.Made || !r.Absent && (r.Copy != c.Copy || r.Arriving) {
+	// The file of the last current copy may return, as with a directory that was not mounted.
+	isLast := m.InSync && !slices.ContainsFunc(InSet(e.Volume), func(id uint64) bool { return id != c.NodeId && responds(e.site.Node(id)) })
+	if r.Absent && m.Made && !isLast || !r.Absent && (r.Copy != c.Copy || r.Arriving) {
 		e.remove(c) // a host removes only the file with this id
 		e.addEvent("CopyLost", c.NodeId, text.CopyLost)
 		return

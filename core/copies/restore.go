@@ -68,13 +68,12 @@ func newestWriter(v *logv1.ClusterVolume) (newest *logv1.FoundCopy) {
 	return newest
 }
 
-// continueSearch ends the search if the reports show the newest copy. Until the cluster has settled, it waits
-// for all hosts: an operator may have recovered the volume from a copy that no label lists.
+// continueSearch ends the search if the reports show the newest copy. The search waits for all hosts, because
+// an operator may have recovered the volume from a copy that no label lists.
 func (e *Edit) continueSearch() {
 	v, s := e.Volume, e.site
 	v.Replication.Found = slices.DeleteFunc(v.Replication.Found, func(f *logv1.FoundCopy) bool { return !isMember(s.Node(f.Id.NodeId)) })
-	hasAllReports := s.HasAllReports()
-	if s.Unsettled && !hasAllReports {
+	if !s.HasAllReports() {
 		return
 	}
 	newest := newestWriter(v)
@@ -94,7 +93,7 @@ func (e *Edit) continueSearch() {
 		}
 	case own != nil && own.Id.Copy == v.Copy && !own.Label.Partial: // no session has ever begun
 		e.endSearch(own)
-	case hasAllReports && own == nil: // the file has no label or does not exist, as its host will report
+	case own == nil: // the file has no label or does not exist, as its host will report
 		v.Replication, v.Status.Message = &logv1.Replication{}, ""
 		e.Reorder()
 	}
@@ -169,8 +168,8 @@ func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error)
 	return edits, nil
 }
 
-// continueRecovery carries out Replication.recover_from if no instance can use the volume. It withdraws the order
-// if that has become needless or impossible.
+// continueRecovery carries out Replication.recover_from if no instance can use the volume. A recovery that has become
+// needless or impossible is withdrawn.
 func (e *Edit) continueRecovery(isInUse bool) {
 	v := e.Volume
 	from := e.site.Node(v.Replication.RecoverFrom)

@@ -22,7 +22,7 @@ func label(wrote, session uint64, members ...uint64) *logv1.CopyLabel {
 
 // restored returns a volume of a backup with the writer on host 1 and a mirror on host 2, after the hosts have reported labels.
 func restored(labels map[uint64]*logv1.CopyLabel) (Site, *logv1.ClusterVolume) {
-	s := Site{Generation: 2, Index: 100, HasAllReports: func() bool { return false }, Node: func(id uint64) *logv1.Node {
+	s := Site{Generation: 2, Index: 100, HasAllReports: func() bool { return true }, Node: func(id uint64) *logv1.Node {
 		return &logv1.Node{Id: id, Name: fmt.Sprint("n", id), Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
 	}}
 	e := s.Edit(&logv1.ClusterVolume{

@@ -54,6 +54,16 @@ func (s Site) AwaitsWriter(vm *logv1.VM) bool {
 	})
 }
 
+// MustLeave reports whether a placed VM can only continue on another host, or after a recovery.
+func (s Site) MustLeave(vm *logv1.VM) bool {
+	host := vm.Placement.NodeId
+	hasOtherHost := slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return responds(s.Node(id)) })
+	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
+		hosts := Startable(v)
+		return v.Replication.RecoverFrom != 0 || len(hosts) > 0 && hosts[0] != host && (hasOtherHost || v.NodeId != host)
+	})
+}
+
 // Describe returns whether a placed VM with replicated volumes would survive the loss of its host, or "".
 // fits reports whether a host could run the VM now.
 func (s Site) Describe(vm *logv1.VM, fits func(*logv1.Node) bool) string {

@@ -65,7 +65,7 @@ func (s Site) Edit(v *logv1.ClusterVolume) *Edit {
 // IsChanged reports whether the volume differs from the one that the edit began with.
 func (e *Edit) IsChanged() bool { return !proto.Equal(e.old, e.Volume) }
 
-// Reorder sends new orders to all hosts of the volume. That voids each proposal which is under way.
+// Reorder sends new orders to all hosts of the volume. The new version voids each proposal which is under way.
 func (e *Edit) Reorder() {
 	e.Volume.OrderRevision = e.site.Index
 	for _, c := range e.Volume.Copies {
@@ -105,6 +105,18 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 	return nodes
 }
 
+// GiveUp turns a lost volume into a new one with a uid, and without a host. The old files become left-behind disks.
+func (e *Edit) GiveUp(uid string) {
+	v := e.Volume
+	v.Uid, v.NodeId, v.Node, v.Copy, v.Copies, v.Replication = uid, 0, "", 0, nil, &logv1.Replication{}
+	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()}
+}
+
+// IsLost reports whether a volume has no current copy left.
+func IsLost(v *logv1.ClusterVolume) bool {
+	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && !v.Replication.GetSearching() && len(InSet(v)) == 0
+}
+
 // Promote makes the mirror on a host the writer. No instance may have the volume open, except a source that
 // has handed its guest over. The caller has checked that the host is one of Startable.
 func (e *Edit) Promote(node uint64) {
@@ -114,11 +126,8 @@ func (e *Edit) Promote(node uint64) {
 	v.NodeId, c.NodeId, v.Copy, c.Copy = c.NodeId, v.NodeId, c.Copy, v.Copy
 	v.Node, r.Key, r.SessionKey, r.RecoverFrom, c.Mirror = e.site.Node(node).GetName(), c.Mirror.Key, nil, 0, old
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true, SizeMib: v.Status.GetSizeMib()}
-	switch {
-	case e.site.Node(from).GetHost() == nil:
+	if e.site.Node(from).GetHost() == nil || phase == logv1.VolumePhase_VOLUME_PHASE_LOST {
 		e.forget(from)
-	case phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
-		e.remove(c)
 	}
 	e.Reorder()
 	e.addEvent("CopyPromoted", node, text.CopyPromoted)
@@ -130,7 +139,7 @@ func (e *Edit) remove(c *logv1.VolumeCopy) {
 	e.Reorder()
 }
 
-// forget deletes the record of a copy. Its file, if there is one, becomes a left-behind disk.
+// forget deletes the record of a copy. The file becomes a left-behind disk.
 func (e *Edit) forget(node uint64) {
 	e.Volume.Copies = slices.DeleteFunc(e.Volume.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == node })
 	e.Reorder()

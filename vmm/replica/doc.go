@@ -15,5 +15,5 @@
 //  7. Close: the labels record that the copies are equal, and the next session compares nothing. After a crash,
 //     the next session drops the others, opens, and compares the whole disk in the background.
 //
-// The package has no clock, goroutines or I/O of its own. Its types are not safe for concurrent use.
+// The package has no clock, goroutines or I/O of its own. The types are not safe for concurrent use.
 package replica

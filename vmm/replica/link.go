@@ -75,7 +75,7 @@ func (w *Writer) Unconnected() (peers []*logv1.CopyPeer) {
 	return peers
 }
 
-// Connected begins a stream to a mirror, with the result of Receiver.Accept. It reports false if the writer
+// Connected begins a stream to a mirror, with the result of Receiver.Accept. The result is false if the writer
 // does not need the connection.
 func (w *Writer) Connected(id *logv1.CopyID, has *logv1.CopyLabel) bool {
 	l := w.linkTo(id)

@@ -18,7 +18,7 @@ type Mirror interface {
 	File
 	// Sync makes all earlier writes, and the size, durable.
 	Sync() error
-	// Grow extends the file with zeros to at least size bytes. It fails above the size of the volume.
+	// Grow extends the file with zeros to at least size bytes. A size above the volume's is an error.
 	Grow(size uint64) error
 }
 

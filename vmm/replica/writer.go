@@ -85,7 +85,7 @@ type Writer struct {
 	closedSession *logv1.Incarnation
 
 	links    []*link
-	proposal *logv1.SetChange // for order.Version; nil if there is none
+	proposal *logv1.SetChange // for order.Version; may be nil
 
 	number    uint64 // counts the points in the order of writes that something waits for
 	synced    uint64 // the local file is durable up to this number
@@ -203,7 +203,7 @@ func (w *Writer) CanWrite() bool {
 	return w.phase == open && !slices.ContainsFunc(w.links, func(l *link) bool { return l.backlog > w.config.Backlog })
 }
 
-// Write stores data at offset, or length zeros if data is nil. It requires CanWrite, and a range within the
+// Write stores data at offset, or length zeros if data is nil. Write requires CanWrite, and a range within the
 // volume. After an error the session continues, and the range has unknown content.
 func (w *Writer) Write(offset, length uint64, data []byte) error {
 	err := w.file.Write(offset, length, data)
@@ -218,7 +218,7 @@ func (w *Writer) Write(offset, length uint64, data []byte) error {
 	return err
 }
 
-// Flush requests Effects.Complete when all earlier writes are durable on all copies in the set. It requires
+// Flush requests Effects.Complete when all earlier writes are durable on all copies in the set. Flush requires
 // an open session. Flushes complete in order.
 func (w *Writer) Flush(id uint64) {
 	w.number++
@@ -236,7 +236,7 @@ func (w *Writer) Synced(number uint64) {
 	w.step()
 }
 
-// Close ends the session cleanly, after the guest's last request. That waits like a flush.
+// Close ends the session cleanly, after the guest's last request. Close waits like a flush.
 func (w *Writer) Close() {
 	switch {
 	case w.phase < comparing:

@@ -114,7 +114,9 @@ func TestWayOut(t *testing.T) {
 	r.update(1, 2)
 	r.serveEcho()
 	reaches := func(g *guest, address string) bool {
-		return echo(g.connect(t.Context(), netplan.TCP, netip.MustParseAddrPort(address))) == nil
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second) // a stack repeats a dropped SYN for two minutes
+		defer cancel()
+		return echo(g.connect(ctx, netplan.TCP, netip.MustParseAddrPort(address))) == nil
 	}
 	for _, to := range outside {
 		for _, protocol := range protocols {

@@ -25,6 +25,13 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 	c.awaitTick("web", 1)
 	vm, _ := c.VM("web")
 	file := filepath.Join(t.TempDir(), "web.backup")
+	for _, args := range [][]string{{"vm", "backup", "web", "-"}, {"vm", "restore", "-"}} {
+		cmd := c.Command(testContext(t), args...)
+		cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `exec "$@" <&2 >&2`, "sh"}, cmd.Args...)
+		if r := onTerminal(t, cmd); r.code != failure.ExitUsage || !strings.Contains(r.String(), "a terminal") {
+			t.Errorf("%v: %s", args, tailOf(r.String(), 300))
+		}
+	}
 	piped := c.Run("--timeout", "120s", "vm", "backup", "web", "-")
 	if piped.code != 0 || !strings.Contains(piped.err, "3 disks") || !strings.Contains(piped.err, "as after a power failure: the agent does not support") {
 		t.Fatal(piped.code, piped.err)

@@ -76,8 +76,9 @@ func (s diskService) locateDisk(ctx context.Context, volume, name, disk string) 
 	}
 	vm := view.VM(name)
 	for _, m := range vm.GetSpec().GetVolumes() {
-		if m.Own && m.Disk == disk && view.Volume(m.Volume).GetStatus().GetMade() { // until then, the disk is the VM's file
-			return s.locateDisk(ctx, m.Volume, "", "")
+		v := view.Volume(m.Volume) // until it is made, the disk is the VM's file
+		if host := view.Node(v.GetNodeId()); m.Own && m.Disk == disk && v.GetStatus().GetMade() && host != nil {
+			return &hostv1.Disk{VolumeUid: v.Uid}, host, nil
 		}
 	}
 	host := view.Node(vm.GetPlacement().GetNodeId())

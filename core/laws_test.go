@@ -33,10 +33,11 @@ var layers = []string{
 	"sim",
 	"sim/drill",
 	"sim/check sim/fault",
-	"sim/client",
+	"sim/history",
+	"sim/client sim/mirrors",
 	"sim/world",
 	"sim/blocks sim/clock sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
-	"sim/chance sim/lan sim/mutant sim/trace",
+	"sim/chance sim/lan sim/mutant sim/nixstore sim/trace",
 
 	"rpc/rpctest",
 	"rpc",

@@ -42,6 +42,8 @@ func drawBias(c *Config) {
 	}
 	if i < all/4 { // of the remaining third
 		Containers(c)
+	} else if i < all*3/5 {
+		Copies(c)
 	}
 }
 
@@ -309,6 +311,30 @@ func Containers(c *Config) {
 	c.Mix.Containers, c.Mix.Clients, c.Mix.Files, c.Mix.Think, c.Mix.Safety = 3, 1, 2, 500*time.Millisecond, 90*time.Second
 	c.Mix.Weights = map[string]int{"Crash": 2, "PowerLoss": 2, "Isolate": 2, "Settle": 6, "HostFull": 1, "GuestDiskFull": 2, "Confirmed": 1}
 	c.Mix.Every, c.Mix.Longest, c.Mix.BuildFails = 4*time.Second, time.Minute, 0.1 // a host fails to fetch the image
+}
+
+// Copies has clients run VMs with copies of their disks, while hosts, streams and disks fail.
+func Copies(c *Config) {
+	c.useImageVMs()
+	m, r := c.Mix, chance.Stream(c.Seed, "copies")
+	c.Servers, c.Hosts, c.Spares = chance.Pick(r, 1, 3, 3, 3), 1+r.IntN(2), 1
+	m.Copies, m.Clients, m.Containers, m.Think, m.Safety = 2, 1, r.IntN(4)/3, time.Duration(1+r.IntN(3))*time.Second, 2*time.Minute
+	m.CopyStreams, m.CopyFails = chance.Pick(r, 0, 0.003, 0.02), chance.Pick(r, 0, 0.003, 0.02)
+	m.Every, m.Longest = time.Duration(3+r.IntN(10))*time.Second, chance.Pick(r, 5*time.Second, time.Minute)
+	m.Weights = map[string]int{"PowerLoss": 6, "Crash": 2, "Isolate": 2}
+	for _, name := range []string{
+		"Partial", "OneWay", "Clog", "Pause", "Freeze", "ShimKill", "GuestCrash", "Suspend", "Reboot", "HostFull", "Settle",
+		"Join", "Leave", "Replace", "Evict", "Confirmed", "Drained",
+	} {
+		m.Weights[name] = r.IntN(3)
+	}
+	c.Settings.CopyAbsenceMs, c.Settings.CatchUpMib = chance.Pick[uint32](r, 10_000, 60_000), chance.Pick[uint32](r, 1, 100)
+	if c.Settings.DefaultCopies = uint32(1 + r.IntN(4)/3); r.IntN(4) == 0 {
+		m.Disaster = 1 + r.Uint64N(1000)
+	}
+	if r.IntN(2) == 0 {
+		m.Drill = "failover"
+	}
 }
 
 // shimCrashes crashes shims at some of their crash points.

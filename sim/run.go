@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/drill"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/mirrors"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -28,6 +29,7 @@ type Simulation struct {
 func New(cfg Config) *Simulation {
 	cfg.setDefaults()
 	w := world.New(cfg.world())
+	mirrors.Attach(w)
 	clients := client.NewPool(w, &cfg.Mix.Workload)
 	return &Simulation{
 		World: w, Clients: clients, config: cfg,

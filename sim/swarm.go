@@ -21,6 +21,7 @@ import (
 var profiles = map[string]func(seed uint64) Config{
 	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
 	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
+	"copies": copiesProfile,
 }
 
 const standardProfile = "swarm"
@@ -165,6 +166,14 @@ func containersProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "containers"
 	Containers(&c)
+	return c
+}
+
+// copiesProfile is a swarm in which most clients use disks with copies on other hosts.
+func copiesProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "copies"
+	Copies(&c)
 	return c
 }
 

@@ -16,6 +16,7 @@ type Ledger struct {
 	OnLoss func(text string)
 
 	current   *view // of the newest session that has opened; nil: any content is permitted
+	abandoned *logv1.Incarnation
 	lastValue uint32
 }
 
@@ -27,8 +28,8 @@ type view struct {
 	next  *view // of the session that has replaced this one
 }
 
-// Reset accepts the loss of all data. The next session may open with any content.
-func (l *Ledger) Reset() { l.current = nil }
+// Reset accepts the loss of all data up to an epoch. The first session with a later one may open with any content.
+func (l *Ledger) Reset(epoch *logv1.Incarnation) { l.current, l.abandoned = nil, epoch }
 
 // Lacks describes a value that a copy has, or could have after a power cut, and that a guest must not find.
 // It returns "" if there is none.
@@ -38,7 +39,8 @@ func (v *view) rejects(h *history) string {
 	for i := 0; v != nil && i < MaxSectors; i++ {
 		for _, value := range h.values[i] {
 			if !slices.Contains(v.values[i], value) {
-				return fmt.Sprintf("sector %d has the values %v, but epoch %d.%d permits only %v", i, h.values[i], v.epoch.Generation, v.epoch.Index, v.values[i])
+				return fmt.Sprintf("sector %d has the values %v, but epoch %d.%d permits only %v",
+					i, h.values[i], v.epoch.Generation, v.epoch.Index, v.values[i])
 			}
 		}
 	}
@@ -48,6 +50,9 @@ func (v *view) rejects(h *history) string {
 // open records that a guest may read content. From then on, no other content is permitted.
 func (l *Ledger) open(epoch *logv1.Incarnation, content Content) *view {
 	v := &view{history: newHistory(content), epoch: epoch, start: content}
+	if replica.CompareEpochs(epoch, l.abandoned) <= 0 {
+		return v
+	}
 	if l.current != nil && replica.CompareEpochs(epoch, l.current.epoch) < 0 {
 		v.next = l.current
 		return v

@@ -74,12 +74,19 @@ func (s *Session) Close() {
 }
 
 // Kill ends the session at once.
-func (s *Session) Kill() {
-	s.writer.Fail(ErrKilled)
-}
+func (s *Session) Kill() { s.writer.Fail(ErrKilled) }
 
-// HasOtherCopy is replica.Writer.HasOtherCopy.
-func (s *Session) HasOtherCopy() bool { return s.writer.HasOtherCopy() }
+// Drain reports whether the session is open, and, unless the guest may write, has acknowledged all writes.
+// It requests the flush for that.
+func (s *Session) Drain() bool {
+	if !s.IsOpen || s.Guest.MayWrite() {
+		return s.IsOpen
+	}
+	if s.written != s.view.forgotten && len(s.flushes) == 0 {
+		s.call(s.flush)
+	}
+	return s.written == s.view.forgotten
+}
 
 // call sets the writer's time, and runs f. Then it connects to mirrors, and ticks while the writer waits for one.
 func (s *Session) call(f func()) {

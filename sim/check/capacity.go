@@ -233,11 +233,16 @@ func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv
 	return list
 }
 
-// plainDiskMiB returns the size of a spec's disks, without writable layers.
+// isInVolume reports whether a VM's own disk is kept in a volume, which has reservations of its own.
+func isInVolume(s *logv1.VMSpec, d *logv1.Disk) bool {
+	return slices.ContainsFunc(s.Volumes, func(m *logv1.VolumeMount) bool { return m.Own && m.Disk == d.Name })
+}
+
+// plainDiskMiB returns the size of a spec's disks, without writable layers and those in volumes.
 func plainDiskMiB(s *logv1.VMSpec) uint64 {
 	mib := s.GetFlake().GetConfig().GetDiskMib()
 	for _, d := range s.GetImage().GetDisks() {
-		if d.Name != bootspec.LayerDisk {
+		if d.Name != bootspec.LayerDisk && !isInVolume(s, d) {
 			mib += d.SizeMib
 		}
 	}

@@ -28,6 +28,7 @@ type env struct {
 	requests  requestsChecker
 	disks     disksChecker
 	volumes   volumesChecker
+	replicas  replicasChecker
 	snapshots snapshotsChecker
 	images    imagesChecker
 	specs     specsChecker
@@ -42,7 +43,7 @@ var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "boots", "capacity", "conditions", "contract", "convergence", "copies",
 	"delays", "devices", "disks", "drains", "drills", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
-	"quorum", "requests", "roots", "routes", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
+	"quorum", "replicas", "requests", "roots", "routes", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
 	"texts", "undisturbed", "updates", "volumes", "warmstarts", "watch", "witness",
 }
 
@@ -51,12 +52,12 @@ var Names = []string{
 func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers {
 	e := &env{World: w, clients: clients, checks: map[string]int{}, used: coverage.Fields{}, patience: patience}
 	// Only the first failure of a run is reported, so the checkers of causes precede those of their consequences.
-	// layers reads what images has recorded for the same entry.
+	// layers reads what images has recorded for the same entry, and volumes what replicas has.
 	for _, c := range []checker{
 		&copiesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &logsChecker{}, &statesChecker{},
 		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
 		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
-		&e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
+		&e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
 		&floatingChecker{},

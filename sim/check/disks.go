@@ -7,6 +7,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/mirrors"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -58,6 +59,7 @@ func (ck *disksChecker) subscribe(w *env) {
 	on(w, func(e world.DisksWritten) { ck.recordWrites(e.Machine, e.Dir) })
 	on(w, func(e world.DisksVanishing) { ck.onLoss(w, e.Machine, e.Dir, e.Disks) })
 	on(w, func(e world.DiskDeleting) { ck.onDiskRemoval(w, e.Machine, e.Dir, e.Disk) })
+	on(w, func(e mirrors.DiskAdopted) { ck.onAdoption(w, e) })
 	on(w, func(world.ClusterRestored) {
 		w.Backup.VMs("", func(vm *logv1.VM) bool {
 			ck.onRestore(vm)
@@ -105,6 +107,16 @@ func (ck *disksChecker) onGuestStart(w *env, g *world.Guest) {
 		}
 		ck.wrote[key] = wroteDisk{disk.UID, disk.Data, g.Machine, g.Machine.ID, g.Machine.Generation}
 	}
+}
+
+// onAdoption checks that the volume for a VM's own disk begins with the newest data of that disk.
+func (ck *disksChecker) onAdoption(w *env, e mirrors.DiskAdopted) {
+	key := e.Dir.UID + "/" + e.Name
+	if was, ok := ck.wrote[key]; ok && was.data != e.Volume.Data && !ck.gaveUp[was.uid] && !ck.isUntraceable(w, was) {
+		w.FailRun(newestBytes, "%s creates volume %s with %x; %x had been written on %s",
+			e.Machine.Name, e.Volume.Name, e.Volume.Data, was.data, was.machine.Name)
+	}
+	delete(ck.wrote, key)
 }
 
 // onRestore resets the expectations for a VM to those of a restored backup. Disks that were added

@@ -67,7 +67,7 @@ func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		}
 		return
 	}
-	if deniesExisting(n, cmd, resp.Error) {
+	if deniesExisting(n, cmd, resp.Error) || refusesPlainVM(n, cmd, resp.Error) {
 		w.FailRun(hasEffect, "index %d: %s %v returns %v", n.Index, name, cmd, resp.Error)
 	}
 	if s := cmd.GetSetSettings().GetSettings(); s != nil && resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION && !mayConflict(s, n) {
@@ -139,6 +139,14 @@ func deniesExisting(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool 
 	return false
 }
 
+// refusesPlainVM reports whether an update is refused because of copies that neither it nor its VM has.
+func refusesPlainVM(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
+	op := cmd.GetUpdateVm()
+	spec := n.VMs[op.GetName()].GetSpec()
+	return op != nil && strings.HasPrefix(err.GetReason(), "CopiesWith") && max(op.Spec.GetCopies(), spec.GetCopies()) <= 1 &&
+		!slices.ContainsFunc(spec.GetVolumes(), (*logv1.VolumeMount).GetOwn)
+}
+
 // mayConflict reports whether new settings may be too tight for the existing VMs.
 func mayConflict(s *logv1.Settings, n *newest.State) bool {
 	return s.VcpuOvercommitMilli != 0 || slices.ContainsFunc(world.SortedValues(n.VMs), func(vm *logv1.VM) bool {
@@ -170,7 +178,10 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	case *logv1.RestoreNodeOp:
 		return !node.Cordoned && node.Drain == nil
 	case *logv1.CreateVolumeOp:
-		return volume.Name == op.Name && volume.Spec.SizeMib == op.Spec.GetSizeMib() && volume.Node == cmp.Or(op.Host, volume.Node)
+		return volume.Name == op.Name && volume.Spec.SizeMib == op.Spec.GetSizeMib() && volume.Spec.Copies == op.Spec.GetCopies() &&
+			volume.Node == cmp.Or(op.Host, volume.Node)
+	case *logv1.SetCopiesOp:
+		return volume.Spec.Copies == op.Copies
 	case *logv1.GrowVolumeOp:
 		return volume.Spec.SizeMib == op.SizeMib
 	case *logv1.CreateNetworkOp:

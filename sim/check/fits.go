@@ -19,18 +19,18 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 		return true // its owner is to decide
 	}
 	ok, vcpus, memory := true, vm.Spec.Vcpus, vm.Spec.MemoryMib
-	disk, only := max(reservedDisk(vm.Spec, v.Settings()), plainDiskMiB(vm.Spec)), []uint64(nil)
+	disk, only := max(reservedDisk(vm.Spec, v.Settings()), plainDiskMiB(vm.Spec)), [][]uint64(nil)
 	for _, m := range vm.Spec.Volumes {
 		switch vol := v.Volume(m.Volume); vol.GetNodeId() {
 		case 0:
 			disk += vol.GetSpec().GetSizeMib()
 		default:
-			only = append(only, vol.NodeId)
+			only = append(only, hostsOf(v, vm, vol))
 		}
 	}
 	for _, d := range vm.Disks {
 		if (d.TakeOver != "" || d.Made && staysOnHost(vm)) && v.Node(d.NodeId) != nil {
-			only = append(only, d.NodeId)
+			only = append(only, []uint64{d.NodeId})
 		}
 	}
 	if vm.Runner == nil {
@@ -51,7 +51,7 @@ func (w *env) fitsNowhere(v *cluster.State, vm *logv1.VM, now bool) bool {
 			return true
 		}
 		fits := hasFree(n, v.Settings(), vcpus, memory) && a.GetDiskMib()+disk <= c.GetDiskMib() &&
-			!slices.ContainsFunc(only, func(id uint64) bool { return id != n.Id }) && hasFreePortsAndDevices(v, n, vm) &&
+			!slices.ContainsFunc(only, func(ids []uint64) bool { return !slices.Contains(ids, n.Id) }) && hasFreePortsAndDevices(v, n, vm) &&
 			hasLabels(n, vm) && hasFeatures(n, vm) && !mayBeCutOff(n, vm, v.Node) && (len(vm.Spec.Shares) == 0 || w.ByID(n.Id).CanServeShares(vm.Spec.Shares))
 		ok = ok && !fits
 		return true

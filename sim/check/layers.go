@@ -47,7 +47,7 @@ func (ck *layersChecker) onEntry(w *env, n *newest.State) {
 func reservedDisk(spec *logv1.VMSpec, settings *logv1.Settings) (mib uint64) {
 	for _, d := range spec.GetImage().GetDisks() {
 		switch {
-		case spec.GetImage().Program == nil:
+		case spec.GetImage().Program == nil, isInVolume(spec, d):
 		case d.Name == bootspec.LayerDisk:
 			mib += d.SizeMib * 1000 / uint64(settings.LayerOvercommitMilli)
 		default:

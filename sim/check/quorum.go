@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm"
 )
 
 // checkQuorum checks liveness while only a quorum is healed. A write must succeed within
@@ -28,6 +29,11 @@ func (w *env) brokenHostMismatch(v *cluster.State, vm *logv1.VM, m *world.Machin
 	st := v.Shown(vm).GetStatus()
 	switch st.GetPhase() {
 	case logv1.Phase_PHASE_UNREACHABLE, logv1.Phase_PHASE_STOPPED, logv1.Phase_PHASE_FAILED, logv1.Phase_PHASE_DELETING:
+	case logv1.Phase_PHASE_PENDING:
+		if st.Reason == vmm.HostShutdown && v.Node(m.ID).Host.Shutdown.GetComplete() {
+			break
+		}
+		fallthrough
 	default:
 		return fmt.Sprintf("is said to be %s on %s, which is broken", st.GetPhase(), m.Name)
 	}

@@ -17,7 +17,7 @@ import (
 //   - While the state records a complete shutdown, no guest of that boot runs.
 //   - After its last guest, a node waits only briefly for the cluster.
 //   - The exit of a guest that a shutdown has stopped is not a failure, and does not end the VM's run.
-//   - A VM leaves only if it has no data on the host, and another host has room.
+//   - A VM leaves only if it has no data that is only on the host, and another host has room.
 type shutdownsChecker struct {
 	nodes   map[*world.Machine]*nodeShutdown
 	stopped map[string]shim.Instance // by uid: the last instance that got a Stop during a shutdown
@@ -121,9 +121,10 @@ func checkShutDownHost(w *env, n *logv1.Node) {
 func checkEvacuation(w *env, n *newest.State, vm *logv1.VM) {
 	w.CountEvent("Evacuated")
 	switch p := vm.Placement; {
+	case slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return w.mustLeaveVolume(h, p.NodeId) }):
 	case n.Nodes[p.NodeId].GetHost().GetShutdown() == nil:
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which does not shut down", n.Index, vm.Name, p.Node)
-	case staysOnHost(vm) || hasLocalData(vm.Spec) || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Made }):
+	case staysOnHost(vm) || hasLocalData(vm.Spec) && len(vm.CopyNodes) == 0 || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Made }):
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, which has its data or for which it waits", n.Index, vm.Name, p.Node)
 	case !hasRoomElsewhere(n, vm):
 		w.FailRun(movesWhatItMay, "index %d: %s leaves %s, and no other host has enough free resources", n.Index, vm.Name, p.Node)

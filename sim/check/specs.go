@@ -8,6 +8,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/nixstore"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/bootspec"
 )
@@ -86,18 +87,19 @@ func (ck *specsChecker) checkVM(w *env, n *newest.State, vm *logv1.VM) {
 		return
 	}
 	w.checks["specs"]++
-	if want := world.NixPath(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
+	if want := nixstore.Path(vm.Uid, vm.Spec); vm.Runner.StorePath != want {
 		w.FailRun("a build matches its spec", "index %d: spec %d of %s is recorded as %s, and Nix makes %s of it",
 			n.Index, vm.SpecGeneration, vm.Name, vm.Runner.StorePath, want)
 	}
 }
 
 // sameSpec compares specs without Prebuild, which changes without a new generation, and
-// without disks: a rollback keeps those that were added.
+// without disks and their volumes: a rollback keeps those that were added.
 func sameSpec(a, b *logv1.VMSpec) bool {
 	if a.GetImage() != nil && b.GetImage() != nil {
 		a, b = proto.CloneOf(a), proto.CloneOf(b)
 		a.GetImage().Disks, b.GetImage().Disks = nil, nil
+		a.Volumes, b.Volumes = vmspec.WithoutOwnMounts(a).Volumes, vmspec.WithoutOwnMounts(b).Volumes
 	}
 	if a.GetPrebuild() != b.GetPrebuild() {
 		a, b = proto.CloneOf(a), proto.CloneOf(b)
@@ -112,7 +114,7 @@ func (ck *specsChecker) onGuestStart(w *env, g *world.Guest) {
 		return
 	}
 	w.checks["specs"]++
-	if want := world.NixPath(g.Instance.UID, spec); g.Runner != want {
+	if want := nixstore.Path(g.Instance.UID, spec); g.Runner != want {
 		w.FailRun("a build matches its spec", "%s: %s runs %s as spec %d, and Nix makes %s of that",
 			g.Machine.Name, g.Instance, g.Runner, g.Dir.SpecGeneration, want)
 	}

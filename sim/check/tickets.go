@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
@@ -89,7 +90,10 @@ func needsTicket(state *cluster.State, host uint64, u permit.Use) (needs bool) {
 		}
 		switch u.Purpose {
 		case logv1.Purpose_PURPOSE_IMAGE:
-			needs = (host == from || host == to) && mentions()
+			hasMirror := func(h *logv1.VolumeHold) bool {
+				return !h.ReadOnly && copies.On(state.Volume(h.Volume), host).GetMirror() != nil
+			}
+			needs = (host == from || host == to || slices.ContainsFunc(vm.Volumes, hasMirror)) && mentions()
 		case logv1.Purpose_PURPOSE_BUILD:
 			needs = (host == from || host == to || slices.Contains(vm.PreparedNodes, host)) && mentions()
 		case logv1.Purpose_PURPOSE_DIRECTORY:

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/nixstore"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -64,10 +65,12 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	switch op := oneofValue(cmd, "op").(type) {
 	case *logv1.CreateVMOp:
 		pins = n.Meta.Pins
+		require(is.Spec.Copies == op.Spec.Copies || op.Spec.Copies == 0 && is.Spec.Copies <= n.Meta.Settings.DefaultCopies, asWritten, "the copies are wrong")
 	case *logv1.UpdateVMOp:
+		require(is.Spec.Copies == cmp.Or(is.WrittenSpec.Copies, was.Spec.Copies), asWritten, "the copies are wrong")
 		require(was.SpecGeneration == cmp.Or(op.SpecGeneration, was.SpecGeneration), asWritten, "the condition is ignored")
 		require(hasUpdate(was.WrittenSpec, is.WrittenSpec, op), asWritten, "the written spec is wrong")
-		if restart = op.Restart; world.NixPath("", was.Spec) != world.NixPath("", is.Spec) {
+		if restart = op.Restart; nixstore.Path("", was.Spec) != nixstore.Path("", is.Spec) {
 			pins = n.Meta.Pins
 		}
 	case *logv1.BuildVMOp:
@@ -80,7 +83,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		if restored = len(list) - 1; op.SpecGeneration != 0 {
 			restored = slices.IndexFunc(list, func(g *logv1.Generation) bool { return g.SpecGeneration == op.SpecGeneration })
 		}
-		if require(restored >= 0 && sameSpec(list[restored].Spec, is.Spec), rollsBack, "the spec is wrong"); w.IsOver() {
+		if require(restored >= 0 && sameSpec(withCopies(list[restored].Spec, was.Spec.Copies), is.Spec), rollsBack, "the spec is wrong"); w.IsOver() {
 			return
 		}
 		pins, restart = list[restored].Pins, op.Restart
@@ -101,6 +104,13 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	require(is.SpecGeneration == was.SpecGeneration+1, asWritten, "a new spec lacks the next number")
 	require(is.RestartWhenBuilt == (restart || is.Spec.OnUpdate == logv1.OnUpdate_ON_UPDATE_RESTART), asWritten, "the pending restart is wrong")
 	ck.replaceSpec(was, restored)
+}
+
+// withCopies returns a spec with a number of copies, unless it has one.
+func withCopies(spec *logv1.VMSpec, copies uint32) *logv1.VMSpec {
+	spec = proto.CloneOf(spec)
+	spec.Copies = cmp.Or(spec.Copies, copies)
+	return spec
 }
 
 // replaceSpec adds the replaced spec of a VM to its history, and removes the entry that a rollback has restored.

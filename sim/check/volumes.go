@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/mirrors"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/shim"
@@ -45,6 +46,8 @@ func (ck *volumesChecker) subscribe(w *env) {
 	on(w, func(e world.VolumeWritten) { ck.wrote[e.UID] = e.Data })
 	on(w, func(e world.VolumeReceived) { ck.onArrival(e.Volume) })
 	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
+	on(w, func(e mirrors.DiskAdopted) { ck.wrote[e.Volume.UID] = e.Volume.Data })
+	on(w, func(e mirrors.SessionStarting) { ck.checkData(w, e.Machine, e.Volume) })
 	on(w, func(world.ClusterRestored) { ck.onRestore(w) })
 }
 
@@ -64,6 +67,9 @@ const (
 	notEmpty   = "an empty volume never replaces data"
 	noVolume   = "an incomplete copy is not used as a volume"
 )
+
+// writtenInSession stands for data that no file without a label has.
+const writtenInSession = 1
 
 func (ck *volumesChecker) onGuestStart(w *env, g *world.Guest) {
 	w.checks["volumes"]++
@@ -108,9 +114,16 @@ func (ck *volumesChecker) checkContent(w *env, g *world.Guest, v *world.Volume) 
 	if v.Copy == g.Instance.Index {
 		w.CountEvent("MigratedWithVolume")
 	}
-	if wrote, ok := ck.wrote[v.UID]; ok && wrote != v.Data {
+	ck.checkData(w, g.Machine, v)
+}
+
+// checkData checks a volume that a host opens. From its first session on, replicasChecker does that.
+func (ck *volumesChecker) checkData(w *env, m *world.Machine, v *world.Volume) {
+	if v.HasSessions {
+		ck.wrote[v.UID] = writtenInSession
+	} else if wrote, ok := ck.wrote[v.UID]; ok && wrote != v.Data {
 		if !ck.untraceable[v.UID] {
-			w.FailRun(hasWrites, "%s runs on %s with volume %s, which holds %x; %x had been written", g.Instance, g.Machine.Name, v.Name, v.Data, wrote)
+			w.FailRun(hasWrites, "%s opens volume %s, which holds %x; %x had been written", m.Name, v.Name, v.Data, wrote)
 		}
 		ck.wrote[v.UID] = v.Data
 	}
@@ -188,6 +201,7 @@ func (ck *volumesChecker) onRemoval(w *env, m *world.Machine, v *world.Volume) {
 	w.checks["volumes"]++
 	switch {
 	case v.Arriving: // only an incomplete copy
+	case v.Blocks != nil && !ck.deleted[v.UID] && (w.Newest.Volumes[v.Name].GetUid() == v.UID || m.Generation < w.Generation): // see replicasChecker
 	case ck.completeCopy[v.UID] > v.Copy:
 		w.CountEvent("LeftoverRemoved")
 	case !ck.deleted[v.UID]:
@@ -210,7 +224,8 @@ func (ck *volumesChecker) recordDeletions(n *newest.State, accepted *logv1.Comma
 		}
 		for _, h := range c.Old.Volumes {
 			temporary := c.Old.Spec.DeleteAfterEnd && strings.HasPrefix(h.Uid, c.Old.Uid+".")
-			if writesVolume(c.Old, h.Uid) && (ck.withVolumes[c.Old.Uid] || temporary) {
+			isOwn := slices.ContainsFunc(c.Old.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.Own && m.Volume == h.Volume })
+			if writesVolume(c.Old, h.Uid) && (ck.withVolumes[c.Old.Uid] || temporary || isOwn) {
 				ck.deleted[h.Uid] = true
 			}
 		}
@@ -231,7 +246,7 @@ func (ck *volumesChecker) checkHolds(w *env, n *newest.State) {
 			if v.GetUid() != h.Uid || v.GetDeleting() {
 				w.FailRun(stillHolds, "index %d: %s has volume %s (%s), which is gone or is going", n.Index, vm.Name, h.Volume, h.Uid)
 			}
-			if p := vm.Placement; p != nil && v.GetNodeId() != p.NodeId {
+			if p := vm.Placement; p != nil && v.GetNodeId() != p.NodeId && v.GetReplication() == nil { // see checkUsesWriters
 				w.FailRun(withVolume, "index %d: %s is placed on %s, and its volume %s is on node %d", n.Index, vm.Name, p.Node, h.Volume, v.GetNodeId())
 			}
 			by, held := holders[h.Uid]
@@ -277,6 +292,9 @@ func (ck *volumesChecker) onEntry(w *env, n *newest.State, accepted *logv1.Comma
 		if m := c.Old.GetMigration(); m.GetOffline() && m.State == logv1.MigrationState_MIGRATION_STATE_LEAVING && !hasLocalData(c.Old.Spec) {
 			continue // a requested offline migration, without local data
 		}
+		if w.mayLeaveWithCopies(c.Old) {
+			continue
+		}
 		if i := was.Incarnation; was.UnlessRun && !ck.ran[shim.Instance{UID: c.Old.Uid, Generation: i.Generation, Index: i.Index}] {
 			continue
 		}
@@ -303,10 +321,13 @@ func hasLocalData(s *logv1.VMSpec) bool {
 
 // lacksData reports whether a volume can't be used, and its status has the true reason.
 func (w *env) lacksData(v *logv1.ClusterVolume) bool {
+	if w.awaitsRecovery(v) {
+		return true
+	}
 	if m := w.ByID(v.GetNodeId()); m != nil && m.Volumes[v.Uid] == nil {
 		phase := v.Status.GetPhase()
 		if phase == logv1.VolumePhase_VOLUME_PHASE_LOST && w.VanishedVolumes[v.Uid] != nil ||
-			phase == logv1.VolumePhase_VOLUME_PHASE_MAKING && v.Written && m.Daemon != nil && !m.Daemon.Importing[v.Uid] {
+			phase == logv1.VolumePhase_VOLUME_PHASE_MAKING && v.Written && v.Owner == "" && m.Daemon != nil && !m.Daemon.Importing[v.Uid] {
 			return true
 		}
 	}
@@ -332,12 +353,16 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 	v.Volumes(func(vol *logv1.ClusterVolume) bool {
 		m := w.ByID(vol.NodeId)
 		st := vol.GetStatus()
+		if vol.Deleting && slices.ContainsFunc(vol.Copies, func(c *logv1.VolumeCopy) bool { return w.isUsable(c.NodeId) }) && len(w.StillBroken) == 0 {
+			why = append(why, "the copies of volume "+vol.Name+" are still being deleted")
+		}
 		if m == nil || slices.Contains(w.StillBroken, m) || m.Busy && len(w.StillBroken) > 0 || w.lacksData(vol) {
 			return true
 		}
 		is := m.Volumes[vol.Uid]
 		switch {
-		case len(vol.Copies) > 0 && w.Generation == 1 && len(w.StillBroken) == 0:
+		case vol.Owner != "" && is == nil && !st.Made && !vol.Deleting && !vol.Replication.Searching: // the next start creates it
+		case len(vol.Copies) > 0 && vol.Replication == nil && w.Generation == 1 && len(w.StillBroken) == 0:
 			why = append(why, fmt.Sprintf("volume %s is on %s, and others have something of it: %v", vol.Name, m.Name, vol.Copies))
 		case vol.Deleting:
 			why = append(why, "volume "+vol.Name+" is still being deleted")
@@ -345,6 +370,8 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 			why = append(why, fmt.Sprintf("volume %s is %s (%s) on %s, there: %t", vol.Name, st.Phase, st.Message, m.Name, is != nil))
 		case is.MiB != vol.Spec.SizeMib && m.OpenedBy(vol.Uid, "", false) == "":
 			why = append(why, fmt.Sprintf("volume %s has %d MiB of %d", vol.Name, is.MiB, vol.Spec.SizeMib))
+		case vol.Replication != nil && w.copyMismatch(v, vol) != "":
+			why = append(why, "volume "+vol.Name+" on "+m.Name+" "+w.copyMismatch(v, vol))
 		}
 		return true
 	})
@@ -353,6 +380,9 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 			continue
 		}
 		for _, is := range world.SortedValues(m.Volumes) {
+			if is.Blocks != nil && w.replicas.recovered[is.UID] != nil {
+				continue // a recovery leaves the copies behind that may be newer
+			}
 			if vol := v.VolumeByUID(is.UID); vol == nil ||
 				vol.NodeId != m.ID && !slices.ContainsFunc(vol.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == m.ID }) {
 				why = append(why, fmt.Sprintf("%s has volume %s (%s), which the cluster does not know", m.Name, is.Name, is.UID))
@@ -367,5 +397,5 @@ func staysOnHost(vm *logv1.VM) bool {
 		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
 	writes := func(s *logv1.Share) bool { return !s.ReadOnly }
-	return hasLocalData(vm.GetSpec()) || slices.ContainsFunc(vm.GetSpec().GetShares(), writes)
+	return hasLocalData(vm.GetSpec()) && len(vm.GetCopyNodes()) == 0 || slices.ContainsFunc(vm.GetSpec().GetShares(), writes)
 }

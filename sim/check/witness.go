@@ -2,10 +2,7 @@ package check
 
 import (
 	"cmp"
-	"math"
 	"slices"
-
-	"github.com/anishathalye/porcupine"
 
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/trace"
@@ -44,50 +41,4 @@ func checkRealTimeOrder(w *env) {
 		}
 		w.checks["witness"]++
 	}
-}
-
-// provesLinearizable reports whether a name's history fits the sequential model in log order. A
-// false result proves nothing. executed has the log index of each request.
-func provesLinearizable(executed map[string]uint64, ops []porcupine.Operation) bool {
-	type step struct {
-		at   uint64
-		read bool
-		op   porcupine.Operation
-	}
-	var steps []step
-	for _, o := range ops {
-		op := o.Input.(*client.Operation)
-		at := op.Revision
-		if op.Unknown || op.Return == 0 {
-			if at = executed[op.Key]; at == 0 {
-				continue // no execution was observed
-			}
-		}
-		if at == 0 {
-			return false
-		}
-		steps = append(steps, step{at, op.Verb.IsRead(), o})
-	}
-	slices.SortStableFunc(steps, func(a, b step) int {
-		if c := cmp.Compare(a.at, b.at); c != 0 || a.read == b.read {
-			return cmp.Or(c, cmp.Compare(a.op.Call, b.op.Call))
-		}
-		if a.read {
-			return 1
-		}
-		return -1
-	})
-	state, asked := Model.Init(), int64(math.MinInt64)
-	for _, s := range steps {
-		if s.op.Return < asked {
-			return false
-		}
-		asked = max(asked, s.op.Call)
-		ok, next := Model.Step(state, s.op.Input, s.op.Output)
-		if !ok {
-			return false
-		}
-		state = next
-	}
-	return true
 }

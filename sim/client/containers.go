@@ -74,9 +74,13 @@ func (c *client) beginPull(tag string) *logv1.Command_Announce {
 func (c *client) drawContainer(tag string) *logv1.VMSpec {
 	r := c.choice
 	disk := chance.Pick(r, c.w.Machines...).Capacity.GetDiskMib()
-	return &logv1.VMSpec{
+	s := &logv1.VMSpec{
 		Source:    &logv1.VMSpec_Container{Container: &logv1.ContainerImage{Reference: tag, SizeMib: chance.Pick(r, 0, 256, 3*disk, 8*disk)}},
 		MemoryMib: 256, StopGraceMs: 2000, DeleteAfterEnd: r.IntN(4) == 0,
 		OnHostLoss: chance.Pick(r, logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, logv1.OnHostLoss_ON_HOST_LOSS_REPLACE),
 	}
+	if c.workload.Copies > 0 {
+		s.Copies = c.drawCopies()
+	}
+	return s
 }

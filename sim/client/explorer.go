@@ -179,10 +179,11 @@ func NewOperation(op proto.Message) *Operation {
 	return &Operation{Verb: Explore, Name: string(f.Name()), Command: cmd}
 }
 
-// IsExplored reports whether a VM belongs to explorers or to the clients with containers, whose
+// IsExplored reports whether a VM belongs to explorers or to the clients with containers or copies, whose
 // operations have no sequential model.
 func IsExplored(name string) bool {
-	return slices.Contains(explored["vm"], name) || strings.HasPrefix(name, generatedPrefix) || strings.HasPrefix(name, "app-")
+	return slices.Contains(explored["vm"], name) || strings.HasPrefix(name, generatedPrefix) || strings.HasPrefix(name, "app-") ||
+		strings.HasPrefix(name, copiedPrefix)
 }
 
 // fieldDrawer draws the fields of a message.
@@ -195,6 +196,9 @@ type fieldDrawer struct {
 
 // resourceKind returns the key of explored that an operation or field refers to.
 func (d fieldDrawer) resourceKind(name protoreflect.Name) string {
+	if name == "set_copies" {
+		return "volume"
+	}
 	for _, kind := range []string{"volume", "network", "snapshot"} {
 		if strings.Contains(string(name), kind) {
 			return kind
@@ -437,7 +441,7 @@ func (d fieldDrawer) drawString(f protoreflect.FieldDescriptor) string {
 		return chance.Pick(d.Rand, explored[d.resourceKind(d.op)]...)
 	case "vm", "volume", "network", "snapshot":
 		return chance.Pick(d.Rand, explored[string(f.Name())]...)
-	case "host", "to", "node":
+	case "host", "to", "node", "from":
 		return chance.Pick(d.Rand, d.w.Machines...).NodeName
 	case "uid":
 		return d.drawUID()

@@ -114,6 +114,9 @@ func (p *Pool) Start() {
 	for range p.Workload.Containers {
 		p.startClient((*client).useContainers)
 	}
+	for range p.Workload.Copies {
+		p.startClient((*client).useCopies)
+	}
 }
 
 func (p *Pool) startClient(next func(*client)) {

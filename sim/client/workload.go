@@ -23,6 +23,8 @@ type Workload struct {
 	Explorers int
 	// Containers is the number of clients that pull and run container images. They need Files.
 	Containers int
+	// Copies is the number of clients whose VMs and volumes have copies on other hosts. They need Files.
+	Copies int
 	// Sessions adds a client that uses sessions, and abandons some.
 	Sessions bool
 	// Intruders makes machines join with invitations, and adds users who exceed their rights.

@@ -75,6 +75,7 @@ type Rates struct {
 	NixCollects                      float64 // Nix collects garbage right after a build
 	VolumeFull, DiskGone, VolumeGone float64
 	SnapshotFails                    float64 // also restores, loads and transfers
+	CopyRates
 
 	// Requests.
 	Disconnect    float64
@@ -88,3 +89,6 @@ type Rates struct {
 	// Only, if not nil, lists the failpoints that may fire.
 	Only []string
 }
+
+// CopyRates has the rates of the failpoints in the streams and in the files of replicated volumes.
+type CopyRates struct{ CopyStreams, CopyFails float64 }

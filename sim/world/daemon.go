@@ -113,6 +113,7 @@ func (m *Machine) StopDaemon(hangUp bool) {
 	m.w.TraceText(m, "daemon dies")
 	Emit(m.w, DaemonStopping{m})
 	m.Daemon = nil
+	m.followCopies()
 	m.Disk.LosePending()
 	m.Disk.Broken = false
 	for _, r := range SortedValues(d.waiting) {
@@ -320,7 +321,7 @@ func (m *Machine) startAsMember(id core.Identity, b core.Batch) {
 	m.w.ProbePeers()
 }
 
-// runLater schedules f after a delay in nanoseconds. A pause of the daemon defers f, and a crash drops it.
-func (d *Daemon) runLater(after int64, f func()) {
+// RunLater schedules f after a delay in nanoseconds. A pause of the daemon defers f, and a crash drops it.
+func (d *Daemon) RunLater(after int64, f func()) {
 	d.Machine.w.push(queued{at: d.Machine.w.Now + after, kind: evAdapterCall, m: d.Machine, owner: d.PID, ref: f})
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/sim/blocks"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/crashpoint"
 )
@@ -44,8 +45,8 @@ var FailpointNames = slices.Concat([]string{
 	"VolumeFull", "DiskGone", "DiskBack", "StreamSlow", "StreamBreaks", "LastPieceLost", "MirrorFull",
 	"SnapshotFails", "RestoreFails", "LoadFails", "DownloadBreaks", "UploadFull", "UploadBreaks", "AnswerLost",
 	"Greedy", "ShareFails", "ShareLost", "BootDamaged", "BootRefused", "WarmCrash",
-	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeBack", "ImportBreaks",
-}, crashpoint.Names)
+	"PortTaken", "PortBusy", "KillFails", "RemoveFails", "RemoveSlow", "VolumeGone", "VolumeBack", "ImportBreaks", "CopyGone", "SessionKilled",
+}, blocks.Failpoints, crashpoint.Names)
 
 func (f Failpoint) String() string {
 	s := "(" + f.Name + " " + f.At.String()

@@ -37,7 +37,7 @@ func (m *Machine) ReportFacts() {
 	switch d := m.Daemon; {
 	case d == nil: // the inventory of the next daemon has the facts
 	case d.Paused || m.w.Now < d.ObservedAt:
-		d.runLater(max(0, d.ObservedAt-m.w.Now), m.ReportFacts)
+		d.RunLater(max(0, d.ObservedAt-m.w.Now), m.ReportFacts)
 	default:
 		d.sendObservation(core.Observed{Facts: m.w.mutateFacts(m.hostFacts())})
 	}

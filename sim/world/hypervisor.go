@@ -251,7 +251,7 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 			m.disposeDisks(dir, a.Disposal)
 			m.Dirs.Delete(o.uid)
 			delete(m.SavedBoots, o.uid)
-			m.Nix.setRoots(o.uid)
+			m.Nix.SetRoots(o.uid)
 			w.TraceText(m, "files of VM "+o.uid+" are removed")
 			d.finishAction(o.uid, a.ID, m.maybeLoseReply())
 			m.NotifyChange(dir)
@@ -288,7 +288,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 		d.finishAction(a.Instance.UID, a.ID, "nothing here can share such a folder")
 		return
 	}
-	if missing := m.prepareDisks(dir, a.Assignment); len(missing) > 0 {
+	if missing := append(m.prepareDisks(dir, a.Assignment), m.w.Replicator.AdoptDisks(m, dir, a.Assignment)...); len(missing) > 0 {
 		d.missing = missing
 		d.finishAction(a.Instance.UID, a.ID, "a disk of the VM is missing")
 		d.missing = nil
@@ -328,7 +328,7 @@ func (d *Daemon) acquireResources(dir *Dir, a vmm.Action) (reason, err string) {
 	if err := d.Machine.openPorts(a.Assignment.GetSpec()); err != "" {
 		return ReasonPortTaken, err
 	}
-	if err = d.mountVolumes(a.Assignment); err == "" {
+	if err = d.mountVolumes(dir, a.Assignment); err == "" {
 		err = d.restoreDisks(dir, a)
 	}
 	return "StartFailed", err
@@ -416,7 +416,7 @@ func (d *Daemon) killVM(o *actionQueue, a vmm.Action, dir *Dir) {
 		return
 	}
 	o.killing = true
-	d.runLater(int64(killTimeout), func() { d.finishAction(o.uid, a.ID, "the VM has not ended after SIGKILL") })
+	d.RunLater(int64(killTimeout), func() { d.finishAction(o.uid, a.ID, "the VM has not ended after SIGKILL") })
 	if _, fails := d.Machine.w.DrawFailpoint("KillFails", d.Machine.Place(), d.Machine.w.Rates.EndFails, 0, 0); fails {
 		return // for example, the daemon has no file descriptors left
 	}

@@ -17,17 +17,17 @@ func (w *World) RunLater(after int64, f func()) {
 	w.push(queued{at: w.Now + after, kind: evCall, ref: f})
 }
 
-// ScheduleFault is like runLater, for a function that injects a fault.
+// ScheduleFault is like RunLater, for a function that injects a fault.
 func (w *World) ScheduleFault(after int64, f func()) {
 	w.push(queued{at: w.Now + after, kind: evFault, ref: f})
 }
 
-// ScheduleOperation is like runLater, for a function that begins an operation of a client.
+// ScheduleOperation is like RunLater, for a function that begins an operation of a client.
 func (w *World) ScheduleOperation(after int64, f func()) {
 	w.push(queued{at: w.Now + after, kind: evOperation, ref: f})
 }
 
-// ScheduleTimeout is like runLater, for a function that ends an attempt of a client.
+// ScheduleTimeout is like RunLater, for a function that ends an attempt of a client.
 func (w *World) ScheduleTimeout(after int64, attempt uint64, f func()) {
 	w.push(queued{at: w.Now + after, kind: evRetry, n: attempt, ref: f})
 }
@@ -190,6 +190,10 @@ func (w *World) dispatchEvent(e queued) {
 	case evTimer:
 		e.ref.(*Shim).fireTimer(e.n)
 	case evReady:
+		if e.at += int64(300 * time.Millisecond); w.Replicator.IsWaiting(e.ref.(*Guest)) {
+			w.push(e)
+			return
+		}
 		e.ref.(*Guest).Ready, e.ref.(*Guest).ReadyAt = true, m.BootTime()
 		e.ref.(*Guest).scheduleBootSave()
 		e.ref.(*Guest).FinishBootLater()

@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/sim/clock"
 	"github.com/blixard/blixard/sim/disk"
 	"github.com/blixard/blixard/sim/lan"
+	"github.com/blixard/blixard/sim/nixstore"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
@@ -83,14 +84,14 @@ type location struct {
 // vmFiles are the files of VMs on a machine, which survive a power loss.
 type vmFiles struct {
 	Dirs      *btree.Map[string, *Dir] // by uid
-	Nix       NixStore
+	Nix       nixstore.Store
 	Snapshots map[string]*Snapshot // snapshots, by uid
 	Volumes   map[string]*Volume   // by uid
 	Leftovers []LeftoverDisk       // its left-behind files
 }
 
 func newVMFiles() vmFiles {
-	return vmFiles{Dirs: btree.NewMap[string, *Dir](0), Nix: newNixStore(), Snapshots: map[string]*Snapshot{}, Volumes: map[string]*Volume{}}
+	return vmFiles{Dirs: btree.NewMap[string, *Dir](0), Nix: nixstore.New(), Snapshots: map[string]*Snapshot{}, Volumes: map[string]*Volume{}}
 }
 
 func (w *World) newMachine(index int, server, host bool) *Machine {
@@ -167,6 +168,7 @@ func (m *Machine) PowerOff() {
 	clear(m.Pages)
 	clear(m.SavedBoots)
 	m.On, m.ShuttingDown, m.AsleepUntil, m.Table = false, false, 0, nil
+	m.followCopies()
 	m.Floating.Leave()
 	m.w.ProbePeers()
 }
@@ -263,6 +265,7 @@ func (m *Machine) WipeDisk() {
 	}
 	m.setDisk(disk.New(m.Disk.Rand))
 	m.vmFiles = newVMFiles()
+	m.followCopies()
 	clear(m.SavedBoots)
 	m.IsMember, m.ID, m.Table = false, 0, nil
 	m.Floating.Leave()

@@ -222,6 +222,10 @@ func (g *Guest) transferPiece(s *Transfer) {
 		g.schedulePiece(s)
 		return
 	}
+	if s.left == 1 && w.Replicator.IsWaiting(g) { // a hypervisor flushes its disks before the last piece
+		g.schedulePiece(s)
+		return
+	}
 	if s.left--; s.left > 0 {
 		if s.left == 1 {
 			g.haltForMigration() // the last piece is sent while the guest is halted
@@ -260,7 +264,7 @@ func (g *Guest) completeTransfer(s *Transfer, to *Guest) {
 	}
 	for _, v := range to.WritableVolumes() {
 		if !mutant.On("MirrorUnsynced") {
-			v.syncData()
+			v.SyncData()
 		}
 	}
 	to.Machine.NotifyChange(to.Dir)
@@ -305,7 +309,7 @@ func (g *Guest) handOver(s *Transfer) {
 	}
 	g.Machine.w.TraceText(g.Machine, fmt.Sprintf("VM %s is handed over, migration %d", g.Instance, s.id))
 	if mutant.On("RootLeftEarly") {
-		g.Machine.Nix.setRoots(g.Dir.UID)
+		g.Machine.Nix.SetRoots(g.Dir.UID)
 	}
 	Emit(g.Machine.w, RootsChanged{g.Machine})
 }

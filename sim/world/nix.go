@@ -1,8 +1,6 @@
 package world
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,22 +11,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/sim/nixstore"
 	"github.com/blixard/blixard/vmm"
 )
 
-// NixStore is a machine's Nix store with its GC roots. Both survive a power loss.
-//
 // A build may be slow, fail, hang until its timeout, be killed, or fill the disk. A failed build
 // leaves garbage without a root. The collector (NixCollect) may delete any path without a root, at
 // any time. A successful build has its root before it is reported.
-type NixStore struct {
-	Paths map[string]bool
-	Roots map[string][]string // by uid, or PrebuildPrefix + uid
-}
-
-func newNixStore() NixStore {
-	return NixStore{Paths: map[string]bool{}, Roots: map[string][]string{}}
-}
 
 // PrebuildPrefix is the prefix of roots for prebuilt VMs that run elsewhere.
 const PrebuildPrefix = "prepared."
@@ -40,42 +29,9 @@ func nixBuilt(a *logv1.Assignment) bool {
 	return vmspec.NixBuilt(a.GetSpec())
 }
 
-// NixPath returns the store path of a spec's runner, which is the same on every machine.
-func NixPath(uid string, spec *logv1.VMSpec) string {
-	b := logv1.Encode(&logv1.VMSpec{
-		Source: spec.Source, Vcpus: spec.Vcpus, MemoryMib: spec.MemoryMib, Hypervisor: spec.Hypervisor,
-	})
-	sum := sha256.Sum256(append(b, uid...))
-	return "/nix/store/" + hex.EncodeToString(sum[:8])
-}
-
-func (s *NixStore) setRoots(who string, paths ...string) {
-	if len(paths) == 0 {
-		delete(s.Roots, who)
-		return
-	}
-	s.Roots[who] = paths
-}
-
-// unrootedPaths returns the paths that the collector may delete.
-func (s *NixStore) unrootedPaths() (list []string) {
-	kept := map[string]bool{}
-	for _, who := range slices.Sorted(maps.Keys(s.Roots)) {
-		for _, p := range s.Roots[who] {
-			kept[p] = true
-		}
-	}
-	for _, p := range slices.Sorted(maps.Keys(s.Paths)) {
-		if !kept[p] {
-			list = append(list, p)
-		}
-	}
-	return list
-}
-
 // NixCollect deletes the store paths without a root.
 func (m *Machine) NixCollect() {
-	for _, p := range m.Nix.unrootedPaths() {
+	for _, p := range m.Nix.Unrooted() {
 		delete(m.Nix.Paths, p)
 	}
 	Emit(m.w, RootsChanged{m})
@@ -139,7 +95,7 @@ func (d *Daemon) obtainRunner(a *logv1.Assignment) *logv1.Runner {
 	case d.isRunnerAvailable(a.Runner, a.RunnerAddresses):
 		path = a.Runner.StorePath
 	default:
-		path = NixPath(a.Uid, a.Spec)
+		path = nixstore.Path(a.Uid, a.Spec)
 		m.w.CountEvent("Evaluated")
 	}
 	m.Nix.Paths[path] = true
@@ -165,7 +121,7 @@ func (d *Daemon) ensureBuildDir(a vmm.Action) {
 func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	m := d.Machine
 	if err != "" {
-		m.Nix.Paths[NixPath(a.Assignment.Uid, a.Assignment.Spec)+"-"+fmt.Sprint(a.ID)] = true // garbage
+		m.Nix.Paths[nixstore.Path(a.Assignment.Uid, a.Assignment.Spec)+"-"+fmt.Sprint(a.ID)] = true // garbage
 		d.endBuild(a.Instance.UID, err)
 		return
 	}
@@ -184,7 +140,7 @@ func (d *Daemon) finishNixBuild(a vmm.Action, err string) {
 	}
 	r := d.obtainRunner(a.Assignment)
 	dir.Nix = dir.Nix.WithBuilt(r.StorePath, a.Assignment.GetSpecGeneration())
-	m.Nix.setRoots(dir.UID, dir.Nix.Paths()...)
+	m.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)
 	if _, now := m.w.DrawFailpoint("NixCollects", m.Place(), m.w.Rates.NixCollects, 0, 0); now {
 		m.NixCollect()
 	}
@@ -202,7 +158,7 @@ func (d *Daemon) buildAndStart(o *actionQueue, a vmm.Action, dir *Dir) {
 	d.Machine.w.CountEvent("StartBuilds")
 	after, err := d.drawBuildResult(a.Assignment)
 	o.building = a.ID
-	d.runLater(after, func() {
+	d.RunLater(after, func() {
 		if o.building != a.ID {
 			return
 		}
@@ -232,7 +188,7 @@ func (d *Daemon) rootBootRunner(dir *Dir, a *logv1.Assignment) {
 	}
 	r := d.obtainRunner(a)
 	dir.Nix = dir.Nix.WithBooted(r.StorePath, a.GetSpecGeneration())
-	d.Machine.Nix.setRoots(dir.UID, dir.Nix.Paths()...)
+	d.Machine.Nix.SetRoots(dir.UID, dir.Nix.Paths()...)
 }
 
 // setPrebuilds replaces the list of runners to keep ready, drops outdated roots, and schedules
@@ -245,7 +201,7 @@ func (d *Daemon) setPrebuilds(a vmm.Action) {
 	}
 	for _, who := range slices.Sorted(maps.Keys(d.Machine.Nix.Roots)) {
 		if len(who) > len(PrebuildPrefix) && who[:len(PrebuildPrefix)] == PrebuildPrefix && !wanted[who+d.Machine.Nix.Roots[who][0]] {
-			d.Machine.Nix.setRoots(who)
+			d.Machine.Nix.SetRoots(who)
 		}
 	}
 	d.prepareLater(chance.Uniform(d.Machine.Rand, time.Millisecond, 5*time.Second))
@@ -266,7 +222,7 @@ func (d *Daemon) fetchPrebuilds(order uint64) {
 			continue
 		}
 		d.Machine.Nix.Paths[p.Runner.StorePath] = true
-		d.Machine.Nix.setRoots(PrebuildPrefix+p.Uid, p.Runner.StorePath)
+		d.Machine.Nix.SetRoots(PrebuildPrefix+p.Uid, p.Runner.StorePath)
 		ready = append(ready, &logv1.Prepared{Uid: p.Uid, StorePath: p.Runner.StorePath})
 		d.Machine.w.CountEvent("Prepared")
 	}

@@ -29,6 +29,7 @@ func (d *Daemon) reportDone(a vmm.Action, err string) {
 
 // NotifyChange makes a running daemon inspect a VM's directory soon.
 func (m *Machine) NotifyChange(dir *Dir) {
+	m.followCopies()
 	d := m.Daemon
 	if d == nil {
 		return

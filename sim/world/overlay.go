@@ -136,7 +136,7 @@ func (m *Machine) reportNetwork() {
 		return
 	}
 	if d.Paused || m.w.Now < d.ObservedAt {
-		d.runLater(max(0, d.ObservedAt-m.w.Now), m.reportNetwork)
+		d.RunLater(max(0, d.ObservedAt-m.w.Now), m.reportNetwork)
 	} else if r := m.HostNetwork(); !proto.Equal(r, d.network) {
 		d.network = r
 		d.sendObservation(core.Observed{Network: r})

@@ -540,7 +540,7 @@ func (g *Guest) reapProcess() {
 	d := g.Dir
 	d.zombie = nil
 	if len(d.mounts) > 0 && g.Machine.Daemon != nil { // its volumes can now be grown or removed
-		g.Machine.Daemon.scheduleReconcile(chance.Uniform(g.Machine.Rand, time.Millisecond, 5*time.Second))
+		g.Machine.Daemon.ScheduleReconcile(chance.Uniform(g.Machine.Rand, time.Millisecond, 5*time.Second))
 	}
 	if s := d.Shim; s != nil {
 		s.Logic.Status = g.status

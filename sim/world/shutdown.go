@@ -33,7 +33,7 @@ func (m *Machine) CancelShutdown() {
 
 func (m *Machine) announceShutdown() {
 	if d := m.Daemon; d != nil {
-		d.runLater(0, func() { d.stepNode(core.Shutdown{Cancel: !m.ShuttingDown}) })
+		d.RunLater(0, func() { d.stepNode(core.Shutdown{Cancel: !m.ShuttingDown}) })
 	}
 }
 

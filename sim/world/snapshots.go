@@ -63,7 +63,7 @@ func (g *Guest) flushDisks() {
 	}
 	for _, v := range g.WritableVolumes() {
 		v.Data = g.CurrentData()
-		v.syncData()
+		v.SyncData()
 		if g.Dir.HandedOver == 0 {
 			Emit(g.Machine.w, VolumeWritten{v.UID, v.Data})
 		}

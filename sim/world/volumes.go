@@ -1,12 +1,14 @@
 package world
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/blocks"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/crashpoint"
 	"github.com/blixard/blixard/sim/mutant"
@@ -15,7 +17,7 @@ import (
 
 // Volume is a volume file, which is created and removed atomically. The content is one number
 // (see Snapshot). A guest's writes are durable, but a mirror's writes survive a power loss only after
-// syncData.
+// SyncData.
 //
 // The copy of a migration is marked as arriving until the takeover, or until the cluster confirms
 // it.
@@ -29,16 +31,42 @@ import (
 type Volume struct {
 	UID, Name string
 	MiB       uint64
-	format    logv1.VolumeFormat
-	createdAt int64
+	Format    logv1.VolumeFormat
 
 	Copy          uint64 // the migration that created this copy
 	Arriving      bool   // the copy may be incomplete
 	Data, durable uint64
+
+	Blocks      *blocks.Copy // nil: the volume has no label
+	HasSessions bool         // Blocks has the content, in the place of Data
 }
 
-// syncData makes the volume's content durable.
-func (v *Volume) syncData() { v.durable = v.Data }
+// Replicator is the part of the adapter that keeps the copies of replicated volumes: see package mirrors.
+// The methods that return a string return an error text.
+type Replicator interface {
+	CreateMirror(*Machine, *logv1.VolumeOrder) string
+	// Update passes an order to an existing copy. Applied follows a whole list of orders.
+	Update(*Machine, *logv1.VolumeOrder) string
+	Applied(*Machine, []*logv1.VolumeOrder)
+	// AdoptDisks creates the volumes for a VM's own disks, and returns the uids of missing disks.
+	AdoptDisks(*Machine, *Dir, *logv1.Assignment) []string
+	Mount(*Machine, *Dir, *logv1.VolumeConfig) string
+	Describe(*Machine, *logv1.VolumeReport)
+	// Follow is called after each change of a machine's power, daemon or guests.
+	Follow(*Machine)
+	// IsWaiting flushes the disks of a guest, and reports whether one is not open or has not answered yet.
+	IsWaiting(*Guest) bool
+}
+
+// followCopies calls Replicator.Follow. A world that runs no VM needs no Replicator.
+func (m *Machine) followCopies() {
+	if r := m.w.Replicator; r != nil {
+		r.Follow(m)
+	}
+}
+
+// SyncData makes the volume's content durable.
+func (v *Volume) SyncData() { v.durable = v.Data }
 
 // markArrived marks the copy of a volume as complete.
 func (m *Machine) markArrived(v *Volume) {
@@ -63,16 +91,16 @@ func (m *Machine) createMirrorTarget(o *logv1.VolumeOrder) string {
 		return "no space for a disk of the VM"
 	}
 	m.Volumes[o.Uid] = &Volume{
-		UID: o.Uid, Name: o.Name, MiB: o.SizeMib, format: o.Format, createdAt: m.w.Now, Copy: o.Copy, Arriving: !mutant.On("CopyUnmarked"),
+		UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy, Arriving: !mutant.On("CopyUnmarked"),
 	}
 	m.w.TraceText(m, fmt.Sprintf("volume %s (%s) comes by migration %d", o.Name, o.Uid, o.Copy))
 	return ""
 }
 
-// WritableVolumes returns the volumes that the guest has open for writing.
+// WritableVolumes returns the volumes that the guest has open for writing, without a session.
 func (g *Guest) WritableVolumes() (list []*Volume) {
 	for _, c := range g.Mounts {
-		if v := g.Machine.Volumes[c.Volume.Uid]; v != nil && !c.ReadOnly {
+		if v := g.Machine.Volumes[c.Volume.Uid]; v != nil && !c.ReadOnly && !v.HasSessions {
 			list = append(list, v)
 		}
 	}
@@ -83,11 +111,16 @@ func (g *Guest) WritableVolumes() (list []*Volume) {
 func (d *Daemon) setVolumeOrders(a vmm.Action) {
 	if a.Revision >= d.volumeOrders.Revision {
 		d.volumeOrders = a
-		d.scheduleReconcile(chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second))
+		after := chance.Uniform(d.Machine.Rand, time.Millisecond, 2*time.Second)
+		if slices.ContainsFunc(a.Volumes, func(o *logv1.VolumeOrder) bool { return o.Replication != nil }) && after%8 != 0 {
+			after /= 40
+		}
+		d.ScheduleReconcile(after)
 	}
 }
 
-func (d *Daemon) scheduleReconcile(after int64) {
+// ScheduleReconcile makes the daemon execute its newest orders for volumes after a delay.
+func (d *Daemon) ScheduleReconcile(after int64) {
 	if d.volumeOrders.ID != 0 {
 		d.Machine.w.push(queued{at: d.Machine.w.Now + after, kind: evReconcile, m: d.Machine, owner: d.PID, n: d.volumeOrders.ID})
 	}
@@ -102,7 +135,9 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 		if d.Machine.crashesAt(crashpoint.Volume.Before) {
 			return
 		}
-		if o.Written && !o.Made && !o.Remove && d.Machine.Volumes[o.Uid] == nil {
+		record := d.Machine.w.Newest.Volumes[o.Name]
+		hasClient := o.Replication == nil || o.Replication.Writer && record.GetUid() == o.Uid && record.Owner == ""
+		if o.Written && !o.Made && !o.Remove && d.Machine.Volumes[o.Uid] == nil && hasClient {
 			d.importVolume(o)
 		} else if err := d.Machine.reconcileVolume(o); err != "" {
 			failed[o.Uid] = err
@@ -113,10 +148,11 @@ func (d *Daemon) reconcileVolumes(order uint64) {
 			return
 		}
 	}
+	d.Machine.w.Replicator.Applied(d.Machine, d.volumeOrders.Volumes)
 	d.appliedVolumes, d.volumeErrors = d.volumeOrders, failed
-	d.reportVolumes()
+	d.ReportVolumes()
 	if len(failed) > 0 || again {
-		d.scheduleReconcile(int64(30 * time.Second))
+		d.ScheduleReconcile(int64(30 * time.Second))
 	}
 }
 
@@ -127,17 +163,17 @@ func (d *Daemon) importVolume(o *logv1.VolumeOrder) {
 		return
 	}
 	w.importedVolumes[o.Uid], d.Importing[o.Uid] = true, true
-	d.runLater(chance.Uniform(m.Rand, 50*time.Millisecond, 10*time.Second), func() {
+	d.RunLater(chance.Uniform(m.Rand, 50*time.Millisecond, 10*time.Second), func() {
 		delete(d.Importing, o.Uid)
 		if _, breaks := w.DrawFailpoint("ImportBreaks", m.Place(), w.Rates.VolumeFull, 0, 0); !breaks && !m.Busy {
 			data := chance.Scramble(uint64(w.Now))
-			m.Volumes[o.Uid] = &Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, format: o.Format, createdAt: w.Now, Data: data, durable: data}
+			m.Volumes[o.Uid] = &Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Data: data, durable: data}
 			Emit(w, VolumeWritten{o.Uid, data})
 			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is uploaded")
 			w.CountEvent("VolumeImported")
 		}
-		d.reportVolumes()
-		d.scheduleReconcile(int64(30 * time.Second))
+		d.ReportVolumes()
+		d.ScheduleReconcile(int64(30 * time.Second))
 	})
 }
 
@@ -154,9 +190,9 @@ func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
 			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is back")
 			m.Volumes[o.Uid] = away
 			delete(w.VanishedVolumes, o.Uid)
-			m.Daemon.scheduleReconcile(int64(30 * time.Second))
+			m.Daemon.ScheduleReconcile(int64(30 * time.Second))
 		}
-	} else if v != nil && m.OpenedBy(o.Uid, "", false) == "" {
+	} else if v != nil && v.Blocks == nil && m.OpenedBy(o.Uid, "", false) == "" {
 		if _, gone := w.DrawFailpoint("VolumeGone", m.Place(), w.Rates.VolumeGone, 0, 0); gone {
 			w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is gone")
 			w.VanishedVolumes[o.Uid] = v
@@ -165,7 +201,8 @@ func (m *Machine) disturbVolume(o *logv1.VolumeOrder) {
 	}
 }
 
-func (d *Daemon) reportVolumes() { d.sendObservation(core.Observed{Volumes: d.volumeInventory()}) }
+// ReportVolumes reports the volumes to the node.
+func (d *Daemon) ReportVolumes() { d.sendObservation(core.Observed{Volumes: d.volumeInventory()}) }
 
 // volumeInventory returns the report of a machine's volumes.
 func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
@@ -174,8 +211,9 @@ func (d *Daemon) volumeInventory() *logv1.VolumeInventory {
 	for _, v := range SortedValues(m.Volumes) {
 		d.seenVolumes[v.UID] = !v.Arriving
 		inv.Volumes = append(inv.Volumes, &logv1.VolumeReport{
-			Uid: v.UID, Name: v.Name, Format: v.format, SizeMib: v.MiB, Error: failed[v.UID], Copy: v.Copy, Arriving: v.Arriving,
+			Uid: v.UID, Name: v.Name, Format: v.Format, SizeMib: v.MiB, Error: failed[v.UID], Copy: v.Copy, Arriving: v.Arriving,
 		})
+		m.w.Replicator.Describe(m, inv.Volumes[len(inv.Volumes)-1])
 	}
 	for _, o := range a.Volumes {
 		if m.Volumes[o.Uid] == nil && failed[o.Uid] != "" {
@@ -201,6 +239,10 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 	case v == nil && o.Remove:
 	case o.Remove && (v.Copy != o.Copy || o.Arriving && !v.Arriving): // the order is for another copy
 	case o.Arriving && !o.Remove: // Receive creates it
+	case o.Replication != nil && v != nil && v.Copy != o.Copy:
+		return ""
+	case o.Replication != nil && v == nil && !o.Replication.Writer:
+		return m.w.Replicator.CreateMirror(m, o)
 	case o.Remove:
 		if by := m.OpenedBy(o.Uid, "", false); by != "" {
 			return "VM " + by + " has it open"
@@ -217,13 +259,13 @@ func (m *Machine) reconcileVolume(o *logv1.VolumeOrder) string {
 		if _, full := m.w.DrawFailpoint("VolumeFull", m.Place(), m.w.Rates.VolumeFull, 0, 0); full {
 			return "no space for a disk of the VM"
 		}
-		m.Volumes[o.Uid] = &Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, format: o.Format, createdAt: m.w.Now}
+		m.Volumes[o.Uid] = &Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format}
 		m.w.TraceText(m, "volume "+o.Name+" ("+o.Uid+") is made")
 		Emit(m.w, VolumeCreated{m, o})
 	case v.MiB < o.SizeMib && m.OpenedBy(o.Uid, "", false) == "":
 		v.MiB = o.SizeMib
 	}
-	return ""
+	return m.w.Replicator.Update(m, o)
 }
 
 // OpenedBy returns the uid of a VM that has a volume open, or "". The VM with the uid in but is
@@ -241,10 +283,10 @@ func (m *Machine) OpenedBy(uid, but string, onlyWriters bool) (by string) {
 }
 
 // mountVolumes prepares the volumes of a starting VM, or returns an error text.
-func (d *Daemon) mountVolumes(a *logv1.Assignment) string {
+func (d *Daemon) mountVolumes(dir *Dir, a *logv1.Assignment) string {
 	m := d.Machine
 	if len(a.GetVolumes()) > 0 {
-		defer d.reportVolumes()
+		defer d.ReportVolumes()
 	}
 	for _, c := range a.GetVolumes() {
 		if by := m.OpenedBy(c.Volume.Uid, a.Uid, c.ReadOnly); by != "" {
@@ -254,7 +296,7 @@ func (d *Daemon) mountVolumes(a *logv1.Assignment) string {
 		if c.Volume.Arriving {
 			keep = m.createMirrorTarget
 		}
-		if err := keep(c.Volume); err != "" {
+		if err := cmp.Or(keep(c.Volume), m.w.Replicator.Mount(m, dir, c)); err != "" {
 			return err
 		}
 	}

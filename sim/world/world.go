@@ -42,6 +42,7 @@ type World struct {
 	// SlowestKill is how long a guest can run after its SIGKILL.
 	SlowestKill time.Duration
 	Rates       *Rates
+	Replicator  Replicator
 
 	Now       int64 // real time, ns since the start
 	Phase     Phase

@@ -1,0 +1,288 @@
+package check
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/blocks"
+	"github.com/blixard/blixard/sim/mirrors"
+	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// replicasChecker checks replicated volumes:
+//   - Each sector of each copy in the set has its last acknowledged value or a later one, whatever its cache loses.
+//     That includes what a guest could read at its start.
+//   - A session finds all that earlier ones have acknowledged, also after it has opened.
+//   - Whichever hosts would report to a restored cluster, it would choose no other copy.
+//   - Only a copy in the set becomes the writer, unless a user has ordered a recovery. The old writer's file is then kept.
+//   - A guest uses only the writer's copy, and a volume has one guest that writes.
+//   - A copy is retired only if the set has enough others, and no copy in the set is deleted.
+//   - VM.copy_nodes are the hosts that are in the sets of all data of the VM.
+//
+// copyMismatch has what must hold at rest.
+type replicasChecker struct {
+	records   map[string]*logv1.ClusterVolume // by name, before the change
+	versions  []*logv1.ClusterVolume          // of the replicated volumes in the last entry, before each change
+	abandoned map[*blocks.Copy]bool           // the old writers of recovered volumes
+	recovered map[string]*logv1.Incarnation   // by uid: the entry of the last recovery
+	triedAt   map[string]int64                // by uid: the last call of checkRestores
+}
+
+const (
+	setIsCurrent  = "a copy in the set has every acknowledged write"
+	opensCurrent  = "a session finds every acknowledged write"
+	restoresNewer = "a restore chooses a current copy"
+	startsInSet   = "a VM starts only from a copy in the set"
+	oneSession    = "a disk has one writer"
+	keepsCopies   = "the old copy goes last"
+	keepsWriter   = "a recovery keeps the old writer's file"
+	knowsCopies   = "a VM's copy_nodes are those of its disks"
+)
+
+func (ck *replicasChecker) subscribe(w *env) {
+	*ck = replicasChecker{abandoned: map[*blocks.Copy]bool{}, recovered: map[string]*logv1.Incarnation{}, triedAt: map[string]int64{}}
+	onGap(w, func(*cluster.State) {
+		ck.records = map[string]*logv1.ClusterVolume{}
+		for _, v := range world.SortedValues(w.Newest.Volumes) {
+			ck.records[v.Name] = v
+		}
+	})
+	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.Changes) })
+	on(w, func(e mirrors.Changed) {
+		if v := w.Newest.Volumes[e.Name]; v.GetUid() == e.UID {
+			ck.checkFiles(w, v)
+		}
+	})
+	on(w, func(e mirrors.DataLost) { w.FailRun(opensCurrent, "volume %s: %s", e.Name, e.Text) })
+	on(w, func(e world.GuestStarted) { checkUsesWriters(w, e.Guest) })
+	on(w, func(e mirrors.SessionStarting) {
+		checkSingleWriter(w, e)
+		ck.onSession(w, e.Volume)
+	})
+	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
+}
+
+// currentCopies returns the copies that the cluster takes for current, the writer's first.
+func currentCopies(v *logv1.ClusterVolume) (ids []*logv1.CopyID) {
+	if v.GetReplication() == nil || v.Replication.Searching || v.NodeId == 0 {
+		return nil
+	}
+	if v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST {
+		ids = append(ids, &logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy})
+	}
+	for _, c := range v.Copies {
+		if c.Mirror.GetInSync() {
+			ids = append(ids, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy})
+		}
+	}
+	return ids
+}
+
+func isCurrentOn(v *logv1.ClusterVolume, node uint64) bool {
+	return slices.ContainsFunc(currentCopies(v), func(id *logv1.CopyID) bool { return id.NodeId == node })
+}
+
+// fileOf returns the labelled file of a copy, or nil.
+func (w *env) fileOf(v *logv1.ClusterVolume, id *logv1.CopyID) *blocks.Copy {
+	if m := w.ByID(id.NodeId); m != nil && m.Volumes[v.Uid] != nil && m.Volumes[v.Uid].Copy == id.Copy {
+		return m.Volumes[v.Uid].Blocks
+	}
+	return nil
+}
+
+// holders returns the members that have a labelled file of a volume.
+func (w *env) holders(v *logv1.ClusterVolume) []*world.Machine {
+	return slices.DeleteFunc(slices.Clone(w.Machines), func(m *world.Machine) bool {
+		return m.Volumes[v.Uid] == nil || m.Volumes[v.Uid].Blocks == nil || w.LiveHost(m.ID) != m
+	})
+}
+
+func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
+	w.checks["replicas"]++
+	for _, id := range currentCopies(v) {
+		if c := w.fileOf(v, id); c != nil && c.Ledger.Lacks(c) != "" && w.ByID(id.NodeId).Volumes[v.Uid].HasSessions && !v.Deleting {
+			w.FailRun(setIsCurrent, "index %d: volume %s on %s: %s", w.Newest.Index, v.Name, w.ByID(id.NodeId).Name, c.Ledger.Lacks(c))
+		}
+	}
+	holders, isOutdated := w.holders(v), false
+	for _, m := range holders {
+		c := m.Volumes[v.Uid].Blocks
+		if ck.abandoned[c] && replica.CompareEpochs(c.Label.Session, c.Label.Wrote) > 0 && replica.CompareEpochs(c.Label.Session, ck.recovered[v.Uid]) > 0 {
+			w.FailRun(keepsWriter, "%s receives writes for its file of volume %s", m.Name, v.Name)
+		}
+		isOutdated = isOutdated || c.Label.Wrote != nil && c.Ledger.Lacks(c) != ""
+	}
+	if isOutdated && v.Replication != nil && !v.Deleting && w.Now-ck.triedAt[v.Uid] > int64(time.Second) {
+		ck.triedAt[v.Uid] = w.Now
+		ck.checkRestores(w, v, holders)
+	}
+}
+
+// checkRestores runs the search of a restored cluster with the reports of each subset of the hosts. No label shows
+// a recovery, so copies that were the writer before one may be chosen.
+func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders []*world.Machine) {
+	n := &w.Newest
+	site := copies.Site{
+		Generation: w.Generation + 1, Index: n.Index + 1, Settings: n.Meta.Settings, Labels: cluster.LabelsOf,
+		Node: func(id uint64) *logv1.Node { return n.Nodes[id] }, HasAllReports: func() bool { return false },
+	}
+	for subset := 1; subset < 1<<len(holders); subset++ {
+		e := site.Edit(v)
+		e.StartSearch()
+		for i, m := range holders {
+			if file := m.Volumes[v.Uid]; subset>>i&1 != 0 {
+				e.Find(m.ID, &logv1.VolumeReport{Uid: v.Uid, Copy: file.Copy, SizeMib: file.MiB, Replication: file.Blocks.Report()})
+			}
+		}
+		noHosts := func(uint64) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }
+		found := site.Plan(copies.Group{Volumes: []*logv1.ClusterVolume{e.Volume}, IsInUse: true, Candidates: noHosts})[0].Volume
+		for _, id := range currentCopies(found) {
+			if c := w.fileOf(v, id); c.Ledger.Lacks(c) != "" && replica.CompareEpochs(c.Label.Wrote, ck.recovered[v.Uid]) > 0 {
+				w.FailRun(restoresNewer, "volume %s on node %d would be chosen among %v: %s", v.Name, id.NodeId, e.Volume.Replication.Found, c.Ledger.Lacks(c))
+			}
+		}
+	}
+}
+
+func (ck *replicasChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
+	ck.versions = nil
+	for i := range entry {
+		if name, ok := entry[i].Volume(); ok {
+			is, _ := entry[i].Record.(*logv1.ClusterVolume)
+			if was := ck.records[name]; is.GetReplication() != nil && was.GetUid() == is.Uid && !is.Deleting {
+				ck.checkChange(w, was, is, w.access.acceptedCommand(entry))
+				ck.versions = append(ck.versions, was)
+			}
+			ck.records[name] = is
+		}
+	}
+	for _, was := range ck.versions {
+		if v := n.Volumes[was.Name]; v != nil {
+			ck.checkFiles(w, v)
+		}
+	}
+	if len(ck.versions) > 0 {
+		for _, vm := range world.SortedValues(n.VMs) {
+			checkCopyNodes(w, n, vm)
+		}
+	}
+	for _, c := range n.ChangedVMs {
+		checkCopyNodes(w, n, n.VMs[c.Name])
+	}
+}
+
+// checkChange checks a new writer, and the copies that are retired or removed.
+func (ck *replicasChecker) checkChange(w *env, was, is *logv1.ClusterVolume, accepted *logv1.Command) {
+	index, from := w.Newest.Index, was.Replication.GetRecoverFrom()
+	if next := is.Replication.RecoverFrom; next != 0 && next != from && w.Newest.Nodes[next].GetName() != accepted.GetRecoverVolume().GetFrom() {
+		w.FailRun(startsInSet, "index %d: volume %s is recovered from node %d without a request", index, is.Name, next)
+	}
+	hasWriter := is.NodeId != was.NodeId && was.NodeId != 0 || was.Replication.GetSearching()
+	switch {
+	case !hasWriter || is.Replication.Searching:
+	case from == is.NodeId && !isCurrentOn(was, from):
+		ck.onRecovery(w, was, is)
+	case was.Replication.GetSearching():
+		w.CountEvent("CopyFound")
+	case isCurrentOn(was, is.NodeId):
+		w.CountEvent("CopyPromoted")
+	default:
+		w.FailRun(startsInSet, "index %d: node %d becomes the writer of volume %s, and was not in the set %v", index, is.NodeId, is.Name, currentCopies(was))
+	}
+	staying := slices.DeleteFunc(currentCopies(is), func(id *logv1.CopyID) bool { return copies.On(is, id.NodeId).GetMirror().GetRetiring() })
+	for _, c := range is.Copies {
+		old := copies.On(was, c.NodeId).GetMirror()
+		goes := c.Mirror.GetRetiring() && !old.GetRetiring() || c.Removing
+		if old.GetMade() && goes && w.fileOf(is, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}) != nil {
+			if w.CountEvent("CopyRetired"); len(staying) < int(is.Spec.Copies) || c.Removing && old.InSync {
+				w.FailRun(keepsCopies, "index %d: volume %s needs %d copies, has %v, and gives up that on node %d",
+					index, is.Name, is.Spec.Copies, staying, c.NodeId)
+			}
+		}
+	}
+}
+
+// onRecovery accepts the loss of all writes so far.
+func (ck *replicasChecker) onRecovery(w *env, was, is *logv1.ClusterVolume) {
+	w.CountEvent("VolumeRecovered")
+	ck.recovered[is.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
+	for _, m := range w.holders(is) {
+		c := m.Volumes[is.Uid].Blocks
+		c.Ledger.Reset(ck.recovered[is.Uid])
+		if m.ID == was.NodeId && m.ID != is.NodeId && !was.Replication.Searching {
+			ck.abandoned[c] = true
+		}
+	}
+}
+
+// onSession accepts that a restored cluster begins a volume again, if it can't know of the data (docs/backup.md).
+// No host of the backup may have a copy that was the writer.
+func (ck *replicasChecker) onSession(w *env, file *world.Volume) {
+	v := w.Newest.Volumes[file.Name]
+	if file.HasSessions || !w.volumes.untraceable[file.UID] || v.GetUid() != file.UID || slices.ContainsFunc(w.holders(v), func(m *world.Machine) bool {
+		return m.Volumes[v.Uid].Blocks.Label.Wrote != nil && w.Backup.Node(m.ID) != nil
+	}) {
+		return
+	}
+	ck.recovered[v.Uid] = &logv1.Incarnation{Generation: w.Generation}
+	file.Blocks.Ledger.Reset(ck.recovered[v.Uid])
+}
+
+// onRemoval checks the deletion of a labelled file whose volume no user has deleted.
+func (ck *replicasChecker) onRemoval(w *env, m *world.Machine, file *world.Volume) {
+	v := w.Newest.Volumes[file.Name]
+	switch {
+	case file.Blocks == nil || w.volumes.deleted[file.UID]:
+	case ck.abandoned[file.Blocks]:
+		w.FailRun(keepsWriter, "%s deletes its file of volume %s", m.Name, file.Name)
+	case slices.ContainsFunc(currentCopies(v), func(id *logv1.CopyID) bool { return id.NodeId == m.ID && id.Copy == file.Copy }):
+		w.FailRun(keepsCopies, "%s deletes its copy of volume %s, which is in the set", m.Name, file.Name)
+	}
+}
+
+// checkCopyNodes compares VM.copy_nodes with the sets. The VM may be nil.
+func checkCopyNodes(w *env, n *newest.State, vm *logv1.VM) {
+	if len(vm.GetVolumes())+len(vm.GetCopyNodes()) == 0 {
+		return
+	}
+	var want []uint64
+	for _, node := range world.SortedValues(n.Nodes) {
+		lacks := func(h *logv1.VolumeHold) bool { return h.ReadOnly || !isCurrentOn(n.Volumes[h.Volume], node.Id) }
+		if len(vm.Volumes) > 0 && len(vm.Disks)+len(vm.Spec.Shares) == 0 && node.Id != vm.Placement.GetNodeId() && !slices.ContainsFunc(vm.Volumes, lacks) {
+			want = append(want, node.Id)
+		}
+	}
+	if has := slices.DeleteFunc(slices.Clone(vm.CopyNodes), func(id uint64) bool { return n.Nodes[id] == nil }); !slices.Equal(has, want) {
+		w.FailRun(knowsCopies, "index %d: %s has %v, want %v", n.Index, vm.Name, vm.CopyNodes, want)
+	}
+}
+
+// checkUsesWriters checks that a guest starts with the writer's copy of each replicated volume.
+func checkUsesWriters(w *env, g *world.Guest) {
+	for _, c := range g.Mounts {
+		v, file := w.Newest.Volumes[c.Volume.Name], g.Machine.Volumes[c.Volume.Uid]
+		if file == nil || v.GetUid() != file.UID || v.Replication == nil || w.mayBeMisplaced(g) {
+			continue
+		}
+		if v.NodeId != g.Machine.ID || v.Copy != file.Copy || v.Replication.Searching {
+			w.FailRun(startsInSet, "%s runs on %s with copy %d of volume %s, whose set is %v", g.Instance, g.Machine.Name, file.Copy, v.Name, currentCopies(v))
+		}
+	}
+}
+
+// checkSingleWriter checks that no other guest may write the volume of a new session.
+func checkSingleWriter(w *env, e mirrors.SessionStarting) {
+	for _, m := range w.Machines {
+		if v := m.Volumes[e.Volume.UID]; e.Guest != nil && v != nil && v.Blocks != nil && v.Blocks.Session != nil {
+			if s := v.Blocks.Session; s.Guest != nil && s.Guest.MayWrite() {
+				w.FailRun(oneSession, "%s begins a session of volume %s for %s, while a guest writes on %s", e.Machine.Name, v.Name, e.Guest.Instance, m.Name)
+			}
+		}
+	}
+}

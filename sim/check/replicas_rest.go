@@ -1,0 +1,161 @@
+package check
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+	"github.com/blixard/blixard/vmm/replica"
+)
+
+// isUsable reports whether a host is a member that does not stay broken.
+func (w *env) isUsable(id uint64) bool {
+	m := w.LiveHost(id)
+	return m != nil && !slices.Contains(w.StillBroken, m) && !(m.Busy && len(w.StillBroken) > 0)
+}
+
+// awaitsRecovery reports whether a replicated volume rightly has no writer: faults have taken each copy in its set,
+// or, after a restore, a copy that may be the newest.
+func (w *env) awaitsRecovery(v *logv1.ClusterVolume) bool {
+	exists := func(id *logv1.CopyID) bool { return w.isUsable(id.NodeId) && w.fileOf(v, id) != nil }
+	if !v.GetReplication().GetSearching() {
+		return v.GetReplication() != nil && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST &&
+			!exists(&logv1.CopyID{NodeId: v.NodeId, Copy: v.Copy}) && !slices.ContainsFunc(currentCopies(v), exists)
+	}
+	var last *logv1.CopyLabel // of the newest session; that of its writer, if it exists
+	for _, m := range w.holders(v) {
+		label := m.Volumes[v.Uid].Blocks.Label
+		if order := replica.CompareEpochs(label.Session, last.GetSession()); order > 0 || order == 0 && replica.CompareEpochs(label.Wrote, label.Session) == 0 {
+			last = label
+		}
+	}
+	isWriter := last.GetWrote() != nil && replica.CompareEpochs(last.Wrote, last.Session) == 0
+	return last != nil && (last.Session != nil && !isWriter || slices.ContainsFunc(last.Members, func(id *logv1.CopyID) bool { return !exists(id) }))
+}
+
+// copyMismatch describes what keeps a replicated volume with a usable writer from rest, or returns "".
+// The copies on usable hosts must be in the set, and as many as the spec has, if hosts for them exist.
+func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string {
+	m := w.ByID(v.NodeId)
+	file := m.Volumes[v.Uid].Blocks
+	switch {
+	case v.Replication.Searching || v.Replication.RecoverFrom != 0 || file == nil:
+		return fmt.Sprint("has no writer: ", v.Replication)
+	case file.Session != nil && file.Session.Guest == nil && len(w.StillBroken) == 0:
+		return "has a session without a guest"
+	case file.Session != nil && file.Session.Guest != nil && file.Session.WaitingSince != 0 && w.Now-file.Session.WaitingSince > int64(time.Second):
+		return "does not answer a flush"
+	case w.awaitsOtherVolume(state, v):
+		return ""
+	case file.Session == nil && m.OpenedBy(v.Uid, "", false) != "":
+		return "" // a reader has it open, or a guest that has started before it had copies
+	}
+	count, absent := 1, 0
+	for _, c := range v.Copies {
+		switch mirror := c.Mirror; {
+		case !w.isUsable(c.NodeId):
+			absent++
+		case !mirror.GetInSync() || mirror.Retiring || mirror.Error != "" || w.fileOf(v, &logv1.CopyID{NodeId: c.NodeId, Copy: c.Copy}) == nil:
+			return fmt.Sprintf("has the copy %v", c)
+		default:
+			count++
+		}
+	}
+	if want := int(max(v.Spec.Copies, 1)); count > want && absent == 0 && len(w.StillBroken) == 0 && !w.hasDrainedCopy(v) ||
+		count+absent < want && w.hasHostForCopy(state, v) {
+		return fmt.Sprintf("has %d copies, and needs %d: %v", count, want, v.Copies)
+	}
+	return ""
+}
+
+// awaitsOtherVolume reports whether a VM that holds a volume has another one that needs a recovery. Their copies
+// belong on the same hosts, so the cluster changes none of them.
+func (w *env) awaitsOtherVolume(state *cluster.State, v *logv1.ClusterVolume) (awaits bool) {
+	state.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
+		awaits = slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
+			return state.Volume(h.Volume).GetReplication().GetSearching() && w.awaitsRecovery(state.Volume(h.Volume))
+		})
+		return !awaits
+	})
+	return awaits
+}
+
+func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
+	return slices.ContainsFunc(currentCopies(v), func(id *logv1.CopyID) bool { return w.Newest.Nodes[id.NodeId].GetDrain() != nil })
+}
+
+// hasHostForCopy reports whether a host without a file of a volume could keep all data of its VM, and run that.
+func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool {
+	var writer *logv1.VM
+	state.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
+		if !readOnly {
+			writer = vm
+		}
+		return true
+	})
+	group, mib := []*logv1.ClusterVolume{v}, v.Spec.SizeMib
+	for _, h := range writer.GetVolumes() {
+		if o := state.Volume(h.Volume); o.Uid != v.Uid {
+			group, mib = append(group, o), mib+o.Spec.SizeMib
+		}
+	}
+	return slices.ContainsFunc(w.Machines, func(m *world.Machine) bool {
+		n := state.Node(m.ID)
+		if w.LiveHost(m.ID) != m || !w.isUsable(m.ID) || !takesVMs(n) || n.Host.Allocated.GetDiskMib()+mib > m.Capacity.DiskMib {
+			return false
+		}
+		hasFile := func(o *logv1.ClusterVolume) bool { return m.Volumes[o.Uid] != nil || copies.On(o, m.ID) != nil }
+		return !slices.ContainsFunc(group, hasFile) && (writer == nil || hasLabels(n, writer) && hasFeatures(n, writer) &&
+			!mayBeCutOff(n, writer, state.Node) && hasFreePortsAndDevices(state, n, writer) && writer.Spec.MemoryMib <= m.Capacity.MemoryMib)
+	})
+}
+
+// hostsOf returns the hosts on which a VM can start with a volume that has a host.
+func hostsOf(state *cluster.State, vm *logv1.VM, v *logv1.ClusterVolume) (hosts []uint64) {
+	isOpen := false
+	state.VolumeUses(v.Uid, func(o *logv1.VM, _ bool) bool {
+		isOpen = isOpen || o.Uid != vm.Uid && o.Placement != nil
+		return true
+	})
+	if v.Replication == nil || isOpen {
+		return []uint64{v.NodeId}
+	}
+	for _, id := range currentCopies(v) {
+		hosts = append(hosts, id.NodeId)
+	}
+	return hosts
+}
+
+// mayLeaveWithCopies reports whether a VM that waits for its host may lose its placement there, because of copies:
+//   - The host is confirmed off or removed, and another one has all its data.
+//   - The writer's file of a volume is lost, has failed, is searched for or is on another host, or a user has ordered a recovery.
+//   - The VM has begun to leave while another host had all its data.
+func (w *env) mayLeaveWithCopies(vm *logv1.VM) bool {
+	n, p := &w.Newest, vm.Placement
+	h := n.Nodes[p.NodeId].GetHost()
+	return len(vm.CopyNodes) > 0 && (h == nil || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF || w.clients.RemovedAsLost[p.NodeId]) ||
+		slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
+			return n.Volumes[h.Volume].GetReplication() != nil && p.Leaving || w.mustLeaveVolume(h, p.NodeId)
+		})
+}
+
+// mustLeaveVolume reports whether a held volume could not be used on a host, at some time of the last entry.
+func (w *env) mustLeaveVolume(h *logv1.VolumeHold, node uint64) bool {
+	return slices.ContainsFunc(append(w.replicas.versions, w.Newest.Volumes[h.Volume]), func(v *logv1.ClusterVolume) bool {
+		phase := v.GetStatus().GetPhase()
+		return v.GetUid() == h.Uid && v.Replication != nil && (v.NodeId != node && w.replicas.writerBefore(v) != node || v.Replication.RecoverFrom != 0 ||
+			v.Replication.Searching || phase == logv1.VolumePhase_VOLUME_PHASE_LOST || phase == logv1.VolumePhase_VOLUME_PHASE_FAILED)
+	})
+}
+
+// writerBefore returns the host of a volume's writer before the last entry.
+func (ck *replicasChecker) writerBefore(v *logv1.ClusterVolume) uint64 {
+	if i := slices.IndexFunc(ck.versions, func(o *logv1.ClusterVolume) bool { return o.Uid == v.Uid && !o.Replication.GetSearching() }); i >= 0 {
+		return ck.versions[i].NodeId
+	}
+	return v.NodeId
+}

@@ -1,0 +1,97 @@
+package client
+
+import (
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/chance"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// Some clients run VMs whose disks and volumes have copies on other hosts. As with explorers, all checkers except
+// that of histories apply.
+
+// copiedPrefix starts the names of their VMs.
+const copiedPrefix = "ha-"
+
+// useCopies begins the next operation of such a client.
+func (c *client) useCopies() {
+	r := c.choice
+	name := fmt.Sprint(copiedPrefix, r.IntN(3))
+	vm := c.w.Newest.VMs[name]
+	var op proto.Message
+	switch n := r.IntN(40); {
+	case n < 10:
+		op = c.drawVolumeOp()
+	case vm == nil:
+		op = &logv1.CreateVMOp{Name: name, Spec: c.drawCopiedSpec()}
+	case n < 11:
+		op = &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}
+	case n < 15:
+		op = &logv1.UpdateVMOp{
+			Name: name, Merge: true, Fields: []string{"copies"}, Spec: &logv1.VMSpec{Copies: c.drawCopies()}, Restart: r.IntN(2) == 0,
+		}
+	case n < 16:
+		spec := c.drawCopiedSpec()
+		inheritDisks(spec, vm.WrittenSpec)
+		op = &logv1.UpdateVMOp{Name: name, Spec: spec, Restart: r.IntN(2) == 0}
+	case n < 17:
+		op = chance.Pick[proto.Message](r,
+			&logv1.RollbackVMOp{Name: name}, &logv1.CancelMigrationOp{Name: name}, &logv1.PauseOp{Name: name, Paused: !vm.Paused})
+	case n < 24:
+		op = &logv1.MigrateVMOp{Name: name, TimeoutMs: 60_000}
+	case n < 26:
+		op = &logv1.MigrateVMOp{Name: name, Offline: true}
+	case n < 31:
+		op = &logv1.PowerOp{Name: name, Run: n > 26, Restart: n > 26}
+	default:
+		op = &logv1.PowerOp{Name: name, Run: true, NewDisks: missingDisks(vm)}
+	}
+	c.beginCommand(NewOperation(op).Command)
+}
+
+func (c *client) drawCopies() uint32 { return chance.Pick[uint32](c.choice, 0, 1, 2, 2, 2, 3, 3) }
+
+func (c *client) drawCopiedVolume() string { return fmt.Sprint("shared-", c.choice.IntN(2)) }
+
+// drawVolumeOp draws an operation on a volume, which may hold the disk of a VM.
+func (c *client) drawVolumeOp() proto.Message {
+	r, name := c.choice, c.drawCopiedVolume()
+	if volumes := world.SortedValues(c.w.Newest.Volumes); len(volumes) > 0 && r.IntN(3) == 0 {
+		if v := chance.Pick(r, volumes...); v.Owner != "" {
+			name = v.Name
+		}
+	}
+	switch v, n := c.w.Newest.Volumes[name], r.IntN(10); {
+	case v == nil:
+		return &logv1.CreateVolumeOp{Name: name, Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: c.drawCopies()}, Written: n == 0}
+	case n < 1:
+		return &logv1.DeleteVolumeOp{Name: name}
+	case n < 3:
+		return &logv1.GrowVolumeOp{Name: name, SizeMib: min(2*v.Spec.SizeMib, 8192)}
+	case n < 7 && len(v.Copies) > 0:
+		return &logv1.RecoverVolumeOp{Name: name, From: c.w.Newest.Nodes[chance.Pick(r, v.Copies...).NodeId].GetName()}
+	}
+	return &logv1.SetCopiesOp{Name: name, Copies: c.drawCopies()}
+}
+
+// drawCopiedSpec draws a spec with own disks, a volume, or both.
+func (c *client) drawCopiedSpec() *logv1.VMSpec {
+	r := c.choice
+	image := &logv1.Image{Kernel: File(FileName(0))}
+	s := &logv1.VMSpec{
+		Source: &logv1.VMSpec_Image{Image: image}, Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU, MemoryMib: 256, StopGraceMs: 2000, Copies: c.drawCopies(),
+	}
+	if r.IntN(4) == 0 {
+		s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	}
+	if r.IntN(3) == 0 {
+		s.Volumes = []*logv1.VolumeMount{{Volume: c.drawCopiedVolume(), ReadOnly: r.IntN(4) == 0}}
+	}
+	if len(s.Volumes) == 0 || r.IntN(2) == 0 {
+		image.Disks = []*logv1.Disk{{Name: "data", Source: File(FileName(0))}, {Name: "more", SizeMib: 64}}[:chance.Pick(r, 1, 1, 2)]
+	}
+	return s
+}

@@ -108,7 +108,11 @@ func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 		wasOverwritten := f.Label.Wrote == nil || replica.CompareEpochs(f.Label.Session, f.Label.Wrote) > 0
 		return v.Replication.RecoverFrom == 0 && (listed || wasOverwritten)
 	}
-	v.Spec.SizeMib = max(v.Spec.SizeMib, min(writer.SizeMib, vmspec.MaxReplicatedMiB))
+	for _, f := range found { // a mirror grows at once, and the writer only at its next start
+		if f == writer || isOutdated(f) {
+			v.Spec.SizeMib = max(v.Spec.SizeMib, min(f.SizeMib, vmspec.MaxReplicatedMiB))
+		}
+	}
 	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		return !c.Removing || c.NodeId == writer.Id.NodeId || foundOn(v, c.NodeId) != nil
 	})

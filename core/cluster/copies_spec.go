@@ -33,7 +33,7 @@ func checkCopyCount(s *State, count uint32) *logv1.Response {
 }
 
 // planVolumeCopies returns the changes of existing volumes, and the new own volumes, that a VM's new spec
-// requires. old is nil for a new VM, which lowers the copies of no volume.
+// requires. old is nil for a new VM. A volume that is newly attached never loses copies.
 func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created []*logv1.ClusterVolume, _ *logv1.Response) {
 	count, was := vm.Spec.Copies, old.GetSpec().GetCopies()
 	if resp := checkCopyCount(tx.State, count); resp != nil && count > was {
@@ -50,7 +50,8 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 			created = append(created, v)
 		case v != nil && !m.ReadOnly:
 			e := copySite(tx.State).Edit(v)
-			if count > uint32(copies.Wanted(v)) || old != nil && count != was {
+			isNew := !slices.ContainsFunc(old.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid })
+			if isNew && count > uint32(copies.Wanted(v)) || !isNew && count != was {
 				e.SetWanted(count)
 			}
 			if resp := cmp.Or(checkReplicable(e.Volume, v), growCopies(tx.State, e, size)); resp != nil {

@@ -41,9 +41,9 @@ func Memory(vm *logv1.VM) string {
 }
 
 // generationBeforeResize returns the running generation of a VM if it differs from the newest spec
-// only in memory and vCPUs, or nil. Such a VM can migrate live, with the size that it runs with.
+// only in memory, vCPUs, published ports and aliases, or nil. Such a VM can migrate live, with the size that it runs with.
 func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
-	if vm.RestartWhenBuilt || vmspec.NixBuilt(vm.Spec) { // the VM is about to restart, or its size is part of the build
+	if vm.RestartWhenBuilt { // the VM is about to restart
 		return nil
 	}
 	for _, g := range s.History(vm.Name) {
@@ -51,12 +51,20 @@ func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
 			continue
 		}
 		as := clone(g.Spec)
-		as.MemoryMib, as.Vcpus = vm.Spec.GetMemoryMib(), vm.Spec.GetVcpus()
-		if proto.Equal(as, vm.Spec) {
+		if !vmspec.NixBuilt(vm.Spec) { // otherwise the size is part of the build
+			as.MemoryMib, as.Vcpus = vm.Spec.GetMemoryMib(), vm.Spec.GetVcpus()
+		}
+		if vmspec.SameGuest(as, vm.Spec) && proto.Equal(g.Pins, vm.Pins) && g.Runner.GetStorePath() == vm.Runner.GetStorePath() {
 			return g
 		}
 	}
 	return nil
+}
+
+// NeedsNoRestart reports whether the newest spec of a VM is in effect, although its guest was started with an earlier one.
+func NeedsNoRestart(s *State, vm *logv1.VM) bool {
+	g := s.generationBeforeResize(vm)
+	return g != nil && vm.Status.Phase == logv1.Phase_PHASE_RUNNING && vmspec.SameGuest(g.Spec, vm.Spec)
 }
 
 // describeResize returns how the running guest's size differs from the newest spec, or "".

@@ -68,6 +68,7 @@ func TestOnlyResizedImageMigratesWithOlderSpec(t *testing.T) {
 		{statelessSpec(), fields{"Vcpus": 2}, true, false},
 		{statelessSpec(), fields{"Priority": 2}, false, false},
 		{systemSpec(), fields{"Vcpus": 2}, false, false},
+		{statelessSpec(fields{"Networks": []*logv1.Interface{{}}}), fields{"Networks": []*logv1.Interface{{Aliases: []string{"www"}}}}, false, true},
 	} {
 		s := webScene(t, edited(c.spec, fields{"Vcpus": 5}))
 		running := s.accept(updateCmd("web", c.spec)).GetVm().Spec

@@ -19,6 +19,18 @@ func SameBuild(a, b *logv1.VMSpec) bool {
 	return proto.Equal(built(a), built(b))
 }
 
+// SameGuest reports whether two specs differ at most in published ports and aliases, which change without a restart.
+func SameGuest(a, b *logv1.VMSpec) bool {
+	bare := func(s *logv1.VMSpec) *logv1.VMSpec {
+		s = proto.CloneOf(s)
+		for _, n := range s.GetNetworks() {
+			n.Ports, n.Aliases = nil, nil
+		}
+		return s
+	}
+	return proto.Equal(bare(a), bare(b))
+}
+
 // CheckDisksKept rejects an update that changes the kind of VM, or removes or replaces a disk. A
 // disk is created once, and can only grow.
 func CheckDisksKept(old, next *logv1.VMSpec) *logv1.Error {

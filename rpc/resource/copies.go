@@ -105,6 +105,9 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	name := func(id uint64) string { return view.Node(id).GetName() }
 	out := VM(vm, name)
 	st := out.Status
+	if cluster.NeedsNoRestart(view, vm) {
+		st.Generation = vm.SpecGeneration
+	}
 	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), SurvivesHostLoss(view, vm)
 	st.Volumes = slices.DeleteFunc(st.Volumes, func(held *blixardv1.VMVolume) bool {
 		v := view.VolumeByUID(held.Uid)

@@ -138,6 +138,7 @@ func TestNames(t *testing.T) {
 		{web, reverse("127.2.0.2"), dns.TypePTR, "NXDOMAIN"},
 		{both, "safe", dns.TypeA, "127.2.0.2"},
 		{safe, "both", dns.TypeA, "127.2.0.4"},
+		{safe, "unknown", dns.TypeA, "NXDOMAIN"},
 		{safe, "example.org", dns.TypeA, "REFUSED"},
 		{safe, reverse("192.0.2.1"), dns.TypePTR, "REFUSED"},
 	} {

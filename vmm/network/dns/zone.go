@@ -38,7 +38,7 @@ func (z zone) answer(request *dns.Msg) *dns.Msg {
 	switch {
 	case exists:
 		reply.Answer = slices.DeleteFunc(records, func(r dns.RR) bool { return q.Qtype != r.Header().Rrtype && q.Qtype != dns.TypeANY })
-	case z.contains(name):
+	case z.contains(name), !z.hasWayOut() && !strings.Contains(name, "."): // resolvers take a refusal for a temporary failure
 		reply.Rcode = dns.RcodeNameError
 	case z.hasWayOut():
 		return nil

@@ -185,3 +185,9 @@ func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) {
 		tx.putRecord(nodeKey(node.Id), node)
 	}
 }
+
+// FitsBesideCopy reports whether one of a VM's copy_nodes could run it now.
+func FitsBesideCopy(s *State, vm *logv1.VM) bool {
+	need := s.vmNeed(vm)
+	return slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return s.fitsNode(need, s.Node(id)) })
+}

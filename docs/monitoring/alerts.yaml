@@ -37,7 +37,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} hosts are lost"
-          description: "Their VMs start on other hosts, except those with data on a lost host. 'blixard node list' and 'blixard vm list' show the details."
+          description: "Their VMs start on other hosts, except those whose data has no current copy elsewhere. 'blixard node list' and 'blixard vm list' show the details."
       - alert: BlixardHostWithoutLease
         expr: blixard_host_lease_granted == 0
         for: 2m
@@ -115,3 +115,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps disks that no VM uses"
           description: "'blixard disk list --left' lists them. 'blixard disk attach' turns one into a volume, and 'blixard disk delete' deletes it."
+      - alert: BlixardCopiesMissing
+        expr: max by (volume) (blixard_volume_missing_copies) > 0
+        for: 30m # a copy is replaced after 10 minutes of absence
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.volume }} lacks {{ $value }} current copies"
+          description: "'blixard volume get {{ $labels.volume }}' shows each copy, and the progress of those that are catching up."
+      - alert: BlixardVMAtRisk
+        expr: max by (vm) (blixard_vm_at_risk{reason!="Waits"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.vm }} would not survive the loss of its host"
+          description: "The VM should have copies. No other host has all its data and room for it, or too few servers would remain. See 'blixard vm get {{ $labels.vm }}' and 'blixard vm explain {{ $labels.vm }}'."
+      - alert: BlixardCopiesFail
+        expr: max(blixard_volume_copies{state="failed"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} copies of disks can't be written"
+          description: "The disk of a host is full or broken. 'blixard volume list' and 'blixard disk list' show the host."

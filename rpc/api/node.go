@@ -35,6 +35,7 @@ func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest)
 	n.Status.Details = append(resource.NodeDetails(record.GetHost().GetFacts()), resource.NetworkDetails(view, record)...)
 	if n.Status.Drain != nil {
 		n.Status.Drain.Moves = resource.Each(view.DrainMoves(false, record), resource.DrainMove)
+		n.Status.Drain.Copies = resource.DrainCopies(view, record)
 	}
 	return n, nil
 }

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -52,11 +53,29 @@ func (s volumeService) volumeOf(ctx context.Context) func(*logv1.Response) *blix
 }
 
 func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRequest) (*blixardv1.Volume, error) {
-	view, v, err := backend.Find(ctx, s.store, req.Name, req.Stale, (*cluster.State).Volume, text.VolumeNotFound)
+	if err := validateVolumeName(req.Name); err != nil {
+		return nil, err
+	}
+	view, err := s.store.State(ctx, req.Stale)
 	if err != nil {
 		return nil, err
 	}
+	v := view.Volume(req.Name)
+	if v == nil {
+		return nil, backend.NotFound(text.VolumeNotFound, req.Name)
+	}
 	return resource.Volume(view, v), nil
+}
+
+// ownVolumeName matches the name of a volume that holds a VM's disk: VM.DISK.UID.
+var ownVolumeName = regexp.MustCompile(`^[a-z0-9-]{1,63}\.[a-z0-9-]{1,20}\.[0-9-]{1,41}$`)
+
+// validateVolumeName checks the name of an existing volume.
+func validateVolumeName(name string) error {
+	if ownVolumeName.MatchString(name) {
+		return nil
+	}
+	return apierr.From(vmspec.ValidateName(name))
 }
 
 func (s volumeService) ListVolumes(ctx context.Context, req *blixardv1.ListVolumesRequest) (*blixardv1.ListVolumesResponse, error) {
@@ -100,7 +119,7 @@ func (s volumeService) UpdateVolume(ctx context.Context, req *blixardv1.UpdateVo
 		}
 		cmd.Op = &logv1.Command_GrowVolume{GrowVolume: &logv1.GrowVolumeOp{Name: req.Name, SizeMib: mib}}
 	case copies:
-		err = apierr.From(vmspec.ValidateName(req.Name))
+		err = validateVolumeName(req.Name)
 		cmd.Op = &logv1.Command_SetCopies{SetCopies: &logv1.SetCopiesOp{Name: req.Name, Copies: max(req.GetSpec().GetCopies(), 1)}}
 	}
 	if err != nil {
@@ -137,7 +156,7 @@ func (s volumeService) changedFields(ctx context.Context, req *blixardv1.UpdateV
 }
 
 func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.RecoverVolumeRequest) (*blixardv1.Volume, error) {
-	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+	if err := validateVolumeName(req.Name); err != nil {
 		return nil, err
 	}
 	if vmspec.ValidateName(req.Node) != nil {
@@ -148,7 +167,7 @@ func (s volumeService) RecoverVolume(ctx context.Context, req *blixardv1.Recover
 }
 
 func (s volumeService) DeleteVolume(ctx context.Context, req *blixardv1.DeleteVolumeRequest) (*blixardv1.Volume, error) {
-	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+	if err := validateVolumeName(req.Name); err != nil {
 		return nil, err
 	}
 	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_DeleteVolume{

@@ -73,7 +73,7 @@ type watchStep struct {
 
 func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
 	for _, r := range changes.Removed {
-		if kind := blixardv1.Kind(r.Kind); slices.Contains(w.request.Kinds, kind) && w.matchesName(r.Name) {
+		if kind := blixardv1.Kind(r.Kind); slices.Contains(w.request.Kinds, kind) && w.matchesName(r.Name) && !isOwnVolume(r) {
 			w.addRemoval(resource.Removal(r))
 		}
 	}
@@ -105,6 +105,10 @@ func (w *watchStep) addChanges(changes cluster.News, view *cluster.State) {
 			itemAdder(w, resource.Event(e), func(to *blixardv1.WatchResponse) *[]*blixardv1.Event { return &to.Events })()
 		}
 	}
+}
+
+func isOwnVolume(r *logv1.Removed) bool {
+	return r.Kind == logv1.Kind_KIND_VOLUME && ownVolumeName.MatchString(r.Name)
 }
 
 func (w *watchStep) matchesName(name string) bool {

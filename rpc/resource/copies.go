@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -23,7 +24,7 @@ func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replica
 	if r == nil {
 		return nil
 	}
-	out := &blixardv1.Replication{WantedCopies: max(v.Spec.GetCopies(), 1), Searching: r.Searching, RecoverFrom: view.Node(r.RecoverFrom).GetName()}
+	out := &blixardv1.Replication{WantedCopies: uint32(copies.Wanted(v)), Searching: r.Searching, RecoverFrom: view.Node(r.RecoverFrom).GetName()}
 	if v.Node == "" {
 		return out
 	}
@@ -108,7 +109,7 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	if cluster.NeedsNoRestart(view, vm) {
 		st.Generation = vm.SpecGeneration
 	}
-	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), SurvivesHostLoss(view, vm)
+	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), HostLossRisk(view, vm) == ""
 	st.Volumes = slices.DeleteFunc(st.Volumes, func(held *blixardv1.VMVolume) bool {
 		v := view.VolumeByUID(held.Uid)
 		held.Replication = Replication(view, v)
@@ -136,16 +137,27 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	return out
 }
 
-// SurvivesHostLoss reports whether a VM would start on a host with its data, if its own were lost now.
-func SurvivesHostLoss(view *cluster.State, vm *logv1.VM) bool {
-	if vm.Spec.GetOnHostLoss() == logv1.OnHostLoss_ON_HOST_LOSS_WAIT ||
-		!slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return !isAbsent(view.Node(id)) }) {
-		return false
+// HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "":
+// NoCopy, Waits (by its on_host_loss), NoQuorum or NoHostFits.
+func HostLossRisk(view *cluster.State, vm *logv1.VM) string {
+	switch {
+	case !slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return !isAbsent(view.Node(id)) }):
+		return "NoCopy"
+	case !copies.Survives(vm):
+		return "Waits"
+	case !hasQuorumWithout(view, vm.Placement.GetNodeId()):
+		return "NoQuorum"
+	case !cluster.FitsBesideCopy(view, vm):
+		return "NoHostFits"
 	}
+	return ""
+}
+
+func hasQuorumWithout(view *cluster.State, node uint64) bool {
 	voters, remaining := 0, 0
 	view.Servers(func(n *logv1.Node) bool {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			if voters++; n.Id != vm.Placement.GetNodeId() && (n.Host == nil || !isAbsent(n)) {
+			if voters++; n.Id != node && (n.Host == nil || !isAbsent(n)) {
 				remaining++
 			}
 		}
@@ -170,10 +182,28 @@ func IsCopyingVM(vm *blixardv1.VM) bool {
 }
 
 func hasPendingCopy(r *blixardv1.Replication) bool {
-	return r.GetRestartVm() == "" && !r.GetSearching() && slices.ContainsFunc(r.GetCopies(), IsPendingCopy)
+	return r.GetRestartVm() == "" && !r.GetSearching() && slices.ContainsFunc(r.GetCopies(), isPendingCopy)
 }
 
-// IsPendingCopy reports whether a copy other than the writer is being created, or is catching up.
-func IsPendingCopy(c *blixardv1.VolumeCopy) bool {
+func isPendingCopy(c *blixardv1.VolumeCopy) bool {
 	return !c.Writer && (c.State == copyCreating || c.State == copyCatchingUp)
+}
+
+// DrainCopies converts the copies of replicated volumes on a drained node.
+func DrainCopies(view *cluster.State, n *logv1.Node) (list []*blixardv1.DrainCopy) {
+	add := func(v *logv1.ClusterVolume) bool {
+		r := Replication(view, v)
+		if r == nil || v.Deleting {
+			return true
+		}
+		c := &blixardv1.DrainCopy{Volume: v.Name, Moving: !n.Drain.Done && r.RestartVm == "" && copies.Site{Node: view.Node}.IsBeingCopied(v)}
+		if i := slices.IndexFunc(r.Copies, func(c *blixardv1.VolumeCopy) bool { return isPendingCopy(c) && c.Node != n.Name }); i >= 0 {
+			c.Target, c.Percent = r.Copies[i].Node, r.Copies[i].Percent
+		}
+		list = append(list, c)
+		return true
+	}
+	view.VolumesOn(n.Id, add)
+	view.CopiesOn(n.Id, func(v *logv1.ClusterVolume, _ *logv1.VolumeCopy) bool { return add(v) })
+	return list
 }

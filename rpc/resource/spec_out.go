@@ -125,7 +125,9 @@ func convertLimit(l *logv1.DiskLimit) *blixardv1.DiskLimit {
 func convertMounts(list []*logv1.VolumeMount) (out []*blixardv1.VolumeMount) {
 	for _, m := range list {
 		if !m.Own {
-			out = append(out, &blixardv1.VolumeMount{Volume: m.Volume, ReadOnly: m.ReadOnly, Disk: m.Disk, Limit: convertLimit(m.Limit), MountPoint: m.MountPoint})
+			out = append(out, &blixardv1.VolumeMount{
+				Volume: m.Volume, ReadOnly: m.ReadOnly, Disk: m.Disk, Limit: convertLimit(m.Limit), MountPoint: m.MountPoint,
+			})
 		}
 	}
 	return out

@@ -137,6 +137,7 @@ func (m *metrics) Collect(out chan<- prometheus.Metric) {
 		defer cancel()
 		if view, _ = m.d.Read(ctx, true); view != nil {
 			collectState(view, gauge)
+			collectCopies(view, gauge)
 		}
 	}
 	m.collectHost(view, out)

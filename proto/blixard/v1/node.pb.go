@@ -637,7 +637,7 @@ type NodeDrainStatus struct {
 	Done bool `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
 	// The VMs that are left, in the order in which they move. Only GetNode returns them.
 	Moves []*DrainMove `protobuf:"bytes,4,rep,name=moves,proto3" json:"moves,omitempty"`
-	// The copies that the node still keeps for writers on other hosts. Only GetNode returns them.
+	// The copies of replicated volumes that the node still keeps. Only GetNode returns them.
 	Copies        []*DrainCopy `protobuf:"bytes,5,rep,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

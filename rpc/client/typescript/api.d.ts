@@ -514,7 +514,7 @@ export interface NodeDrainStatus {
   done?: boolean;
   /** The VMs that are left, in the order in which they move. Only GetNode returns them. */
   moves?: DrainMove[];
-  /** The copies that the node still keeps for writers on other hosts. Only GetNode returns them. */
+  /** The copies of replicated volumes that the node still keeps. Only GetNode returns them. */
   copies?: DrainCopy[];
 }
 

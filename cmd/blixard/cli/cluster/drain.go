@@ -109,7 +109,7 @@ type drainState struct {
 	err  error
 }
 
-// awaitDrains waits until no VM of these nodes moves, or can move.
+// awaitDrains waits until no VM or copy of these nodes moves, or can move.
 func awaitDrains(s *session.Session, names []string) map[string]*drainState {
 	p := s.NewProgress()
 	defer p.Clear()
@@ -175,6 +175,7 @@ func pollDrain(s *session.Session, name string, d *drainState) {
 		for _, m := range n.GetStatus().GetDrain().GetMoves() {
 			d.done = d.done && isFinalStep(m.GetStep())
 		}
+		d.done = d.done && !slices.ContainsFunc(n.GetStatus().GetDrain().GetCopies(), (*blixardv1.DrainCopy).GetMoving)
 	case s.IsTimeUp(err):
 	case connect.CodeOf(err) != connect.CodeUnavailable:
 		d.err = err
@@ -217,6 +218,17 @@ func drainText(n *blixardv1.Node) string {
 			text += "; " + w.word + " " + abbreviateNames(names)
 		}
 	}
+	var copying []string
+	for _, c := range n.GetStatus().GetDrain().GetCopies() {
+		if c.Moving && c.Target != "" {
+			copying = append(copying, fmt.Sprintf("%s to %s (%d%%)", c.Volume, c.Target, c.Percent))
+		} else if c.Moving {
+			copying = append(copying, c.Volume)
+		}
+	}
+	if len(copying) > 0 {
+		text += "; waiting for the copies of " + abbreviateNames(copying)
+	}
 	return text
 }
 
@@ -229,7 +241,7 @@ func abbreviateNames(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// drainNotes returns the progress of a drain, and a line for each remaining VM.
+// drainNotes returns the progress of a drain, and a line for each remaining VM and copy.
 func drainNotes(n *blixardv1.Node) (notes []string) {
 	if n.GetSpec().GetDrain() == nil {
 		return nil
@@ -237,6 +249,11 @@ func drainNotes(n *blixardv1.Node) (notes []string) {
 	notes = append(notes, "drain: "+drainText(n))
 	for _, m := range n.GetStatus().GetDrain().GetMoves() {
 		notes = append(notes, fmt.Sprintf("  %s: %s", m.GetVm(), m.GetMessage()))
+	}
+	for _, c := range n.GetStatus().GetDrain().GetCopies() {
+		if !c.Moving {
+			notes = append(notes, fmt.Sprintf("  the copy of %s stays until another host has replaced it (blixard volume get %[1]s)", c.Volume))
+		}
 	}
 	return notes
 }

@@ -23,7 +23,7 @@ type NodeCmd struct {
 	Cordon   nodeCordonCmd     `cmd:"" help:"Stop placing new VMs on nodes. Their VMs stay."`
 	Uncordon nodeUncordonCmd   `cmd:"" help:"Allow new VMs on nodes again."`
 	Drain    nodeDrainCmd      `cmd:"" help:"Move all VMs to other nodes. The drain continues if this command ends."`
-	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs with copies or without data restart elsewhere at once."`
+	Off      nodeConfirmOffCmd `cmd:"" name:"confirm-off" help:"Confirm that a machine is off, so that VMs with copies or no data restart elsewhere at once."`
 	Label    nodeLabelCmd      `cmd:"" help:"Change the labels of a node. VMs that run there stay."`
 	Restore  nodeRestoreCmd    `cmd:"" help:"End a drain. VMs that it stopped are started; moved VMs stay where they are."`
 	Restart  nodeRestartCmd    `cmd:"" help:"Restart the daemon of this machine, to apply its configuration. VMs continue to run."`

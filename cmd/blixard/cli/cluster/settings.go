@@ -55,7 +55,7 @@ func (f *SettingsFlags) toSettings(command string, current *blixardv1.Settings) 
 		bounds string
 	}{
 		{"--lease", f.Lease, &s.Lease, "1s to 1h"}, {"--renew", f.Renew, &s.Renew, "100ms to 1m"}, {"--long-lease", f.LongLease, &s.LongLease, "10s to 24h"},
-		{"--max-vm-lease", f.MaxVMLease, &s.MaxVmLease, "1s to 1h"}, {"--copy-absence", f.CopyAbsence, &s.CopyAbsence, "a positive duration"},
+		{"--max-vm-lease", f.MaxVMLease, &s.MaxVmLease, "1s to 1h"}, {"--copy-absence", f.CopyAbsence, &s.CopyAbsence, "10s to 168h"},
 	} {
 		switch {
 		case given.value == nil:

@@ -82,7 +82,8 @@ func (c *volumeRecoverCmd) Run(s *session.Session) error {
 		return err
 	}
 	if !s.Yes && !s.IsInteractive() {
-		return &failure.Failure{Code: failure.ExitUsage, What: "volume " + c.Name + " was not recovered", Why: "the writes that the copy on " + c.From + " lacks would be lost",
+		return &failure.Failure{Code: failure.ExitUsage, What: "volume " + c.Name + " was not recovered",
+			Why:  "the writes that the copy on " + c.From + " lacks would be lost",
 			Next: fmt.Sprintf("to accept that, run 'blixard volume recover %s --from %s --yes'", c.Name, c.From)}
 	}
 	if err := s.Confirm(fmt.Sprintf("Continue with the copy of volume %s on %s? The writes that it lacks are lost.", c.Name, c.From)); err != nil {

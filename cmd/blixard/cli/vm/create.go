@@ -51,8 +51,8 @@ func (c *createCmd) Run(s *session.Session) error {
 	})
 }
 
-// untilCopied appends the wait for new copies of a VM's data to some conditions. It also prints a warning
-// if the cluster is too small to use the copies by itself.
+// untilCopied appends the wait for new copies of a VM's data to some conditions.
+// A cluster that is too small for a failover causes a warning.
 func untilCopied(s *session.Session, vm *blixardv1.VM, conditions ...blixardv1.VMCondition) []blixardv1.VMCondition {
 	if !vmview.HasCopies(vm) {
 		return conditions

@@ -47,5 +47,5 @@ var LongHelp = kong.Vars{
 	"spec_set_help":         "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
 	"run_pull_help":         "When to pull the image: missing, always or never (default missing).",
 	"run_restart_help":      "Restart the program after its end: no, on-failure or always (default no).",
-	"run_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm).",
+	"run_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm; see --copies).",
 }

@@ -139,5 +139,6 @@ func HostLossNote(vm *blixardv1.VM) string {
 	case vm.GetEffectiveSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		return start + "starts on " + others + " with all its data after 'blixard node confirm-off " + st.GetNode() + "'"
 	}
-	return start + "does not start by itself, although " + others + " has all its data: that needs a quorum of servers, and a copy that responds"
+	return start + "does not start by itself, although " + others + " has all its data. " +
+		"That host must respond and have free resources, and a majority of the servers must remain"
 }

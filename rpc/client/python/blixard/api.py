@@ -549,7 +549,7 @@ class NodeDrainStatus(TypedDict, total=False):
     done: bool
     # The VMs that are left, in the order in which they move. Only GetNode returns them.
     moves: list[DrainMove]
-    # The copies that the node still keeps for writers on other hosts. Only GetNode returns them.
+    # The copies of replicated volumes that the node still keeps. Only GetNode returns them.
     copies: list[DrainCopy]
 
 

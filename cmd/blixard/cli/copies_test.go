@@ -1,0 +1,209 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"regexp"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/api"
+	"github.com/blixard/blixard/rpc/rpctest"
+	"github.com/blixard/blixard/vmm/guest/hostkernel"
+)
+
+// copyCluster is real servers with the real state, whose hosts only send reports.
+type copyCluster struct {
+	*rpctest.World
+	t     *testing.T
+	nodes []*rpctest.Node
+	// percent is how far the sessions bring their copies.
+	percent atomic.Uint32
+	silent  sync.Map // the ids of hosts that send no reports
+}
+
+func newCopyCluster(t *testing.T, hosts int) *copyCluster {
+	t.Parallel()
+	c := &copyCluster{t: t}
+	noKernel := func(context.Context, func(string, string) bool) (*hostkernel.Packed, error) { return nil, nil }
+	for range hosts {
+		c.nodes = append(c.nodes, &rpctest.Node{Log: slog.New(slog.DiscardHandler), Containers: &api.Containers{Kernel: noKernel}})
+	}
+	c.World = rpctest.StartCluster(t, rpctest.NoTLS, c.nodes...)
+	for _, n := range c.nodes {
+		c.BootHost(n.ID)
+	}
+	c.percent.Store(100)
+	var reporter sync.WaitGroup
+	t.Cleanup(reporter.Wait)
+	reporter.Go(func() {
+		for ; t.Context().Err() == nil; time.Sleep(5 * time.Millisecond) {
+			for _, n := range c.nodes {
+				if _, isSilent := c.silent.Load(n.ID); !isSilent {
+					c.ReportVMs(n.ID)
+					c.ReportVolumes(n.ID, c.percent.Load())
+				}
+			}
+		}
+	})
+	return c
+}
+
+// trigger is a standard error that calls do when text is written.
+type trigger struct {
+	all  []byte
+	text string
+	do   func()
+}
+
+func (w *trigger) Write(b []byte) (int, error) {
+	if w.all = append(w.all, b...); w.do != nil && bytes.Contains(b, []byte(w.text)) {
+		w.do()
+		w.do = nil
+	}
+	return len(b), nil
+}
+
+// run runs a command, and returns its standard error, followed by its output.
+func (c *copyCluster) run(wantCode int, errs *trigger, command string) string {
+	c.t.Helper()
+	var out bytes.Buffer
+	// After the image of 'run', the flags would be arguments of its program.
+	args := append([]string{"--server", c.nodes[0].Address, "--timeout", "1m"}, strings.Fields(command)...)
+	if code := Run(c.t.Context(), args, strings.NewReader(""), &out, errs); code != wantCode || errs.do != nil {
+		c.t.Fatalf("%s: exit code %d, want %d, with the progress %q:\n%s%s", command, code, wantCode, errs.text, errs.all, &out)
+	}
+	if strings.HasSuffix(command, "-o json") {
+		checkOutput(c.t, args, out.String())
+	}
+	return string(errs.all) + out.String()
+}
+
+// want runs a command that must succeed, and matches its output.
+func (c *copyCluster) want(command string, patterns ...string) string {
+	c.t.Helper()
+	return c.match(c.run(0, &trigger{}, command), patterns...)
+}
+
+// match checks a text against patterns. A pattern that begins with ! must not match.
+func (c *copyCluster) match(text string, patterns ...string) string {
+	c.t.Helper()
+	for _, p := range patterns {
+		if p, isNegated := strings.CutPrefix(p, "!"); regexp.MustCompile("(?m)"+p).MatchString(text) == isNegated {
+			c.t.Errorf("the match of %q is %t in:\n%s", p, isNegated, text)
+		}
+	}
+	return text
+}
+
+// wantProgress holds new copies at 42% until a command has shown that.
+func (c *copyCluster) wantProgress(command, progress string, patterns ...string) {
+	c.t.Helper()
+	c.percent.Store(42)
+	c.match(c.run(0, &trigger{text: progress, do: func() { c.percent.Store(100) }}, command), patterns...)
+}
+
+func (c *copyCluster) createVM(flags string) string {
+	return "vm create db --kernel sha256:" + c.AnnounceKernel().Digest + " --network none --disk name=root,size=8 " + flags
+}
+
+func (c *copyCluster) silence(node int) {
+	c.silent.Store(c.nodes[node].ID, true)
+	c.SilenceHost(c.nodes[node].ID)
+}
+
+func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want("volume create data --size 16 --host n1", `^data +16Mi +n1 +- +ready`)
+	c.wantProgress(c.createVM("--volume data --copies 2"), "volume data on n1 (writer), n2 (42%)",
+		`^Copies of disk root: n1 \(writer\), n2$`, "db starts on n2 with all its data$", "!Warning", `!Volume db\.root`)
+	c.want("volume list", `^data +16Mi +n1 \(writer\), n2 +db +ready`, "!root")
+	c.want("disk list", `^db +root +n1 \(writer\), n2 +ready\n\z`)
+	c.want("vm get db --spec", "^copies: 2$", `!db\.root`)
+	c.want("vm get db -o json", `"survives_host_loss": +true`)
+	c.want("volume get data -o json", `"state": +"COPY_STATE_READY"`)
+
+	own := regexp.MustCompile(`db\.root\.\S+`).FindString(c.want("disk list -o wide"))
+	c.want("volume get "+own, `n1 \(writer\), n2 +db`)
+	c.match(c.run(failure.ExitConflict, &trigger{}, "volume update --copies 1 "+own), "is a disk of the VM db")
+
+	c.want("node cordon n2")
+	c.want("vm get db", "does not start by itself, although n2 has all its data")
+	c.silence(1)
+	c.want("volume list", `n1 \(writer\), n2 \(absent\)`)
+	c.want("vm get db -o json", `!"survives_host_loss": +true`)
+}
+
+func TestRunGivesCopiesToNewVolumes(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	ref := c.AnnounceKernel()
+	file := &logv1.Artifact{Digest: ref.Digest, Size: ref.SizeBytes}
+	image := &logv1.ContainerConfig{References: []string{"postgres:17"}, Architecture: runtime.GOARCH, Command: []string{"postgres"}}
+	for _, cmd := range []*logv1.Command{
+		{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Agent: ref.Digest, Kernel: file, Initrd: file}}}},
+		{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: ref.Digest, Container: image}}},
+	} {
+		if resp, _ := c.nodes[0].Do(t.Context(), cmd); resp.GetError() != nil {
+			t.Fatal(resp.Error)
+		}
+	}
+	c.wantProgress("run -d --name db --network none --size 64m --copies 2 -v pgdata:/data postgres:17", "n2 (42%)", "db starts on n2 with all its data.\ndb$")
+	c.want("volume list", `\ANAME +SIZE +COPIES +USED BY.*\npgdata +4096Mi +n1 \(writer\), n2 +db .*\n\z`)
+	c.want("disk list", `^db +layer +n1 \(writer\), n2 +ready`)
+}
+
+func TestUpdateOfCopiesAsksForOneRestart(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want(c.createVM("--on-host-loss replace"), "!Copies")
+	c.want("vm update db --copies 2", "db needs one restart", "waits for that host")
+	c.want("disk list", `\AVM.*\ndb +root +n1 \(writer.*\n\z`)
+	c.want("vm restart db", "!needs one restart")
+	c.wantProgress("vm update db --copies 3", "(42%)", "!needs one restart", "starts on n2 or n3 with all its data$")
+	c.want("vm update db --on-host-loss wait", "after 'blixard node confirm-off n1'")
+}
+
+func TestCopiesOnTwoHostsWarnAboutFailover(t *testing.T) {
+	c := newCopyCluster(t, 2)
+	c.want(c.createVM("--copies 2"), "automatic failover needs three machines", "does not start by itself")
+	c.match(c.run(failure.ExitUsage, &trigger{}, "vm update db --copies 0"), "want 1 to 3")
+	c.match(c.run(failure.ExitConflict, &trigger{}, "volume create data --size 8 --copies 3"), "the cluster has 2")
+}
+
+func TestDrainWaitsForCopies(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want("volume create data --size 16 --host n1")
+	c.wantProgress("volume update data --copies 2", "n2 (42%)", `^data +16Mi +n1 \(writer\), n2 +-`)
+	c.wantProgress("node drain n2", "waiting for the copies of data to n3 (42%)", "!stays")
+	c.want("volume list", `n1 \(writer\), n3 +-`)
+	c.want("node drain n3", "the copy of data stays")
+}
+
+func TestRecoverVolumeNeedsConsentAndWaitsForTheLease(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.percent.Store(42)
+	c.want("volume create data --size 16 --host n1")
+	c.want(c.createVM("--volume data --copies 2 --no-wait"))
+	for !strings.Contains(c.want("volume list"), "42%") {
+		time.Sleep(10 * time.Millisecond)
+	}
+	c.silence(0)
+	c.want("volume get data", `n1 \(writer, absent\), n2 \(outdated\)`, "'blixard volume recover data --from n2'")
+	c.match(c.run(failure.ExitUsage, &trigger{}, "volume recover data --from n2"), "--yes")
+	c.want("volume get data", "!The recovery")
+	fence := &trigger{text: "blixard node confirm-off n1", do: func() { c.FenceHost(c.nodes[0].ID) }}
+	c.match(c.run(0, fence, "volume recover data --from n2 --yes"), `^data +16Mi +n2 \(writer\)`)
+}
+
+func TestSettingsOfCopies(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.want("cluster settings", "^default-copies +1 ", "^copy-absence +10m0s ", "^catch-up-rate +100Mi ")
+	c.want("cluster settings set --default-copies 2 --copy-absence 1m --catch-up-rate 20MiB", "^default-copies +2 ", "^copy-absence +1m0s ", "^catch-up-rate +20Mi ")
+	c.want(c.createVM(""), "starts on n2 with all its data$")
+}

@@ -23,7 +23,7 @@ type Boot struct {
 	NICs       []network.NIC
 	Devices    []string // PCI addresses of the host
 	Shares     []Share
-	Servers    *shim.Steps // the block servers of the disks that have a Socket, or nil
+	Servers    *shim.Steps // the block servers of the replicated disks, or nil
 	Dir        Dir
 	Q35        bool   // QEMU: a PC with PCI
 	Program    bool   // the guest runs the program of a container image

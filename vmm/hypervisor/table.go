@@ -47,7 +47,7 @@ var Table = withCapabilitySets([]Kind{
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
 			volumes: Yes, qcow2: Yes, shares: Yes, networks: Yes, hotplug: NotYet, balloon: Yes, devices: Yes, warm: NotYet,
-			agent: Yes, console: Yes, copies: NotYet,
+			agent: Yes, console: Yes, copies: Yes,
 		},
 		// Without the option image_type, a guest could change the format of its disk, and then read files of the host.
 		since: map[logv1.Capability]string{volumes: "51", qcow2: "51"},
@@ -65,7 +65,7 @@ var Table = withCapabilitySets([]Kind{
 		Met: "1.16.1 with nested KVM, with and without its jailer",
 		answers: map[logv1.Capability]Answer{
 			image: Yes, nixos: Yes, powerButton: Yes, pause: Yes, snapshot: Yes,
-			volumes: Yes, networks: Yes, balloon: Yes, warm: NotYet, agent: Yes, console: Yes, copies: NotYet,
+			volumes: Yes, networks: Yes, balloon: Yes, warm: NotYet, agent: Yes, console: Yes, copies: Yes,
 		},
 		since: map[logv1.Capability]string{snapshot: "1.16"}, // with earlier versions, a restored guest may hang
 		why: map[logv1.Capability]string{

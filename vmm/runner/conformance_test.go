@@ -80,6 +80,7 @@ var conformance = []scenario{
 	{"stats", nil, testUsage},
 	{"volume", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testOwnDisks},
 	{"volumes of the cluster", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testVolumes},
+	{"copies", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_COPIES}, testCopies},
 	{"power cut", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testPowerCut},
 	{"network", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_NETWORKS}, testNetwork},
 }

@@ -1,9 +1,11 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -14,8 +16,10 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/fusedisk"
 )
 
 // startSupervisor prepares the block servers of replicated volumes, before the VMs are adopted.
@@ -40,26 +44,46 @@ func (h *Host) startSupervisor() (err error) {
 // AcceptCopyStream passes an unauthenticated connection, which has begun with blockserver.Marker, to its mirror.
 func (h *Host) AcceptCopyStream(c *net.TCPConn) { h.servers.Accept(c) }
 
-// serveDisks gives the replicated disks of a boot their sockets, and records their block servers.
+// needsDiskFiles reports whether a hypervisor can't use the NBD socket of a block server.
+func needsDiskFiles(k logv1.Hypervisor) bool { return k != logv1.Hypervisor_HYPERVISOR_QEMU }
+
+// canMountDisks reports whether block servers can show their disks as files.
+func (h *Host) canMountDisks() bool {
+	if os.Geteuid() != 0 || !h.hasPIDNamespaces { // the same right permits mounts
+		return false
+	}
+	f, err := os.OpenFile(fusedisk.Device, os.O_RDWR, 0)
+	return err == nil && f.Close() == nil
+}
+
+// serveDisks gives the replicated disks of a boot their sockets or files, and records their block servers.
 func serveDisks(h *Host, r *record, b *driver.Boot) error {
 	for i := range b.Disks {
 		d := &b.Disks[i]
 		if d.Server == "" {
 			continue
 		}
-		d.Socket = filepath.Join(b.Dir.Run, fmt.Sprintf("nbd%d", i))
-		step, err := h.servers.GuestStep(d.Server, d.Socket, uint64(d.Bytes), r.User)
-		if err != nil {
+		served := blockserver.GuestDisk{
+			Name: d.Server, Path: filepath.Join(b.Dir.Run, fmt.Sprintf("disk%d", i)), IsFile: needsDiskFiles(r.Hypervisor),
+			Size: uint64(d.Bytes), User: r.User,
+		}
+		if served.IsFile && !h.canMountDisks() {
+			return fmt.Errorf("the disk %s has copies, for which %s needs a daemon that runs as root, and %s: use QEMU on this host",
+				d.Name, hypervisor.NameOf(r.Hypervisor), fusedisk.Device)
+		}
+		b.Servers = cmp.Or(b.Servers, new(shim.Steps))
+		if err := h.servers.AddStep(b.Servers, served); err != nil {
 			return fmt.Errorf("prepare the block server of the disk %s: %w", d.Name, err)
 		}
-		if b.Servers == nil {
-			b.Servers = &shim.Steps{FinishSeconds: uint32(blockserver.CloseTimeout/time.Second) + 1}
-		}
-		b.Servers.Beside, b.Servers.Sockets = append(b.Servers.Beside, step), append(b.Servers.Sockets, d.Socket)
 		for j, o := range r.Volumes {
 			if h.volumes.DiskPath(o.Volume) == d.Path {
 				r.Volumes[j].Server = d.Server
 			}
+		}
+		if served.IsFile {
+			d.Path = served.Path
+		} else {
+			d.Socket = served.Path
 		}
 	}
 	return nil

@@ -21,7 +21,7 @@
 //	RUN/b/                       the control sockets of block servers, see package blockserver
 //	RUN/v/<uid, hashed>/         a VM's run directory, see package vmdir, with:
 //	    qmp con agent            QEMU's sockets
-//	    nbd0, nbd1, ...          the sockets of its block servers
+//	    disk0, disk1, ...        the sockets or files of its block servers
 //	    qemu.log                 QEMU's own output
 //	    api vmm.log              socket and log of cloud-hypervisor or Firecracker
 //	    events                   output of cloud-hypervisor's event monitor

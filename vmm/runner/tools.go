@@ -175,7 +175,8 @@ func (h *Host) describeTools(t *tools, f *logv1.HostFacts) {
 				Hypervisor: k.Hypervisor, Version: found.version, Kvm: t.kvm.Usable && k.Program != "",
 				// Live migration needs a connection to other hosts.
 				Capabilities: slices.DeleteFunc(k.CanAt(found.version).List(), func(c logv1.Capability) bool {
-					return c == logv1.Capability_CAPABILITY_MIGRATE && h.cfg.OpenMigration == nil
+					return c == logv1.Capability_CAPABILITY_MIGRATE && h.cfg.OpenMigration == nil ||
+						c == logv1.Capability_CAPABILITY_COPIES && needsDiskFiles(k.Hypervisor) && !h.canMountDisks()
 				}),
 			})
 		}

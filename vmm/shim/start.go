@@ -98,7 +98,10 @@ type Steps struct {
 	Stop    []string   `json:"stop,omitempty"`
 	Seconds uint32     `json:"seconds,omitempty"` // default: 60
 	// FinishSeconds is how long Beside may run after the end of the program. They get a SIGTERM at that time.
+	// If it is set, one of Beside that fails ends the program at once.
 	FinishSeconds uint32 `json:"finishSeconds,omitempty"`
+	// PrivateMounts gives the steps and the program one mount namespace, which ends with them.
+	PrivateMounts bool `json:"privateMounts,omitempty"`
 }
 
 // Self as the first word of a step, or of Argv where there are Steps, is the shim's own

@@ -92,7 +92,7 @@ func (v *Volumes) hasExisted(o *logv1.VolumeOrder) bool {
 	return v.existed[o.Uid] && (!isMirror(o) || v.lastCopy[o.Uid] == o.Copy)
 }
 
-// ensureCopy prepares an existing directory for an order with replication. What a VM has open is only labelled.
+// ensureCopy prepares an existing directory for an order with replication. An open volume is only labelled.
 func (v *Volumes) ensureCopy(o *logv1.VolumeOrder) error {
 	r, err := v.readRecord(o.Uid)
 	if err != nil {
@@ -263,7 +263,7 @@ func (v *Volumes) CreateOwn(ctx context.Context, store *artifact.Store, state st
 	return errors.Join(os.Remove(file), durable.SyncDir(filepath.Dir(file)))
 }
 
-// convertedDisk is the complete raw file of a conversion. It replaces the disk once the record has the format RAW.
+// convertedDisk is the complete raw file of a conversion. The file replaces the disk once the record has the format RAW.
 const convertedDisk = "disk.raw"
 
 // startConversion converts an unused qcow2 volume to raw in the background, or returns why the last attempt has failed.

@@ -134,7 +134,7 @@ func TestCopiesThroughRestartsAndMoves(t *testing.T) {
 	c.Must("image", "push", image, "filled")
 	c.Must(pushGuest(c)("roamer", "--disk", "name=data,source=filled", "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
-	c.Must("--timeout", "180s", "vm", "update", "roamer", "--copies", "2")
+	c.Must("--timeout", "180s", "vm", "update", "roamer", "--copies", "2", "--restart")
 	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
 	r.awaitCounting(writer.Name)
 	if old, _ := filepath.Glob(filepath.Join(writer.DataDir, "host", "vms", "*", "disks", "*")); len(old) > 0 {

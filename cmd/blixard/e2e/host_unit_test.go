@@ -104,7 +104,7 @@ func TestMatrixHostUnitServesAShare(t *testing.T) {
 		unit.Path:                           {"-openssh-", "-qemu-", "-cloud-hypervisor-", "-firecracker-", "-virtiofsd-"},
 		unit.Programs:                       {"hello-", "qemu-"}, // hello stands for Blixard's package
 		strings.Join(unit.Groups, " "):      {"blixard", "kvm"},
-		strings.Join(unit.DeviceAllow, " "): {"char-macvtap", "block-* rw"},
+		strings.Join(unit.DeviceAllow, " "): {"char-macvtap", "/dev/fuse", "block-* rw"},
 	} {
 		for _, word := range words {
 			if !strings.Contains(text, word) {

@@ -190,6 +190,7 @@ in
         DeviceAllow = [
           "/dev/kvm rwm"
           "/dev/net/tun rwm"
+          "/dev/fuse rw"
           "/dev/vhost-net rw"
           "/dev/vhost-vsock rw"
           "/dev/vfio/vfio rw"

@@ -492,6 +492,9 @@ func (f *fake) bootGuest(p testparams.Params) bool {
 func (f *fake) writeMarks(p testparams.Params) {
 	for _, serial := range strings.FieldsFunc(p.Note, func(r rune) bool { return r == ',' }) {
 		i := slices.IndexFunc(f.machine.Drives, func(d drive) bool { return d.Serial == serial })
+		if p.Disks != "" { // Firecracker has no serials
+			i = slices.Index(strings.Split(p.Disks, ","), serial)
+		}
 		if i < 0 {
 			fmt.Printf("blixard-guest: error: disk %s: not found\n", serial)
 			continue

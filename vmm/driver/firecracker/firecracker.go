@@ -1,6 +1,7 @@
 package firecracker
 
 import (
+	"cmp"
 	"context"
 	"path/filepath"
 
@@ -81,7 +82,7 @@ func (d *Driver) newCommand(b driver.Boot, j *jail, file string, content any, op
 	in := func(name string) string { return filepath.Join(dir.Run, name) }
 	log := dir.WithPipe(dir.HypervisorLog(httpvm.LogFile))
 	c := driver.Command{
-		Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.State, BalloonMiB: b.BalloonMiB(),
+		Env: []string{"PATH=/usr/bin:/bin"}, Dir: dir.State, BalloonMiB: b.BalloonMiB(), Steps: b.Servers,
 		Stdin: dir.ConsoleInput(false), Output: dir.ConsoleLog(), Logs: append(b.VsockLogs(), log),
 	}
 	if len(option) > 0 {
@@ -103,6 +104,6 @@ func (d *Driver) newCommand(b driver.Boot, j *jail, file string, content any, op
 	}
 	var err error
 	c.Argv, err = d.jailer.buildArgv(j, d.program, args...)
-	c.Jailed, c.PIDNamespace, c.Steps = true, true, new(shim.Steps)
+	c.Jailed, c.PIDNamespace, c.Steps = true, true, cmp.Or(c.Steps, new(shim.Steps))
 	return c, err
 }

@@ -124,7 +124,9 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 		if err != nil {
 			return err
 		}
-		args = append(args, "-steps", string(text))
+		if args = append(args, "-steps", string(text)); steps.PrivateMounts {
+			attr.Sys.Unshareflags = unix.CLONE_NEWNS
+		}
 	}
 	args = append(append(args, "--"), p.start.Argv...)
 	if p.start.PIDNamespace {

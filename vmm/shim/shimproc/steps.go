@@ -106,6 +106,9 @@ func (s *stepRunner) finishHelpers() {
 func (s *stepRunner) awaitAfterHelper(argv []string, st shim.Status) shim.Status {
 	late := time.NewTimer(helperExitGrace)
 	defer late.Stop()
+	if s.steps.FinishSeconds > 0 && st != (shim.Status{}) { // the guest must not continue with errors of its disk
+		late.Reset(0)
+	}
 	for {
 		switch ended, end := s.awaitChild(late.C); {
 		case end != nil:

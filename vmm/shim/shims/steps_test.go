@@ -139,6 +139,19 @@ func TestAProgramLeftAlone(t *testing.T) {
 }
 
 // The program's standard input stays open and has no data.
+func TestHelpersFinishAfterTheProgram(t *testing.T) {
+	bothWays(t, func(h *host, namespace bool) {
+		start, console := stepped(h, namespace, shim.Steps{
+			Beside:  [][]string{sh("trap 'sleep 0.3; echo finished; exit' TERM; (" + listens("fs.sock") + ") & wait")},
+			Sockets: []string{"fs.sock"}, FinishSeconds: 60,
+		}, "exit 5")
+		e := h.wait(h.spawn(start))
+		if b, _ := os.ReadFile(console); e.Code != 5 || string(b) != "finished\n" {
+			h.Errorf("%+v, and on the console %q", e, b)
+		}
+	})
+}
+
 func TestStepsKeepTheInputOpen(t *testing.T) {
 	h := newHost(t)
 	start, _ := stepped(h, false, shim.Steps{}, "exec cat")

@@ -142,6 +142,41 @@ func TestHandOverClosesTheSessionAndKeepsTheProcess(t *testing.T) {
 	}
 }
 
+// Each way to make a write to the file durable waits for the mirror. The client is another process, because Go
+// would add the file to its poller.
+func TestSyncOfTheFileReachesTheMirror(t *testing.T) {
+	r := newRig(t, testUser())
+	g, path := r.startServer(true)
+	r.activate(g)
+	file := fmt.Sprintf("/proc/%d/root%s", g.server.Process.Pid, path)
+	write := func(text string, flags ...string) *exec.Cmd {
+		cmd := exec.Command("dd", append([]string{"of=" + file, "bs=512", "seek=1", "conv=notrunc", "status=none"}, flags...)...)
+		cmd.Stdin, cmd.Stderr = strings.NewReader(text), os.Stderr
+		return cmd
+	}
+	check(t, write("first", "conv=fsync").Run())
+	await(t, "the mirror is in the set", r.isInSync)
+	if data, err := exec.Command("cat", file).Output(); err != nil || !bytes.Equal(data, r.mirror.content()) || !bytes.Contains(data, []byte("first")) {
+		t.Fatalf("the file has %d bytes that differ from the mirror's (%v)", len(data), err)
+	}
+	r.with(func() { r.noQuorum = true })
+	for _, flag := range []string{"conv=fsync", "conv=fdatasync", "oflag=dsync"} {
+		r.mirror.crash()
+		check(t, write("cached").Run())
+		cmd, done := write(flag, flag), make(chan error, 1)
+		go func() { done <- cmd.Run() }()
+		select {
+		case err := <-done:
+			t.Fatalf("dd %s has ended without the mirror (%v)", flag, err)
+		case <-time.After(300 * time.Millisecond):
+		}
+		r.mirror.restartDaemon()
+		if check(t, <-done); !bytes.Contains(r.mirror.content(), []byte(flag)) {
+			t.Fatalf("the mirror lacks the write of dd %s", flag)
+		}
+	}
+}
+
 // failWrites makes the writes of a process fail behind the first MiB of a file.
 func failWrites(t *testing.T, socket string) {
 	c, err := dialControl(socket)

@@ -19,7 +19,7 @@ func confine(o options) error {
 			return fmt.Errorf("change to the user %d: %w", u.UID, err)
 		}
 		// The change of the user has cleared the signal that ends a step with its VM.
-		if o.NBD != "" && (unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) != nil || os.Getppid() != parent) {
+		if o.Disk != "" && (unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) != nil || os.Getppid() != parent) {
 			return errors.New("the VM has ended")
 		}
 	}

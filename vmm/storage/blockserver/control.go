@@ -33,7 +33,7 @@ type command struct {
 	Fail string `json:"fail,omitempty"`
 }
 
-// status is a packet from a block server. It is sent at first, and after each change.
+// status is a packet from a block server, which sends one at first and after each change.
 type status struct {
 	Begun bool `json:"begun,omitempty"`
 	// Ended means that the process does not use the copy any more.

@@ -14,15 +14,46 @@ import (
 // maxWaiting bounds the reads and flushes in progress. QEMU has at most 16 requests at a time.
 const maxWaiting = 32
 
-// serveGuest serves one connection of the hypervisor, and then closes the session. There is no second one, because
-// a client that reconnects does not repeat its unflushed writes.
-func (s *session) serveGuest(l *net.UnixListener) {
-	c, err := l.Accept()
-	l.Close()
-	if err == nil {
-		err = s.serveNBD(c)
+// device is how a hypervisor reaches its disk.
+type device interface {
+	Next() (nbd.Request, error)
+	// Reply may be called by any goroutine.
+	Reply(q nbd.Request, result nbd.Errno, data []byte)
+}
+
+// nbdDevice serves one connection. There is no second one, because a client that reconnects does not repeat its
+// unflushed writes.
+type nbdDevice struct {
+	listener *net.UnixListener
+	size     uint64
+	conn     net.Conn
+	in       *bufio.Reader
+	replying sync.Mutex
+}
+
+func (d *nbdDevice) Next() (q nbd.Request, err error) {
+	if d.conn == nil {
+		if d.conn, err = d.listener.Accept(); err != nil {
+			return q, err
+		}
+		d.listener.Close()
+		d.in = bufio.NewReaderSize(d.conn, streamBuffer)
+		if err := nbd.Negotiate(d.in, d.conn, d.size); err != nil {
+			return q, err
+		}
 	}
-	if errors.Is(err, nbd.ErrProtocol) {
+	return nbd.ReadRequest(d.in, d.size)
+}
+
+func (d *nbdDevice) Reply(q nbd.Request, result nbd.Errno, data []byte) {
+	d.replying.Lock()
+	defer d.replying.Unlock()
+	_ = nbd.WriteReply(d.conn, q.Cookie, result, data) // the next read fails, too
+}
+
+// serveGuest serves a hypervisor until it disconnects, and then closes the session.
+func (s *session) serveGuest(d device) {
+	if err := s.serveRequests(d); errors.Is(err, nbd.ErrProtocol) {
 		s.process.fail(err)
 		return
 	}
@@ -30,52 +61,42 @@ func (s *session) serveGuest(l *net.UnixListener) {
 	s.close()
 }
 
-func (s *session) serveNBD(c net.Conn) error {
-	in := bufio.NewReaderSize(c, streamBuffer)
-	if err := nbd.Negotiate(in, c, s.size); err != nil {
-		return err
-	}
-	var replying sync.Mutex
-	reply := func(q nbd.Request, result nbd.Errno, data []byte) {
-		replying.Lock()
-		defer replying.Unlock()
-		_ = nbd.WriteReply(c, q.Cookie, result, data) // the next read fails, too
-	}
+func (s *session) serveRequests(d device) error {
 	waiting := make(chan struct{}, maxWaiting)
 	later := func(f func()) {
 		waiting <- struct{}{}
 		go func() { f(); <-waiting }()
 	}
 	for buffer := make([]byte, nbd.MaxData); ; {
-		q, err := nbd.ReadRequest(in, s.size)
+		q, err := d.Next()
 		if err != nil || q.Command == nbd.Disconnect {
 			return err
 		}
 		switch q.Command {
 		case nbd.Invalid:
-			reply(q, nbd.EINVAL, nil)
+			d.Reply(q, nbd.EINVAL, nil)
 		case nbd.Read:
 			if s.awaitOpen(); s.file.readCached(buffer[:q.Length], q.Offset) {
-				reply(q, nbd.OK, buffer[:q.Length])
+				d.Reply(q, nbd.OK, buffer[:q.Length])
 				break
 			}
 			later(func() {
 				data := make([]byte, q.Length)
 				if err := s.file.readAt(data, q.Offset); err != nil {
-					reply(q, s.resultOf(err), nil)
+					d.Reply(q, s.resultOf(err), nil)
 				} else {
-					reply(q, nbd.OK, data)
+					d.Reply(q, nbd.OK, data)
 				}
 			})
 		default:
 			if result := s.resultOf(s.write(q)); result != nbd.OK || q.Command != nbd.Flush && !q.FUA {
-				reply(q, result, nil)
+				d.Reply(q, result, nil)
 				break
 			}
 			done := s.flush()
 			later(func() {
 				<-done
-				reply(q, nbd.OK, nil)
+				d.Reply(q, nbd.OK, nil)
 			})
 		}
 	}

@@ -1,6 +1,7 @@
 package blockserver
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage/fusedisk"
 )
 
 // Name is what a block server is called: argv[0].
@@ -24,10 +26,11 @@ const Name = "blixard-disk"
 type options struct {
 	Control  string `json:"control"` // the path of its socket
 	IsMirror bool   `json:"mirror,omitempty"`
-	// NBD is the path of the socket for a hypervisor, and Size the size of its disk in bytes.
-	NBD  string     `json:"nbd,omitempty"`
-	Size uint64     `json:"size,omitempty"`
-	User *shim.User `json:"user,omitempty"` // nil: the daemon's
+	// Disk is the path of the NBD socket for a hypervisor, or with IsFile that of a file. Size is in bytes.
+	Disk   string     `json:"disk,omitempty"`
+	IsFile bool       `json:"file,omitempty"`
+	Size   uint64     `json:"size,omitempty"`
+	User   *shim.User `json:"user,omitempty"` // nil: the daemon's
 }
 
 func (o options) String() string {
@@ -35,7 +38,7 @@ func (o options) String() string {
 	return string(text)
 }
 
-// role is a session or a receiver. Its methods are called by one goroutine at a time.
+// role is a session or a receiver. One goroutine at a time calls the methods.
 type role interface {
 	begin(command, []*os.File) error
 	update(command)
@@ -80,15 +83,13 @@ const firstDaemonTimeout = 30 * time.Second
 func run(o options) error {
 	terminated := make(chan os.Signal, 1)
 	ossignal.Notify(terminated, unix.SIGTERM)
-	control, err := listen("unixpacket", o.Control, nil)
+	hypervisor, err := openDevice(o)
 	if err != nil {
 		return err
 	}
-	var hypervisor *net.UnixListener
-	if o.NBD != "" {
-		if hypervisor, err = listen("unix", o.NBD, o.User); err != nil {
-			return err
-		}
+	control, err := listen("unixpacket", o.Control, nil) // the shim starts the hypervisor now
+	if err != nil {
+		return err
 	}
 	if err := confine(o); err != nil {
 		return err
@@ -124,6 +125,19 @@ func run(o options) error {
 			return err
 		}
 	}
+}
+
+// openDevice returns nil for a process without a guest.
+func openDevice(o options) (device, error) {
+	switch {
+	case o.Disk == "":
+		return nil, nil
+	case o.IsFile:
+		owner := cmp.Or(o.User, &shim.User{})
+		return fusedisk.Mount(o.Disk, o.Size, owner.UID, owner.GID)
+	}
+	l, err := listen("unix", o.Disk, o.User)
+	return &nbdDevice{listener: l, size: o.Size}, err
 }
 
 // listen creates a socket that only its owner can open. The socket gets its name when it is ready.

@@ -2,6 +2,7 @@ package blockserver
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -10,6 +11,7 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -18,6 +20,8 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/replica"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage/fusedisk"
+	"github.com/blixard/blixard/vmm/storage/hostfs"
 	"github.com/blixard/blixard/vmm/storage/nbd"
 )
 
@@ -216,17 +220,31 @@ type guest struct {
 	server *exec.Cmd
 }
 
-// startGuest connects to a new block server. The guest may not run before activate.
-func (r *rig) startGuest() *guest {
-	g, socket := &guest{t: r.t, name: NewGuestName()}, filepath.Join(r.writer.run, "nbd")
-	os.Remove(socket)
-	argv, err := r.writer.daemon.Load().GuestStep(g.name, socket, sizeMiB<<20, r.writer.user)
+// startServer starts the block server of a guest as a shim would. The guest may not run before activate.
+func (r *rig) startServer(isFile bool) (g *guest, path string) {
+	g, path = &guest{t: r.t, name: NewGuestName()}, filepath.Join(r.writer.run, "disk")
+	var steps shim.Steps
+	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, sizeMiB << 20, r.writer.user}))
+	g.server = exec.Command(steps.Beside[0][0], steps.Beside[0][1:]...)
+	if g.server.Stderr = os.Stderr; steps.PrivateMounts {
+		g.server.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
+	}
+	err := g.server.Start()
+	if steps.PrivateMounts && (errors.Is(err, syscall.EPERM) || !hostfs.Exists(fusedisk.Device)) {
+		r.t.Skip("this machine can't mount FUSE file systems")
+	}
 	check(r.t, err)
-	g.server = exec.Command(argv[0], argv[1:]...)
-	g.server.Stderr = os.Stderr
-	check(r.t, g.server.Start())
 	r.t.Cleanup(func() { g.server.Process.Kill(); g.server.Wait() })
-	await(r.t, "the NBD socket", func() bool { g.conn, err = net.Dial("unix", socket); return err == nil })
+	await(r.t, "the control socket", func() bool { return hostfs.Exists(steps.Sockets[0]) })
+	return g, path
+}
+
+// startGuest connects to a new block server.
+func (r *rig) startGuest() *guest {
+	g, socket := r.startServer(false)
+	var err error
+	g.conn, err = net.Dial("unix", socket)
+	check(r.t, err)
 	r.t.Cleanup(func() { g.conn.Close() })
 	g.conn.Write([]byte("\x00\x00\x00\x03IHAVEOPT\x00\x00\x00\x07\x00\x00\x00\x00"))
 	_, err = io.ReadFull(g.conn, make([]byte, 18+(20+12)+(20+14)+20))

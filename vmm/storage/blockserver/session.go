@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"slices"
 	"sync"
@@ -20,13 +19,13 @@ import (
 const (
 	tickInterval     = 100 * time.Millisecond
 	progressInterval = 2 * time.Second
-	// CloseTimeout is how long a session waits for its mirrors at the end. The next session then compares the copies.
-	CloseTimeout = 5 * time.Second
+	// closeTimeout is how long a session waits for its mirrors at the end. The next session then compares the copies.
+	closeTimeout = 5 * time.Second
 )
 
-var errCloseTimeout = errors.New("the mirrors have not confirmed the end of the session")
+var errUnconfirmed = errors.New("the mirrors have not confirmed the end of the session")
 
-// session is the role that runs a replica.Writer. It implements replica.Effects, whose methods run with mu held.
+// session is the role that runs a replica.Writer. The methods of replica.Effects run with mu held.
 type session struct {
 	process     *process
 	certificate tls.Certificate
@@ -47,7 +46,7 @@ type session struct {
 }
 
 // newSession returns a session that waits for its copy. hypervisor is nil without a guest.
-func newSession(p *process, size uint64, hypervisor *net.UnixListener) *session {
+func newSession(p *process, size uint64, hypervisor device) *session {
 	s := &session{
 		process: p, size: size, hasGuest: hypervisor != nil,
 		syncWanted: make(chan struct{}, 1), peers: map[copyKey]*peer{}, flushes: map[uint64]chan struct{}{},
@@ -110,7 +109,7 @@ func (s *session) close() {
 			return
 		}
 		s.writer.Close()
-		time.AfterFunc(CloseTimeout, func() { s.with(func() { s.writer.Fail(errCloseTimeout) }) })
+		time.AfterFunc(closeTimeout, func() { s.with(func() { s.writer.Fail(errUnconfirmed) }) })
 	})
 }
 
@@ -188,7 +187,7 @@ func (s *session) End(err error) {
 	if s.file != nil {
 		s.file.label.Close() // releases the lock
 	}
-	if err != nil && err != errCloseTimeout {
+	if err != nil && err != errUnconfirmed {
 		s.process.fail(err)
 		return
 	}

@@ -42,7 +42,7 @@ type Config struct {
 type Want struct {
 	Volume string // the uid
 	Dir    string // of the copy
-	// Order is the newest order for the copy. It may be nil for a guest that an earlier daemon has started.
+	// Order is the newest order for the copy, or nil for a guest that an earlier daemon has started.
 	Order *logv1.VolumeOrder
 	// Guest is the name from NewGuestName, for a process under a shim. Otherwise the order decides the role.
 	Guest string
@@ -63,8 +63,8 @@ const guestPrefix = "g"
 // NewGuestName returns a name for the block server of one disk in one start of a VM.
 func NewGuestName() string { return guestPrefix + rand.Text()[:15] }
 
-// FailureTime is how long a failure of a writer's disk is reported.
-const FailureTime = 2 * time.Minute
+// failureTime is how long a failure of a writer's disk is reported.
+const failureTime = 2 * time.Minute
 
 type failure struct {
 	message string
@@ -98,19 +98,31 @@ func (s *Supervisor) Close() {
 	s.running.Wait()
 }
 
-// GuestStep returns the step of a shim that serves a disk of size bytes at an NBD socket. user may be nil. The
-// disk answers nothing until Set has a Want with the name.
-func (s *Supervisor) GuestStep(name, socket string, size uint64, user *shim.User) ([]string, error) {
+// GuestDisk is a disk that a block server under a shim gives to its hypervisor.
+type GuestDisk struct {
+	// Name is from NewGuestName. The disk answers nothing until Set has a Want with that name.
+	Name string
+	// Path is in the VM's run directory. With IsFile, it is a file instead of an NBD socket, which requires root.
+	Path   string
+	IsFile bool
+	Size   uint64     // in bytes
+	User   *shim.User // the hypervisor's, or nil
+}
+
+// AddStep adds the block server of a disk to the steps of a shim.
+func (s *Supervisor) AddStep(steps *shim.Steps, d GuestDisk) error {
 	pid, err := os.Readlink("/proc/self")
 	if err != nil {
-		return nil, err
+		return err
 	}
-	// The link names the step in messages. Its target is valid even after an upgrade has replaced the executable.
-	program := filepath.Join(filepath.Dir(socket), Name)
-	if err := errors.Join(hostfs.RemoveStale(filepath.Dir(socket), Name), os.Symlink("/proc/"+pid+"/exe", program)); err != nil {
-		return nil, err
+	// The link names the step in messages. The target is valid even after an upgrade has replaced the executable.
+	dir, o := filepath.Dir(d.Path), options{Control: filepath.Join(s.cfg.Dir, d.Name), Disk: d.Path, IsFile: d.IsFile, Size: d.Size, User: d.User}
+	if err := errors.Join(hostfs.RemoveStale(dir, Name, filepath.Base(d.Path)), os.Symlink("/proc/"+pid+"/exe", filepath.Join(dir, Name))); err != nil {
+		return err
 	}
-	return []string{program, options{Control: filepath.Join(s.cfg.Dir, name), NBD: socket, Size: size, User: user}.String()}, nil
+	steps.Beside, steps.Sockets = append(steps.Beside, []string{filepath.Join(dir, Name), o.String()}), append(steps.Sockets, o.Control)
+	steps.FinishSeconds, steps.PrivateMounts = uint32(closeTimeout/time.Second)+1, steps.PrivateMounts || d.IsFile
+	return nil
 }
 
 // Set replaces the list of block servers, without waiting. A process that is not in the list is closed.
@@ -160,7 +172,7 @@ func (s *Supervisor) AwaitClosed(guest string) {
 	}
 }
 
-// Report adds the proposal and the progress of a volume's session to r, which may be nil. It returns the error of
+// Report adds the proposal and the progress of a volume's session to r, which may be nil. The result is the error of
 // the copy, or "".
 func (s *Supervisor) Report(volume string, r *logv1.ReplicationReport) (message string) {
 	s.mu.Lock()
@@ -180,7 +192,7 @@ func (s *Supervisor) Report(volume string, r *logv1.ReplicationReport) (message 
 	return message
 }
 
-// Failure returns how the disk of a volume's writer has failed within FailureTime, or "".
+// Failure returns how the disk of a volume's writer has failed within failureTime, or "".
 func (s *Supervisor) Failure(volume string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

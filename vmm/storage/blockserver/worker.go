@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// pollInterval is the time between two looks at a socket or a lock. It also limits the rate of statuses.
+	// pollInterval is the time between two looks at a socket or a lock, and also limits the rate of statuses.
 	pollInterval = 10 * time.Millisecond
-	// restartDelay follows the end of a process that is still wanted.
+	// restartDelay follows the end of a process that is still wanted. After an error, the delay is ten times as long.
 	restartDelay = time.Second
 	// stopTimeout is how long a process may take for a close command.
-	stopTimeout = CloseTimeout + 2*time.Second
+	stopTimeout = closeTimeout + 2*time.Second
 )
 
 // worker is the goroutine that supervises one block server.
@@ -97,11 +97,13 @@ func (w *worker) run() {
 			if c, err = w.spawn(); err != nil && w.s.ctx.Err() == nil {
 				w.s.cfg.Log.Warn("failed to start the block server of a copy", "volume", w.want.Volume, "err", err)
 				w.accept(status{Error: "start the block server: " + err.Error()})
-				delay = 10 * restartDelay
 			}
 		}
 		if c != nil {
 			isStopping = w.serve(c)
+		}
+		if w.status.Error != "" { // only this goroutine changes it
+			delay = 10 * restartDelay
 		}
 		if isStopping && w.s.ctx.Err() == nil {
 			_ = os.Remove(w.socket) // the process may never have created it
@@ -184,7 +186,7 @@ func (w *worker) accept(st status) {
 	st.sanitize(w.want.isMirror())
 	w.change(func() {
 		if st.DiskFailed && !w.status.DiskFailed && !w.want.isMirror() {
-			w.s.failures[w.want.Volume] = failure{st.Error, time.Now().Add(FailureTime)}
+			w.s.failures[w.want.Volume] = failure{st.Error, time.Now().Add(failureTime)}
 		}
 		if st.Error != "" && st.Error != w.status.Error {
 			w.s.cfg.Log.Warn("a block server reports an error", "volume", w.want.Volume, "err", st.Error)
@@ -283,7 +285,7 @@ func (w *worker) sendOrder(c *net.UnixConn, order *logv1.VolumeOrder) error {
 	return err
 }
 
-// begin passes the copy to the process, or the reason why that is impossible. It reports false if it must be repeated.
+// begin passes the copy to the process, or the reason why that is impossible. After false, the call must be repeated.
 func (w *worker) begin(c *net.UnixConn) bool {
 	cmd := command{Begin: true}
 	var fds []int

@@ -131,7 +131,7 @@ func (v *Volumes) syncServers() {
 		switch {
 		case err == nil && r.Copy != o.Copy:
 			delete(orders, uid)
-		case err != nil, r.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2, v.busy[uid] != "", !blockserver.HasLabel(v.dirOf(uid)):
+		case err != nil, !v.isRaw(r), v.busy[uid] != "", !blockserver.HasLabel(v.dirOf(uid)):
 		case isMirror(o) && (!isWritten || v.guests[uid] != nil && !v.guests[uid].isActive), !isWritten && replica.NeedsSession(o.Replication):
 			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Order: o})
 		}
@@ -308,6 +308,9 @@ func (v *Volumes) convert(r volumeRecord) error {
 	}
 	defer to.Close()
 	size := int64(current.SizeMib) << 20
+	if err := v.checkSpace(size); err != nil { // each retry would otherwise fill the disk under other guests
+		return err
+	}
 	if isImage, err := unpackImage(v.ctx, from, to.File, size); err != nil || !isImage {
 		return cmp.Or(err, fmt.Errorf("%s is not a qcow2 image", from.Name()))
 	}
@@ -315,6 +318,11 @@ func (v *Volumes) convert(r volumeRecord) error {
 		return err
 	}
 	return to.Commit()
+}
+
+// isRaw reports whether a volume's file is raw. After a conversion, the record changes before the file.
+func (v *Volumes) isRaw(r volumeRecord) bool {
+	return r.Format != logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !hostfs.Exists(filepath.Join(v.dirOf(r.UID), convertedDisk))
 }
 
 // finishConversion does the last step of a conversion, also after a crash.

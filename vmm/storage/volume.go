@@ -350,9 +350,11 @@ func (v *Volumes) remove(o *logv1.VolumeOrder) error {
 	if err := durable.Rename(v.dirOf(o.Uid), trash); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(trash); err != nil {
-		v.log.Warn("failed to delete the file of a removed volume; trying again at the next start of the daemon", "err", err)
-	}
+	go func() { // a large file takes long, and the proposals of block servers need the lock
+		if err := os.RemoveAll(trash); err != nil {
+			v.log.Warn("failed to delete the file of a removed volume; trying again at the next start of the daemon", "err", err)
+		}
+	}()
 	return nil
 }
 

@@ -115,6 +115,9 @@ func (v *Volumes) CheckReadable(uid string) (format logv1.VolumeFormat, writers 
 		}
 	}
 	why := v.busy[uid]
+	if r, e := v.readRecord(uid); e == nil && err == nil {
+		err = v.finishConversion(r)
+	}
 	if current.GetArriving() {
 		why = "the volume is being copied to this host"
 	}

@@ -40,6 +40,15 @@ const overlayClient = 100
 // startOverlay starts a node for each network mode, and waits until all can run VMs.
 func startOverlay(t testing.TB, settings *logv1.Settings, modes ...string) *overlay {
 	t.Helper()
+	o := newOverlay(t, modes...)
+	o.start(settings)
+	o.create = pushGuest(o.Cluster)
+	return o
+}
+
+// newOverlay returns a node for each network mode. The nodes have not started yet.
+func newOverlay(t testing.TB, modes ...string) *overlay {
+	t.Helper()
 	guestFiles(t)
 	o := &overlay{lan: netnstest.NewLAN(t), machines: map[*Node]*netnstest.Namespace{}}
 	o.client = o.lan.Add(overlayClient)
@@ -50,18 +59,41 @@ func startOverlay(t testing.TB, settings *logv1.Settings, modes ...string) *over
 	o.Cluster = newCluster(t)
 	for i, mode := range modes {
 		n := o.Add("--network-mode", mode, "--label", fmt.Sprintf("name=n%d", i+1))
-		n.Address, n.Wrapper = netnstest.Address(i+1)+":7946", []string{"nsenter", "--net=" + machines[i].Path(), "--"}
-		o.machines[n.Start()] = machines[i]
+		n.Address, n.Wrapper = netnstest.Address(i+1)+":7946", enterNamespace(machines[i])
+		o.machines[n] = machines[i]
 	}
-	if err := o.Node(1).Await().Init(testContext(t), resource.Settings(settings)); err != nil {
-		t.Fatal(err)
+	return o
+}
+
+func enterNamespace(n *netnstest.Namespace) []string {
+	return []string{"nsenter", "--net=" + n.Path(), "--"}
+}
+
+func (o *overlay) start(settings *logv1.Settings) {
+	o.t.Helper()
+	for _, n := range o.nodes {
+		n.Start()
+	}
+	if err := o.Node(1).Await().Init(testContext(o.t), resource.Settings(settings)); err != nil {
+		o.t.Fatal(err)
 	}
 	for _, n := range o.nodes[1:] {
 		n.Join(o.Node(1))
 	}
 	o.AwaitReady()
-	o.create = pushGuest(o.Cluster)
-	return o
+}
+
+// startForImages starts the nodes with space for writable layers, and imports some of testImages.
+func (o *overlay) startForImages(settings *logv1.Settings, images ...string) {
+	o.t.Helper()
+	o.env = append(o.env, "BLIXARD_TIMEOUT="+bootTimeout.String())
+	for _, n := range o.nodes {
+		n.Flags = append(n.Flags, "--disk", "102400")
+	}
+	o.start(settings)
+	for _, name := range images {
+		o.importImage(name)
+	}
 }
 
 // threeHosts are the modes of most tests. With auto, each node finds out that it is root.

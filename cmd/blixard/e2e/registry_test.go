@@ -3,6 +3,7 @@ package e2e
 import (
 	"archive/tar"
 	"bytes"
+	_ "embed"
 	"io"
 	"maps"
 	"net/http"
@@ -16,6 +17,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/static"
 	"github.com/google/go-containerregistry/pkg/v1/types"
@@ -23,9 +25,10 @@ import (
 
 // testImage is a container image for tests.
 type testImage struct {
-	base   string            // NAME of images/NAME.tar from 'scripts/setup --images'; empty: no files
-	links  map[string]string // symbolic links in a second layer, by their paths
-	config v1.Config
+	base     string            // NAME of images/NAME.tar from scripts/setup; empty: no files
+	links    map[string]string // symbolic links in a second layer, by their paths
+	programs map[string]string // executable files in that layer, by their paths
+	config   v1.Config
 }
 
 // testImages resemble the official images with these names.
@@ -35,7 +38,19 @@ var testImages = map[string]testImage{
 		links: map[string]string{"var/log/nginx/access.log": "/dev/stdout", "var/log/nginx/error.log": "/dev/stderr", "var/www/html": "/usr/share/nginx/html"}},
 	"python":  {base: "python", config: v1.Config{Cmd: []string{"python3"}}, links: map[string]string{"usr/local/bin/python": "/usr/bin/python3"}},
 	"systemd": {base: "systemd", config: v1.Config{Entrypoint: []string{"/sbin/init"}, StopSignal: "SIGRTMIN+3"}},
+	"postgres": {base: "postgres", programs: map[string]string{"usr/local/bin/docker-entrypoint.sh": postgresEntrypoint}, config: v1.Config{
+		Entrypoint: []string{"docker-entrypoint.sh"}, Cmd: []string{"postgres"}, StopSignal: "SIGINT",
+		Env:     []string{"PATH=/usr/lib/postgresql/15/bin:" + imagePath, "PGDATA=" + postgresData, "LANG=C.UTF-8"},
+		Volumes: map[string]struct{}{postgresData: {}}, ExposedPorts: map[string]struct{}{"5432/tcp": {}}}},
 }
+
+const (
+	imagePath    = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	postgresData = "/var/lib/postgresql/data"
+)
+
+//go:embed testdata/postgres-entrypoint.sh
+var postgresEntrypoint string
 
 // Registry serves images on loopback. The layers are not compressed, which saves seconds in each
 // test.
@@ -96,6 +111,15 @@ func (r *Registry) Add(name string, i testImage) string {
 	return r.Host + "/" + name
 }
 
+// importImage stores one of testImages in the cluster as NAME or NAME:TAG, for nodes that can't reach a Registry.
+func (c *Cluster) importImage(name string) {
+	c.t.Helper()
+	repository, _, _ := strings.Cut(name, ":")
+	dir := orPanic(layout.Write(c.t.TempDir(), empty.Index))
+	orPanic(0, dir.AppendImage(testImages[repository].buildImage(c.t)))
+	c.Must("image", "import", string(dir), name)
+}
+
 // baseLayers has a v1.Layer for each file, so that its digest is computed once.
 var baseLayers sync.Map
 
@@ -106,7 +130,7 @@ func (i testImage) buildImage(t testing.TB) v1.Image {
 	if i.base != "" {
 		path := filepath.Join(filepath.Dir(kernel), "images", i.base+".tar")
 		if !fileExists(path) {
-			t.Skipf("%s does not exist: 'scripts/setup --images' builds it", path)
+			t.Skipf("%s does not exist: 'scripts/setup --slow' builds it", path)
 		}
 		l, ok := baseLayers.Load(path)
 		if !ok {
@@ -121,9 +145,15 @@ func (i testImage) buildImage(t testing.TB) v1.Image {
 			t.Fatal(err)
 		}
 	}
+	for _, path := range slices.Sorted(maps.Keys(i.programs)) {
+		orPanic(0, w.WriteHeader(&tar.Header{Name: path, Mode: 0o755, Size: int64(len(i.programs[path]))}))
+		orPanic(io.WriteString(w, i.programs[path]))
+	}
 	w.Close()
 	layers = append(layers, static.NewLayer(links.Bytes(), types.DockerUncompressedLayer))
-	i.config.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, i.config.Env...)
+	if !slices.ContainsFunc(i.config.Env, func(e string) bool { return strings.HasPrefix(e, "PATH=") }) {
+		i.config.Env = append([]string{"PATH=" + imagePath}, i.config.Env...)
+	}
 	image := orPanic(mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: "amd64", Config: i.config, RootFS: v1.RootFS{Type: "layers"}}))
 	return orPanic(mutate.AppendLayers(image, layers...))
 }

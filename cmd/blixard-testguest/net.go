@@ -34,6 +34,9 @@ func serveNet(out *pid1.Console, interfaces *pid1.Interfaces, nets []boot.Net, p
 	if p.Hold != "" {
 		go holdEcho(out, p)
 	}
+	if p.Records != "" {
+		go serveRecords(out, p)
+	}
 	go echoDatagrams(datagrams)
 	for {
 		c, err := l.Accept()

@@ -18,14 +18,15 @@ import (
 // Params holds all parameters of the test guest.
 type Params struct {
 	boot.Params
-	Tick   time.Duration // blixard.tick: between heartbeats; default 5s
-	Behave Behaviour     // blixard.behave
-	Dial   string        // blixard.dial: HOST:PORT that the guest greets with each tick
-	Hold   string        // blixard.hold: HOST:PORT that the guest greets with each tick, on one connection
-	Note   string        // blixard.note: serials of disks on which the guest reads and writes a note: a,b
-	Share  string        // blixard.share: tags of shares to mount at /run/TAG, also with a note: a,b
-	Work   uint32        // blixard.work: memory pages to write and verify in a loop; at most 65536
-	Count  string        // blixard.count: serial of the disk on which the guest counts its heartbeats
+	Tick    time.Duration // blixard.tick: between heartbeats; default 5s
+	Behave  Behaviour     // blixard.behave
+	Dial    string        // blixard.dial: HOST:PORT that the guest greets with each tick
+	Hold    string        // blixard.hold: HOST:PORT that the guest greets with each tick, on one connection
+	Note    string        // blixard.note: serials of disks on which the guest reads and writes a note: a,b
+	Share   string        // blixard.share: tags of shares to mount at /run/TAG, also with a note: a,b
+	Work    uint32        // blixard.work: memory pages to write and verify in a loop; at most 65536
+	Count   string        // blixard.count: serial of the disk on which the guest counts its heartbeats
+	Records string        // blixard.records: serial of the disk on which the guest stores the records of clients
 }
 
 // DefaultTick is the default time between heartbeats. Under emulation, a heartbeat uses as much CPU
@@ -73,6 +74,8 @@ func (p *Params) set(key, value string) (err error) {
 		}
 	case "blixard.count":
 		p.Count = value
+	case "blixard.records":
+		p.Records = value
 	default:
 		err = p.Params.Set(key, value)
 	}
@@ -109,6 +112,9 @@ func (p Params) Cmdline() (string, error) {
 	}
 	if p.Count != "" {
 		pairs = append(pairs, [2]string{"blixard.count", p.Count})
+	}
+	if p.Records != "" {
+		pairs = append(pairs, [2]string{"blixard.records", p.Records})
 	}
 	for _, n := range p.Nets {
 		for _, arg := range n.KernelArgs("") {

@@ -32,6 +32,7 @@ func TestParse(t *testing.T) {
 		{line: "blixard.name=a=b", want: Params{Params: boot.Params{Name: "a=b"}, Tick: DefaultTick}},
 		{line: "blixard.name=a -- blixard.name=b", want: Params{Params: boot.Params{Name: "a"}, Tick: DefaultTick}},
 		{line: "blixard.count=data", want: Params{Tick: DefaultTick, Count: "data"}},
+		{line: "blixard.records=data", want: Params{Tick: DefaultTick, Records: "data"}},
 		{line: "blixard.behave=exit=3", want: Params{Tick: DefaultTick, Behave: Behaviour{Kind: Exit, Code: 3}}},
 		{line: "blixard.behave=crash-after=5s", want: Params{Tick: DefaultTick, Behave: Behaviour{Kind: CrashAfter, After: 5 * time.Second}}},
 		{

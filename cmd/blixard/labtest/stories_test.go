@@ -29,6 +29,7 @@ func TestMachines(t *testing.T) {
 		{"user-down", testDownWithoutSession},
 		{"overlay", testOverlay},
 		{"mixed-wireguard", testMixedWireGuard},
+		{"copies", testCopies},
 		{"remove", testRemoveAndPurge},
 		{"conformance", testConformance},
 	} {

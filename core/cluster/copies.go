@@ -228,7 +228,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 		} else {
 			tx.putRecord(nodeKey(node.Id), node)
 		}
-	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node) && len(vm.Disks) == 0: // such disks would stay behind
+	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node) && len(vm.Disks) == 0 && !HasFinished(vm): // disks would stay behind
 		vm.Placement.Leaving, vm.Placement.Evacuated, vm.Placement.Held = true, true, false
 		tx.putAssignment(vm, node)
 		tx.addEvent("VMMoving", vm.Name, node.Name, text.LeavesFailedDisk.With())

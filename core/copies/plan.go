@@ -116,11 +116,13 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 	for _, e := range edits {
 		v := e.Volume
 		hosts := Startable(v)
-		if v.NodeId == g.Host || len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) {
+		best := cmp.Or(g.Host, edits[0].Volume.NodeId)
+		canJoin := best != v.NodeId && slices.Contains(hosts, best) && isGood(best)
+		if v.NodeId == g.Host || len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) && !canJoin {
 			continue
 		}
 		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId || !isGood(id) })
-		if i := slices.Index(hosts, cmp.Or(g.Host, edits[0].Volume.NodeId)); len(hosts) > 0 {
+		if i := slices.Index(hosts, best); len(hosts) > 0 {
 			e.Promote(hosts[max(i, 0)])
 		}
 	}

@@ -60,7 +60,8 @@ func (s Site) MustLeave(vm *logv1.VM) bool {
 	hasOtherHost := slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return responds(s.Node(id)) })
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
 		hosts := Startable(v)
-		return v.Replication.RecoverFrom != 0 || len(hosts) > 0 && hosts[0] != host && (hasOtherHost || v.NodeId != host)
+		isUnusable := v.NodeId != host || v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
+		return v.Replication.RecoverFrom != 0 || len(hosts) > 0 && hosts[0] != host && (hasOtherHost || isUnusable)
 	})
 }
 

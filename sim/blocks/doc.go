@@ -34,4 +34,4 @@ type Host interface {
 }
 
 // Failpoints lists the faults that the package draws.
-var Failpoints = []string{"BlocksLate", "BlocksBreak", "BlocksGarbled", "SyncSlow", "CopyFull", "CopyFails"}
+var Failpoints = []string{"BlocksLate", "BlocksBreak", "BlocksGarbled", "SyncSlow", "SyncFails", "CopyFull", "CopyFails"}

@@ -127,7 +127,7 @@ func (f *file) Sync() error { return f.syncTo(f.end()) }
 
 // syncTo makes the values at a position durable. A failure loses the cache.
 func (f *file) syncTo(p position) error {
-	if f.fails("CopyFails") {
+	if f.fails("SyncFails") {
 		f.loseCache()
 		return ErrIO
 	}

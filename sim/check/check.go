@@ -120,6 +120,12 @@ func (c *Checkers) CheckQuorum() { checkQuorum(c.w) }
 // AwaitConvergence breaks a promise unless the world converges in time. since names the last disturbance.
 func (c *Checkers) AwaitConvergence(promise, since string) { c.w.awaitConvergence(promise, since) }
 
+// FitsNowhere reports whether no host has the data and the resources for a VM, in the leader's state.
+func (c *Checkers) FitsNowhere(name string) bool {
+	v := c.w.View()
+	return v != nil && c.w.fitsNowhere(v, v.VM(name), true)
+}
+
 // LeaseRecoveryLimit returns how long a connected host may be without a lease.
 func (c *Checkers) LeaseRecoveryLimit() time.Duration { return c.w.leaseRecoveryLimit() }
 

@@ -108,6 +108,8 @@ func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 	for _, id := range currentCopies(v) {
 		if c := w.fileOf(v, id); c != nil && c.Ledger.Lacks(c) != "" && w.ByID(id.NodeId).Volumes[v.Uid].HasSessions && !v.Deleting {
 			w.FailRun(setIsCurrent, "index %d: volume %s on %s: %s", w.Newest.Index, v.Name, w.ByID(id.NodeId).Name, c.Ledger.Lacks(c))
+		} else if c != nil && c.Label.Partial && !v.Deleting {
+			w.FailRun(setIsCurrent, "index %d: volume %s on %s is in the set, and its label is partial", w.Newest.Index, v.Name, w.ByID(id.NodeId).Name)
 		}
 	}
 	holders, isOutdated := w.holders(v), false
@@ -124,13 +126,13 @@ func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 	}
 }
 
-// checkRestores runs the search of a restored cluster with the reports of each subset of the hosts. No label shows
-// a recovery, so copies that were the writer before one may be chosen.
+// checkRestores runs the search of a restored cluster with each subset of the hosts, as if the others were lost.
+// No label shows a recovery, so copies that were the writer before one may be chosen.
 func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders []*world.Machine) {
 	n := &w.Newest
 	site := copies.Site{
 		Generation: w.Generation + 1, Index: n.Index + 1, Settings: n.Meta.Settings, Labels: cluster.LabelsOf,
-		Node: func(id uint64) *logv1.Node { return n.Nodes[id] }, HasAllReports: func() bool { return false },
+		Node: func(id uint64) *logv1.Node { return n.Nodes[id] }, HasAllReports: func() bool { return true },
 	}
 	for subset := 1; subset < 1<<len(holders); subset++ {
 		e := site.Edit(v)
@@ -143,7 +145,7 @@ func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders
 		noHosts := func(uint64) iter.Seq[*logv1.Node] { return slices.Values([]*logv1.Node{}) }
 		found := site.Plan(copies.Group{Volumes: []*logv1.ClusterVolume{e.Volume}, IsInUse: true, Candidates: noHosts})[0].Volume
 		for _, id := range currentCopies(found) {
-			if c := w.fileOf(v, id); c.Ledger.Lacks(c) != "" && replica.CompareEpochs(c.Label.Wrote, ck.recovered[v.Uid]) > 0 {
+			if c := w.fileOf(v, id); found.Replication.Key != nil && c.Ledger.Lacks(c) != "" && replica.CompareEpochs(c.Label.Wrote, ck.recovered[v.Uid]) > 0 {
 				w.FailRun(restoresNewer, "volume %s on node %d would be chosen among %v: %s", v.Name, id.NodeId, e.Volume.Replication.Found, c.Ledger.Lacks(c))
 			}
 		}
@@ -158,6 +160,8 @@ func (ck *replicasChecker) onEntry(w *env, n *newest.State, entry []cluster.Chan
 			if was := ck.records[name]; is.GetReplication() != nil && was.GetUid() == is.Uid && !is.Deleting {
 				ck.checkChange(w, was, is, w.access.acceptedCommand(entry))
 				ck.versions = append(ck.versions, was)
+			} else if was.GetOwner() != "" && was.Owner == is.GetOwner() && was.Uid != is.Uid {
+				ck.onRenewal(w, was, w.access.acceptedCommand(entry))
 			}
 			ck.records[name] = is
 		}
@@ -218,6 +222,15 @@ func (ck *replicasChecker) onRecovery(w *env, was, is *logv1.ClusterVolume) {
 		if m.ID == was.NodeId && m.ID != is.NodeId && !was.Replication.Searching {
 			ck.abandoned[c] = true
 		}
+	}
+}
+
+// onRenewal checks that a VM's own volume is replaced by an empty one only on request, and without a current copy.
+func (ck *replicasChecker) onRenewal(w *env, was *logv1.ClusterVolume, accepted *logv1.Command) {
+	w.CountEvent("VolumeGivenUp")
+	ck.recovered[was.Uid] = &logv1.Incarnation{Generation: w.Generation, Index: w.Newest.Index}
+	if len(accepted.GetPower().GetNewDisks()) == 0 || len(currentCopies(was)) > 0 {
+		w.FailRun(startsInSet, "index %d: volume %s, whose set is %v, is replaced by an empty one", w.Newest.Index, was.Name, currentCopies(was))
 	}
 }
 

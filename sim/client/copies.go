@@ -47,7 +47,13 @@ func (c *client) useCopies() {
 	case n < 31:
 		op = &logv1.PowerOp{Name: name, Run: n > 26, Restart: n > 26}
 	default:
-		op = &logv1.PowerOp{Name: name, Run: true, NewDisks: missingDisks(vm)}
+		names := missingDisks(vm)
+		for _, m := range vm.Spec.Volumes {
+			if m.Own && c.w.Newest.Volumes[m.Volume].GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && n < 34 {
+				names = append(names, m.Disk)
+			}
+		}
+		op = &logv1.PowerOp{Name: name, Run: true, NewDisks: names}
 	}
 	c.beginCommand(NewOperation(op).Command)
 }

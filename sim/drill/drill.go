@@ -55,6 +55,8 @@ const (
 	roundTrips = time.Second
 	// inventoryTime is how long a new daemon may take to find its VMs.
 	inventoryTime = 2 * time.Second
+	// restartLimit is the time for orders, the drop of the lost copy, and the boot.
+	restartLimit = 15 * time.Second
 	// electionLimit allows for several split votes.
 	electionLimit = 15 * time.Second
 )
@@ -166,7 +168,8 @@ func (w *env) failoverTime(m *world.Machine) time.Duration {
 }
 
 // drillFailover switches a host off. The cluster must mark it as suspect after three renewals, and
-// release its VMs with short leases after one lease. The guests of other hosts must continue.
+// release its VMs with short leases after one lease. Those with copies must then run there. The guests of other hosts
+// must continue.
 func drillFailover(w *env, r *rand.Rand) {
 	n := &w.Newest
 	hosts := slices.DeleteFunc(w.memberHosts(), func(m *world.Machine) bool { return len(n.Meta.Voters) < 3 && m.Server })
@@ -174,7 +177,10 @@ func drillFailover(w *env, r *rand.Rand) {
 		return
 	}
 	m := chance.Pick(r, hosts...)
-	limit := w.failoverTime(m)
+	if i := slices.IndexFunc(hosts, func(m *world.Machine) bool { return len(w.copiedVMs(m)) > 0 }); i >= 0 && r.IntN(4) > 0 {
+		m = hosts[i]
+	}
+	limit, copied := w.failoverTime(m), w.copiedVMs(m)
 	m.PowerOff()
 	others := w.awaitLeader(w.steadyGuests())
 	end := w.Now + int64(limit)
@@ -184,9 +190,25 @@ func drillFailover(w *env, r *rand.Rand) {
 	w.expect(failsOver, time.Duration(end-w.Now), m.Name+" is suspect, and still has VMs with short leases", func() bool {
 		return !slices.ContainsFunc(n.VMsOn(m.ID), func(name string) bool { return n.VMs[name].Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT })
 	})
+	for _, vm := range copied {
+		w.CountEvent("DrillCopies")
+		w.expect(failsOver, time.Duration(end-w.Now)+restartLimit, vm.Name+" has a current copy, and does not run there", func() bool {
+			_, host := w.Running(vm.Name)
+			return host != nil && slices.Contains(vm.CopyNodes, host.ID) || n.VMs[vm.Name].Placement == nil && w.checkers.FitsNowhere(vm.Name)
+		})
+	}
 	w.expectNoKill(others, 0, "the loss of "+m.Name)
 	w.StillBroken = []*world.Machine{m}
 	w.checkers.AwaitConvergence(failsOver, "the loss of "+m.Name)
+}
+
+// copiedVMs returns the running VMs of a host that must continue on another one, with the usual lease.
+func (w *env) copiedVMs(m *world.Machine) []*logv1.VM {
+	_, vms := w.runningVMs()
+	return slices.DeleteFunc(vms, func(vm *logv1.VM) bool {
+		return vm.Placement.GetNodeId() != m.ID || len(vm.CopyNodes) == 0 || vm.Spec.OnHostLoss != 0 || vm.Spec.LeaseMs != 0 || vm.Spec.DeleteAfterEnd ||
+			vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_ALWAYS
+	})
 }
 
 // drillRestart restarts a daemon, as an upgrade does. All guests must continue.

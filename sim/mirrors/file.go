@@ -164,7 +164,7 @@ func (f *file) RunLater(after int64, call func()) {
 
 func (f *file) Draw(name string, lo, hi time.Duration) (time.Duration, bool) {
 	rate := f.w.Rates.CopyStreams
-	if name == "CopyFull" || name == "CopyFails" {
+	if name == "CopyFull" || name == "CopyFails" || name == "SyncFails" {
 		rate = f.w.Rates.CopyFails / 10
 	}
 	return f.w.DrawFailpoint(name, f.machine.Place(), rate, lo, hi)

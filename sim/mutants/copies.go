@@ -1,0 +1,186 @@
+package mutants
+
+import (
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/network"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// The promises about replicated volumes.
+const (
+	setIsCurrent  = "a copy in the set has every acknowledged write"
+	opensCurrent  = "a session finds every acknowledged write"
+	restoresNewer = "a restore chooses a current copy"
+	startsInSet   = "a VM starts only from a copy in the set"
+	keepsCopies   = "the old copy goes last"
+	keepsWriter   = "a recovery keeps the old writer's file"
+)
+
+var losesWrites = []string{setIsCurrent, opensCurrent}
+
+// copyBugs are the bugs of replicated volumes.
+var copyBugs = []Mutant{
+	{Name: "AnswerBeforeDrop", What: "a flush is answered before the Drop of a silent copy commits", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "OpenAddForgotten", What: "flushes don't wait for a copy whose Add may commit", Caught: losesWrites, Harder: brokenStreams},
+	{
+		Name: "SetVersionIgnored", What: "the cluster accepts an outdated Add", Caught: losesWrites,
+		Story: delayAdd, Config: twoHosts,
+	},
+	{Name: "AddBeforeFlush", What: "a copy is proposed for the set before it is flushed", Caught: losesWrites, Harder: brokenStreams},
+	{
+		Name: "CachedWriteTrusted", What: "a write that a copy has only cached is not sent again", Caught: losesWrites,
+		Story: failSyncs, Config: twoHosts,
+	},
+	{
+		Name: "CachedCheckTrusted", What: "a chunk that was equal in a copy's cache is not compared again", Caught: losesWrites,
+		Story: failSyncs, Config: twoHosts,
+	},
+	{Name: "UnclosedLabelTrusted", What: "copies count as equal after a crash", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "OpenAtOnce", What: "a guest reads before the other copies are equal or dropped", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "NoSyncAtStart", What: "a guest reads what only the cache of its host has", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "OldStreamKept", What: "a copy accepts the rest of a stream that a new one has replaced", Caught: losesWrites, Harder: brokenStreams},
+	{Name: "MembersStoredLate", What: "the writer's label lacks a copy in the set", Caught: []string{restoresNewer}, Harder: brokenStreams},
+	{Name: "NewestReportedRestored", What: "a restore takes the newest copy that was reported", Caught: []string{restoresNewer}, Harder: brokenStreams},
+	{
+		Name: "AddByHost", What: "a new copy passes for the lost one on the same host", Caught: losesWrites,
+		Story: replaceCopyDuringAdd, Config: twoHosts,
+	},
+	{Name: "OutdatedCopyPromoted", What: "a copy outside the set becomes the writer", Caught: []string{startsInSet}, Harder: sim.Copies},
+	{Name: "OldCopyGoesFirst", What: "a copy is retired before its replacement is in the set", Caught: []string{keepsCopies}, Harder: sim.Copies},
+	{
+		Name: "RecoveryOverwrites", What: "the old writer becomes a mirror of a recovered copy", Caught: []string{keepsWriter, setIsCurrent},
+		Story: recoverOldCopy, Config: twoHosts,
+	},
+	{Name: "CopiedVMWaits", What: "a VM with a second copy keeps the long lease", Caught: []string{"a failover takes one lease"}, Harder: copiesAndFailover},
+}
+
+// brokenStreams returns worlds in which the streams and the files of copies fail all the time.
+func brokenStreams(c *sim.Config) {
+	sim.Copies(c)
+	m := c.Mix
+	m.CopyStreams, m.CopyFails, m.Disaster, m.Quorum, m.Drill = 0.05, 0.03, 0, 0, ""
+	m.Weights, m.Every, m.Longest = map[string]int{"PowerLoss": 1}, 10*time.Second, 3*time.Second
+}
+
+func copiesAndFailover(c *sim.Config) {
+	sim.Copies(c)
+	c.Mix.Drill, c.Settings.LongLeaseMs = "failover", 90_000
+}
+
+// twoHosts has a server and two other hosts, and a long lease that stories can wait for.
+var twoHosts = sim.Config{Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 20_000, MaxVmLeaseMs: 20_000}}
+
+// copiedVM is a VM with one disk, and a copy of it on the other host of twoHosts.
+type copiedVM struct {
+	*sim.Story
+	writer, mirror *world.Machine
+}
+
+// startCopiedVM returns when the writer has just proposed to add the mirror.
+func startCopiedVM(s *sim.Story) copiedVM {
+	spec := sim.ImageVM()
+	spec.OnHostLoss, spec.Copies = logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED, 2
+	s.UploadImage()
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Create, "a", spec)
+	c := copiedVM{Story: s}
+	c.writer, c.mirror = s.ByID(c.volume().NodeId), s.ByID(c.volume().Copies[0].NodeId)
+	s.Until("the Add", time.Minute, func() bool {
+		file := c.writer.Volumes[c.volume().Uid]
+		return file != nil && file.Blocks != nil && file.Blocks.Report().Change.GetKind() == logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+	})
+	return c
+}
+
+func (c copiedVM) volume() *logv1.ClusterVolume { return world.SortedValues(c.Newest.Volumes)[0] }
+
+func (c copiedVM) awaitSet(hasMirror bool) {
+	c.Until("the set changes", 10*time.Minute, func() bool { return len(c.Newest.VMs["a"].CopyNodes) > 0 == hasMirror })
+}
+
+func (c copiedVM) cutStreams() { c.Net.Cut[network.Link{From: c.writer.Index, To: c.mirror.Index}]++ }
+
+func (c copiedVM) finish() {
+	clear(c.Net.Cut)
+	c.Heal()
+	c.CheckEnd()
+}
+
+// The late proposal of an old leader has an Add, and the writer has stopped counting that copy.
+func delayAdd(s *sim.Story) {
+	c := startCopiedVM(s)
+	v := c.volume()
+	news := &logv1.VolumeNews{Revision: v.OrderRevision, Changed: []*logv1.VolumeReport{
+		{Uid: v.Uid, SizeMib: v.Spec.SizeMib, Replication: proto.CloneOf(c.writer.Volumes[v.Uid].Blocks.Report())},
+	}}
+	c.writer.Daemon.Pause()
+	c.cutStreams()
+	s.Wait(6 * time.Second)
+	s.Do(&client.Operation{Verb: client.SetSettings, Settings: &logv1.Settings{CatchUpMib: 7}})
+	c.writer.Daemon.Resume()
+	s.Wait(20 * time.Second)
+	h := s.Newest.Nodes[c.writer.ID].Host
+	news.Sequence = h.VolumeSequence + 1
+	s.Clients.Forge(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
+		NodeId: c.writer.ID, BootId: h.BootId, Epoch: h.Epoch, Volumes: news,
+	}}})
+	s.Wait(time.Second)
+	c.finish()
+}
+
+// A mirror's file is lost and created again, while the writer's daemon is paused with an open Add.
+func replaceCopyDuringAdd(s *sim.Story) {
+	c := startCopiedVM(s)
+	old := c.volume().Copies[0].Copy
+	c.writer.Daemon.Pause()
+	delete(c.mirror.Volumes, c.volume().Uid)
+	c.mirror.Daemon.ScheduleReconcile(1)
+	s.Until("a new copy", time.Minute, func() bool {
+		return slices.ContainsFunc(c.volume().Copies, func(c *logv1.VolumeCopy) bool { return c.Copy != old && c.Mirror.GetMade() })
+	})
+	c.writer.Daemon.Resume()
+	c.awaitSet(true)
+	c.finish()
+}
+
+// Syncs of the mirror fail: while the guest writes, and in the first comparison after a kill of the block server.
+func failSyncs(s *sim.Story) {
+	c := startCopiedVM(s)
+	for range 30 {
+		c.awaitSet(true)
+		s.AwaitRunning("a")
+		s.ArmFailpoint(c.mirror, "SyncFails")
+		s.Wait(10 * time.Second)
+		c.writer.Volumes[c.volume().Uid].Blocks.Session.Kill()
+		s.ArmFailpoint(c.mirror, "SyncFails")
+		s.MustDo(client.Restart, "a", nil)
+		s.Wait(5 * time.Second)
+	}
+	c.finish()
+}
+
+// The writer is lost while its mirror is outside the set. The writer's host returns after the recovery.
+func recoverOldCopy(s *sim.Story) {
+	c := startCopiedVM(s)
+	c.awaitSet(true)
+	c.cutStreams()
+	c.awaitSet(false)
+	s.Wait(10 * time.Second)
+	c.writer.PowerOff()
+	s.Until("the writer's host is suspect", time.Minute, func() bool { return s.Newest.Nodes[c.writer.ID].Host.Suspect })
+	if op := s.Do(client.NewOperation(&logv1.RecoverVolumeOp{Name: c.volume().Name, From: c.mirror.NodeName})); op.Error != nil {
+		s.Fail("a story continues", "%v", op)
+	}
+	s.Until("the VM runs on the mirror's host", 2*time.Minute, func() bool {
+		_, host := s.Running("a")
+		return host == c.mirror
+	})
+	c.finish()
+}

@@ -32,7 +32,7 @@ type view struct {
 func (l *Ledger) Reset(epoch *logv1.Incarnation) { l.current, l.abandoned = nil, epoch }
 
 // Lacks describes a value that a copy has, or could have after a power cut, and that a guest must not find.
-// It returns "" if there is none.
+// The result is "" without such a value.
 func (l *Ledger) Lacks(c *Copy) string { return l.current.rejects(&c.file.history) }
 
 func (v *view) rejects(h *history) string {

@@ -19,7 +19,7 @@ var (
 	firstSeed = flag.Uint64("first", 1, "the first seed")
 )
 
-// model is a cluster with one volume. It promotes at any time, and does not end the old writer.
+// model is a cluster with one volume. The model promotes at any time, and does not end the old writer.
 type model struct {
 	rand    *rand.Rand
 	now     int64

@@ -25,7 +25,7 @@ type Guest interface {
 	MayWrite() bool
 }
 
-// Session is the block server of a writer. It implements replica.Effects.
+// Session is the block server of a writer, and implements replica.Effects.
 type Session struct {
 	Guest Guest // nil: none
 	// IsOpen is set when the guest may read. IsClosing is set by Close.
@@ -77,7 +77,7 @@ func (s *Session) Close() {
 func (s *Session) Kill() { s.writer.Fail(ErrKilled) }
 
 // Drain reports whether the session is open, and, unless the guest may write, has acknowledged all writes.
-// It requests the flush for that.
+// Drain requests the flush for that.
 func (s *Session) Drain() bool {
 	if !s.IsOpen || s.Guest.MayWrite() {
 		return s.IsOpen

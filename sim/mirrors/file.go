@@ -25,7 +25,7 @@ const (
 	retryTime = time.Second
 )
 
-// file is a volume with a label on one machine. It implements blocks.Host.
+// file is a volume with a label on one machine, and implements blocks.Host.
 type file struct {
 	*keeper
 	machine *world.Machine

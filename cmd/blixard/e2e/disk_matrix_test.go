@@ -16,6 +16,7 @@ import (
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/guest/marks"
+	"github.com/blixard/blixard/vmm/storage/fusedisk"
 )
 
 // TestDiskMatrix tries each kind of storage against each command and event that can
@@ -44,6 +45,8 @@ var storages = []storage{
 	{"flake-volume", "flake", "data"},
 	{"process-directory", "program", "dir"},
 	{"snapshot", "", "own"},
+	{"disk-with-copies", "twice", "own"},
+	{"volume-with-copies", "mirrored", "safe"},
 }
 
 // cellKinds are the effects that a row can have on a storage:
@@ -64,24 +67,25 @@ type row struct {
 
 // calmRows are tried one after the other on the same VMs.
 var calmRows = []row{
-	{"vm restart", "========", func(m *matrix) { m.runOnAll("vm", "restart") }, true},
-	{"vm stop, vm start", "========", func(m *matrix) { m.runOnAll("vm", "stop"); m.runOnAll("vm", "start") }, true},
-	{"vm pause, vm resume", "========", (*matrix).pauseAndResume, true},
-	{"vm resize", "========", func(m *matrix) {
+	{"vm restart", "==========", func(m *matrix) { m.runOnAll("vm", "restart") }, true},
+	{"vm stop, vm start", "==========", func(m *matrix) { m.runOnAll("vm", "stop"); m.runOnAll("vm", "start") }, true},
+	{"vm pause, vm resume", "==========", (*matrix).pauseAndResume, true},
+	{"vm resize", "==========", func(m *matrix) {
 		for _, vm := range m.imageVMs() {
 			m.Must("vm", "resize", vm, "--memory", "224", "--restart")
 		}
 	}, true},
-	{"vm update, vm rollback", "========", (*matrix).updateAndRollBack, false},
-	{"vm build", "========", func(m *matrix) { m.Must("--timeout", "120s", "vm", "build", "flake", "--refresh", "--restart") }, true},
-	{"vm migrate", "========", func(m *matrix) { m.migrateAll() }, true},
-	{"vm migrate --offline", "========", func(m *matrix) { m.migrateAll("--offline"); m.migrateAll("--offline") }, false},
-	{"node drain, node restore, node cordon, node uncordon", "========", (*matrix).drainAll, false},
-	{"snapshot create, snapshot restore, snapshot delete", "<<======", (*matrix).revertToSnapshot, false},
-	{"vm clone", "========", func(m *matrix) { m.Must("vm", "clone", "kept", "twin"); m.Must("-y", "vm", "delete", "twin") }, true},
-	{"vm backup, vm restore", "========", (*matrix).backUp, true},
-	{"volume create, volume grow, volume delete", "========", (*matrix).growVolumes, true},
-	{"daemons killed", "========", func(m *matrix) {
+	{"vm update, vm rollback", "==========", (*matrix).updateAndRollBack, false},
+	{"vm build", "==========", func(m *matrix) { m.Must("--timeout", "120s", "vm", "build", "flake", "--refresh", "--restart") }, true},
+	{"vm migrate", "==========", func(m *matrix) { m.migrateAll() }, true},
+	{"vm migrate --offline", "==========", func(m *matrix) { m.migrateAll("--offline"); m.migrateAll("--offline") }, false},
+	{"node drain, node restore, node cordon, node uncordon", "==========", (*matrix).drainAll, false},
+	{"snapshot create, snapshot restore, snapshot delete", "<<========", (*matrix).revertToSnapshot, false},
+	{"vm clone", "==========", func(m *matrix) { m.Must("vm", "clone", "kept", "twin"); m.Must("-y", "vm", "delete", "twin") }, true},
+	{"vm backup, vm restore", "==========", (*matrix).backUp, true},
+	{"volume create, volume grow, volume delete", "==========", (*matrix).growVolumes, true},
+	{"volume update", "==========", (*matrix).changeCopies, true},
+	{"daemons killed", "==========", func(m *matrix) {
 		for _, n := range m.nodes {
 			n.Kill()
 		}
@@ -90,7 +94,7 @@ var calmRows = []row{
 		}
 		m.AwaitReady()
 	}, true},
-	{"hypervisors killed", "========", func(m *matrix) {
+	{"hypervisors killed", "==========", func(m *matrix) {
 		for _, vm := range m.existingVMs() {
 			v, _ := m.VM(vm)
 			syscall.Kill(m.HostOf(vm).PIDOf(v), syscall.SIGKILL)
@@ -99,22 +103,23 @@ var calmRows = []row{
 			})
 		}
 	}, true},
-	{"disk attach, disk delete", "========", (*matrix).attachLeft, false},
-	{"files missing", "========", (*matrix).hideFiles, false},
-	{"vm delete", "--===--=", (*matrix).deleteAll, false},
+	{"disk attach, disk delete", "==========", (*matrix).attachLeft, false},
+	{"files missing", "==========", (*matrix).hideFiles, false},
+	{"vm delete", "--===--=-=", (*matrix).deleteAll, false},
 }
 
 // disasters lose hosts, or the state of the cluster.
 var disasters = []row{
-	{"host lost and back", "========", (*matrix).loseHost, false},
-	{"cluster remove", "========", func(m *matrix) {
+	{"host lost and back", "==========", (*matrix).loseHost, false},
+	{"cluster remove", "==========", func(m *matrix) {
 		for _, n := range m.nodes {
 			if r := m.Run("-y", "cluster", "remove", n.Name); r.code == 0 {
 				m.recordFault("%s is removed, with all that it has", n.Name)
 			}
 		}
 	}, true},
-	{"cluster backup, cluster restore, cluster rejoin", "========", (*matrix).restoreCluster, false},
+	{"cluster backup, cluster restore, cluster rejoin", "==========", (*matrix).restoreCluster, false},
+	{"volume recover", "==========", (*matrix).recoverVolume, false},
 }
 
 // harmless maps each command that needs no row to the reason.
@@ -143,7 +148,8 @@ var specFields = map[string][]string{
 	"image": {"own-disk", "sourced-disk"}, "volumes": {"raw-volume", "qcow2-volume", "read-only-volume"},
 	"flake": {"flake-volume"}, "nixos": {"flake-volume"}, "process": {"process-directory"},
 	"container": {"own-disk", "raw-volume"}, // its layer, and its VOLUME paths
-	"shares":    {},                         // host directories, which Blixard neither creates nor deletes
+	"copies":    {"disk-with-copies", "volume-with-copies"},
+	"shares":    {}, // host directories, which Blixard neither creates nor deletes
 }
 
 // otherFields are the fields of a spec that define no storage.
@@ -217,6 +223,7 @@ func everyCellExists(t *testing.T) {
 type matrix struct {
 	*nixCluster
 	real          bool                // guests are real
+	copied        []string            // the VMs with copies; none if the fake hypervisor can't get them
 	marked        map[string][]string // the marks printed last, by VM/disk
 	snapshotMarks map[string][]string // the marks at the time of the snapshot
 	faults        []error             // the failures of the current row
@@ -272,6 +279,12 @@ func newMatrix(t *testing.T) *matrix {
 	m.Must(m.createArgs("image", "own,seeded", "--disk", "name=own,size=8", "--disk", "name=seeded,source=seed")...)
 	m.Must(m.createArgs("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
 	m.Must(m.createArgs("reader", "archive", "--volume", "archive")...)
+	if _, err := os.Stat(fusedisk.Device); m.real || err == nil && os.Geteuid() == 0 {
+		m.copied = []string{"twice", "mirrored"}
+		m.Must("volume", "create", "safe", "--size", "16", "--copies", "2")
+		m.Must(m.createArgs("twice", "own", "--disk", "name=own,size=8", "--copies", "2")...)
+		m.Must(m.createArgs("mirrored", "safe", "--volume", "safe")...)
+	}
 	m.Must("--timeout", "180s", "vm", "create", "flake", "--memory", "64", "--flake", m.writeFlake("one", "boots=no", "marks=yes"))
 	m.Must("vm", "create", "program", "--memory", "64", "--process", "--", "/bin/sh", "-c", markProgram)
 	m.recordMarks(t)
@@ -300,7 +313,12 @@ func (m *matrix) createArgs(name, disks string, more ...string) []string {
 	return append(args, more...)
 }
 
-func (m *matrix) imageVMs() []string { return []string{"image", "data", "reader"} }
+func (m *matrix) imageVMs() []string { return append([]string{"image", "data", "reader"}, m.copied...) }
+
+// isSkipped reports whether this machine can't have a kind of storage.
+func (m *matrix) isSkipped(s storage) bool {
+	return m.copied == nil && strings.HasSuffix(s.name, "-with-copies")
+}
 
 // existingVMs returns the names of the matrix's VMs that currently exist.
 func (m *matrix) existingVMs() (names []string) {
@@ -360,7 +378,7 @@ func (m *matrix) runRow(t *testing.T, r row) {
 // checkCell compares the marks on a disk with those that were there before.
 func (m *matrix) checkCell(s storage, cell byte) error {
 	vm := s.vm
-	if cell == '.' {
+	if cell == '.' || m.isSkipped(s) {
 		return nil
 	}
 	if s.name == "snapshot" {
@@ -405,7 +423,7 @@ func (m *matrix) checkCell(s storage, cell byte) error {
 func (m *matrix) recordMarks(t *testing.T) {
 	t.Helper()
 	for _, s := range storages {
-		if s.vm == "" {
+		if s.vm == "" || m.isSkipped(s) {
 			continue
 		}
 		got, err := m.marksOn(s.vm, s.disk)
@@ -477,17 +495,24 @@ func (m *matrix) updateAndRollBack() {
 // pauseAndResume pauses and resumes all VMs except the flake, whose runner cannot pause.
 func (m *matrix) pauseAndResume() {
 	for _, how := range []string{"pause", "resume"} {
-		m.Must("--timeout", "60s", "vm", how, "image", "data", "reader", "program")
+		m.Must(append([]string{"--timeout", "60s", "vm", how, "program"}, m.imageVMs()...)...)
 	}
 }
 
 // hideFiles moves the files of stopped VMs away. No VM starts without them, and all start
-// when the files are back.
+// when the files are back. A VM with copies loses the file of its writer permanently, and starts from the other one.
 func (m *matrix) hideFiles() {
 	m.runOnAll("vm", "stop")
+	for _, name := range m.copied {
+		m.awaitCopies(name, 2)
+		vm, node := m.VM(name)
+		if err := os.RemoveAll(filepath.Join(m.Named(node).DataDir, "host", "volumes", vm.GetVolumes()[0].GetUid())); err != nil {
+			m.t.Fatal(err)
+		}
+	}
 	hidden := map[string]string{}
 	for _, s := range storages {
-		if s.vm == "" {
+		if s.vm == "" || strings.HasSuffix(s.name, "-with-copies") {
 			continue
 		}
 		vm, node := m.VM(s.vm)
@@ -509,7 +534,7 @@ func (m *matrix) hideFiles() {
 		}
 	}
 	for _, vm := range m.existingVMs() {
-		if r := m.Run("--timeout", "5s", "vm", "start", vm); r.code == 0 {
+		if r := m.Run("--timeout", "5s", "vm", "start", vm); r.code == 0 && !slices.Contains(m.copied, vm) {
 			m.recordFault("VM %s starts without its files", vm)
 		}
 	}
@@ -601,6 +626,53 @@ func (m *matrix) growVolumes() {
 	}
 }
 
+// awaitCopies waits until a number of hosts have all data of a VM, and returns the ids of those that don't run it.
+func (m *matrix) awaitCopies(vm string, count int) (others []uint64) {
+	m.t.Helper()
+	m.Await(vm, 120*time.Second, fmt.Sprintf("has %d copies", count), func(v *logv1.VM, _ string) bool {
+		others = v.GetCopyNodes()
+		return len(others) == count-1
+	})
+	return others
+}
+
+func (m *matrix) changeCopies() {
+	for _, count := range []int{3, 1, 2} {
+		if m.copied != nil {
+			m.Must("-y", "--timeout", "120s", "volume", "update", "safe", "--copies", fmt.Sprint(count))
+			m.awaitCopies("mirrored", count)
+		}
+	}
+}
+
+// recoverVolume loses a writer whose other copy was dropped, but has missed no mark. The writer's file must be kept.
+func (m *matrix) recoverVolume() {
+	if m.copied == nil {
+		return
+	}
+	id := m.awaitCopies("mirrored", 2)[0]
+	writer, mirror := m.HostOf("mirrored"), m.Named(orPanic(stateOf(testContext(m.t), m.Client())).Node(id).GetName())
+	mirror.Lose()
+	m.awaitCopies("mirrored", 1)
+	writer.Lose()
+	mirror.Start().Await()
+	m.Eventually(120*time.Second, "the loss is accepted", func() error {
+		if r := m.Run("-y", "--timeout", "60s", "volume", "recover", "safe", "--from", mirror.Name); r.code != 0 {
+			return errors.New(r.err)
+		}
+		return nil
+	})
+	m.Await("mirrored", 120*time.Second, "runs on "+mirror.Name, func(v *logv1.VM, node string) bool {
+		return node == mirror.Name && v.GetStatus().GetPhase() == logv1.Phase_PHASE_RUNNING
+	})
+	writer.Start().Await()
+	m.AwaitReady()
+	m.AwaitOutput("safe", "disk", "list", "--left")
+	for _, vm := range m.existingVMs() {
+		m.Await(vm, 120*time.Second, "runs", phaseIs(logv1.Phase_PHASE_RUNNING))
+	}
+}
+
 // attachLeft turns one left-behind disk into a volume, and deletes another.
 func (m *matrix) attachLeft() {
 	vm, node := m.VM("data")
@@ -641,7 +713,10 @@ func (m *matrix) attachLeft() {
 
 // deleteAll deletes all VMs, one of them with --volumes. Read-only volumes must be kept.
 func (m *matrix) deleteAll() {
-	m.Must("-y", "--timeout", "60s", "vm", "delete", "image", "data", "flake", "program")
+	m.Must(append([]string{"-y", "--timeout", "60s", "vm", "delete", "image", "data", "flake", "program"}, m.copied...)...)
+	if m.copied != nil {
+		m.Must(m.createArgs("mirrored", "safe", "--volume", "safe")...)
+	}
 	m.Must("-y", "--timeout", "60s", "vm", "delete", "--volumes", "reader")
 	m.Must(m.createArgs("data", "raw,packed", "--volume", "raw", "--volume", "packed")...)
 	if r := m.Run(m.createArgs("reader", "archive", "--volume", "archive:ro")...); r.code != 0 {

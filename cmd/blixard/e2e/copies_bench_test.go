@@ -58,6 +58,8 @@ func BenchmarkCopies(b *testing.B) {
 			b.Logf("%s: %.2f", unit, values)
 		}
 	}
-	o.expectOutput(`"survives_host_loss": *true`, "vm", "get", "two", "-o", "json")
+	if events := o.Must("events"); strings.Count(events, "CopyAdded") != 2 || strings.Contains(events, "CopyDropped") {
+		b.Errorf("the copies of the volume and of the layer were not current all the time:\n%s", events)
+	}
 	b.Logf("load average: %s", orPanic(os.ReadFile("/proc/loadavg")))
 }

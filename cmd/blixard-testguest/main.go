@@ -6,7 +6,7 @@
 //
 // The guest prints a line with a counter at each tick, and powers off when the power button is
 // pressed. With a network, it runs an echo server on TCP and UDP port 7. The program can also dial the echo
-// server of another guest, and prints a line for each reply. It can store records for clients (see records.go).
+// server of another guest, and prints a line for each reply. The file records.go has a service for the demo.
 //
 // Hosts and tests parse these console lines, so they are an interface:
 //

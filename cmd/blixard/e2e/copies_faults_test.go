@@ -137,7 +137,7 @@ func startDatabase(t *testing.T, random *rand.Rand) *database {
 	return d
 }
 
-// commitRows is the client on a host. It also reaches a VM whose host is cut off from the others.
+// commitRows is the client on a host. The client also reaches a VM whose host is cut off from the others.
 func (d *database) commitRows(ctx context.Context, n *Node) {
 	for ; ctx.Err() == nil; time.Sleep(time.Second) {
 		d.mu.Lock()

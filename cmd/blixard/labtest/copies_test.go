@@ -90,7 +90,7 @@ func testCopies(m1 machine) {
 	awaitRecords()
 	guest := m2.run(listGuests)
 
-	// The old writer returns with its file and the record of its VM. It must only catch up.
+	// The old writer returns with its file and the record of its VM, and must only catch up.
 	m1.control("up")
 	m2.await("true", survives)
 	m1.expect(`\A\z`, "cat /var/tmp/twice; systemctl is-active -q watch")

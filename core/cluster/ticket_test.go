@@ -45,7 +45,7 @@ func (d *driver) expectUses(t *testing.T, object string, want ...string) {
 	for _, holder := range []string{"a", "b", "c"} {
 		for _, target := range []string{"a", "b", "c"} {
 			for p := range logv1.Purpose(len(logv1.Purpose_name) + 1) {
-				if holder != target && d.AllowedUse(permit.Use{holder, target, p, object}) == nil {
+				if holder != target && d.AllowedUse(use(holder, target, p, object)) == nil {
 					got = append(got, fmt.Sprint(holder, " ", strings.TrimPrefix(p.String(), "PURPOSE_"), " ", target))
 				}
 			}
@@ -122,6 +122,10 @@ func TestHostMayCopyOnlyTheBuildsThatItRunsOrPrebuilds(t *testing.T) {
 	}
 }
 
+func use(holder, target string, purpose logv1.Purpose, object string) permit.Use {
+	return permit.Use{Holder: holder, Target: target, Purpose: purpose, Object: object}
+}
+
 func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 	d, now := newKeyedCluster(t, replaceableImageSpec()), permit.LeaderTime{Term: 3, Logged: 5e9}
 	const exec, image = logv1.Purpose_PURPOSE_EXEC, logv1.Purpose_PURPOSE_IMAGE
@@ -129,16 +133,16 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 		Holder:    &logv1.Node{Id: d.NodeByName("s").Id, Name: "s", Address: "s:1", Server: logv1.ServerState_SERVER_STATE_JOINING, Key: "s"},
 		TargetKey: "a", Purpose: exec, Object: "x", Term: 3, Deadline: 65e9,
 	}
-	if got, err := d.IssueTicket(permit.Use{"s", "a", exec, "x"}, now); err != nil || !proto.Equal(got, want) {
+	if got, err := d.IssueTicket(use("s", "a", exec, "x"), now); err != nil || !proto.Equal(got, want) {
 		t.Errorf("%v, %v", got, err)
 	}
 	d.must(t, evictCmd("a", false))
 	for u, why := range map[permit.Use]string{
-		{"b", "c", image, "x"}:            "no VM of b needs the image x at c",
-		{"a", "s", image, aKernel.Digest}: "not a member",
-		{"s", "a", exec, "x"}:             "not a member",
-		{"s", "", exec, "x"}:              "not a member",
-		{"stranger", "b", exec, "x"}:      "not a member",
+		use("b", "c", image, "x"):            "no VM of b needs the image x at c",
+		use("a", "s", image, aKernel.Digest): "not a member",
+		use("s", "a", exec, "x"):             "not a member",
+		use("s", "", exec, "x"):              "not a member",
+		use("stranger", "b", exec, "x"):      "not a member",
 	} {
 		if got, err := d.IssueTicket(u, now); got != nil || err.GetCode() != denied || !strings.Contains(err.GetMessage(), why) {
 			t.Errorf("%v: %v, %v", u, got, err)
@@ -149,16 +153,19 @@ func TestTicketsAreIssuedOnlyBetweenMembers(t *testing.T) {
 func TestTicketIsValidForOneUseAndOneMinute(t *testing.T) {
 	const build = logv1.Purpose_PURPOSE_BUILD
 	ticket := &logv1.Ticket{Holder: &logv1.Node{Key: "a"}, TargetKey: "b", Purpose: build, Object: "x", Term: 3, Deadline: 100e9}
-	for _, u := range []permit.Use{{"c", "b", build, "x"}, {"a", "c", build, "x"}, {"b", "a", build, "x"}, {"a", "b", build + 1, "x"}, {"a", "b", build, "y"}} {
+	for _, u := range []permit.Use{
+		use("c", "b", build, "x"), use("a", "c", build, "x"), use("b", "a", build, "x"), use("a", "b", build+1, "x"), use("a", "b", build, "y"),
+	} {
 		if err := permit.Check(ticket, u, permit.LeaderTime{Term: 3}); err.GetCode() != denied || err.Reason != "TicketForOtherUse" {
 			t.Errorf("%v: %v", u, err)
 		}
 	}
 	for now, valid := range map[permit.LeaderTime]bool{
-		{3, 100e9, 0}: true, {3, 100e9 + 1, 0}: false, {3, 30e9, 70e9}: true, {3, 30e9, 70e9 + 1}: false,
-		{4, 0, 0}: false, {}: false, {1, 0, 0}: true, {2, 500e9, 60e9}: true, {2, 0, 60e9 + 1}: false,
+		{Term: 3, Logged: 100e9}: true, {Term: 3, Logged: 100e9 + 1}: false,
+		{Term: 3, Logged: 30e9, Age: 70e9}: true, {Term: 3, Logged: 30e9, Age: 70e9 + 1}: false,
+		{Term: 4}: false, {}: false, {Term: 1}: true, {Term: 2, Logged: 500e9, Age: 60e9}: true, {Term: 2, Age: 60e9 + 1}: false,
 	} {
-		err := permit.Check(ticket, permit.Use{"a", "b", build, "x"}, now)
+		err := permit.Check(ticket, use("a", "b", build, "x"), now)
 		if (err == nil) != valid || err != nil && (err.Code != denied || err.Reason != "TicketExpired") {
 			t.Errorf("%+v: %v", now, err)
 		}

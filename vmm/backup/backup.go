@@ -97,7 +97,11 @@ func (s Source) takeFrozen(ctx context.Context, c driver.Capture) (unfrozen stri
 	pinging, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 	ping := func(a *agent.Client) error { return a.Ping(pinging) }
-	if s.WithAgent(pinging, ping) != nil && s.WithAgent(pinging, ping) != nil { // the first connection may lead to an earlier agent
+	silent := s.WithAgent(pinging, ping)
+	if silent != nil { // the first connection may lead to an earlier agent
+		silent = s.WithAgent(pinging, ping)
+	}
+	if silent != nil {
 		return "the guest has no agent that responds", take()
 	}
 	freezing, cancel := context.WithTimeout(ctx, freezeTimeout)

@@ -31,7 +31,7 @@ const (
 	requestMagic = 0x25609513
 	replyMagic   = 0x668e33ef
 	// The flags of a command are in the upper half.
-	cmdRead        = 1<<2<<16 | 0 // in one chunk
+	cmdRead        = 1 << 2 << 16 // command 0, in one chunk
 	cmdBlockStatus = 1<<3<<16 | 7 // of one extent
 
 	chunkDone   = 1

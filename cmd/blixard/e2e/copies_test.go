@@ -219,3 +219,30 @@ func TestCopiesOfAnExistingVolume(t *testing.T) {
 	r.checkNoLostWrites()
 	r.checkClosedAndEqual(writer, mirror)
 }
+
+// A host that shuts down keeps its mirror in the set while one of its guests is still stopping.
+func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
+	skipUnlessSlow(t)
+	guestFiles(t)
+	t.Parallel()
+	c := startCluster(t, 3, longLease)
+	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
+	r := watchRoamer(c)
+	writer, mirror, release := c.HostOf("roamer"), r.awaitCopy(), filepath.Join(c.dir, "release")
+	program := fmt.Sprintf("trap 'echo stopping; until test -e %s; do sleep 0.1; done; exit' TERM; echo up; while :; do sleep 0.1; done", release)
+	c.Must("node", "label", mirror.Name, "slow=yes")
+	c.Must("vm", "create", "slow", "--require", "slow=yes", "--stop-grace", "5m", "--process", "--", "/bin/sh", "-c", program)
+	c.AwaitOutput("up", "vm", "logs", "slow")
+	shutdown := c.Command(t.Context(), append([]string{"shutdown"}, mirror.Node.Command().Args[2:]...)...)
+	mirror.must(shutdown.Start())
+	c.AwaitOutput("stopping", "vm", "logs", "slow")
+	before := orPanic(os.ReadFile(filepath.Join(copyDirs(mirror)[0], blockserver.DiskFile)))
+	r.awaitCounting(writer.Name)
+	r.awaitCounting(writer.Name)
+	after := orPanic(os.ReadFile(filepath.Join(copyDirs(mirror)[0], blockserver.DiskFile)))
+	if vm, _ := c.VM("roamer"); len(vm.GetCopyNodes()) != 1 || bytes.Equal(before, after) {
+		t.Errorf("the mirror has missed the guest's writes, or has left the set %v", vm.GetCopyNodes())
+	}
+	putFile(t, release, "")
+	mirror.must(shutdown.Wait())
+}

@@ -197,7 +197,8 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 			(op.Error.Reason == "DiskChanged" || strings.Contains(op.Error.Message, "can't start from a saved boot")) {
 			return s.exists, s
 		}
-		if (op.Verb == client.Update || op.Verb == client.Rollback) && strings.HasPrefix(op.Error.Reason, "CopiesWith") { // the checker effects tests that the VM has copies
+		// The checker effects tests that the VM has copies.
+		if (op.Verb == client.Update || op.Verb == client.Rollback) && strings.HasPrefix(op.Error.Reason, "CopiesWith") {
 			return s.exists, s
 		}
 		outside := op.Error.Reason == "LeaseTooShort" || op.Error.Reason == "LeaseTooLong"

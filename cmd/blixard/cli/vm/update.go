@@ -147,7 +147,8 @@ func update(s *session.Session, requestID string, d *draft.VM, validateOnly, res
 	sameNetwork := func(a, b *blixardv1.Interface) bool { return a.GetNetwork() == b.GetNetwork() }
 	if err == nil && d.Existing.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING && !r.GetStatus().GetRestartPending() && !validateOnly &&
 		!slices.EqualFunc(d.Existing.GetEffectiveSpec().GetInterfaces(), r.GetEffectiveSpec().GetInterfaces(), sameNetwork) {
-		fmt.Fprintf(s.Err, "The names and published ports of %[1]s lead to its new interfaces now. Its guest gets those with 'blixard vm restart %[1]s'.\n", d.Name)
+		fmt.Fprintf(s.Err, "The names and published ports of %[1]s lead to its new interfaces now. "+
+			"Its guest gets those with 'blixard vm restart %[1]s'.\n", d.Name)
 	}
 	return r, d.LocateRefusal(err)
 }

@@ -222,7 +222,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 			vm.Migration.State, vm.Migration.Message = logv1.MigrationState_MIGRATION_STATE_SENDING, text.TargetWaits.With(target.Node)
 			tx.putAssignment(vm, node)
 		}
-	case tx.isFencedFor(node, vm.Placement.Lease) && !tx.Unsettled(vm) && (mayFailOver || mustLeave):
+	case tx.isFencedFor(node, vm) && !tx.Unsettled(vm) && (mayFailOver || mustLeave):
 		if tx.releasePlacement(vm, node, text.HostLost.With(node.Name)); node.Lost {
 			tx.releaseLost(node)
 		} else {

@@ -72,13 +72,13 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 	for _, vm := range tx.placedOn(n.Id) {
 		switch {
 		case isStandbyOn(vm, n.Id):
-			if tx.isFencedFor(n, placementOn(vm, n.Id).Lease) {
+			if tx.isFencedFor(n, vm) {
 				tx.releaseStandby(copyVM(vm), n, text.HostLost.With(n.Name))
 			}
 		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !waitsForHost(vm):
 			vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
 			tx.releasePlacement(vm, n, text.HostLost.With(n.Name))
-		case tx.isFencedFor(n, vm.Placement.Lease) && isBeingRemoved(vm) && !needsHostToLeave(vm):
+		case tx.isFencedFor(n, vm) && isBeingRemoved(vm) && !needsHostToLeave(vm):
 			tx.releasePlacement(vm, n, text.HostLostDeleting.With(n.Name))
 		case !vm.Deleting && !op.Long && !n.Host.Shutdown.GetComplete() && !HasFinished(vm):
 			vm = clone(vm)
@@ -99,9 +99,9 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 	}
 }
 
-// isFencedFor reports whether a fence guarantees that no VM with the lease class runs on the host.
-func (s *State) isFencedFor(n *logv1.Node, class logv1.LeaseClass) bool {
-	switch class {
+// isFencedFor reports whether a fence guarantees that a VM no longer runs on a host where it is placed.
+func (s *State) isFencedFor(n *logv1.Node, vm *logv1.VM) bool {
+	switch enforcedLease(vm, n) {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
 		return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED
 	case logv1.LeaseClass_LEASE_CLASS_LONG:

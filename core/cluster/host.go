@@ -65,7 +65,7 @@ func (s *State) previousEpoch(n *logv1.Node) epoch.Previous {
 		Node: n, VMs: map[logv1.LeaseClass]string{}, OnlyVoter: slices.Equal(s.meta.Voters, []uint64{n.Id}), LongWindowEnd: s.windowEndClause(n, true),
 	}
 	for _, vm := range s.placedOn(n.Id) {
-		p.VMs[placementOn(vm, n.Id).Lease] = vm.Name
+		p.VMs[enforcedLease(vm, n)] = vm.Name
 	}
 	return p
 }

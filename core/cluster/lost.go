@@ -107,7 +107,7 @@ func (tx *tx) loseNode(n *logv1.Node, off bool) {
 // decide whether to start it without them.
 func (tx *tx) releaseLost(n *logv1.Node) {
 	for _, vm := range tx.placedOn(n.Id) {
-		if !tx.isFencedFor(n, placementOn(vm, n.Id).Lease) {
+		if !tx.isFencedFor(n, vm) {
 			continue
 		}
 		vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
@@ -181,14 +181,14 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	if n.Lost {
 		why += ", " + text.AndRemovedAsLost.With()
 	}
-	lease := vm.Placement.Lease
+	lease := enforcedLease(vm, n)
 	confirm := "; " + text.ConfirmOffEndsWait.With(n.Name)
 	switch {
 	case n.Host.Off:
 		return text.ConfirmedOff.With(why)
 	case !n.Lost && waitsForHost(vm):
 		why += "; " + text.DisksKeepItThere.With()
-		if s.isFencedFor(n, lease) {
+		if s.isFencedFor(n, vm) {
 			return why
 		}
 		return text.AndMayRunThere.With(why)

@@ -131,3 +131,21 @@ func TestVMThatBeginsToWaitOnLostHostStartsOnlyWithNewDisks(t *testing.T) {
 	wantAccepted(t, s.requestStart("web", "data", "logs"))
 	s.wantHost("web", "bee")
 }
+
+// Seed 120067 of the profile copies: a program survived its shim, its host was evicted, and it ran twice.
+func TestNoLeaseReleasesVMThatMayOutliveItsShim(t *testing.T) {
+	s := newScene(t, "ant")
+	s.runVM("web", systemSpec())
+	s.addHost("bee")
+	s.fence("ant", epochFenced)
+	s.apply(edited(s.bootOf("ant", "boot-ant"), fields{"Facts.HoldsForks": false}))
+	s.loseHost("ant")
+	s.fence("ant-lost", epochFenced)
+	s.fence("ant-lost", epochFencedLong)
+	s.wantHost("web", "ant-lost")
+
+	s.suspect("ant-lost", true)
+	s.accept(&logv1.ConfirmOffOp{Name: "ant-lost"})
+	s.fence("ant-lost", logv1.EpochState_EPOCH_STATE_OFF)
+	wantEqual(t, s.NodeByName("ant-lost"), nil)
+}

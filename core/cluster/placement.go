@@ -405,14 +405,26 @@ func accountPlacement(node *logv1.Node, p *logv1.Placement, sign int) {
 
 // leaseFor returns the lease class that a VM should now have on a host.
 func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
-	forks := (vm.Spec.GetProcess() != nil || vmspec.NixBuilt(vm.Spec)) && !node.GetHost().GetFacts().GetHoldsForks()
 	switch {
 	case s.hostCount <= 1:
 		return logv1.LeaseClass_LEASE_CLASS_NONE
-	case forks || waitsForHost(vm):
+	case mayOutliveShim(vm, node) || waitsForHost(vm):
 		return logv1.LeaseClass_LEASE_CLASS_LONG
 	}
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
+}
+
+// mayOutliveShim reports whether a VM is a program that can fork, on a host that can't contain its children.
+func mayOutliveShim(vm *logv1.VM, node *logv1.Node) bool {
+	return (vm.Spec.GetProcess() != nil || vmspec.NixBuilt(vm.Spec)) && !node.GetHost().GetFacts().GetHoldsForks()
+}
+
+// enforcedLease returns the class of the lease that certainly ends a VM on a host where it is placed.
+func enforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
+	if mayOutliveShim(vm, node) {
+		return logv1.LeaseClass_LEASE_CLASS_NONE
+	}
+	return placementOn(vm, node.Id).Lease
 }
 
 // leaseMs returns the length of a VM's lease in the given class, or 0 for NONE.

@@ -153,7 +153,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 		return vmResponse(vm)
 	}
 	node := copyNode(tx.Node(vm.Placement.NodeId))
-	if tx.isFencedFor(node, vm.Placement.Lease) {
+	if tx.isFencedFor(node, vm) {
 		tx.putRecord(vmKey(vm.Name), vm)
 		tx.releasePlacement(vm, node, text.DeletedHostGone.With())
 		tx.putRecord(nodeKey(node.Id), node)

@@ -420,8 +420,9 @@ func mayOutliveShim(vm *logv1.VM, node *logv1.Node) bool {
 }
 
 // enforcedLease returns the class of the lease that certainly ends a VM on a host where it is placed.
+// The guest of a standby never runs, even if its process remains.
 func enforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
-	if mayOutliveShim(vm, node) {
+	if mayOutliveShim(vm, node) && !isStandbyOn(vm, node.Id) {
 		return logv1.LeaseClass_LEASE_CLASS_NONE
 	}
 	return placementOn(vm, node.Id).Lease

@@ -102,7 +102,7 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
 	return slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool {
 		usable := !o.Cordoned && o.Host.GetShutdown() == nil && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
-		hasData := len(vm.Volumes) == 0 || slices.Contains(vm.CopyNodes, o.Id)
+		hasData := len(vm.Spec.Volumes) == 0 || slices.Contains(vm.CopyNodes, o.Id)
 		return usable && hasData &&
 			o.Id != vm.Placement.NodeId && hasLabels(o, vm) && hasFeatures(o, vm) && hasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
 	})

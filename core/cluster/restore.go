@@ -63,7 +63,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		n.Host.Unsearched, n.Host.Shutdown = true, nil
 		if n.Host.Epoch != 0 { // the state of its VMs is unknown
 			n.Host.Suspect, n.Host.Off, n.Host.SilentSince, n.Host.HeardRevision = true, false, tx.wallTime(), tx.index
-			n.Host.RefusedBoot, n.Host.RefusedMachineIds = "", nil
+			forgetRefusedBoot(n.Host)
 		}
 		if tx.meta.Unsettled { // the machine may have been switched on since the backup
 			n.Host.EpochState = min(n.Host.EpochState, logv1.EpochState_EPOCH_STATE_FENCED_LONG)

@@ -27,6 +27,7 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 	old.configure([]string{"server"}, "new")
 	old.accept(&logv1.MigrateVMOp{Name: "web"})
 	old.editNode("ant", fields{"Host.Off": true, "Host.RefusedBoot": "twin", "Host.RefusedMachineIds": []string{"dmi:twin"}})
+	old.editNode("ant", fields{"Host.RefusedBoots": []string{"HostRefused twin"}})
 	s := old.restored()
 	wantFields(t, s.Meta(), fields{
 		"Generation": s.wall / 1e9, "Known": []*logv1.KnownHistory{{Generation: 7, Revision: old.index}}, "Restored": s.index,
@@ -36,7 +37,7 @@ func TestRestoreStartsNextGeneration(t *testing.T) {
 	wantEqual(t, s.NodeByName("server"), nil)
 	s.wantNode("new", fields{"Server": nil, "ChangeRevision": old.NodeByName("new").ChangeRevision, "Host.Suspect": false, "Host.Unsearched": true})
 	wantFields(t, s.NodeByName("ant").Host, fields{
-		"Suspect": true, "Off": false, "SilentSince": s.wallTime(), "RefusedBoot": "", "RefusedMachineIds": nil,
+		"Suspect": true, "Off": false, "SilentSince": s.wallTime(), "RefusedBoot": "", "RefusedMachineIds": nil, "RefusedBoots": nil,
 		"HeardRevision": s.index, "SnapshotRevision": s.index, "PrepareRevision": s.index,
 	})
 	s.wantVM("web", fields{

@@ -220,6 +220,9 @@ func (d *Daemon) executeAction(o *actionQueue, a vmm.Action) {
 			dir.Guest.Resume()
 			m.NotifyChange(dir)
 		}
+		if dir != nil && dir.zombie != nil { // the host can't know yet that the guest has ended by itself
+			dir.AskedToStop = dir.zombie.Instance
+		}
 		if dir != nil && dir.Guest != nil && dir.Shim != nil && !dir.Guest.ignoresShutdown {
 			dir.AskedToStop = dir.Guest.Instance
 			dir.Guest.exitIn(chance.Uniform(m.Rand, 50*time.Millisecond, 4*time.Second))

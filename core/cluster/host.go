@@ -145,12 +145,6 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 	tx.addEvent(kind, "", n.Name, text.HostRefused.With(op.BootId, why))
 }
 
-// forgetRefusedBoot also deletes the mark of its event, so that the next refusal of that boot is recorded again.
-func forgetRefusedBoot(h *logv1.HostState) {
-	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return b == epoch.Refused+" "+h.RefusedBoot })
-	h.RefusedBoot, h.RefusedMachineIds = "", nil
-}
-
 // carryOverVMs moves the placements on a host into its new epoch, and stores the VMs and the node. A
 // VM keeps its incarnation even after a reboot. Otherwise the host would remove its files, including
 // the count of attempts.
@@ -201,7 +195,7 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		tx.addEvent("HostNotOff", "", n.Name, text.HostNotOff.With())
 	}
 	if h.RefusedBoot != "" {
-		forgetRefusedBoot(h)
+		epoch.ForgetRefusal(h)
 		tx.retryPending() // VMs may have waited for its lease
 	}
 	tx.putRecord(nodeKey(n.Id), n)

@@ -198,8 +198,7 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 		return text.MayRunLongLease.With(why, confirm)
 	}
 	long := lease == logv1.LeaseClass_LEASE_CLASS_LONG
-	why += "; " + text.MayRunUntilLease.With()
-	why += s.windowEndClause(n, long)
+	why += "; " + text.MayRunUntilLease.With() + s.windowEndClause(n, long)
 	if waitsForHost(vm) {
 		return text.ThenStopped.With(why, confirm)
 	}

@@ -408,21 +408,15 @@ func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 	switch {
 	case s.hostCount <= 1:
 		return logv1.LeaseClass_LEASE_CLASS_NONE
-	case mayOutliveShim(vm, node) || waitsForHost(vm):
+	case vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) || waitsForHost(vm):
 		return logv1.LeaseClass_LEASE_CLASS_LONG
 	}
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
 }
 
-// mayOutliveShim reports whether a VM is a program that can fork, on a host that can't contain its children.
-func mayOutliveShim(vm *logv1.VM, node *logv1.Node) bool {
-	return (vm.Spec.GetProcess() != nil || vmspec.NixBuilt(vm.Spec)) && !node.GetHost().GetFacts().GetHoldsForks()
-}
-
 // enforcedLease returns the class of the lease that certainly ends a VM on a host where it is placed.
-// The guest of a standby never runs, even if its process remains.
 func enforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
-	if mayOutliveShim(vm, node) && !isStandbyOn(vm, node.Id) {
+	if vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) && !isStandbyOn(vm, node.Id) { // the guest of a standby never runs
 		return logv1.LeaseClass_LEASE_CLASS_NONE
 	}
 	return placementOn(vm, node.Id).Lease

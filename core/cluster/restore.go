@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -63,7 +64,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		n.Host.Unsearched, n.Host.Shutdown = true, nil
 		if n.Host.Epoch != 0 { // the state of its VMs is unknown
 			n.Host.Suspect, n.Host.Off, n.Host.SilentSince, n.Host.HeardRevision = true, false, tx.wallTime(), tx.index
-			forgetRefusedBoot(n.Host)
+			epoch.ForgetRefusal(n.Host)
 		}
 		if tx.meta.Unsettled { // the machine may have been switched on since the backup
 			n.Host.EpochState = min(n.Host.EpochState, logv1.EpochState_EPOCH_STATE_FENCED_LONG)

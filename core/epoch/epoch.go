@@ -117,3 +117,9 @@ func ShutdownEvent(s *logv1.Shutdown) (kind, message string) {
 	}
 	return "HostShuttingDown", text.HostShutsDown.With()
 }
+
+// ForgetRefusal deletes the refused boot of a host and the mark of its event, so that the next refusal of that boot is recorded again.
+func ForgetRefusal(h *logv1.HostState) {
+	h.RefusedBoots = slices.DeleteFunc(h.RefusedBoots, func(b string) bool { return b == Refused+" "+h.RefusedBoot })
+	h.RefusedBoot, h.RefusedMachineIds = "", nil
+}

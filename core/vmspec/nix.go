@@ -472,3 +472,8 @@ func CheckPrebuild(n uint32) *logv1.Error {
 	}
 	return invalidField("spec.prebuild", text.OutOfRange, n, 0, maxPrebuild)
 }
+
+// MayOutliveShim reports whether a VM is a program that can fork, on a host that can't contain its children.
+func MayOutliveShim(spec *logv1.VMSpec, host *logv1.HostFacts) bool {
+	return (spec.GetProcess() != nil || NixBuilt(spec)) && !host.GetHoldsForks()
+}

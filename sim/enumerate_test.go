@@ -21,9 +21,7 @@ func TestCrashAtEveryPointOfAnElection(t *testing.T) {
 
 // The story includes the removal of the VM, and its start on another host.
 func TestCrashAtEveryPointOfAFence(t *testing.T) {
-	if testing.Short() {
-		t.Skip("long")
-	}
+	skipUnlessSlow(t)
 	crashEverywhere(t, "fence")
 }
 
@@ -42,10 +40,15 @@ func TestCrashAtEveryPointOfAMigration(t *testing.T) {
 
 // This is the longest enumeration.
 func TestCrashAtEveryPointOfAMigrationWithAVolume(t *testing.T) {
+	skipUnlessSlow(t)
+	crashEverywhere(t, "volume")
+}
+
+func skipUnlessSlow(t *testing.T) {
+	t.Helper()
 	if os.Getenv("BLIXARD_SLOW") == "" {
 		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
 	}
-	crashEverywhere(t, "volume")
 }
 
 func crashEverywhere(t *testing.T, name string) {

@@ -15,9 +15,7 @@ import (
 // Hundreds of hosts and a thousand VMs, for a few seconds of faults: the smallest
 // of the worlds that -profile=large makes.
 func TestLargeClusterConverges(t *testing.T) {
-	if testing.Short() {
-		t.Skip("long")
-	}
+	skipUnlessSlow(t)
 	c := largeProfile(1)
 	c.Servers, c.Hosts, c.Spares = 3, 200, 2
 	c.scaleUp(1000)

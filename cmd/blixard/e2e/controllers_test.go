@@ -25,6 +25,7 @@ var controllers = []struct {
 
 // Controllers in three languages keep their VMs alive while servers are killed.
 func TestControllersSurviveLeaderCrashes(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	const count = 2
 	if out, err := exec.Command("go", "build", "-o", bin+"/", "github.com/blixard/blixard/rpc/client/controller").CombinedOutput(); err != nil {

@@ -18,6 +18,7 @@ import (
 // A drain moves each VM once, even if the leader is killed. VMs that stay on their host keep
 // running, or stop with --stop-local. A restored node accepts VMs again.
 func TestDrainSurvivesLeaderCrash(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.Must("node", "cordon", "n2", "n3")

@@ -16,6 +16,7 @@ import (
 // A live migration of a Nix VM copies the closure, then the disk and the memory. The guest misses no
 // count, and the source releases its GC roots.
 func TestFlakeVMMovesLive(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	boot := bootingLines(t)
 	i := slices.IndexFunc(boot, func(line string) bool { return strings.HasPrefix(line, "append=") })

@@ -180,6 +180,7 @@ func (c *nixCluster) runnerPath(vm string) string {
 }
 
 func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	boot := bootingLines(t)
 	c := startNixCluster(t, 1)
@@ -277,6 +278,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 
 // Killing the daemon ends its build, and the next daemon builds again.
 func TestKilledBuildLeavesNoProcess(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	n := c.Node(1)
@@ -533,6 +535,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 // virtiofsd starts before its VM and ends with it. A directory that the host does not allow is
 // rejected with an explanation.
 func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
+	skipUnlessSlow(t)
 	const virtiofsd = "/usr/lib/qemu/virtiofsd"
 	if !fileExists(virtiofsd) {
 		t.Skipf("there is no %s, which Debian 12's QEMU has", virtiofsd)

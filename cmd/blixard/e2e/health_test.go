@@ -90,6 +90,7 @@ health:
 }
 
 func TestAgentProbeRestartsHungGuest(t *testing.T) {
+	skipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

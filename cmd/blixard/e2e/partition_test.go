@@ -155,6 +155,7 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 // Two of three daemons, including the leader, are down for two minutes. A VM with on_host_loss wait
 // keeps running, and one with replace ends by its deadline.
 func TestLongLeaseSurvivesQuorumLoss(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	host := c.Node(c.otherIndex(c.Leader()))

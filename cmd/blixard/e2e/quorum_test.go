@@ -12,6 +12,7 @@ import (
 
 // Without a quorum, each command reports the cause and a valid next step.
 func TestCommandsReportMissingQuorum(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.Node(2).Kill()

@@ -13,6 +13,7 @@ import (
 // 'blixard sim' passes its arguments to the blixard-sim next to it, and returns its exit code. If
 // that program is missing, the error gives advice.
 func TestSimExecutesSimulator(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	program := filepath.Join(dir, "blixard")

@@ -25,6 +25,7 @@ func (c *Cluster) checkPrintedSpec(name string) {
 
 // No host has the label that the VMs require, so none is built or started.
 func TestPrintedSpecsAreAccepted(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	kernel, initrd := guestFiles(t)
 	image := startRegistry(t).Add("app:1", tinyImage("/one"))

@@ -15,6 +15,7 @@ import (
 
 // A guest that gets no CPU during timer calibration is reset, and then boots normally.
 func TestGuestWithoutTimerIsReset(t *testing.T) {
+	skipUnlessSlow(t)
 	t.Parallel()
 	b := newGuestBench(t)
 	if b.h.installed(logv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver).Machine().KVM {

@@ -30,8 +30,8 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	n := clone(old)
 	h = n.Host
 	h.BootId, h.Epoch, h.EpochState = op.BootId, h.Epoch+1, logv1.EpochState_EPOCH_STATE_ACTIVE
-	h.RefusedBoot, h.RefusedMachineIds, h.Shutdown = "", nil, nil
-	h.Suspect, h.Off, h.SilentSince, h.Sequence, h.VolumeSequence = false, false, nil, 0, 0
+	epoch.ForgetRefusal(h)
+	h.Suspect, h.Off, h.SilentSince, h.Shutdown, h.Sequence, h.VolumeSequence = false, false, nil, nil, 0, 0
 	h.HeardRevision = tx.index
 	if op.Facts != nil {
 		h.Facts = op.Facts

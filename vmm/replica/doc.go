@@ -13,7 +13,8 @@
 //  6. Fence: a copy rejects a lower epoch, and a new stream ends the old one. So a replaced writer gets no flush
 //     answered, even if its lease has failed.
 //  7. Close: the labels record that the copies are equal, and the next session compares nothing. After a crash,
-//     the next session drops the others, opens, and compares the whole disk in the background.
+//     the next session drops the others, opens, and compares the whole disk in the background. A whole copy
+//     gets its first write only after that comparison.
 //
 // The package has no clock, goroutines or I/O of its own. The types are not safe for concurrent use.
 package replica

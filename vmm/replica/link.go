@@ -29,6 +29,7 @@ type link struct {
 // stream is the state of one connection to a mirror.
 type stream struct {
 	up             bool
+	wasWhole       bool // the copy was outside the set and not partial when the stream began
 	unanswered     []sent
 	unflushed      []sent // answered, but maybe only in the copy's cache
 	backlog        uint64 // bytes of data in unanswered
@@ -49,6 +50,10 @@ type sent struct {
 
 // lacksNothing reports whether the copy is equal to the writer's once it has processed its stream.
 func (l *link) lacksNothing() bool { return l.dirty.count+l.unknown.count == 0 && l.checks == 0 }
+
+// isSpared reports whether the copy gets no writes yet, because the writer has not read all of its own file.
+// After a bad sector there, the copy is the only one that a recovery can use.
+func (l *link) isSpared() bool { return l.wasWhole && l.unknown.count > 0 }
 
 func (w *Writer) linkTo(id *logv1.CopyID) *link {
 	if i := slices.IndexFunc(w.links, func(l *link) bool { return SameCopy(l.peer.Id, id) }); i >= 0 {
@@ -90,7 +95,7 @@ func (w *Writer) Connected(id *logv1.CopyID, has *logv1.CopyLabel) bool {
 		l.unknown.add(0, w.config.Size, w.config.Chunk)
 		l.dropping = l.counted
 	}
-	l.up, l.tracked, l.adopted = true, false, true
+	l.up, l.tracked, l.adopted, l.wasWhole = true, false, true, !l.counted && !has.GetPartial()
 	if l.counted {
 		w.send(l, Message{Kind: Adopt}, sent{})
 	} else {
@@ -216,7 +221,7 @@ func (w *Writer) catchUp(l *link) error {
 // sendRun sends the next dirty chunks, or else the hashes of the next unknown ones.
 func (w *Writer) sendRun(l *link) (err error) {
 	m, chunks := Message{Kind: Write}, &l.dirty
-	if chunks.count == 0 {
+	if chunks.count == 0 || l.isSpared() {
 		m.Kind, chunks = Check, &l.unknown
 	}
 	first, count := chunks.takeRun(w.config.Run)

@@ -16,7 +16,7 @@ const (
 	// Adopt is the first message of a stream. The copy stores the session only now, and not at the handshake. If
 	// the handshake's answer is lost, the writer would otherwise take an unknown file for a known one.
 	Adopt Kind = iota + 1
-	// AdoptPartial is Adopt for a copy that flushes don't wait for.
+	// AdoptPartial is Adopt for a copy that flushes don't wait for. The copy becomes partial with its next Write.
 	AdoptPartial
 	// Write stores Data at Offset. Without Data, it stores Length zeros.
 	Write

@@ -37,6 +37,8 @@ type Stream struct {
 	epoch    *logv1.Incarnation
 	size     uint64
 	adopted  bool
+	// isCatchingUp is set if the label must become partial before the next write.
+	isCatchingUp bool
 }
 
 // NewLabel returns the label of a new, empty mirror.
@@ -86,19 +88,18 @@ func (s *Stream) Handle(m Message) (Ack, error) {
 	switch isAdopt := m.Kind == Adopt || m.Kind == AdoptPartial; {
 	case m.Offset > s.size || m.Length > s.size-m.Offset || isAdopt == s.adopted:
 	case isAdopt:
-		s.adopted = true
-		err = r.relabel(func(l *logv1.CopyLabel) {
-			l.Session, l.Closed, l.Partial = s.epoch, false, l.Partial || m.Kind == AdoptPartial
-		})
+		s.adopted, s.isCatchingUp = true, m.Kind == AdoptPartial
+		err = r.relabel(func(l *logv1.CopyLabel) { l.Session, l.Closed = s.epoch, false })
 	case m.Kind == Write && len(m.Data) == 0:
-		err = r.file.Write(m.Offset, m.Length, nil)
+		err = s.write(m.Offset, m.Length, nil)
 	case m.Kind == Write && uint64(len(m.Data)) == m.Length:
-		err = r.file.Write(m.Offset, m.Length, m.Data)
+		err = s.write(m.Offset, m.Length, m.Data)
 	case m.Kind == Check && m.Length <= maxRun*r.chunk:
 		ack.Differing, err = r.compare(m)
 	case m.Kind == Flush:
 		err = r.file.Sync()
 	case m.Kind == FlushWhole, m.Kind == Close:
+		s.isCatchingUp = false
 		if err = r.file.Sync(); err == nil {
 			err = r.relabel(func(l *logv1.CopyLabel) { l.Partial, l.Closed = false, m.Kind == Close })
 		}
@@ -107,6 +108,16 @@ func (s *Stream) Handle(m Message) (Ack, error) {
 		r.stream = nil
 	}
 	return ack, err
+}
+
+func (s *Stream) write(offset, length uint64, data []byte) error {
+	if s.isCatchingUp {
+		if err := s.receiver.relabel(func(l *logv1.CopyLabel) { l.Partial = true }); err != nil {
+			return err
+		}
+		s.isCatchingUp = false
+	}
+	return s.receiver.file.Write(offset, length, data)
 }
 
 func (r *Receiver) compare(m Message) (differing uint64, err error) {

@@ -208,7 +208,7 @@ func (w *Writer) CanWrite() bool {
 func (w *Writer) Write(offset, length uint64, data []byte) error {
 	err := w.file.Write(offset, length, data)
 	for _, l := range w.links {
-		if l.up && err == nil {
+		if l.up && err == nil && !l.isSpared() {
 			w.send(l, Message{Kind: Write, Offset: offset, Length: length, Data: data}, sent{})
 		} else {
 			l.dirty.add(offset, length, w.config.Chunk)
@@ -327,7 +327,7 @@ func (w *Writer) step() {
 func (w *Writer) changeSet(l *link) {
 	switch isAsked := w.proposal != nil && SameCopy(w.proposal.Id, l.peer.Id); {
 	case l.dropping && !l.peer.InSync && !isAsked:
-		w.hangUp(l) // the next stream marks the copy as partial
+		w.hangUp(l) // the next stream marks the copy as partial before it writes
 		l.counted, l.dropping, l.joinAt, l.failures = false, false, 0, 0
 		w.storeLabel(w.label)
 	case w.proposal != nil:

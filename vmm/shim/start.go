@@ -102,6 +102,9 @@ type Steps struct {
 	FinishSeconds uint32 `json:"finishSeconds,omitempty"`
 	// PrivateMounts gives the steps and the program one mount namespace, which ends with them.
 	PrivateMounts bool `json:"privateMounts,omitempty"`
+	// Programs maps the first word of a step to a process, whose executable the step runs. The file may have been
+	// replaced. The step fails if that process has ended.
+	Programs map[string]Process `json:"programs,omitempty"`
 }
 
 // Self as the first word of a step, or of Argv where there are Steps, is the shim's own

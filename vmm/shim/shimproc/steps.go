@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
 // stepRunner is an init process that runs steps around its program. stepper forks only from its first
@@ -246,6 +247,17 @@ func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 func (s *stepRunner) startChild(argv []string, user *shim.User, openStdin func() (int, error), more ...string) (int, error) {
 	attr := &syscall.ProcAttr{Env: append(os.Environ(), more...), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	path := argv[0]
+	if path == shim.Self {
+		argv = append([]string{Name}, argv[1:]...)
+	} else if p, ok := s.steps.Programs[path]; ok {
+		fd, err := openExecutable(p)
+		if err != nil {
+			return 0, err
+		}
+		defer unix.Close(fd)
+		path = "/proc/self/fd/" + strconv.Itoa(fd)
+	}
 	if openStdin != nil {
 		fd, err := openStdin()
 		if err != nil {
@@ -254,11 +266,19 @@ func (s *stepRunner) startChild(argv []string, user *shim.User, openStdin func()
 		defer unix.Close(fd)
 		attr.Files[0] = uintptr(fd)
 	}
-	path := argv[0]
-	if path == shim.Self {
-		argv = append([]string{Name}, argv[1:]...)
-	}
 	return forkAs(user, path, argv, attr)
+}
+
+// openExecutable opens the executable of a process, and not that of a later process with its pid.
+func openExecutable(p shim.Process) (int, error) {
+	fd, err := unix.Open(fmt.Sprintf("/proc/%d/exe", p.PID), unix.O_PATH|unix.O_CLOEXEC, 0)
+	if vmdir.Alive(p) {
+		return fd, os.NewSyscallError("open the executable", err)
+	}
+	if err == nil {
+		unix.Close(fd)
+	}
+	return -1, fmt.Errorf("the process %d, which has the program, has ended", p.PID)
 }
 
 func (s *stepRunner) stepTimeout() time.Duration {

@@ -3,6 +3,7 @@ package shims
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/lease"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
 // stepped is a Start with steps, and where its console is.
@@ -138,7 +140,29 @@ func TestAProgramLeftAlone(t *testing.T) {
 	})
 }
 
-// The program's standard input stays open and has no data.
+// A step runs the executable of a process, and never that of a later process with the same pid.
+func TestStepRunsTheProgramOfAProcess(t *testing.T) {
+	shell := exec.Command("/bin/sh", "-c", "read line")
+	input, _ := shell.StdinPipe()
+	if err := shell.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer shell.Wait()
+	defer input.Close()
+	now := vmdir.Identify(shell.Process.Pid)
+	bothWays(t, func(h *host, namespace bool) {
+		for p, want := range map[shim.Process]string{now: "ran as /step\n", {PID: now.PID, Start: now.Start - 1}: "step failed: the process"} {
+			start, console := stepped(h, namespace, shim.Steps{
+				Before: [][]string{{"/step", "-c", "echo ran as $0"}}, Programs: map[string]shim.Process{"/step": p},
+			}, "exit 0")
+			h.wait(h.spawn(start))
+			if b, _ := os.ReadFile(console); !strings.Contains(string(b), want) {
+				h.Errorf("the console has %q, want %q", b, want)
+			}
+		}
+	})
+}
+
 func TestHelpersFinishAfterTheProgram(t *testing.T) {
 	bothWays(t, func(h *host, namespace bool) {
 		start, console := stepped(h, namespace, shim.Steps{
@@ -152,6 +176,7 @@ func TestHelpersFinishAfterTheProgram(t *testing.T) {
 	})
 }
 
+// The program's standard input stays open and has no data.
 func TestStepsKeepTheInputOpen(t *testing.T) {
 	h := newHost(t)
 	start, _ := stepped(h, false, shim.Steps{}, "exec cat")

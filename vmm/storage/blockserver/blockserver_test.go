@@ -6,10 +6,12 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -142,6 +144,82 @@ func TestHandOverClosesTheSessionAndKeepsTheProcess(t *testing.T) {
 	}
 }
 
+// The end of the process would end the VM, whose guest the target of the move has not received yet.
+func TestHandOverKeepsAStalledProcess(t *testing.T) {
+	r := newRig(t, testUser())
+	g := r.activate(r.startGuest())
+	g.write(0, "last")
+	s := r.writer.daemon.Load()
+	s.mu.Lock()
+	s.stopTimeout = 50 * time.Millisecond
+	s.mu.Unlock()
+	check(t, g.server.Process.Signal(unix.SIGSTOP))
+	r.with(func() { r.guest = ""; r.step() })
+	s.AwaitClosed(g.name)
+	g.expectSilence(200 * time.Millisecond)
+	check(t, g.server.Process.Signal(unix.SIGCONT))
+	await(t, "the session closes", func() bool { return r.writer.report().Label.Closed })
+}
+
+// The pid of a connection that has ended may belong to any process. Here the block server plays that process.
+func TestKillSparesThePidOfAnEndedConnection(t *testing.T) {
+	r := newRig(t, testUser())
+	g := r.activate(r.startGuest())
+	g.write(0, "first")
+	c, err := dialControl(filepath.Join(r.writer.run, "b", g.name))
+	check(t, err)
+	defer c.Close()
+	c.Write([]byte("not a command"))
+	io.Copy(io.Discard, c)
+	check(t, killPeer(c))
+	g.write(0, "second")
+}
+
+func TestReceiverOfRootIsNotRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can change the user")
+	}
+	r := newRig(t, nil)
+	receivers, _ := filepath.Glob(filepath.Join(r.mirror.run, "b", "*"))
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pidOf(t, receivers[0])))
+	if err != nil || regexp.MustCompile(`(?m)^(Uid|Gid|Groups):.*\b0\b|^CapPrm:\s0*[^0\n]`).Match(status) {
+		t.Fatalf("the receiver has rights of root (%v):\n%s", err, status)
+	}
+}
+
+// Connections that send nothing replace each other, and not the older connection of another address.
+func TestDaemonLimitsHandshakes(t *testing.T) {
+	h := newHost(t, nil, &logv1.CopyLabel{})
+	s := h.daemon.Load()
+	s.handshakeTimeout = 2 * patience
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	defer l.Close()
+	ended := make(chan string, 2*maxHandshakes+1)
+	for i := range cap(ended) {
+		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+min(i, 1)))}}).Dial("tcp", l.Addr().String())
+		check(t, err)
+		defer c.Close()
+		accepted, err := l.Accept()
+		check(t, err)
+		go func() {
+			s.Accept(accepted.(*net.TCPConn))
+			ended <- c.LocalAddr().String()
+		}()
+		time.Sleep(time.Millisecond) // so that the first connection is the oldest
+	}
+	for range maxHandshakes + 1 {
+		select {
+		case from := <-ended:
+			if !strings.HasPrefix(from, "127.0.0.3:") {
+				t.Fatalf("the only connection from %s was closed", from)
+			}
+		case <-time.After(patience):
+			t.Fatalf("the daemon keeps more than %d connections", maxHandshakes)
+		}
+	}
+}
+
 // Each way to make a write to the file durable waits for the mirror. The client is another process, because Go
 // would add the file to its poller.
 func TestSyncOfTheFileReachesTheMirror(t *testing.T) {
@@ -177,20 +255,26 @@ func TestSyncOfTheFileReachesTheMirror(t *testing.T) {
 	}
 }
 
-// failWrites makes the writes of a process fail behind the first MiB of a file.
-func failWrites(t *testing.T, socket string) {
+// pidOf returns the process that listens on a control socket.
+func pidOf(t *testing.T, socket string) (pid int) {
 	c, err := dialControl(socket)
 	check(t, err)
 	defer c.Close()
 	withFD(c, func(fd int) {
 		peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 		check(t, err)
-		check(t, unix.Prlimit(int(peer.Pid), unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: 1 << 20, Max: 1 << 20}, nil))
+		pid = int(peer.Pid)
 	})
+	return pid
+}
+
+// failWrites makes the writes of a process of sameUser fail behind the first MiB of a file.
+func failWrites(t *testing.T, socket string) {
+	check(t, unix.Prlimit(pidOf(t, socket), unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: 1 << 20, Max: 1 << 20}, nil))
 }
 
 func TestFailedDisks(t *testing.T) {
-	r := newRig(t, nil)
+	r := newRig(t, sameUser())
 	g := r.activate(r.startGuest())
 	g.write(0, "first")
 	await(t, "the mirror is in the set", r.isInSync)
@@ -221,7 +305,7 @@ func TestFailedDisks(t *testing.T) {
 func confinedMain() int {
 	runtime.LockOSThread()
 	parent := os.Getppid()
-	if err := confine(options{IsMirror: true}); err != nil {
+	if err := confine(options{IsMirror: true, User: sameUser()}); err != nil {
 		fmt.Println(err)
 		return 1
 	}

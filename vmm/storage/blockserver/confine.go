@@ -15,13 +15,15 @@ import (
 func confine(o options) error {
 	if u := o.User; u != nil {
 		parent := os.Getppid()
-		if err := errors.Join(syscall.Setgroups(nil), syscall.Setgid(int(u.GID)), syscall.Setuid(int(u.UID))); err != nil {
+		if err := changeUser(int(u.UID), int(u.GID)); err != nil {
 			return fmt.Errorf("change to the user %d: %w", u.UID, err)
 		}
 		// The change of the user has cleared the signal that ends a step with its VM.
 		if o.Disk != "" && (unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0) != nil || os.Getppid() != parent) {
 			return errors.New("the VM has ended")
 		}
+	} else if o.Disk == "" && os.Geteuid() == 0 {
+		_ = changeUser(nobody, nobody) // fails in a container that has only one user
 	}
 	// Other processes of the user must not read the keys, or take the descriptors.
 	if err := errors.Join(unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0), unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)); err != nil {
@@ -31,6 +33,13 @@ func confine(o options) error {
 		return nil // a session resolves names and connects to other hosts
 	}
 	return filterSystemCalls()
+}
+
+// nobody is the user and group of a process without a guest, if the daemon is root and has no users for VMs.
+const nobody = 65534
+
+func changeUser(uid, gid int) error {
+	return errors.Join(syscall.Setgroups(nil), syscall.Setgid(gid), syscall.Setuid(uid))
 }
 
 // receiverCalls are the system calls of a receiver, of Go's runtime and of libc's threads. None takes a path or an address.

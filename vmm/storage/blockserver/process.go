@@ -30,7 +30,7 @@ type options struct {
 	Disk   string     `json:"disk,omitempty"`
 	IsFile bool       `json:"file,omitempty"`
 	Size   uint64     `json:"size,omitempty"`
-	User   *shim.User `json:"user,omitempty"` // nil: the daemon's
+	User   *shim.User `json:"user,omitempty"` // nil: the daemon's, or see nobody
 }
 
 func (o options) String() string {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"net"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
@@ -15,22 +14,19 @@ import (
 	"github.com/blixard/blixard/vmm/replica"
 )
 
-// maxHandshakes bounds the connections that have not shown their key yet. A new one replaces the oldest.
-const maxHandshakes = 16
-
 // receiver is the role that applies streams to a mirror.
 type receiver struct {
 	process     *process
 	certificate tls.Certificate
 	file        *copyFile
+	handshakes  handshakes
 
 	applying sync.Mutex // guards replica, and is held while the disk works
 	replica  *replica.Receiver
 
-	mu         sync.Mutex
-	order      *logv1.ReplicationOrder
-	handshakes []net.Conn
-	current    net.Conn // the authenticated stream, or nil
+	mu      sync.Mutex
+	order   *logv1.ReplicationOrder
+	current net.Conn // the authenticated stream, or nil
 }
 
 func (r *receiver) begin(cmd command, files []*os.File) error {
@@ -76,11 +72,7 @@ func (r *receiver) accept(f *os.File) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.handshakes) == maxHandshakes {
-		r.handshakes[0].Close()
-		r.handshakes = r.handshakes[1:]
-	}
-	r.handshakes = append(r.handshakes, c)
+	r.handshakes.add(c)
 	order := r.order
 	go func() {
 		if err := r.serve(c, order); errors.Is(err, errDisk) {
@@ -88,16 +80,12 @@ func (r *receiver) accept(f *os.File) {
 		}
 		c.Close()
 		r.mu.Lock()
-		if r.endHandshake(c); r.current == c {
+		if r.handshakes.remove(c); r.current == c {
 			r.current = nil
 		}
 		r.mu.Unlock()
 		r.process.checkDaemons()
 	}()
-}
-
-func (r *receiver) endHandshake(c net.Conn) {
-	r.handshakes = slices.DeleteFunc(r.handshakes, func(other net.Conn) bool { return other == c })
 }
 
 func (r *receiver) serve(raw net.Conn, order *logv1.ReplicationOrder) error {
@@ -153,7 +141,7 @@ func (r *receiver) replaceStream(c net.Conn, order *logv1.ReplicationOrder, size
 			r.current.Close()
 		}
 		r.current = c
-		r.endHandshake(c)
+		r.handshakes.remove(c)
 	}
 	r.mu.Unlock()
 	if !isCurrent {

@@ -84,6 +84,14 @@ func testUser() *shim.User {
 	return &shim.User{UID: 1900000001, GID: 1900000000}
 }
 
+// sameUser returns the option with which a block server keeps the user of the test.
+func sameUser() *shim.User {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	return &shim.User{}
+}
+
 func newHost(t *testing.T, user *shim.User, label *logv1.CopyLabel) *host {
 	run, err := os.MkdirTemp("", "b") // a short path
 	check(t, err)
@@ -225,7 +233,7 @@ func (r *rig) startServer(isFile bool) (g *guest, path string) {
 	g, path = &guest{t: r.t, name: NewGuestName()}, filepath.Join(r.writer.run, "disk")
 	var steps shim.Steps
 	check(r.t, r.writer.daemon.Load().AddStep(&steps, GuestDisk{g.name, path, isFile, sizeMiB << 20, r.writer.user}))
-	g.server = exec.Command(steps.Beside[0][0], steps.Beside[0][1:]...)
+	g.server = &exec.Cmd{Path: "/proc/self/exe", Args: steps.Beside[0]}
 	if g.server.Stderr = os.Stderr; steps.PrivateMounts {
 		g.server.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
 	}

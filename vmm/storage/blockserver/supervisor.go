@@ -23,6 +23,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -30,7 +31,7 @@ import (
 type Config struct {
 	// Dir has the control sockets. Only the daemon's user can write to it.
 	Dir string
-	// Cgroup and User are for the processes without a guest. Both are optional.
+	// Cgroup and User are for the processes without a guest. Both are optional. For root, the default user is nobody.
 	Cgroup string
 	User   *shim.User
 	Log    *slog.Logger
@@ -73,10 +74,13 @@ type failure struct {
 
 // Supervisor keeps the block servers of a host running, and connects them with the cluster.
 type Supervisor struct {
-	cfg     Config
-	ctx     context.Context
-	cancel  context.CancelFunc
-	running sync.WaitGroup
+	cfg        Config
+	ctx        context.Context
+	cancel     context.CancelFunc
+	running    sync.WaitGroup
+	handshakes handshakes
+	// Tests change these times.
+	stopTimeout, handshakeTimeout time.Duration
 
 	mu       sync.Mutex
 	workers  map[string]*worker // by socket name, including those that are stopping
@@ -85,7 +89,7 @@ type Supervisor struct {
 
 // NewSupervisor returns a Supervisor without processes. Set adopts those of an earlier daemon.
 func NewSupervisor(cfg Config) (*Supervisor, error) {
-	s := &Supervisor{cfg: cfg, workers: map[string]*worker{}, failures: map[string]failure{}}
+	s := &Supervisor{cfg: cfg, workers: map[string]*worker{}, failures: map[string]failure{}, stopTimeout: stopTimeout, handshakeTimeout: handshakeTimeout}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s, os.MkdirAll(cfg.Dir, 0o700)
 }
@@ -111,16 +115,14 @@ type GuestDisk struct {
 
 // AddStep adds the block server of a disk to the steps of a shim.
 func (s *Supervisor) AddStep(steps *shim.Steps, d GuestDisk) error {
-	pid, err := os.Readlink("/proc/self")
-	if err != nil {
+	self, err := os.Readlink("/proc/self") // differs from Getpid with the /proc of another namespace
+	pid, _ := strconv.Atoi(self)
+	if err := errors.Join(err, hostfs.RemoveStale(filepath.Dir(d.Path), filepath.Base(d.Path))); err != nil {
 		return err
 	}
-	// The link names the step in messages. The target is valid even after an upgrade has replaced the executable.
-	dir, o := filepath.Dir(d.Path), options{Control: filepath.Join(s.cfg.Dir, d.Name), Disk: d.Path, IsFile: d.IsFile, Size: d.Size, User: d.User}
-	if err := errors.Join(hostfs.RemoveStale(dir, Name, filepath.Base(d.Path)), os.Symlink("/proc/"+pid+"/exe", filepath.Join(dir, Name))); err != nil {
-		return err
-	}
-	steps.Beside, steps.Sockets = append(steps.Beside, []string{filepath.Join(dir, Name), o.String()}), append(steps.Sockets, o.Control)
+	o := options{Control: filepath.Join(s.cfg.Dir, d.Name), Disk: d.Path, IsFile: d.IsFile, Size: d.Size, User: d.User}
+	steps.Programs = map[string]shim.Process{"/" + Name: vmdir.Identify(pid)}
+	steps.Beside, steps.Sockets = append(steps.Beside, []string{"/" + Name, o.String()}), append(steps.Sockets, o.Control)
 	steps.FinishSeconds, steps.PrivateMounts = uint32(closeTimeout/time.Second)+1, steps.PrivateMounts || d.IsFile
 	return nil
 }
@@ -168,7 +170,10 @@ func (s *Supervisor) AwaitClosed(guest string) {
 	w := s.workers[guest]
 	s.mu.Unlock()
 	if w != nil {
-		<-w.done
+		select {
+		case <-w.done:
+		case <-w.overdue:
+		}
 	}
 }
 
@@ -209,8 +214,10 @@ func (s *Supervisor) failureOf(volume string) string {
 // Accept passes an unauthenticated connection to the receiver that it names, or closes it. Marker was read already.
 func (s *Supervisor) Accept(c *net.TCPConn) {
 	defer c.Close()
+	s.handshakes.add(c)
+	defer s.handshakes.remove(c)
 	key := make([]byte, ed25519.PublicKeySize)
-	_ = c.SetDeadline(time.Now().Add(handshakeTimeout)) // the read fails, too
+	_ = c.SetDeadline(time.Now().Add(s.handshakeTimeout)) // the read fails, too
 	if _, err := io.ReadFull(c, key); err != nil {
 		return
 	}

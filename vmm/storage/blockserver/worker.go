@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/shim/vmdir"
 )
 
 const (
@@ -35,6 +36,8 @@ type worker struct {
 	socket string
 	wake   chan struct{}
 	done   chan struct{}
+	// overdue is closed when the session for a guest has not ended within stopTimeout.
+	overdue chan struct{}
 
 	// Supervisor.mu guards these fields.
 	order      *logv1.VolumeOrder
@@ -52,7 +55,7 @@ func (s *Supervisor) startWorker(name string, want Want, isStopping bool) {
 	before := s.workers[name]
 	w := &worker{
 		s: s, want: want, order: want.Order, isStopping: isStopping, socket: filepath.Join(s.cfg.Dir, name),
-		wake: make(chan struct{}, 1), done: make(chan struct{}),
+		wake: make(chan struct{}, 1), done: make(chan struct{}), overdue: make(chan struct{}),
 	}
 	s.workers[name] = w
 	s.running.Go(func() {
@@ -247,7 +250,7 @@ func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
 			}
 		}
 		if isStopping && deadline == nil {
-			deadline = time.After(stopTimeout)
+			deadline = time.After(w.s.stopTimeout)
 			_ = sendPacket(c, command{Close: true}) // the deadline covers a failure
 		}
 		if isStopping && last != nil && last.Ended && w.want.Guest != "" {
@@ -263,6 +266,10 @@ func (w *worker) serve(c *net.UnixConn) (hasStopped bool) {
 		case <-w.wake:
 		case <-retry:
 		case <-deadline:
+			if w.want.Guest != "" { // its end would end a VM in the middle of a move; the shim ends it with the VM
+				close(w.overdue)
+				break
+			}
 			w.s.cfg.Log.Warn("killing a block server that does not end", "volume", w.want.Volume, "err", killPeer(c))
 			return true
 		case <-w.s.ctx.Done():
@@ -319,14 +326,20 @@ func withFD(c syscall.Conn, f func(fd int)) {
 	}
 }
 
-// killPeer kills the process that listens on a control socket.
+// killPeer kills the process that listens on a control socket, unless the connection has ended.
 func killPeer(c *net.UnixConn) (err error) {
 	withFD(c, func(fd int) {
 		var peer *unix.Ucred
-		if peer, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil && peer.Pid > 0 {
-			if err = unix.Kill(int(peer.Pid), unix.SIGKILL); err == unix.ESRCH {
-				err = nil
-			}
+		if peer, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED); err != nil || peer.Pid <= 0 {
+			return
+		}
+		// A process closes its sockets before its pid is free. So while the connection is open, p is that process.
+		p, state := vmdir.Identify(int(peer.Pid)), []unix.PollFd{{Fd: int32(fd)}}
+		for err = unix.EINTR; err == unix.EINTR; {
+			_, err = unix.Poll(state, 0)
+		}
+		if err == nil && state[0].Revents&unix.POLLHUP == 0 {
+			err = vmdir.KillProcess(p)
 		}
 	})
 	return err

@@ -81,6 +81,7 @@ var conformance = []scenario{
 	{"volume", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testOwnDisks},
 	{"volumes of the cluster", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testVolumes},
 	{"copies", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_COPIES}, testCopies},
+	{"sync reaches the mirror", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_COPIES}, testSyncReachesMirror},
 	{"power cut", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_VOLUMES}, testPowerCut},
 	{"network", []logv1.Capability{logv1.Capability_CAPABILITY_IMAGE, logv1.Capability_CAPABILITY_NETWORKS}, testNetwork},
 }

@@ -3,9 +3,14 @@ package runner
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
+	"errors"
 	"io"
+	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,23 +23,38 @@ import (
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
 
-// grantEpoch waits until a new session proposes to open a volume, and returns the order that lets it.
-func (b *bench) grantEpoch(o *logv1.VolumeOrder) *logv1.VolumeOrder {
-	o = proto.CloneOf(o)
-	b.awaitObserved("a proposal to open", func(seen vmm.Observed) bool {
-		for _, r := range seen.Volumes.GetVolumes() {
-			if c := r.GetReplication().GetChange(); c.GetVersion() == o.Replication.Version {
-				o.Replication.SessionKey = c.SessionKey
-				return true
-			}
-		}
-		return false
+// awaitProposal waits until a session proposes to change the set of an order.
+func (b *bench) awaitProposal(o *logv1.VolumeOrder, kind logv1.SetChangeKind) (c *logv1.SetChange) {
+	b.t.Helper()
+	b.awaitObserved(kind.String(), func(seen vmm.Observed) bool {
+		return slices.ContainsFunc(seen.Volumes.GetVolumes(), func(r *logv1.VolumeReport) bool {
+			c = r.GetReplication().GetChange()
+			return c.GetVersion() == o.Replication.Version && c.Kind == kind
+		})
 	})
-	o.Replication.Version++
-	o.Replication.Epoch = &logv1.Incarnation{Generation: 1, Index: o.Replication.Version}
-	b.sendAction(vmm.Action{Verb: vmm.Keep, Volumes: orderList(o), Revision: o.Replication.Version})
+	return c
+}
+
+// grant waits for a proposal about the session or its only mirror, and sends and returns the order that accepts it.
+func (b *bench) grant(o *logv1.VolumeOrder, kind logv1.SetChangeKind) *logv1.VolumeOrder {
+	b.t.Helper()
+	c := b.awaitProposal(o, kind)
+	o = proto.CloneOf(o)
+	r := o.Replication
+	if r.Version++; kind == openChange {
+		r.Epoch, r.SessionKey = &logv1.Incarnation{Generation: 1, Index: r.Version}, c.SessionKey
+	} else {
+		r.Peers[0].InSync = kind == addChange
+	}
+	b.sendAction(vmm.Action{Verb: vmm.Keep, Volumes: orderList(o), Revision: r.Version})
 	return o
 }
+
+const (
+	openChange = logv1.SetChangeKind_SET_CHANGE_KIND_OPEN
+	addChange  = logv1.SetChangeKind_SET_CHANGE_KIND_ADD
+	dropChange = logv1.SetChangeKind_SET_CHANGE_KIND_DROP
+)
 
 // A guest writes a replicated volume through its block server, which closes its session at a stop, and whose end ends the VM.
 func testCopies(t *testing.T, r rig) {
@@ -47,7 +67,7 @@ func testCopies(t *testing.T, r rig) {
 	a.Spec.GetImage().Cmdline += " blixard.note=data"
 	a.Volumes = []*logv1.VolumeConfig{{Volume: o, Disk: "data"}}
 	r.must(vmm.Start, i, a)
-	o = r.grantEpoch(o)
+	o = r.grant(o, openChange)
 	r.awaitConsole(i.UID, "disk data has the marks 1-")
 	r.awaitConsole(i.UID, "tick 1 ")
 	r.must(vmm.Stop, i, a)
@@ -60,13 +80,77 @@ func testCopies(t *testing.T, r rig) {
 
 	i.Attempt = 2
 	r.must(vmm.Start, i, a) // with the older order
-	r.grantEpoch(o)
+	r.grant(o, openChange)
 	r.awaitConsole(i.UID, "attempt=2")
 	if err := blockserver.Kill(r.h.paths.serversDir()); err != nil {
 		t.Fatal(err)
 	}
 	if e := r.awaitExit(i, driver.Crashed); !strings.Contains(e.Message, "block server") {
 		t.Errorf("the exit is %+v", e)
+	}
+}
+
+// startMirror creates a mirror on a host of its own. The mirror accepts streams once that host has its order.
+func startMirror(t *testing.T, dir, sockets string) (*blockserver.Supervisor, *logv1.CopyPeer) {
+	port, listenErr := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	s, err := blockserver.NewSupervisor(blockserver.Config{Dir: sockets, Log: slog.New(slog.DiscardHandler), Changed: func() {}})
+	err = errors.Join(err, os.WriteFile(filepath.Join(dir, blockserver.DiskFile), nil, 0o600), blockserver.CreateLabel(dir, &logv1.CopyLabel{Partial: true}))
+	report, readErr := blockserver.ReadLabel(dir)
+	if err := errors.Join(listenErr, err, readErr); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { port.Close(); s.Close(); blockserver.Kill(sockets) })
+	go func() {
+		for c, err := port.AcceptTCP(); err == nil; c, err = port.AcceptTCP() {
+			c.Read(make([]byte, 1)) // blockserver.Marker
+			s.Accept(c)
+		}
+	}()
+	return s, &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 2}, Address: port.Addr().String(), Key: report.Key}
+}
+
+// A guest syncs numbered blocks while its mirror is lost. A hypervisor that dropped the flushes would let the guest
+// confirm blocks that the mirror lacks.
+func testSyncReachesMirror(t *testing.T, r rig) {
+	if !r.real {
+		t.Skip("only a real guest syncs")
+	} else if !needsDiskFiles(r.kind.Hypervisor) {
+		skipUnlessSlow(t) // the short suite has TestCopiesSurviveTheirHost
+	}
+	dir, sockets := t.TempDir(), r.h.paths.serversDir()+"2"
+	mirror, peer := startMirror(t, dir, sockets)
+	o := volumeOrder("9-1", 16, rawFormat)
+	o.Replication = &logv1.ReplicationOrder{
+		Generation: 1, Version: 1, Id: &logv1.CopyID{NodeId: 1}, Writer: true, Peers: []*logv1.CopyPeer{peer}, CatchUpBytesPerSecond: 1 << 30,
+	}
+	i, a := newInstance("c-sync", 1), r.vm("c-sync", "")
+	a.Spec.GetImage().Cmdline += " blixard.count=data"
+	a.Volumes = []*logv1.VolumeConfig{{Volume: o, Disk: "data"}}
+	r.must(vmm.Start, i, a)
+	o = r.grant(o, openChange)
+	mirrored := proto.CloneOf(o)
+	mirrored.Replication.Writer = false
+	mirror.Set([]blockserver.Want{{Volume: o.Uid, Dir: dir, Order: mirrored}})
+	o = r.grant(o, addChange)
+	r.awaitTicks(i.UID, r.lastTick(i.UID)+20)
+
+	mirror.Close()
+	if err := blockserver.Kill(sockets); err != nil {
+		t.Fatal(err)
+	}
+	r.awaitProposal(o, dropChange) // after 3 s, or 60 ticks
+	confirmed := r.lastTick(i.UID)
+	data, _ := os.ReadFile(filepath.Join(dir, blockserver.DiskFile))
+	for n := max(confirmed-100, 1); n <= confirmed; n++ { // the guest has a ring of 128 blocks
+		if block := bytes.Repeat(binary.LittleEndian.AppendUint64(nil, uint64(n)), 512); !bytes.HasPrefix(data[n%128*4096:], block) {
+			t.Fatalf("the guest has confirmed %d blocks, and the mirror lacks block %d", confirmed, n)
+		}
+	}
+	t.Logf("the mirror has the %d confirmed blocks", confirmed)
+	r.grant(o, dropChange)
+	r.awaitTicks(i.UID, confirmed+3)
+	if console := r.readConsole(i.UID); strings.Contains(console, "error: disk") {
+		t.Errorf("the guest has got an error: %s", console)
 	}
 }
 

@@ -27,6 +27,8 @@ type Site struct {
 	Unsettled bool
 	// HasAllReports reports whether each host has listed its files since a restore.
 	HasAllReports func() bool
+	// planned has the earlier edits of a plan, whose reservations the nodes don't show yet.
+	planned []*Edit
 }
 
 // Group is the volumes that one VM writes, or a single volume. Their copies belong on the same hosts.
@@ -61,7 +63,8 @@ func (s Site) IsAtRest(v *logv1.ClusterVolume) bool {
 
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
 func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
-	return responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+	hasWriter := responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.Contains(InSet(v), v.NodeId)
+	return hasWriter && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		m := c.Mirror
 		return responds(s.Node(c.NodeId)) && (c.Removing || m != nil && m.Error == "" && (!m.InSync || m.Retiring))
 	})
@@ -70,6 +73,7 @@ func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 // Plan returns the next version of each replicated volume of a group, in the group's order.
 func (s Site) Plan(g Group) (edits []*Edit) {
 	for _, v := range g.Volumes {
+		s.planned = edits
 		e := s.Edit(v)
 		if edits = append(edits, e); v.Replication.RecoverFrom != 0 {
 			e.continueRecovery(g.IsInUse && !(v.Replication.Searching && g.Host == v.Replication.RecoverFrom))
@@ -121,7 +125,11 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 		if v.NodeId == g.Host || len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) && !canJoin {
 			continue
 		}
-		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId || !isGood(id) })
+		mayWrite := isGood
+		if !slices.ContainsFunc(hosts, isGood) && (hosts[0] != v.NodeId || !responds(s.Node(v.NodeId))) {
+			mayWrite = func(id uint64) bool { return responds(s.Node(id)) } // only a writer can pass its data on, also on a drained host
+		}
+		hosts = slices.DeleteFunc(hosts, func(id uint64) bool { return id == v.NodeId || !mayWrite(id) })
 		if i := slices.Index(hosts, best); len(hosts) > 0 {
 			e.Promote(hosts[max(i, 0)])
 		}
@@ -177,7 +185,7 @@ func (s Site) canKeep(edits []*Edit, n *logv1.Node, rank int) bool {
 			return false
 		}
 	}
-	return missing <= freeMiB(n)
+	return missing <= s.freeMiB(n)
 }
 
 // chooseNewHost returns the emptiest candidate in a zone that none of hosts is in, or else the emptiest one, or 0.
@@ -207,9 +215,12 @@ func hasOtherFile(v *logv1.ClusterVolume, n *logv1.Node) bool {
 	return On(v, n.Id) != nil || slices.ContainsFunc(n.GetHost().GetOrphanVolumes(), func(r *logv1.VolumeReport) bool { return r.Uid == v.Uid })
 }
 
-func freeMiB(n *logv1.Node) uint64 {
-	capacity := n.GetHost().GetFacts().GetCapacity().GetDiskMib()
-	return capacity - min(capacity, n.GetHost().GetAllocated().GetDiskMib())
+func (s Site) freeMiB(n *logv1.Node) uint64 {
+	free := int64(n.GetHost().GetFacts().GetCapacity().GetDiskMib()) - int64(n.GetHost().GetAllocated().GetDiskMib())
+	for _, e := range s.planned {
+		free -= Reservations(e.Volume)[n.Id] - Reservations(e.old)[n.Id]
+	}
+	return uint64(max(free, 0))
 }
 
 // moveCopies adds the mirrors that hosts and target lack. Others are retired once enough copies on hosts are in the set.
@@ -222,7 +233,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64) {
 	}
 	for _, id := range hosts {
 		n := s.Node(id)
-		if id == v.NodeId || len(inSet) == 0 || !responds(n) || hasOtherFile(v, n) || freeMiB(n) < v.Spec.SizeMib || len(v.Copies) >= maxMirrors {
+		if id == v.NodeId || len(inSet) == 0 || !responds(n) || hasOtherFile(v, n) || s.freeMiB(n) < v.Spec.SizeMib || len(v.Copies) >= maxMirrors {
 			continue
 		}
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: s.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})

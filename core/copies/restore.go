@@ -100,7 +100,7 @@ func (e *Edit) continueSearch() {
 }
 
 // endSearch makes a found copy the writer, alone in the set. Other copies become its mirrors, unless they may
-// have data that it lacks.
+// have data that it lacks, or their host has no space left to reserve.
 func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 	v, found := e.Volume, e.Volume.Replication.Found
 	isOutdated := func(f *logv1.FoundCopy) bool {
@@ -117,7 +117,8 @@ func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 		return !c.Removing || c.NodeId == writer.Id.NodeId || foundOn(v, c.NodeId) != nil
 	})
 	for _, f := range found {
-		if f != writer && f.Id.NodeId != writer.Id.NodeId && isOutdated(f) {
+		fits := e.site.freeMiB(e.site.Node(f.Id.NodeId))+uint64(Reservations(e.old)[f.Id.NodeId]) >= v.Spec.SizeMib
+		if f != writer && f.Id.NodeId != writer.Id.NodeId && isOutdated(f) && fits {
 			v.Copies = append(v.Copies, &logv1.VolumeCopy{
 				NodeId: f.Id.NodeId, Copy: f.Id.Copy, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Made: true, Key: f.Key, Partial: f.Label.Partial},
 			})

@@ -23,7 +23,8 @@ func label(wrote, session uint64, members ...uint64) *logv1.CopyLabel {
 // restored returns a volume of a backup with the writer on host 1 and a mirror on host 2, after the hosts have reported labels.
 func restored(labels map[uint64]*logv1.CopyLabel) (Site, *logv1.ClusterVolume) {
 	s := Site{Generation: 2, Index: 100, HasAllReports: func() bool { return true }, Node: func(id uint64) *logv1.Node {
-		return &logv1.Node{Id: id, Name: fmt.Sprint("n", id), Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE}}
+		facts := &logv1.HostFacts{Capacity: &logv1.Resources{DiskMib: 4 - id}} // host 4 is full
+		return &logv1.Node{Id: id, Name: fmt.Sprint("n", id), Host: &logv1.HostState{EpochState: logv1.EpochState_EPOCH_STATE_ACTIVE, Facts: facts}}
 	}}
 	e := s.Edit(&logv1.ClusterVolume{
 		Name: "data", NodeId: 1, Copy: 1, Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}, Status: &logv1.VolumeStatus{Made: true},
@@ -53,6 +54,7 @@ func TestRestoreTakesTheNewestWriterOnceItsMembersHaveReported(t *testing.T) {
 	}{
 		"nothing has changed":          {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2), 2: label(0, 5)}, "set [1] mirror 2"},
 		"the mirror may have written":  {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2)}, waits},
+		"a later mirror has no space":  {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 4), 4: label(0, 5)}, "set [1]"},
 		"the writer was alone":         {map[uint64]*logv1.CopyLabel{1: label(5, 5, 1)}, "set [1]"},
 		"the mirror was promoted":      {map[uint64]*logv1.CopyLabel{2: label(9, 9, 2)}, "set [2]"},
 		"only the mirror reports":      {map[uint64]*logv1.CopyLabel{2: label(0, 5)}, waits},

@@ -55,6 +55,11 @@ func (ck *shutdownsChecker) onStep(w *env, d *world.Daemon, in core.Input, actio
 		ck.nodes[m] = s
 	}
 	if s == nil || s.daemon != d.PID {
+		for _, a := range actions { // the request of a shutdown was lost with its daemon, and this one has another cause
+			if a.Verb == vmm.Stop && ck.stopped[a.Instance.UID] == a.Instance && !wasAskedToStop(m, a.Instance) {
+				delete(ck.stopped, a.Instance.UID)
+			}
+		}
 		return
 	}
 	w.checks["shutdowns"]++

@@ -276,6 +276,7 @@ func nameOf(m protoreflect.Message) string {
 // drawVMSpec draws a spec for a VM of that name.
 func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 	s := DrawSpec(d.Rand, d.c.index, name, d.w.Settings.GetLeaseMs(), d.c.workload)
+	d.c.pool.LongestOwnLeaseMs = max(d.c.pool.LongestOwnLeaseMs, s.LeaseMs)
 	if len(s.Volumes) > 0 {
 		s.Volumes[0].Volume = chance.Pick(d.Rand, explored["volume"]...)
 	}

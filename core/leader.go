@@ -205,30 +205,28 @@ func (l *leader) maybeSettle() {
 	}
 	first := l.settleCheckedAt == 0
 	l.settleCheckedAt = l.now.Boot
-	accounted := meta.OldOff && l.allHostsAccounted()
+	isUnknown := func(id uint64) bool { return l.state.Node(id) == nil || l.isHostUnaccounted(l.state.Node(id)) }
+	if slices.ContainsFunc(meta.UncontainedHosts, isUnknown) {
+		waited = 0 // no lease ends a VM there
+	}
+	accounted := meta.OldOff && !slices.ContainsFunc(slices.Collect(l.state.Nodes), l.isHostUnaccounted)
 	if first || accounted || waited >= l.state.SettledAfter() {
 		l.propose(&logv1.Command{Op: &logv1.Command_Settle{Settle: &logv1.SettleOp{Term: l.term, WaitedNs: waited, Accounted: accounted}}})
 	}
 }
 
-// allHostsAccounted reports whether every host from before a restore is off, or has reported that it
-// runs only VMs that are placed on it. The hosts' VMs are recorded by then (Host.unsearched), so
+// isHostUnaccounted reports whether a host from before a restore is not known to be off, and has not reported that it
+// runs only VMs that are placed on it. A host's VMs are recorded by then (Host.unsearched), so
 // none is placed elsewhere before the SettleOp is applied.
-func (l *leader) allHostsAccounted() bool {
-	all := true
-	l.state.Nodes(func(n *logv1.Node) bool {
-		if h := n.Host; !l.state.Earlier(n) || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF {
-			return true
-		} else if v := l.viewOfHost(n.Id); v.hasAliveVMs {
-			all = !h.Unsearched && !slices.ContainsFunc(v.aliveVMs, func(a *logv1.AliveVM) bool {
-				return !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation)
-			})
-		} else {
-			all = h.Epoch == 0 && h.RefusedBoot == "" // confirmed to be off like the others, and has no epoch to fence
-		}
-		return all
-	})
-	return all
+func (l *leader) isHostUnaccounted(n *logv1.Node) bool {
+	h := n.Host
+	if !l.state.Earlier(n) || h.EpochState == logv1.EpochState_EPOCH_STATE_OFF {
+		return false
+	}
+	if v := l.viewOfHost(n.Id); v.hasAliveVMs {
+		return h.Unsearched || slices.ContainsFunc(v.aliveVMs, func(a *logv1.AliveVM) bool { return !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) })
+	}
+	return h.Epoch != 0 || h.RefusedBoot != "" // otherwise confirmed to be off like the others, without an epoch to fence
 }
 
 // confChangeRetry is the minimum time between proposals of configuration changes.

@@ -62,6 +62,8 @@ func (s *Simulation) runDisaster(draw uint64, withLosses bool) {
 		s.CountEvent("Unsettled")
 		if s.Config.Seed%2 == 0 { // in every other world an operator confirms it later
 			s.RunLater(int64(2*time.Second), s.Clients.ConfirmOldHostsOff)
+		} else {
+			s.Clients.ConfirmUncontainedHostsOff()
 		}
 	}
 	var lost []string // members in the backup whose identity no machine has any more

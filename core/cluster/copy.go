@@ -78,7 +78,7 @@ func copyMeta(m *logv1.Meta) *logv1.Meta {
 		PlaceAgain: m.PlaceAgain, Voters: m.Voters, Learners: m.Learners, Pins: m.Pins,
 		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore,
 		Restored: m.Restored, Unsettled: m.Unsettled, OldOff: m.OldOff, SettlesAbout: m.SettlesAbout,
-		OldLeaseMs: m.OldLeaseMs, Known: m.Known, NetworkRevision: m.NetworkRevision,
+		OldLeaseMs: m.OldLeaseMs, UncontainedHosts: m.UncontainedHosts, Known: m.Known, NetworkRevision: m.NetworkRevision,
 	}
 }
 

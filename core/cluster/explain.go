@@ -69,7 +69,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 			return text.StoppedUnplaced.With()
 		}
 		if s.Unsettled(vm) {
-			return vm.GetStatus().GetMessage() + "; " + s.UnsettledUntil()
+			return vm.GetStatus().GetMessage() + "; " + describe.Settling(s.meta)
 		}
 		if lacksData != "" {
 			return lacksData

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -34,6 +35,7 @@ func TestBootStartsNextEpochAfterFence(t *testing.T) {
 			"BootId": "again", "Epoch": 3, "EpochState": epochActive, "Facts": boot.Facts, "HeardRevision": s.index, "Revision": s.index,
 			"Suspect": false, "Off": false, "SilentSince": nil, "Sequence": 0, "VolumeSequence": 0, "RefusedBoot": "", "RefusedMachineIds": nil,
 		})
+		wantEqual(t, epoch.HasEvent(s.NodeByName("ant"), epoch.Refused, "clone"), false) // a later refusal must be recorded again
 		s.wantEvent("HostEpoch", "", "ant", text.HostEpoch.With(3, "again"))
 		s.wantStatus("web", vmPending, "HostReturned", text.NewEpochUnreported.With())
 		s.wantVM("old", fields{"Status.Phase": vmDeleting, "Placement.Epoch": 3, "AssignmentRevision": s.index})

@@ -5,19 +5,19 @@ import (
 	"strconv"
 	"strings"
 
-	"google.golang.org/protobuf/types/known/timestamppb"
-
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // After a restore, a VM of the earlier generation may run on any machine, even one that is not in
 // the backup. The cluster is unsettled until that is ruled out in one of two ways:
 //
-//	wait      a leader has been in office for the window of the longest lease that the backup allows
+//	wait      a leader has been in office for the window of the longest lease that the backup allows,
+//	          and each host on which a VM may outlive its lease has reported as below
 //	account   an operator has confirmed that the machines which do not respond are off, and
 //	          each host that responds has reported that it runs only VMs placed on it
 //
@@ -47,24 +47,7 @@ func (s *State) Held(n *logv1.Node) string {
 	if !s.Earlier(n) {
 		return ""
 	}
-	return text.HeldUntilSettled.With(s.UnsettledUntil())
-}
-
-// UnsettledUntil returns when the VMs of the earlier generation start, and how to start them
-// sooner; "" in a settled cluster.
-func (s *State) UnsettledUntil() string {
-	m := s.meta
-	if !m.GetUnsettled() {
-		return ""
-	}
-	why := text.OldVMsStartLater.With()
-	if m.SettlesAbout != 0 {
-		why += ", " + text.AboutTime.With(describe.Time(&timestamppb.Timestamp{Seconds: m.SettlesAbout / 1e9}))
-	}
-	if m.OldOff {
-		return text.OrWhenHostsReport.With(why)
-	}
-	return text.OrAfterConfirmOff.With(why)
+	return text.HeldUntilSettled.With(describe.Settling(s.meta))
 }
 
 // recordOldLeases records the longest lease that an earlier generation can have granted, at a restore.
@@ -73,15 +56,24 @@ func (s *State) UnsettledUntil() string {
 func (s *State) recordOldLeases() {
 	m := s.meta
 	if !m.Unsettled {
-		m.OldLeaseMs = 0
+		m.OldLeaseMs, m.UncontainedHosts = 0, nil
 		return
 	}
 	m.OldLeaseMs = max(m.OldLeaseMs, s.baseLeaseMs(true))
 	m.OldLeaseMs = max(m.OldLeaseMs, m.Settings.GetMaxVmLeaseMs())
+	var program *logv1.VMSpec
 	s.VMs("", func(vm *logv1.VM) bool {
 		m.OldLeaseMs = max(m.OldLeaseMs, vm.Placement.GetLeaseMs(), vm.Migration.GetOther().GetLeaseMs())
+		if vmspec.MayOutliveShim(vm.Spec, nil) {
+			program = vm.Spec
+		}
 		return true
 	})
+	for n := range s.Nodes {
+		if n.Host.GetFacts() != nil && vmspec.MayOutliveShim(program, n.Host.Facts) && !slices.Contains(m.UncontainedHosts, n.Id) {
+			m.UncontainedHosts = append(slices.Clip(m.UncontainedHosts), n.Id)
+		}
+	}
 }
 
 // SettledAfter returns how long the leader of an unsettled cluster must wait until all old leases have
@@ -151,7 +143,7 @@ func (tx *tx) settleCluster(op *logv1.SettleOp) *logv1.Response {
 		tx.loosenOldLeases()
 	}
 	tx.meta.Unsettled, tx.meta.OldOff, tx.meta.SettlesAbout = false, false, 0
-	tx.meta.OldLeaseMs = 0
+	tx.meta.OldLeaseMs, tx.meta.UncontainedHosts = 0, nil
 	tx.endSearch()
 	tx.addEvent("ClusterSettled", "", "", text.ClusterSettled.With(tx.earlierGeneration()))
 	tx.retryPending()

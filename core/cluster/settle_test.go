@@ -33,12 +33,12 @@ func TestOldVMsWaitUntilClusterSettles(t *testing.T) {
 	s.ignore(edited(op, fields{"Term": 8}))
 	s.ignore(edited(op, fields{"WaitedNs": op.WaitedNs - 1, "Accounted": true}))
 	wantEqual(t, s.Meta().SettlesAbout, s.wall+1)
-	wantEqual(t, s.UnsettledUntil(), text.OrAfterConfirmOff.With(text.OldVMsStartLater.With()+", "+text.AboutTime.With(describe.Time(s.wallTime()))))
+	wantEqual(t, describe.Settling(s.Meta()), text.OrAfterConfirmOff.With(text.OldVMsStartLater.With()+", "+text.AboutTime.With(describe.Time(s.wallTime()))))
 	s.wantVM("web", fields{"Revision": revision})
 	s.apply(op)
 	s.wantEvent("ClusterSettled", "", "", text.ClusterSettled.With(7))
 	s.wantHost("web", "cat")
-	wantEqual(t, s.UnsettledUntil()+s.Held(s.NodeByName("ant")), "")
+	wantEqual(t, describe.Settling(s.Meta())+s.Held(s.NodeByName("ant")), "")
 	s.ignore(op)
 	s.refuse(&logv1.ConfirmOldOffOp{}, codePrecondition, text.NothingToConfirm)
 }
@@ -58,7 +58,7 @@ func TestConfirmationCoversExactlyTheSilentHosts(t *testing.T) {
 	s.wantEvents(event{"HostOff", "", "bee", text.HostOff.With()}, confirmed)
 	s.accept(op)
 	s.wantEvents(confirmed)
-	wantEqual(t, s.UnsettledUntil(), text.OrWhenHostsReport.With(text.OldVMsStartLater.With()))
+	wantEqual(t, describe.Settling(s.Meta()), text.OrWhenHostsReport.With(text.OldVMsStartLater.With()))
 
 	on := s.fork()
 	on.fence("bee", epochFenced)

@@ -155,3 +155,22 @@ func Names(names []string) string {
 	}
 	return strings.Join(names, ", ")
 }
+
+// Settling returns when the VMs of the generation before a restore start, and how to start them
+// sooner; "" in a settled cluster.
+func Settling(m *logv1.Meta) string {
+	if !m.GetUnsettled() {
+		return ""
+	}
+	why := text.OldVMsStartLater.With()
+	if m.SettlesAbout != 0 {
+		why += ", " + text.AboutTime.With(Time(&timestamppb.Timestamp{Seconds: m.SettlesAbout / 1e9}))
+	}
+	if len(m.UncontainedHosts) > 0 {
+		why = text.AndUncontainedReport.With(why)
+	}
+	if m.OldOff {
+		return text.OrWhenHostsReport.With(why)
+	}
+	return text.OrAfterConfirmOff.With(why)
+}

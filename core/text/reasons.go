@@ -7,6 +7,7 @@ var (
 	AndMore               = define("AndMore", "%[1]s and %[2]s more", "")
 	AndMoreHosts          = define("AndMoreHosts", "and %[1]s more hosts", "")
 	AndOthers             = define("AndOthers", "%[1]s; and others", "")
+	AndUncontainedReport  = define("AndUncontainedReport", "%[1]s, if each host that can't end a VM's child processes has rejoined", "")
 	AndRemovedAsLost      = define("AndRemovedAsLost", "and was removed as lost", "")
 	BeingMigrated         = define("BeingMigrated", "the VM is being moved %[1]s: %[2]s", "")
 	But                   = define("But", "but %[1]s", "")

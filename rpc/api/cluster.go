@@ -16,6 +16,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/vmspec"
@@ -117,7 +118,7 @@ func (s clusterService) describeCluster() *blixardv1.Cluster {
 		out.Revision, status.CommittedRevision = st.Applied, st.Committed
 		// A node that is stopping has no state to show.
 		if view, err := s.store.Read(context.Background(), true); err == nil && view != nil {
-			nodes, state, unsettled = nodesOf(view), view, view.UnsettledUntil()
+			nodes, state, unsettled = nodesOf(view), view, describe.Settling(view.Meta())
 			out.Revision, status.StateHash = view.Revision(), fmt.Sprintf("%016x", view.Hash())
 		}
 	}

@@ -93,3 +93,18 @@ func (p *Pool) ConfirmOldHostsOff() {
 	w.CountEvent("ConfirmedOld")
 	p.cleaner.beginOp(op, nil)
 }
+
+// ConfirmUncontainedHostsOff runs ConfirmOldHostsOff if the restored cluster, after all old leases, still
+// waits for a host that can't end child processes (docs/backup.md).
+func (p *Pool) ConfirmUncontainedHostsOff() {
+	leader := p.w.Leader()
+	if leader == nil {
+		p.w.RunLater(int64(time.Second), p.ConfirmUncontainedHostsOff)
+		return
+	}
+	p.w.RunLater(leader.Daemon.Node.View().SettledAfter()+int64(10*time.Second), func() {
+		if len(p.w.Newest.Meta.GetUncontainedHosts()) > 0 {
+			p.ConfirmOldHostsOff()
+		}
+	})
+}

@@ -177,14 +177,10 @@ func shrinkDisk(s *sim.Story) {
 // A VM gets a lease of ten minutes and its first host after the backup.
 // The host does not respond after the restore.
 func ownLeaseAfterBackup(s *sim.Story) {
-	for _, m := range s.Machines {
-		s.MustDo(client.Cordon, m.Name, nil)
-	}
-	vm := sim.ReplaceVM()
-	s.MustDo(client.Create, "a", vm)
+	createWaitingVM(s)
 	var host *world.Machine
 	s.RestoreAfter(func() {
-		vm = proto.CloneOf(vm)
+		vm := sim.ReplaceVM()
 		vm.LeaseMs = 600_000
 		s.MustDo(client.Update, "a", vm)
 		s.MustDo(client.Uncordon, "n2", nil)
@@ -195,6 +191,55 @@ func ownLeaseAfterBackup(s *sim.Story) {
 	s.Inject(fault.Settle{MaxVM: 10 * time.Second})
 	s.MustDo(client.Uncordon, "n1", nil)
 	s.Wait(4 * time.Minute)
+}
+
+var uncontainedHost = sim.Config{
+	Servers: 1, Hosts: 2, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000},
+	Mix: func() *sim.Mix {
+		m := sim.CalmMix()
+		m.Uncontained = true
+		return &m
+	}(),
+}
+
+func createWaitingVM(s *sim.Story) {
+	for _, m := range s.Machines {
+		s.MustDo(client.Cordon, m.Name, nil)
+	}
+	s.MustDo(client.Create, "a", sim.ReplaceVM())
+}
+
+// startOrphan starts the waiting VM on n3, and kills the daemon and the shim there. The guest continues.
+func startOrphan(s *sim.Story) {
+	s.MustDo(client.Uncordon, "n3", nil)
+	_, host := s.AwaitRunning("a")
+	s.Phase = world.Safety // a healed world has no failpoints
+	s.ArmFailpoint(host, "Orphan")
+	s.Inject(fault.Crash{Node: host.Number(), After: time.Hour})
+	s.Inject(fault.ShimKill{Node: host.Number()})
+}
+
+// A VM is placed after the backup, and outlives its shim. Its host misses the restore.
+func orphanAfterBackup(s *sim.Story) {
+	createWaitingVM(s)
+	s.Wait(5 * time.Second)
+	s.TakeBackup()
+	startOrphan(s)
+	s.Machines[0].StopDaemon(true)
+	s.NextGeneration()
+	s.RestoreCluster(s.Machines[0], false)
+	s.Wait(5 * time.Second)
+	s.MustDo(client.Uncordon, "n1", nil)
+	s.Wait(4 * time.Minute)
+}
+
+// A VM outlives its shim, and its host is removed as lost.
+func orphanOnEvictedHost(s *sim.Story) {
+	createWaitingVM(s)
+	startOrphan(s)
+	s.MustDo(client.Uncordon, "n1", nil)
+	s.Do(&client.Operation{Verb: client.RemoveLostNode, Name: "n3", Evict: true})
+	s.Wait(3 * time.Minute)
 }
 
 // The kill time is raised after the backup. A host misses the restore, and its VM is slow to die.

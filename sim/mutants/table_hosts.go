@@ -152,6 +152,14 @@ var hostBugs = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},
 	{
+		Name: "RestoreTrustsUncontained", What: "the wait after a restore ends although a VM may have outlived its lease",
+		Caught: []string{twoCopies}, Story: orphanAfterBackup, Config: uncontainedHost,
+	},
+	{
+		Name: "FenceTrustsUncontained", What: "a fence releases a VM that may have outlived its lease",
+		Caught: []string{twoCopies}, Story: orphanOnEvictedHost, Config: uncontainedHost,
+	},
+	{
 		Name: "SettingsShortenRestore", What: "the wait after a restore follows the present settings",
 		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},

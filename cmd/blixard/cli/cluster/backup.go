@@ -156,7 +156,7 @@ func (c *restoreCmd) Run(s *session.Session) error {
 	}
 	fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %d VMs.\n", m.GetCluster().GetId(), m.GetCluster().GetGeneration(), m.GetVmCount())
 	if m.GetWait().AsDuration() > 0 {
-		fmt.Fprintf(s.Out, "These VMs may still run on other machines, so they start in %s. New VMs start at once.\n"+
+		fmt.Fprintf(s.Out, "These VMs may still run on other machines, so they start in %s at the earliest. New VMs start at once.\n"+
 			"If all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
 			m.GetWait().AsDuration().Round(time.Second))
 	}

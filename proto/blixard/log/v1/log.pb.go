@@ -6129,6 +6129,9 @@ type Meta struct {
 	SettlesAbout int64 `protobuf:"varint,19,opt,name=settles_about,json=settlesAbout,proto3" json:"settles_about,omitempty"`
 	// With unsettled: the longest lease that an earlier generation can have granted.
 	OldLeaseMs uint32 `protobuf:"varint,20,opt,name=old_lease_ms,json=oldLeaseMs,proto3" json:"old_lease_ms,omitempty"`
+	// With unsettled: the ids of the earlier hosts on which a VM may outlive its lease. Time alone
+	// does not end the wait until each of them has reported that it runs only VMs that are placed there.
+	UncontainedHosts []uint64 `protobuf:"varint,21,rep,packed,name=uncontained_hosts,json=uncontainedHosts,proto3" json:"uncontained_hosts,omitempty"`
 	// The saved part of each earlier generation, by ascending generation.
 	Known []*KnownHistory `protobuf:"bytes,200,rep,name=known,proto3" json:"known,omitempty"`
 	// Log index of the last change to the NetworkTable.
@@ -6305,6 +6308,13 @@ func (x *Meta) GetOldLeaseMs() uint32 {
 		return x.OldLeaseMs
 	}
 	return 0
+}
+
+func (x *Meta) GetUncontainedHosts() []uint64 {
+	if x != nil {
+		return x.UncontainedHosts
+	}
+	return nil
 }
 
 func (x *Meta) GetKnown() []*KnownHistory {
@@ -7210,7 +7220,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tprincipal\x18\a \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06vm_uid\x18\xe6\x01 \x01(\tR\x05vmUid\x12 \n" +
 	"\vlogged_time\x18\xe7\x01 \x01(\x04R\n" +
-	"loggedTime\"\xf7\x05\n" +
+	"loggedTime\"\xa4\x06\n" +
 	"\x04Meta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7242,7 +7252,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\aold_off\x18\x12 \x01(\bR\x06oldOff\x12#\n" +
 	"\rsettles_about\x18\x13 \x01(\x03R\fsettlesAbout\x12 \n" +
 	"\fold_lease_ms\x18\x14 \x01(\rR\n" +
-	"oldLeaseMs\x123\n" +
+	"oldLeaseMs\x12+\n" +
+	"\x11uncontained_hosts\x18\x15 \x03(\x04R\x10uncontainedHosts\x123\n" +
 	"\x05known\x18\xc8\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x12)\n" +
 	"\x10network_revision\x18P \x01(\x04R\x0fnetworkRevision\"J\n" +
 	"\fKnownHistory\x12\x1e\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-16371) + uint(16371-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-16416) + uint(16416-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -3803,6 +3803,13 @@ func (x *Meta) sizeWire() (n int) {
 	if x.OldLeaseMs != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.OldLeaseMs))
 	}
+	if len(x.UncontainedHosts) > 0 {
+		e := 0
+		for _, v := range x.UncontainedHosts {
+			e += protowire.SizeVarint(uint64(v))
+		}
+		n += 2 + protowire.SizeBytes(e)
+	}
 	if x.DrainMore {
 		n += 2 + 1
 	}
@@ -3836,6 +3843,14 @@ func (x *Meta) writeWire(b []byte, i int) int {
 	if x.DrainMore {
 		i = putBool(b, i, x.DrainMore)
 		i = putVarint(b, i, 480)
+	}
+	if len(x.UncontainedHosts) > 0 {
+		end := i
+		for k := len(x.UncontainedHosts) - 1; k >= 0; k-- {
+			i = putVarint(b, i, uint64(x.UncontainedHosts[k]))
+		}
+		i = putVarint(b, i, uint64(end-i))
+		i = putVarint(b, i, 170)
 	}
 	if x.OldLeaseMs != 0 {
 		i = putVarint(b, i, uint64(x.OldLeaseMs))

@@ -1,7 +1,9 @@
 package client
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -77,8 +79,8 @@ func (p *Pool) ConfirmOldHostsOff() {
 	}
 	for _, m := range w.Machines {
 		lives := false
-		m.Dirs.Scan(func(_ string, d *world.Dir) bool {
-			lives = lives || d.HasProcess()
+		m.Dirs.Scan(func(uid string, d *world.Dir) bool {
+			lives = d.HasProcess() && !strings.HasPrefix(uid, fmt.Sprint(w.Generation, "-")) // new VMs don't matter
 			return !lives
 		})
 		if lives && isNamed(m) {

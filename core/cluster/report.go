@@ -30,6 +30,9 @@ func (tx *tx) hostReport(op *logv1.HostReportOp) *logv1.Response {
 		kind, message := epoch.ShutdownEvent(n.Host.Shutdown)
 		tx.addEvent(kind, "", n.Name, message)
 		tx.retryPending()
+		if isUnresponsive(n) { // Shown then depends on the shutdown
+			n.Host.HeardRevision = tx.index
+		}
 	}
 	for _, o := range op.Observations {
 		if o.Sequence <= n.Host.Sequence {

@@ -39,6 +39,9 @@ func (e *Edit) Find(node uint64, r *logv1.VolumeReport) {
 	if label == nil || len(label.Members) > maxMembers || len(r.Replication.Key) != keyBytes || r.Absent || v.Deleting {
 		return
 	}
+	if c := On(v, node); c.GetRemoving() && c.Copy == r.Copy { // the host is about to delete the file
+		return
+	}
 	if v.Replication == nil {
 		v.Spec.Copies, v.Spec.Format = uint32(min(max(len(label.Members), 2), vmspec.MaxCopies)), logv1.VolumeFormat_VOLUME_FORMAT_RAW
 		e.StartSearch()

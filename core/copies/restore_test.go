@@ -83,3 +83,14 @@ func TestRecoveryAfterRestoreRefusesPartialCopy(t *testing.T) {
 		t.Errorf("got %s", describeCopies(edits[0].Volume))
 	}
 }
+
+// Seed 41049 of the profile copies: the label of a deleted file blocked the search.
+func TestRestoreIgnoresCopyThatBackupRemoves(t *testing.T) {
+	s, v := restored(map[uint64]*logv1.CopyLabel{2: label(0, 5)})
+	v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: 3, Copy: 3, Removing: true})
+	e := s.Edit(v)
+	e.Find(3, &logv1.VolumeReport{Copy: 3, Replication: &logv1.ReplicationReport{Label: label(0, 9), Key: make([]byte, keyBytes)}})
+	if e.IsChanged() {
+		t.Errorf("the search has found %v", e.Volume.Replication.Found)
+	}
+}

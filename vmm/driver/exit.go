@@ -35,17 +35,19 @@ const (
 // StepFailure returns the exit of an instance whose helper step failed, based on the shim's output.
 // The result is nil for any other exit.
 func StepFailure(e shim.Exit, output string) *vmm.Exit {
-	line := ""
+	line, cause := "", "" // the guest may print more after them
 	for l := range strings.Lines(output) {
 		if strings.HasPrefix(l, shim.StepSays) {
 			line = strings.TrimSpace(l)
+		} else if _, rest, ok := strings.Cut(l, blockserver.Name+": "); ok {
+			cause = rest
 		}
 	}
 	switch {
 	case e.Code != shim.StepFailed || line == "":
 		return nil
 	case strings.HasSuffix(line, shim.WhileItRan) && strings.HasPrefix(line, shim.StepSays+blockserver.Name):
-		return &vmm.Exit{Code: shim.StepFailed, Reason: Crashed, Message: "the block server of a disk with copies has ended: " + LastLines(output, 2, 600)}
+		return &vmm.Exit{Code: shim.StepFailed, Reason: Crashed, Message: "the block server of a disk with copies has ended: " + LastLines(cause+line, 2, 600)}
 	case strings.HasSuffix(line, shim.WhileItRan):
 		return &vmm.Exit{Code: shim.StepFailed, Reason: ShareLost, Message: "virtiofsd, which serves its shared directories, has ended: " +
 			LastLines(strings.TrimPrefix(line, shim.StepSays), 1, 300)}

@@ -85,7 +85,7 @@ func testCopies(t *testing.T, r rig) {
 	if err := blockserver.Kill(r.h.paths.serversDir()); err != nil {
 		t.Fatal(err)
 	}
-	if e := r.awaitExit(i, driver.Crashed); !strings.Contains(e.Message, "block server") {
+	if e := r.awaitExit(i, driver.Crashed); !strings.Contains(e.Message, "block server") || !strings.Contains(e.Message, "signal 9") {
 		t.Errorf("the exit is %+v", e)
 	}
 }

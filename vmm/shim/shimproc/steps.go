@@ -290,7 +290,11 @@ func (s *stepRunner) stepTimeout() time.Duration {
 
 // reportFailure writes the failure of a step to the console.
 func (s *stepRunner) reportFailure(argv []string, why string) shim.Status {
-	os.Stderr.WriteString(shim.StepSays + stepName(argv) + " failed: " + strings.TrimSpace(why) + "\n")
+	prefix := shim.StepSays
+	if s.main > 0 { // a guest may be in the middle of a line
+		prefix = "\n" + prefix
+	}
+	os.Stderr.WriteString(prefix + stepName(argv) + " failed: " + strings.TrimSpace(why) + "\n")
 	return shim.Status{Code: shim.StepFailed}
 }
 

@@ -121,14 +121,14 @@ func TestAProgramLeftAlone(t *testing.T) {
 			beside, main, says string
 			code               int
 		}{
-			{"exit 3", "exec sleep 300.0995", "blixard: sh failed: the process ended with exit code 3 while the VM ran\n", shim.StepFailed},
-			{"exit 0", "exec sleep 300.0995", "blixard: sh failed: the process ended with exit code 0 while the VM ran\n", shim.StepFailed},
-			{"exit 0", "sleep 2; exit 5", "", 5},
+			{"exit 3", "exec sleep 300.0995", "login: \nblixard: sh failed: the process ended with exit code 3 while the VM ran\n", shim.StepFailed},
+			{"exit 0", "exec sleep 300.0995", "login: \nblixard: sh failed: the process ended with exit code 0 while the VM ran\n", shim.StepFailed},
+			{"exit 0", "sleep 2; exit 5", "login: ", 5},
 		} {
 			start, console := stepped(h, namespace, shim.Steps{
 				Beside:  [][]string{sh("(" + listens("fs.sock") + ") & while ! test -e here; do sleep 0.02; done; " + c.beside)},
 				Sockets: []string{"fs.sock"},
-			}, "echo > here; "+c.main)
+			}, "printf 'login: '; echo > here; "+c.main)
 			e := h.wait(h.spawn(start))
 			if b, _ := os.ReadFile(console); e.Code != c.code || e.Reason != shim.ReasonExited || string(b) != c.says {
 				h.Errorf("beside: %s, the program: %s: %+v, and on the console %q", c.beside, c.main, e, b)

@@ -23,7 +23,7 @@ func confine(o options) error {
 			return errors.New("the VM has ended")
 		}
 	} else if o.Disk == "" && os.Geteuid() == 0 {
-		_ = changeUser(nobody, nobody) // fails in a container that has only one user
+		_ = changeUser(overflowID, overflowID) // fails in a container that has only one user
 	}
 	// Other processes of the user must not read the keys, or take the descriptors.
 	if err := errors.Join(unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0), unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)); err != nil {
@@ -35,8 +35,8 @@ func confine(o options) error {
 	return filterSystemCalls()
 }
 
-// nobody is the user and group of a process without a guest, if the daemon is root and has no users for VMs.
-const nobody = 65534
+// overflowID is the user and group of a process without a guest, if the daemon is root and has no users for VMs.
+const overflowID = 65534
 
 func changeUser(uid, gid int) error {
 	return errors.Join(syscall.Setgroups(nil), syscall.Setgid(gid), syscall.Setuid(uid))

@@ -30,7 +30,7 @@ type options struct {
 	Disk   string     `json:"disk,omitempty"`
 	IsFile bool       `json:"file,omitempty"`
 	Size   uint64     `json:"size,omitempty"`
-	User   *shim.User `json:"user,omitempty"` // nil: the daemon's, or see nobody
+	User   *shim.User `json:"user,omitempty"` // nil: the daemon's, or see overflowID
 }
 
 func (o options) String() string {

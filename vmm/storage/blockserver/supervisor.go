@@ -31,7 +31,7 @@ import (
 type Config struct {
 	// Dir has the control sockets. Only the daemon's user can write to it.
 	Dir string
-	// Cgroup and User are for the processes without a guest. Both are optional. For root, the default user is nobody.
+	// Cgroup and User are for the processes without a guest. Both are optional. For root, the default user is 65534.
 	Cgroup string
 	User   *shim.User
 	Log    *slog.Logger

@@ -44,7 +44,7 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 	p := &logv1.VMSnapshot{
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), Vm: op.Vm, Spec: spec,
 		NodeId: node.Id, Node: node.Name, State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: op.Hypervisor,
-		DiskMib: snapshotMiB(spec), CreateTime: tx.wallTime(),
+		DiskMib: vmspec.SnapshotMiB(spec), CreateTime: tx.wallTime(),
 	}
 	tx.addReferences(specArtifacts(spec), +1)
 	tx.accountSnapshot(node, p, +1)
@@ -58,7 +58,7 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 
 // whyNoUpload returns why no snapshot can have a spec, or "".
 func whyNoUpload(spec *logv1.VMSpec) string {
-	switch why := whySpecHasNoSnapshot(spec); {
+	switch why := vmspec.WhyNoSnapshot(spec); {
 	case why != "":
 		return why
 	case spec.GetImage() == nil:
@@ -86,7 +86,7 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 		case !has(n):
 			return nil, refuse(no, text.MemoryNeedsHypervisor, what, op.Host)
 		default:
-			return n, s.checkDiskSpace(n, snapshotMiB(spec)+s.specNeed(spec).DiskMiB)
+			return n, s.checkDiskSpace(n, vmspec.SnapshotMiB(spec)+s.specNeed(spec).DiskMiB)
 		}
 	}
 	spec = clone(spec)
@@ -95,7 +95,7 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 		n.Ports = nil // clones get no ports either
 	}
 	n, some := s.specNeed(spec), false
-	n.DiskMiB += snapshotMiB(spec)
+	n.DiskMiB += vmspec.SnapshotMiB(spec)
 	for h := range s.emptiestFirst(n) {
 		node := s.Node(h.ID)
 		if !has(node) {
@@ -106,7 +106,7 @@ func (s *State) hostForUpload(spec *logv1.VMSpec, op *logv1.AddSnapshotOp) (*log
 		}
 	}
 	if some {
-		return nil, refuse(no, text.NoRoomForUpload, what, snapshotMiB(spec))
+		return nil, refuse(no, text.NoRoomForUpload, what, vmspec.SnapshotMiB(spec))
 	}
 	return nil, refuse(no, text.NoHostWithHypervisor, what)
 }

@@ -46,6 +46,7 @@ func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 	if isMigrating(vm) {
 		g.Target = vm.Migration.Other.NodeId
 	}
+	g.IsRestoring = copies.IsRestoring(vm, s.Snapshot(vm.GetRestore().GetName()))
 	for _, h := range vm.GetVolumes() {
 		if o := s.VolumeByUID(h.Uid); o.GetReplication() != nil && !h.ReadOnly && !slices.Contains(g.Volumes, o) {
 			g.Volumes = append(g.Volumes, o)
@@ -195,7 +196,11 @@ func followCopies(tx *tx, old *logv1.VM) {
 	vm.Disks = slices.DeleteFunc(vm.Disks, func(d *logv1.VMDisk) bool { return ownVolume(tx.State, vm, d.Name).GetStatus().GetMade() })
 	vm.CopyNodes = copySite(tx.State).CommonHosts(vm)
 	node := tx.Node(vm.Placement.GetNodeId())
-	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) {
+	if node == nil && vm.Restore != nil && !vm.Restore.Clone { // the snapshot would tie the VM to the host that it has left
+		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.IsOnLeftHost.With())
+		tx.retryPending()
+	}
+	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) || vm.Restore != old.Restore {
 		tx.putRecord(vmKey(vm.Name), vm)
 		tx.retryDrains()
 		for _, id := range []uint64{node.GetId(), vm.GetMigration().GetOther().GetNodeId()} {

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/replica"
 )
 
 // copyFixture is a site with the further hosts cat and dog. The VM db has two copies of its disk root and
@@ -271,4 +272,50 @@ func TestMirrorIsNotPlannedOverAnotherFile(t *testing.T) {
 		revision, _ = s.VolumeOrders(s.bee)
 	}
 	wantEqual(t, copies.On(s.Volume("data"), s.bee), nil)
+}
+
+// newRestoringFixture returns a fixture whose VM has only its own disk, and was ordered back to a snapshot.
+func newRestoringFixture(t *testing.T) copyFixture {
+	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Volumes = nil })
+	s.takeSnapshot("snap", "db")
+	s.accept(&logv1.RestoreSnapshotOp{Name: "snap"})
+	return s
+}
+
+func TestMirrorsStayOutsideTheSetDuringARestore(t *testing.T) {
+	s := newRestoringFixture(t)
+	mayReplace := func() bool { return replica.MayReplace(s.wantAssigned("db").Volumes[0].Volume.Replication) }
+	wantEqual(t, mayReplace(), false)
+	s.runHosts()
+	s.wantSet(s.ant)
+	wantEqual(t, mayReplace(), true)
+
+	s.accept(&logv1.PowerOp{Name: "db", Run: true, Restart: true})
+	wantEqual(t, mayReplace(), false)
+	s.runHosts()
+	s.wantSet(s.ant, s.bee)
+}
+
+func TestRestoreIsGivenUpWhenTheVMLeavesItsFailedDisk(t *testing.T) {
+	s := newRestoringFixture(t)
+	s.loseWriter(s.VM("db").Volumes[0].Volume)
+	gone := observationOf(s.VM("db"), vmRunning)
+	gone.Removed = true
+	s.reportFrom(s.ant, &logv1.HostReportOp{Observations: []*logv1.Observation{gone}})
+	s.apply(&logv1.PlaceOp{})
+	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Restore": nil})
+}
+
+func TestCloneHasItsOwnCopies(t *testing.T) {
+	s := newRestoringFixture(t)
+	s.accept(&logv1.CloneSnapshotOp{Name: "snap", Vm: "twin"})
+	wantFields(t, s.Volume(s.VM("twin").Volumes[0].Volume), fields{"Owner": s.VM("twin").Uid, "NodeId": s.ant, "Spec.Copies": 2})
+}
+
+// loseWriter reports that the writer's file of a volume has disappeared.
+func (s copyFixture) loseWriter(name string) {
+	v := s.Volume(name)
+	s.reportFrom(v.NodeId, &logv1.HostReportOp{Volumes: &logv1.VolumeNews{
+		Revision: s.index, Sequence: s.Node(v.NodeId).Host.VolumeSequence + 1, Gone: []string{v.Uid},
+	}})
 }

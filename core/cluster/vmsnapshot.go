@@ -156,12 +156,12 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 			return cannot(text.SpecForgotten.With(), text.RestartFirst.With(op.Vm))
 		}
 		spec, generation = tx.History(vm.Name)[i].Spec, runs
-		if why := whySpecHasNoSnapshot(spec); why != "" {
+		if why := vmspec.WhyNoSnapshot(spec); why != "" {
 			return cannot(text.RunningSpecCannot.With(why), text.RestartFirst.With(op.Vm))
 		}
 	}
 	node := copyNode(tx.Node(vm.Placement.NodeId))
-	size := snapshotMiB(spec)
+	size := vmspec.SnapshotMiB(spec)
 	free := node.Host.GetFacts().GetCapacity().GetDiskMib() - min(node.Host.GetFacts().GetCapacity().GetDiskMib(), node.Host.GetAllocated().GetDiskMib())
 	if size > free {
 		return refuse(no, text.NoRoomForSnapshot, op.Vm, size, node.Name, free)
@@ -189,42 +189,13 @@ func snapshotResponse(p *logv1.VMSnapshot) *logv1.Response {
 
 // whyNoSnapshot returns why a VM does not support snapshots, or "".
 func (s *State) whyNoSnapshot(vm *logv1.VM) string {
-	if why := whySpecHasNoSnapshot(vm.Spec); why != "" {
+	if why := vmspec.WhyNoSnapshot(vm.Spec); why != "" {
 		return why
 	}
 	if len(vm.Spec.GetDevices())+len(vm.Placement.GetDevices()) > 0 {
 		return text.DevicesKeepState.With()
 	}
 	return s.whyUnsupported(vm, snapshotCapability)
-}
-
-// whySpecHasNoSnapshot returns the feature of a spec that snapshots don't support, or "".
-func whySpecHasNoSnapshot(spec *logv1.VMSpec) string {
-	if vmspec.NixBuilt(spec) {
-		return text.NixSnapshots.With()
-	}
-	if slices.ContainsFunc(spec.GetVolumes(), (*logv1.VolumeMount).GetOwn) {
-		return text.CopiesSnapshots.With()
-	}
-	if len(spec.GetVolumes()) > 0 {
-		return text.VolumeSnapshots.With()
-	}
-	if len(spec.GetShares()) > 0 {
-		return text.ShareSnapshots.With()
-	}
-	return ""
-}
-
-// snapshotMiB returns the maximum size of a snapshot of a VM with spec.
-func snapshotMiB(spec *logv1.VMSpec) uint64 {
-	const state = 16 // MiB of device state
-	size := spec.GetMemoryMib() + state
-	for _, d := range spec.GetImage().GetDisks() {
-		if !d.ReadOnly {
-			size += d.SizeMib
-		}
-	}
-	return size
 }
 
 // accountSnapshot adds a snapshot's disk space times sign (+1 or -1) to the allocation of node.
@@ -492,7 +463,7 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	if resp := tx.checkRestorable(p, op.Memory); resp != nil {
 		return resp
 	}
-	spec := clone(p.Spec)
+	spec := vmspec.WithoutOwnMounts(clone(p.Spec))
 	for _, n := range spec.Networks {
 		n.Address, n.Mac, n.Ports, n.Aliases = "", "", nil, nil
 		if op.Memory && tx.Network(n.Network).GetSpec().GetBridge() != "" { // a routed network drops packets with the old addresses

@@ -10,6 +10,7 @@
 //     The cluster itself drops only a copy whose file or host is gone.
 //   - Only a copy in the set becomes the writer, and only while no instance can use the volume.
 //   - A copy that may have newer data than the writer loses its record. The host then keeps the file as a left-behind disk.
+//   - A snapshot replaces the writer's file only after all mirrors have left the set.
 //   - A copy is removed only when it is outside the set, and the set has enough others.
 //
 // The package does no I/O, and modifies no record that it is given.

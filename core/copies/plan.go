@@ -40,6 +40,8 @@ type Group struct {
 	Target uint64
 	// IsInUse is set if an instance may have one of the volumes open.
 	IsInUse bool
+	// IsRestoring is the result of the function with that name.
+	IsRestoring bool
 	// Candidates yields the hosts that could run the VM and have so many MiB of disk, the emptiest first.
 	Candidates func(mib uint64) iter.Seq[*logv1.Node]
 }
@@ -54,7 +56,7 @@ func responds(n *logv1.Node) bool {
 func (s Site) IsAtRest(v *logv1.ClusterVolume) bool {
 	isSteady := func(node uint64) bool { return responds(s.Node(node)) && s.Node(node).Drain == nil }
 	r := v.Replication
-	return r == nil || v.Deleting || !r.Searching && r.RecoverFrom == 0 && isSteady(v.NodeId) && len(v.Copies) == Wanted(v)-1 &&
+	return r == nil || v.Deleting || !r.Searching && !r.Restoring && r.RecoverFrom == 0 && isSteady(v.NodeId) && len(v.Copies) == Wanted(v)-1 &&
 		v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_READY &&
 		!slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 			return !c.Mirror.GetInSync() || c.Mirror.Retiring || c.Mirror.AbsentSince != 0 || c.Mirror.Error != "" || !isSteady(c.NodeId)
@@ -64,7 +66,7 @@ func (s Site) IsAtRest(v *logv1.ClusterVolume) bool {
 // IsBeingCopied reports whether a responding host is still receiving a copy of a volume, or one is being retired.
 func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 	hasWriter := responds(s.Node(v.NodeId)) && v.Status.GetMade() && slices.Contains(InSet(v), v.NodeId)
-	return hasWriter && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
+	return hasWriter && !v.Replication.GetRestoring() && slices.ContainsFunc(v.Copies, func(c *logv1.VolumeCopy) bool {
 		m := c.Mirror
 		return responds(s.Node(c.NodeId)) && (c.Removing || m != nil && m.Error == "" && (!m.InSync || m.Retiring))
 	})
@@ -83,6 +85,10 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 		}
 		if !e.Volume.Replication.Searching {
 			e.trackAbsence()
+		}
+		if e.Volume.Replication.Restoring != g.IsRestoring {
+			e.Volume.Replication.Restoring = g.IsRestoring
+			e.Reorder()
 		}
 	}
 	if slices.ContainsFunc(edits, func(e *Edit) bool { return e.Volume.Replication.Searching || e.Volume.NodeId == 0 }) {

@@ -13,6 +13,13 @@ func Survives(vm *logv1.VM) bool {
 	return len(vm.GetCopyNodes()) > 0 && vm.Spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 }
 
+// IsRestoring reports whether the mirrors of a VM must stay outside the set, because its host is about to replace its disks
+// with those of a snapshot. A VM that is paused has not begun with that, or has finished. Both arguments may be nil.
+func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
+	return vm.GetRestore() != nil && vm.Placement != nil && vm.Run && vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED &&
+		from.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
+}
+
 // CommonHosts returns VM.copy_nodes. The result is nil if the VM has data that no mirror has.
 func (s Site) CommonHosts(vm *logv1.VM) (nodes []uint64) {
 	if len(vm.Disks) > 0 || len(vm.Spec.Shares) > 0 {

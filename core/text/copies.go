@@ -10,7 +10,7 @@ var (
 	CopiesOfOwnDisk = define("CopiesOfOwnDisk", "the volume %[1]s is a disk of the VM %[2]s", "change that VM with 'blixard vm update %[2]s'")
 	CopiesSearched  = define("CopiesSearched",
 		"the cluster was restored, and the hosts have not shown which copy is the newest; 'blixard volume recover %[1]s --from HOST' chooses one", "")
-	CopiesSnapshots   = define("CopiesSnapshots", "VMs whose disks have copies have no snapshots yet", "")
+	CopiesSnapshots   = define("CopiesSnapshots", "only some of its disks are prepared for copies; 'blixard vm update --copies 2' includes the others", "")
 	CopiesTooLarge    = define("CopiesTooLarge", "a disk with copies can have at most 4 TiB", "use several smaller disks")
 	CopiesUnsupported = define("CopiesUnsupported", "the volume %[1]s has copies, which the VM's hypervisor can't write",
 		"use QEMU, or attach the volume read-only")
@@ -33,6 +33,7 @@ var (
 	CopiesNeedRestart = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
 	CopiesNotCurrent  = define("CopiesNotCurrent", "it would not survive the loss of its host, because no other host has a current copy of all its data", "")
 	CopyOnTargetLost  = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
+	IsOnLeftHost      = define("IsOnLeftHost", "is on the host that the VM has left", "")
 	LeavesFailedDisk  = define("LeavesFailedDisk", "the VM moves to a host with a current copy of its disks", "")
 	NoCurrentCopy     = define("NoCurrentCopy", "has no current copy of %[1]s", "")
 	OrRecoverVolume   = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")

@@ -101,8 +101,12 @@ func (w waitedVM) hasStarted() (bool, *logv1.Error) {
 	case st.GetReason() == "HostDrained" && w.inPhase(logv1.Phase_PHASE_STOPPED):
 		return w.failWait("does not start: "+st.Message, "blixard node restore "+w.Placement.GetNode())
 	case w.Restore != nil && w.inPhase(logv1.Phase_PHASE_FAILED):
+		disks := "its earlier disks"
+		if len(w.Spec.GetVolumes()) > 0 { // disks with copies are not put back
+			disks += ", or with those of the snapshot if they were replaced already"
+		}
 		return w.failWait("does not start from the snapshot "+w.Restore.Name+": "+st.Message,
-			"Blixard tries again; 'blixard vm restart NAME' gives up, and starts the VM with its earlier disks")
+			"Blixard tries again; 'blixard vm restart NAME' gives up, and starts the VM with "+disks)
 	}
 	// A VM starts with an earlier spec if its newest one can't be built.
 	needsBuild := w.RestartWhenBuilt && w.SpecRevision <= w.change || st.GetBuildMessage() == ""

@@ -48,6 +48,22 @@ func newKey(host Host) (key []byte) {
 // Content returns what a read of the file returns.
 func (c *Copy) Content() Content { return c.file.newest() }
 
+// Replace ends the session, and gives the file durable content that no mirror gets. Until the next session opens, that
+// counts as a write which was not acknowledged.
+func (c *Copy) Replace(content Content) {
+	if c.Session != nil {
+		c.Session.Kill()
+	}
+	c.Label = proto.CloneOf(c.Label)
+	c.Label.Closed, c.file.history = false, newHistory(content)
+	c.file.sectors = max(c.file.sectors, c.Sectors)
+	c.file.durableSectors = c.file.sectors
+	for i := 0; c.Ledger.current != nil && i < MaxSectors; i++ {
+		c.Ledger.current.values[i] = append(c.Ledger.current.values[i], content[i])
+	}
+	c.Ledger.OnChange()
+}
+
 // Update passes an order. An older one than Order is ignored.
 func (c *Copy) Update(o *logv1.ReplicationOrder) {
 	if c.Order != nil && cmp.Or(cmp.Compare(o.Generation, c.Order.Generation), cmp.Compare(o.Version, c.Order.Version)) <= 0 {

@@ -22,6 +22,7 @@ import (
 //   - Whichever hosts would report to a restored cluster, it would choose no other copy.
 //   - Only a copy in the set becomes the writer, unless a user has ordered a recovery. The old writer's file is then kept.
 //   - A guest uses only the writer's copy, and a volume has one guest that writes.
+//   - A snapshot replaces a file only while no other copy is in the set.
 //   - A copy is retired only if the set has enough others, and no copy in the set is deleted.
 //   - VM.copy_nodes are the hosts that are in the sets of all data of the VM.
 //
@@ -38,6 +39,7 @@ const (
 	setIsCurrent  = "a copy in the set has every acknowledged write"
 	opensCurrent  = "a session finds every acknowledged write"
 	restoresNewer = "a restore chooses a current copy"
+	restoresAlone = "a snapshot replaces a disk only without mirrors in the set"
 	startsInSet   = "a VM starts only from a copy in the set"
 	oneSession    = "a disk has one writer"
 	keepsCopies   = "the old copy goes last"
@@ -64,6 +66,12 @@ func (ck *replicasChecker) subscribe(w *env) {
 	on(w, func(e mirrors.SessionStarting) {
 		checkSingleWriter(w, e)
 		ck.onSession(w, e.Volume)
+	})
+	on(w, func(e mirrors.Replaced) {
+		v := w.Newest.Volumes[e.Volume.Name]
+		if w.CountEvent("VolumeRestored"); v.GetUid() == e.Volume.UID && isCurrentOn(v, e.Machine.ID) && len(currentCopies(v)) > 1 {
+			w.FailRun(restoresAlone, "%s replaces its file of volume %s, whose set is %v", e.Machine.Name, v.Name, currentCopies(v))
+		}
 	})
 	on(w, func(e world.VolumeDeleted) { ck.onRemoval(w, e.Machine, e.Volume) })
 }

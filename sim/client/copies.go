@@ -22,7 +22,7 @@ func (c *client) useCopies() {
 	name := fmt.Sprint(copiedPrefix, r.IntN(3))
 	vm := c.w.Newest.VMs[name]
 	var op proto.Message
-	switch n := r.IntN(40); {
+	switch n := r.IntN(48); {
 	case n < 10:
 		op = c.drawVolumeOp()
 	case vm == nil:
@@ -46,6 +46,8 @@ func (c *client) useCopies() {
 		op = &logv1.MigrateVMOp{Name: name, Offline: true}
 	case n < 31:
 		op = &logv1.PowerOp{Name: name, Run: n > 26, Restart: n > 26}
+	case n >= 40:
+		op = c.drawSnapshotOp(name)
 	default:
 		names := missingDisks(vm)
 		for _, m := range vm.Spec.Volumes {
@@ -61,6 +63,22 @@ func (c *client) useCopies() {
 func (c *client) drawCopies() uint32 { return chance.Pick[uint32](c.choice, 0, 1, 2, 2, 2, 3, 3) }
 
 func (c *client) drawCopiedVolume() string { return fmt.Sprint("shared-", c.choice.IntN(2)) }
+
+// drawSnapshotOp draws an operation on the snapshot of a VM. A clone takes the name of another VM of these clients.
+func (c *client) drawSnapshotOp(vm string) proto.Message {
+	r, name := c.choice, "of-"+vm
+	switch p, n := c.w.Newest.Snapshots[name], r.IntN(8); {
+	case p == nil:
+		return &logv1.CreateSnapshotOp{Name: name, Vm: vm}
+	case n < 1:
+		return &logv1.DeleteSnapshotOp{Name: name}
+	case n < 3:
+		return &logv1.CloneSnapshotOp{Name: name, Vm: fmt.Sprint(copiedPrefix, r.IntN(4)), Memory: r.IntN(2) == 0}
+	case p.NodeId != c.w.Newest.VMs[vm].Placement.GetNodeId() || p.SpecGeneration != c.w.Newest.VMs[vm].SpecGeneration:
+		return &logv1.DeleteSnapshotOp{Name: name}
+	}
+	return &logv1.RestoreSnapshotOp{Name: name}
+}
 
 // drawVolumeOp draws an operation on a volume, which may hold the disk of a VM.
 func (c *client) drawVolumeOp() proto.Message {

@@ -38,6 +38,12 @@ type (
 		Volume  *world.Volume
 		Guest   *world.Guest
 	}
+	// Replaced precedes the restore of a volume's file from a snapshot.
+	Replaced struct {
+		world.External
+		Machine *world.Machine
+		Volume  *world.Volume
+	}
 	// DiskAdopted has a new volume that holds a VM's own disk. Disk is nil if the volume was not created from a file.
 	DiskAdopted struct {
 		world.External
@@ -90,6 +96,14 @@ func sectors(mib uint64) (n int) {
 	return n
 }
 
+// contentOf returns the sectors that stand for the data of a file.
+func contentOf(data, mib uint64) (content blocks.Content) {
+	for i := 0; data != 0 && i < sectors(mib); i++ {
+		content[i] = uint32(chance.Scramble(data+uint64(i))) | 1<<31
+	}
+	return content
+}
+
 // label gives a volume a label, a key and simulated content.
 func (k *keeper) label(m *world.Machine, v *world.Volume, label *logv1.CopyLabel) *file {
 	if k.ledgers[v.UID] == nil {
@@ -98,12 +112,8 @@ func (k *keeper) label(m *world.Machine, v *world.Volume, label *logv1.CopyLabel
 			OnLoss:   func(text string) { world.Emit(k.w, DataLost{Name: v.Name, Text: text}) },
 		}
 	}
-	var content blocks.Content
-	for i := 0; v.Data != 0 && i < sectors(v.MiB); i++ {
-		content[i] = uint32(chance.Scramble(v.Data+uint64(i))) | 1<<31
-	}
 	f := &file{keeper: k, machine: m, volume: v, daemon: m.Daemon, boots: m.Boots, rand: k.w.Stream(fmt.Sprint(m.Name, v.UID, k.w.Now))}
-	v.Blocks = blocks.NewCopy(f, k.ledgers[v.UID], label, sectors(v.MiB), content)
+	v.Blocks = blocks.NewCopy(f, k.ledgers[v.UID], label, sectors(v.MiB), contentOf(v.Data, v.MiB))
 	k.files[m] = append(k.files[m], f)
 	return f
 }
@@ -212,6 +222,24 @@ func (k *keeper) Mount(m *world.Machine, dir *world.Dir, c *logv1.VolumeConfig) 
 		return "the volume has copies, and can be written only through a session"
 	default:
 		f.user, f.startOrder = dir, f.volume.Blocks.Order
+	}
+	return ""
+}
+
+// Restore implements world.Replicator. A real host waits for the mirrors, and this one leaves that to the next attempt.
+func (k *keeper) Restore(m *world.Machine, a *logv1.Assignment, data uint64) string {
+	var files []*file
+	for _, c := range a.GetVolumes() {
+		f := k.find(m, c.Volume.Uid)
+		if f == nil || !replica.MayReplace(f.volume.Blocks.Order) {
+			return "the other copies have not left the set"
+		}
+		files = append(files, f)
+	}
+	for _, f := range files {
+		k.w.TraceText(m, fmt.Sprintf("a snapshot replaces volume %s (%s)", f.volume.Name, f.volume.UID))
+		world.Emit(k.w, Replaced{Machine: m, Volume: f.volume})
+		f.volume.Blocks.Replace(contentOf(data, f.volume.MiB))
 	}
 	return ""
 }

@@ -18,6 +18,7 @@ const (
 	setIsCurrent  = "a copy in the set has every acknowledged write"
 	opensCurrent  = "a session finds every acknowledged write"
 	restoresNewer = "a restore chooses a current copy"
+	restoresAlone = "a snapshot replaces a disk only without mirrors in the set"
 	startsInSet   = "a VM starts only from a copy in the set"
 	keepsCopies   = "the old copy goes last"
 	keepsWriter   = "a recovery keeps the old writer's file"
@@ -53,6 +54,7 @@ var copyBugs = []Mutant{
 		Story: replaceCopyDuringAdd, Config: twoHosts,
 	},
 	{Name: "OutdatedCopyPromoted", What: "a copy outside the set becomes the writer", Caught: []string{startsInSet}, Harder: sim.Copies},
+	{Name: "RestoreBesideMirror", What: "a snapshot replaces the writer's file while a mirror is in the set", Caught: []string{restoresAlone}, Harder: sim.Copies},
 	{Name: "OldCopyGoesFirst", What: "a copy is retired before its replacement is in the set", Caught: []string{keepsCopies}, Harder: sim.Copies},
 	{
 		Name: "RecoveryOverwrites", What: "the old writer becomes a mirror of a recovered copy", Caught: []string{keepsWriter, setIsCurrent},

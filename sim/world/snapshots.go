@@ -242,6 +242,9 @@ func (d *Daemon) restoreDisks(dir *Dir, a vmm.Action) (err string) {
 	if _, fails := w.DrawFailpoint("RestoreFails", m.Place(), w.Rates.SnapshotFails, 0, 0); fails {
 		return "the disk is full"
 	}
+	if err := w.Replicator.Restore(m, a.Assignment, s.Disk); err != "" {
+		return err
+	}
 	dir.before, dir.Restoring = dir.Data, from.Index
 	if !mutant.On("RestoreKeepsDisks") {
 		dir.writeDisks(s.Disk)

@@ -51,6 +51,7 @@ type Replicator interface {
 	// AdoptDisks creates the volumes for a VM's own disks, and returns the uids of missing disks.
 	AdoptDisks(*Machine, *Dir, *logv1.Assignment) []string
 	Mount(*Machine, *Dir, *logv1.VolumeConfig) string
+	Restore(m *Machine, a *logv1.Assignment, data uint64) string // replaces the content of a VM's own volumes
 	Describe(*Machine, *logv1.VolumeReport)
 	// Follow is called after each change of a machine's power, daemon or guests.
 	Follow(*Machine)

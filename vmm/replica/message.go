@@ -88,3 +88,9 @@ func SameCopy(a, b *logv1.CopyID) bool {
 func NeedsSession(o *logv1.ReplicationOrder) bool {
 	return o.GetWriter() && slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool { return p.InSync == p.Retiring })
 }
+
+// MayReplace reports whether the host may replace the file of a copy without a session. No mirror is in the set, and
+// no session with that order proposes to add one. The label must first be stored as not closed.
+func MayReplace(o *logv1.ReplicationOrder) bool {
+	return o.GetWriter() && !slices.ContainsFunc(o.Peers, func(p *logv1.CopyPeer) bool { return p.InSync || !p.Retiring })
+}

@@ -20,7 +20,7 @@ import (
 
 // A restore replaces the VM's disks with copies from the snapshot, and keeps the old ones in
 // disks.before. A failed start puts them back. Just before the guest runs, the restore is committed,
-// and is never repeated.
+// and is never repeated. Disks with copies are not put back: see storage.Volumes.RestoreOwn.
 
 // Directories of a restore, in the VM's directory.
 const (
@@ -30,7 +30,7 @@ const (
 
 // restoreDisks verifies a snapshot, and then replaces the VM's disks with copies from it. The old
 // disks stay in disks.before until commitRestore.
-func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, name string, from *logv1.RestoreFrom, r *record) error {
+func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, a *logv1.Assignment, from *logv1.RestoreFrom, r *record) error {
 	if err := storage.CheckUID(from.Uid); err != nil {
 		return err
 	}
@@ -61,7 +61,11 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, name string, fro
 	if err := storage.CheckFreeSpace(next, hostfs.Usage(filepath.Join(dir, storage.DisksDir))); err != nil {
 		return err
 	}
-	for _, name := range r.Disks {
+	plain, err := v.h.images().restoreVolumes(ctx, v.paths.State, dir, a)
+	if err != nil {
+		return err
+	}
+	for _, name := range plain {
 		if err := hostfs.CopyFile(ctx, filepath.Join(dir, storage.DisksDir, name+".raw"), filepath.Join(next, name+".raw")); err != nil {
 			return err
 		}
@@ -75,7 +79,7 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, name string, fro
 	// From here until commitRestore, resolveRestore rolls the disks back, even after a crash.
 	r.Restoring = from.Index
 	if from.Memory {
-		r.ResyncName, r.Token = name, m.Token
+		r.ResyncName, r.Token = a.GetName(), m.Token
 	}
 	if err := r.writeFile(v.paths.State); err != nil {
 		return err
@@ -85,6 +89,30 @@ func (v *vm) restoreDisks(ctx context.Context, d driver.Driver, name string, fro
 		return err
 	}
 	return errors.Join(durable.Rename(own, filepath.Join(v.paths.State, disksBefore)), durable.Rename(next, own))
+}
+
+// restoreVolumes gives the volumes that hold a VM's own disks the content of a snapshot, and returns the names of its other
+// writable disks.
+func (m images) restoreVolumes(ctx context.Context, state, snapshot string, a *logv1.Assignment) (plain []string, _ error) {
+	store := m.store
+	if a.GetRestore().GetClone() { // never starts from the sources of its disks
+		store = nil
+	}
+	var own []*logv1.VolumeConfig
+	for _, d := range a.GetSpec().GetImage().GetDisks() {
+		if i := slices.IndexFunc(a.Volumes, func(v *logv1.VolumeConfig) bool { return v.Own && v.Disk == d.Name }); i >= 0 {
+			if err := m.volumes.CreateOwn(ctx, store, state, d, a.Volumes[i]); err != nil {
+				return nil, err
+			}
+			own = append(own, a.Volumes[i])
+		} else if !d.ReadOnly {
+			plain = append(plain, d.Name)
+		}
+	}
+	if len(own) == 0 {
+		return plain, nil
+	}
+	return plain, m.volumes.RestoreOwn(ctx, filepath.Base(state), snapshot, own)
 }
 
 // linkOtherDisks hard-links the disks that a restore does not replace into next. An example is a

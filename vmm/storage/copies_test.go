@@ -151,3 +151,49 @@ func TestConversionWaitsForTheVMAndSurvivesACrash(t *testing.T) {
 		t.Errorf("after a crash before the last step, the disk has %d bytes that begin with %.4q", len(data), data)
 	}
 }
+
+func TestRestoreReplacesAllVolumesOrNone(t *testing.T) {
+	state, snapshot := t.TempDir(), t.TempDir()
+	h := newCopyHost(t, state)
+	h.check(os.Mkdir(filepath.Join(snapshot, DisksDir), 0o700))
+	var mounts []*logv1.VolumeConfig
+	for _, uid := range []string{"1-1", "1-2"} {
+		o := copyOrder(0, true)
+		o.Uid, o.Written, o.Replication.Peers = uid, false, []*logv1.CopyPeer{{Retiring: true}}
+		mounts = append(mounts, &logv1.VolumeConfig{Volume: o, Disk: uid, Own: true})
+		h.check(os.WriteFile(DiskPath(snapshot, uid), []byte("saved"), 0o600))
+	}
+	h.keep(mounts[0].Volume, mounts[1].Volume)
+	h.check(os.Remove(filepath.Join(h.dirOf("1-1"), blockserver.LabelFile)))
+	h.check(blockserver.CreateLabel(h.dirOf("1-1"), &logv1.CopyLabel{Closed: true}))
+	wantContent := func(want string) {
+		t.Helper()
+		for _, m := range mounts {
+			data, err := os.ReadFile(h.DiskPath(m.Volume.Uid))
+			if got := strings.TrimRight(string(data), "\x00"); got != want {
+				t.Fatalf("%s has %q, want %q (%v)", m.Disk, got, want, err)
+			}
+		}
+	}
+	for _, peer := range []*logv1.CopyPeer{{InSync: true, Retiring: true}, {}} {
+		mounts[1].Volume.Replication.Peers[0] = peer
+		if err := h.reserveAlone(mounts); err == nil {
+			t.Fatalf("a file may be replaced beside the mirror %v", peer)
+		}
+	}
+
+	mounts[1].Volume.Replication.Peers = nil
+	h.check(h.RestoreOwn(t.Context(), "vm", snapshot, mounts))
+	wantContent("saved")
+	if r, err := blockserver.ReadLabel(h.dirOf("1-1")); err != nil || r.Label.Closed {
+		t.Errorf("the label of a replaced file is %v (%v)", r, err)
+	}
+
+	// An earlier daemon has moved one of two files, and has only begun another restore.
+	for _, path := range []string{h.DiskPath("1-1"), filepath.Join(h.restoresDir(), "vm", "1-2"), filepath.Join(h.restoresDir(), "vm.new", "1-1")} {
+		h.check(os.MkdirAll(filepath.Dir(path), 0o700))
+		h.check(os.WriteFile(path, []byte("next"+filepath.Ext(filepath.Dir(path))), 0o600))
+	}
+	newCopyHost(t, state)
+	wantContent("next")
+}

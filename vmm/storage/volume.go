@@ -110,7 +110,7 @@ func (v *Volumes) Recover() error {
 			err = errors.Join(err, v.finishConversion(r))
 		}
 	}
-	return errors.Join(err, durable.MkdirAll(v.root, 0o700))
+	return errors.Join(err, v.recoverReplacements(), durable.MkdirAll(v.root, 0o700))
 }
 
 // Inventory returns all local volumes, and those that could not be created.

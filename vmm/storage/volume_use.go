@@ -12,6 +12,8 @@ import (
 type OpenVolume struct {
 	Volume string `json:"volume"`
 	Writes bool   `json:"writes,omitempty"`
+	// Own is the name of the VM's own disk that the volume holds, or "".
+	Own string `json:"own,omitempty"`
 	// Server is Disk.Server.
 	Server string `json:"server,omitempty"`
 }
@@ -20,6 +22,9 @@ type OpenVolume struct {
 func VolumesOf(a *logv1.Assignment) (list []OpenVolume) {
 	for _, m := range a.GetVolumes() {
 		list = append(list, OpenVolume{Volume: m.GetVolume().GetUid(), Writes: !m.ReadOnly})
+		if m.Own {
+			list[len(list)-1].Own = m.Disk
+		}
 	}
 	return list
 }

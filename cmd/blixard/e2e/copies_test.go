@@ -246,3 +246,61 @@ func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 	putFile(t, release, "")
 	mirror.must(shutdown.Wait())
 }
+
+// After a restore, the mirror gets the content of the snapshot, and the VM continues with that when its host is lost.
+func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
+	skipUnlessSlow(t)
+	guestFiles(t)
+	t.Parallel()
+	c := startCluster(t, 3, restartLease)
+	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
+	r := watchRoamer(c)
+	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
+	// The guest uses only the start of its disk. So these bytes show which state of the disk a file has.
+	const markAt = 32 << 20
+	diskOn := func(n *Node) string { return filepath.Join(copyDirs(n)[0], blockserver.DiskFile) }
+	setMark := func(mark string) {
+		for _, n := range []*Node{writer, mirror} {
+			f := orPanic(os.OpenFile(diskOn(n), os.O_WRONLY, 0))
+			orPanic(f.WriteAt([]byte(mark), markAt))
+			n.must(f.Close())
+		}
+	}
+	lastTick := func(n *Node) (tick int) {
+		all := countLine.FindAllStringSubmatch(string(orPanic(os.ReadFile(r.consolePath(n)))), -1)
+		fmt.Sscan(all[len(all)-1][1], &tick)
+		return tick
+	}
+	setMark("saved")
+	c.Must("--timeout", "120s", "snapshot", "create", "roamer", "moment")
+	saved := lastTick(writer)
+	setMark("later")
+	c.awaitTick("roamer", saved+100)
+
+	c.Must("-y", "--timeout", "120s", "snapshot", "restore", "moment")
+	r.awaitCounting(writer.Name)
+	c.Must("vm", "pause", "roamer")
+	paused := lastTick(writer)
+	if back := r.awaitCopy(); back != mirror {
+		t.Fatalf("the second copy is on %s, and not on %s", back.Name, mirror.Name)
+	}
+	writer.Lose()
+	c.Must("--no-wait", "vm", "resume", "roamer")
+	r.awaitCounting(mirror.Name)
+	var found int
+	fmt.Sscan(countLine.FindStringSubmatch(string(orPanic(os.ReadFile(r.consolePath(mirror)))))[2], &found)
+	mark := string(orPanic(os.ReadFile(diskOn(mirror)))[markAt:][:5])
+	if t.Logf("saved at %d, paused at %d, and found %d", saved, paused, found); found < paused || found > paused+2 || mark != "saved" {
+		t.Errorf("the other host has the count %d and the mark %q, want %d and the mark of the snapshot", found, mark, paused)
+	}
+
+	writer.Start().Await()
+	c.AwaitReady()
+	c.Must("--timeout", "120s", "vm", "clone", "moment", "twin")
+	c.Await("twin", 120*time.Second, "the clone has two copies", func(v *logv1.VM, _ string) bool { return len(v.GetCopyNodes()) == 1 })
+	c.AwaitOutput("disk data has counted to", "vm", "logs", "twin")
+	if logs := c.Must("vm", "logs", "twin"); strings.Contains(logs, "has counted to 0") {
+		t.Errorf("the clone has an empty disk: %v", logs)
+	}
+	c.Must("-y", "snapshot", "delete", "moment")
+}

@@ -1,6 +1,7 @@
 package blockserver
 
 import (
+	"context"
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/binary"
@@ -10,7 +11,9 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -96,6 +99,27 @@ func CreateLabel(dir string, label *logv1.CopyLabel) error {
 		return err
 	}
 	return durable.WriteFile(filepath.Join(dir, LabelFile), append(slot, make([]byte, slotBytes)...), 0o600)
+}
+
+// MarkChanged waits until no block server has the copy in a directory, and stores its label as not closed. The next
+// session then compares the copy with each mirror. The caller must keep the Supervisor from starting a block server.
+func MarkChanged(ctx context.Context, dir string) error {
+	f, err := os.OpenFile(filepath.Join(dir, LabelFile), os.O_RDWR|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for ; unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil; time.Sleep(pollInterval) {
+		if ctx.Err() != nil {
+			return fmt.Errorf("the block server of %s has not ended: %w", dir, ctx.Err())
+		}
+	}
+	label, number, err := readSlots(f)
+	if err != nil {
+		return fmt.Errorf("read %s: %w", f.Name(), err)
+	}
+	label.Closed = false
+	return (&copyFile{label: f, labelNumber: number, onLabel: func() {}}).StoreLabel(label)
 }
 
 // HasLabel reports whether the directory of a volume has a label, even a damaged one.

@@ -90,7 +90,9 @@ type Replication struct {
 	// With searching: the copies that hosts have reported, by ascending node.
 	Found []*FoundCopy `protobuf:"bytes,5,rep,name=found,proto3" json:"found,omitempty"`
 	// The host whose copy an operator has chosen in spite of a loss; 0: none.
-	RecoverFrom   uint64 `protobuf:"varint,6,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
+	RecoverFrom uint64 `protobuf:"varint,6,opt,name=recover_from,json=recoverFrom,proto3" json:"recover_from,omitempty"`
+	// The VM is starting from a snapshot, which replaces the writer's file. The order shows each mirror as retiring.
+	Restoring     bool `protobuf:"varint,7,opt,name=restoring,proto3" json:"restoring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -165,6 +167,13 @@ func (x *Replication) GetRecoverFrom() uint64 {
 		return x.RecoverFrom
 	}
 	return 0
+}
+
+func (x *Replication) GetRestoring() bool {
+	if x != nil {
+		return x.Restoring
+	}
+	return false
 }
 
 // Mirror is the part of a VolumeCopy that receives the writes of a replicated volume.
@@ -942,7 +951,7 @@ var File_blixard_log_v1_copies_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\n" +
-	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\"\xe5\x01\n" +
+	"\x1bblixard/log/v1/copies.proto\x12\x0eblixard.log.v1\x1a\x17blixard/log/v1/vm.proto\"\x83\x02\n" +
 	"\vReplication\x121\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\x05epoch\x12\x1f\n" +
 	"\vsession_key\x18\x02 \x01(\fR\n" +
@@ -950,7 +959,8 @@ const file_blixard_log_v1_copies_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x1c\n" +
 	"\tsearching\x18\x04 \x01(\bR\tsearching\x12/\n" +
 	"\x05found\x18\x05 \x03(\v2\x19.blixard.log.v1.FoundCopyR\x05found\x12!\n" +
-	"\frecover_from\x18\x06 \x01(\x04R\vrecoverFrom\"\xd0\x01\n" +
+	"\frecover_from\x18\x06 \x01(\x04R\vrecoverFrom\x12\x1c\n" +
+	"\trestoring\x18\a \x01(\bR\trestoring\"\xd0\x01\n" +
 	"\x06Mirror\x12\x17\n" +
 	"\ain_sync\x18\x01 \x01(\bR\x06inSync\x12\x12\n" +
 	"\x04made\x18\x02 \x01(\bR\x04made\x12\x10\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-2268) + uint(2268-len(file_blixard_log_v1_copies_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_copies_proto_rawDesc)-2298) + uint(2298-len(file_blixard_log_v1_copies_proto_rawDesc))
 
 func (x *Replication) sizeWire() (n int) {
 	if x == nil {
@@ -31,6 +31,9 @@ func (x *Replication) sizeWire() (n int) {
 	if x.RecoverFrom != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.RecoverFrom))
 	}
+	if x.Restoring {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -40,6 +43,10 @@ func (x *Replication) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Restoring {
+		i = putBool(b, i, x.Restoring)
+		i = putVarint(b, i, 56)
+	}
 	if x.RecoverFrom != 0 {
 		i = putVarint(b, i, uint64(x.RecoverFrom))
 		i = putVarint(b, i, 48)

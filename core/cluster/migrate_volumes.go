@@ -47,7 +47,7 @@ func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
 
 func copyOrder(s *State, v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
-		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: c.SizeMib, Remove: c.Removing, Copy: c.Copy, Arriving: c.Arriving,
+		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: copies.OrderedMiB(v, c), Remove: c.Removing, Copy: c.Copy, Arriving: c.Arriving,
 		Made: c.Mirror.GetMade(), Replication: replicationOrder(s, v, c.NodeId),
 	}
 }
@@ -151,7 +151,7 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 			return text.ItsVolumeDeleting.With(v.Name), ""
 		case v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
 			return text.ItsVolumeNotReady.With(v.Name, v.Status.GetMessage()), text.SeeVolume.With(v.Name)
-		case v.Status.SizeMib != v.Spec.SizeMib:
+		case v.Status.SizeMib != v.Spec.SizeMib && v.Replication == nil:
 			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
 		case v.Replication != nil && len(v.Replication.SessionKey) == 0:
 			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)

@@ -111,7 +111,7 @@ func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 		wasOverwritten := f.Label.Wrote == nil || replica.CompareEpochs(f.Label.Session, f.Label.Wrote) > 0
 		return v.Replication.RecoverFrom == 0 && (listed || wasOverwritten)
 	}
-	for _, f := range found { // a mirror grows at once, and the writer only at its next start
+	for _, f := range found { // an earlier writer may have grown
 		if f == writer || isOutdated(f) {
 			v.Spec.SizeMib = max(v.Spec.SizeMib, min(f.SizeMib, vmspec.MaxReplicatedMiB))
 		}

@@ -105,6 +105,15 @@ func (e *Edit) Grow(mib uint64) (nodes []uint64) {
 	return nodes
 }
 
+// OrderedMiB returns the size in the order for a copy. A mirror grows only after the writer, because the target of a live
+// migration must give the guest a disk of the same size.
+func OrderedMiB(v *logv1.ClusterVolume, c *logv1.VolumeCopy) uint64 {
+	if mib := v.Status.GetSizeMib(); c.Mirror != nil && mib != 0 {
+		return min(mib, c.SizeMib)
+	}
+	return c.SizeMib
+}
+
 // GiveUp turns a lost volume into a new one with a uid, and without a host. The old files become left-behind disks.
 func (e *Edit) GiveUp(uid string) {
 	v := e.Volume

@@ -149,7 +149,9 @@ func (k *keeper) Update(m *world.Machine, o *logv1.VolumeOrder) string {
 	if m.OpenedBy(o.Uid, "", false) == "" {
 		v.Format = o.Format
 	}
-	v.Blocks.Sectors = sectors(max(v.MiB, o.SizeMib))
+	if v.Blocks.Sectors = sectors(v.MiB); !o.Replication.Writer { // a stream grows a mirror, even if a VM has it open
+		v.Blocks.Sectors = sectors(max(v.MiB, o.SizeMib))
+	}
 	if v.Blocks.Update(o.Replication); !v.Blocks.Order.Writer {
 		f.failure = nil
 	}

@@ -304,3 +304,30 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 	}
 	c.Must("-y", "snapshot", "delete", "moment")
 }
+
+// A guest keeps the size of its volume through live moves, and gets the new size at its next start.
+func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
+	skipUnlessSlow(t)
+	guestFiles(t)
+	t.Parallel()
+	c := startCluster(t, 3, longLease)
+	create := pushGuest(c)
+	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
+	c.Must(create("roamer", "--volume", "data", "--cmdline", "blixard.note=data "+roamCmdline)...)
+	r := watchRoamer(c)
+	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
+	c.Must("volume", "grow", "data", "--size", "48")
+	third := c.nodes[slices.IndexFunc(c.nodes, func(n *Node) bool { return n != writer && n != mirror })]
+	for _, to := range []*Node{mirror, third} {
+		if m := r.migrateTo(to.Name); m.GetState() != logv1.MigrationState_MIGRATION_STATE_DONE {
+			t.Fatalf("the move to %s: %v", to.Name, m)
+		}
+		r.awaitCounting(to.Name)
+		r.awaitCopy()
+	}
+	c.Must("--timeout", "120s", "vm", "restart", "roamer")
+	c.AwaitOutput(fmt.Sprintf("disk data of %d holds", 48<<20), "vm", "logs", "roamer")
+	r.awaitCounting(third.Name)
+	r.checkNoLostWrites()
+	r.checkClosedAndEqual(third, r.awaitCopy())
+}

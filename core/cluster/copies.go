@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"iter"
 	"maps"
 	"slices"
@@ -41,8 +42,14 @@ func usersOf(s *State, v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool) 
 
 // groupOf returns the volumes whose copies belong beside those of v, and the VM that writes them or nil.
 func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
-	vm, isInUse := usersOf(s, v)
-	g := copies.Group{IsInUse: isInUse, Host: vm.GetPlacement().GetNodeId()}
+	var users []*logv1.VM
+	s.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
+		users = append(users, vm)
+		return true
+	})
+	vm, _ := usersOf(s, v)
+	g := copies.NewGroup(users)
+	g.Host = cmp.Or(vm.GetPlacement().GetNodeId(), g.Host)
 	if isMigrating(vm) {
 		g.Target = vm.Migration.Other.NodeId
 	}
@@ -131,7 +138,10 @@ func repairCopies(tx *tx) {
 			if v := tx.Volume(name); v.GetReplication() != nil && !v.Deleting {
 				g, _ := groupOf(tx.State, v)
 				for _, e := range copySite(tx.State).Plan(g) {
-					storeEdit(tx, e)
+					hasMoved := e.Volume.NodeId != tx.Volume(e.Volume.Name).NodeId
+					if storeEdit(tx, e); hasMoved {
+						tx.notifyVolumeUsers(e.Volume)
+					}
 				}
 				tx.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
 					vms = append(vms, vm.Name)
@@ -233,7 +243,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 		} else {
 			tx.putRecord(nodeKey(node.Id), node)
 		}
-	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node) && len(vm.Disks) == 0 && !HasFinished(vm): // disks would stay behind
+	case mustLeave && !isBeingRemoved(vm) && !isUnresponsive(node) && copies.Anchor(vm) == 0:
 		vm.Placement.Leaving, vm.Placement.Evacuated, vm.Placement.Held = true, true, false
 		tx.putAssignment(vm, node)
 		tx.addEvent("VMMoving", vm.Name, node.Name, text.LeavesFailedDisk.With())

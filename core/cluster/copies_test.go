@@ -319,3 +319,27 @@ func (s copyFixture) loseWriter(name string) {
 		Revision: s.index, Sequence: s.Node(v.NodeId).Host.VolumeSequence + 1, Gone: []string{v.Uid},
 	}})
 }
+
+func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
+	for _, isCurrent := range []bool{true, false} {
+		s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
+		s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 2})
+		s.runHosts()
+		if !isCurrent {
+			s.reportCopies(s.ant, func(o *logv1.ReplicationOrder) *logv1.SetChange {
+				return &logv1.SetChange{Kind: logv1.SetChangeKind_SET_CHANGE_KIND_DROP, Version: o.Version, SessionKey: o.SessionKey, Id: o.Peers[0].Id}
+			})
+		}
+		if s.loseWriter("data"); !isCurrent {
+			wantEqual(t, strings.Contains(s.explain(), "blixard volume recover data --from bee"), true)
+			s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
+		}
+		wantValues(t, copies.InSet(s.Volume("data")), s.bee)
+		wantEqual(t, s.wantAssigned("db").Run, false)
+		wantEqual(t, strings.Contains(s.explain(), "data has been copied back"), true)
+		revision := s.VM("db").AssignmentRevision
+		s.runHosts()
+		wantValues(t, copies.InSet(s.Volume("data")), s.ant, s.bee)
+		wantEqual(t, s.VM("db").Placement.NodeId == s.ant && s.VM("db").AssignmentRevision > revision && s.wantAssigned("db").Run, true)
+	}
+}

@@ -40,10 +40,22 @@ type Group struct {
 	Target uint64
 	// IsInUse is set if an instance may have one of the volumes open.
 	IsInUse bool
+	// IsAnchored is set if Host is the result of Anchor for a VM, and no VM on another host uses the volumes.
+	IsAnchored bool
 	// IsRestoring is the result of the function with that name.
 	IsRestoring bool
 	// Candidates yields the hosts that could run the VM and have so many MiB of disk, the emptiest first.
 	Candidates func(mib uint64) iter.Seq[*logv1.Node]
+}
+
+// mayOpen reports whether an instance may use a volume of the group. An anchored VM can't use a volume whose writer is
+// lost or on another host. A guest that still has a deleted file open gets no flush answered after a promotion.
+func (g Group) mayOpen(v *logv1.ClusterVolume) bool {
+	return g.IsInUse && !(g.IsAnchored && !v.Replication.Searching && (v.NodeId != g.Host || hasLostWriter(v)))
+}
+
+func hasLostWriter(v *logv1.ClusterVolume) bool {
+	return v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST
 }
 
 func isMember(n *logv1.Node) bool { return n.GetHost() != nil && !n.Lost }
@@ -74,11 +86,12 @@ func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 
 // Plan returns the next version of each replicated volume of a group, in the group's order.
 func (s Site) Plan(g Group) (edits []*Edit) {
+	g.IsAnchored = g.IsAnchored && isMember(s.Node(g.Host)) // the volumes of a removed host are lost while its guests may run
 	for _, v := range g.Volumes {
 		s.planned = edits
 		e := s.Edit(v)
 		if edits = append(edits, e); v.Replication.RecoverFrom != 0 {
-			e.continueRecovery(g.IsInUse && !(v.Replication.Searching && g.Host == v.Replication.RecoverFrom))
+			e.continueRecovery(g.mayOpen(v) && !(v.Replication.Searching && g.Host == v.Replication.RecoverFrom))
 		}
 		if e.Volume.Replication.Searching {
 			e.continueSearch()
@@ -94,9 +107,7 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 	if slices.ContainsFunc(edits, func(e *Edit) bool { return e.Volume.Replication.Searching || e.Volume.NodeId == 0 }) {
 		return edits
 	}
-	if !g.IsInUse {
-		s.promoteIdle(g, edits)
-	}
+	s.promoteIdle(g, edits)
 	hosts := s.chooseHosts(g, edits)
 	for _, e := range edits {
 		e.moveCopies(hosts[:min(len(hosts), Wanted(e.Volume))], g.Target)
@@ -128,7 +139,13 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 		hosts := Startable(v)
 		best := cmp.Or(g.Host, edits[0].Volume.NodeId)
 		canJoin := best != v.NodeId && slices.Contains(hosts, best) && isGood(best)
-		if v.NodeId == g.Host || len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) && !canJoin {
+		switch {
+		case g.mayOpen(v), v.NodeId == g.Host && !hasLostWriter(v):
+			continue
+		case g.IsAnchored && slices.Contains(hosts, g.Host):
+			e.Promote(g.Host)
+			continue
+		case len(hosts) == 0 || hosts[0] == v.NodeId && isGood(v.NodeId) && !canJoin:
 			continue
 		}
 		mayWrite := isGood

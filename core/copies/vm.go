@@ -13,11 +13,45 @@ func Survives(vm *logv1.VM) bool {
 	return len(vm.GetCopyNodes()) > 0 && vm.Spec.GetOnHostLoss() != logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 }
 
-// IsRestoring reports whether the mirrors of a VM must stay outside the set, because its host is about to replace its disks
-// with those of a snapshot. A VM that is paused has not begun with that, or has finished. Both arguments may be nil.
+// IsRestoring reports whether a snapshot is about to replace the disks of a VM, whose mirrors must then stay outside the set.
+// A paused VM has not begun with that, or has finished. Both arguments may be nil.
 func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
 	return vm.GetRestore() != nil && vm.Placement != nil && vm.Run && vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED &&
 		from.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
+}
+
+// Anchor returns the host that a VM does not leave for a copy of its volumes, or 0. The VM has disks without copies or a
+// snapshot there, or has finished there. After the loss of the writer's file, the data are copied back to that host.
+func Anchor(vm *logv1.VM) uint64 {
+	if p := vm.Placement; p != nil {
+		if len(vm.Disks) > 0 || hasFinished(vm) {
+			return p.NodeId
+		}
+		return 0
+	}
+	for _, d := range vm.Disks {
+		if (d.Made || d.WrittenBy != nil) && d.Missing == "" && vm.Spec.OnHostLoss != logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+			return d.NodeId
+		}
+	}
+	return vm.Restore.GetNodeId()
+}
+
+func hasFinished(vm *logv1.VM) bool {
+	return vm.Run && vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
+}
+
+// NewGroup returns a group without volumes, for the VMs that use one.
+func NewGroup(users []*logv1.VM) (g Group) {
+	for _, vm := range users {
+		if g.IsInUse = g.IsInUse || vm.Placement != nil; Anchor(vm) != 0 && (g.Host == 0 || vm.Placement != nil) {
+			g.Host = Anchor(vm)
+		}
+	}
+	g.IsAnchored = g.Host != 0 && g.IsInUse && !slices.ContainsFunc(users, func(vm *logv1.VM) bool {
+		return vm.Searching || vm.Placement != nil && vm.Placement.NodeId != g.Host
+	})
+	return g
 }
 
 // CommonHosts returns VM.copy_nodes. The result is nil if the VM has data that no mirror has.
@@ -55,9 +89,10 @@ func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
 }
 
 // AwaitsWriter reports whether a placed VM can't start, because its host is not the writer of a replicated volume.
+// A VM that has finished waits for nothing, and its host would forget that after an order to stop.
 func (s Site) AwaitsWriter(vm *logv1.VM) bool {
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
-		return v.Replication.Searching || v.NodeId != vm.Placement.NodeId
+		return v.Replication.Searching || v.NodeId != vm.Placement.NodeId && !hasFinished(vm)
 	})
 }
 
@@ -76,6 +111,11 @@ func (s Site) MustLeave(vm *logv1.VM) bool {
 // fits reports whether a host could run the VM now.
 func (s Site) Describe(vm *logv1.VM, fits func(*logv1.Node) bool) string {
 	volumes := s.VolumesOf(vm)
+	for _, v := range volumes {
+		if host := s.Node(Anchor(vm)); host != nil && len(InSet(v)) > 0 && !slices.Contains(InSet(v), host.Id) && !vm.Deleting {
+			return "; " + s.whyNotBack(v, host)
+		}
+	}
 	if len(volumes) == 0 || vm.Placement == nil || vm.Deleting {
 		return ""
 	}
@@ -98,4 +138,15 @@ func (s Site) Describe(vm *logv1.VM, fits func(*logv1.Node) bool) string {
 		}
 	}
 	return "; " + text.CopiesNotCurrent.With()
+}
+
+// whyNotBack describes the wait for a current copy of a volume on the result of Anchor.
+func (s Site) whyNotBack(v *logv1.ClusterVolume, host *logv1.Node) string {
+	switch {
+	case On(v, host.Id) == nil && hasOtherFile(v, host):
+		return text.CopyBackBlocked.With(v.Name, host.Name)
+	case On(v, host.Id) == nil && s.freeMiB(host) < v.Spec.SizeMib:
+		return text.CopyBackLacksSpace.With(v.Name, host.Name, v.Spec.SizeMib)
+	}
+	return text.CopyBack.With(v.Name, host.Name)
 }

@@ -32,12 +32,18 @@ var (
 	CopiesLackMemory  = define("CopiesLackMemory", "%[1]s has all its data, but could not run it now", "")
 	CopiesNeedRestart = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
 	CopiesNotCurrent  = define("CopiesNotCurrent", "it would not survive the loss of its host, because no other host has a current copy of all its data", "")
-	CopyOnTargetLost  = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
-	IsOnLeftHost      = define("IsOnLeftHost", "is on the host that the VM has left", "")
-	LeavesFailedDisk  = define("LeavesFailedDisk", "the VM moves to a host with a current copy of its disks", "")
-	NoCurrentCopy     = define("NoCurrentCopy", "has no current copy of %[1]s", "")
-	OrRecoverVolume   = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")
-	OwnMountInSpec    = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
+	CopyBack          = define("CopyBack",
+		"the VM stays on %[2]s, and can start when %[1]s has been copied back there; 'blixard volume list' shows the progress", "")
+	CopyBackBlocked = define("CopyBackBlocked",
+		"%[1]s is copied back to %[2]s when you have attached or deleted its old file there; see 'blixard disk list --left'", "")
+	CopyBackLacksSpace = define("CopyBackLacksSpace",
+		"the VM stays on %[2]s, and %[1]s is copied back there when you have freed %[3]s MiB of disk", "")
+	CopyOnTargetLost = define("CopyOnTargetLost", "a copy on %[1]s is not up to date any more", "")
+	IsOnLeftHost     = define("IsOnLeftHost", "is on the host that the VM has left", "")
+	LeavesFailedDisk = define("LeavesFailedDisk", "the VM moves to a host with a current copy of its disks", "")
+	NoCurrentCopy    = define("NoCurrentCopy", "has no current copy of %[1]s", "")
+	OrRecoverVolume  = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")
+	OwnMountInSpec   = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
 
 	RecoverFromSilent = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")
 	RecoverHasCurrent = define("RecoverHasCurrent", "%[1]s has a current copy, so nothing has to be given up for the one on %[2]s",

@@ -37,16 +37,6 @@ func (w *env) awaitsRecovery(v *logv1.ClusterVolume) bool {
 	return last != nil && (last.Session != nil && !isWriter || slices.ContainsFunc(last.Members, func(id *logv1.CopyID) bool { return !exists(id) }))
 }
 
-// isHeldInPlace reports whether the lost file of a volume's writer rightly stays unreplaced. A VM on its host has
-// ended for the last time, or has disks without copies.
-func (w *env) isHeldInPlace(v *logv1.ClusterVolume) bool {
-	return v.GetReplication() != nil && v.Status.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST &&
-		slices.ContainsFunc(world.SortedValues(w.Newest.VMs), func(vm *logv1.VM) bool {
-			holds := slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid })
-			return holds && vm.Placement != nil && (len(vm.Disks) > 0 || vm.Run && vm.FinishedRun == vm.RunGeneration)
-		})
-}
-
 // copyMismatch describes what keeps a replicated volume with a usable writer from rest, or returns "".
 // The copies on usable hosts must be in the set, and as many as the spec has, if hosts for them exist.
 func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string {

@@ -321,7 +321,7 @@ func hasLocalData(s *logv1.VMSpec) bool {
 
 // lacksData reports whether a volume can't be used, and its status has the true reason.
 func (w *env) lacksData(v *logv1.ClusterVolume) bool {
-	if w.awaitsRecovery(v) || w.isHeldInPlace(v) {
+	if w.awaitsRecovery(v) {
 		return true
 	}
 	if m := w.ByID(v.GetNodeId()); m != nil && m.Volumes[v.Uid] == nil {

@@ -54,7 +54,7 @@ var copyBugs = []Mutant{
 		Story: replaceCopyDuringAdd, Config: twoHosts,
 	},
 	{Name: "OutdatedCopyPromoted", What: "a copy outside the set becomes the writer", Caught: []string{startsInSet}, Harder: sim.Copies},
-	{Name: "RestoreBesideMirror", What: "a snapshot replaces the writer's file while a mirror is in the set", Caught: []string{restoresAlone}, Harder: sim.Copies},
+	{Name: "RestoreBesideMirror", What: "a snapshot replaces a file while a mirror is in the set", Caught: []string{restoresAlone}, Harder: sim.Copies},
 	{Name: "OldCopyGoesFirst", What: "a copy is retired before its replacement is in the set", Caught: []string{keepsCopies}, Harder: sim.Copies},
 	{
 		Name: "RecoveryOverwrites", What: "the old writer becomes a mirror of a recovered copy", Caught: []string{keepsWriter, setIsCurrent},

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 )
@@ -330,4 +331,33 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 	r.awaitCounting(third.Name)
 	r.checkNoLostWrites()
 	r.checkClosedAndEqual(third, r.awaitCopy())
+}
+
+// A VM with a disk without copies stays on its host, and gets a lost volume back from the mirror.
+func TestLostVolumeIsCopiedBack(t *testing.T) {
+	skipUnlessSlow(t)
+	guestFiles(t)
+	t.Parallel()
+	c := startCluster(t, 3, longLease)
+	create := pushGuest(c)
+	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
+	c.Must(create("roamer", "--volume", "data", "--disk", "name=plain,size=8", "--cmdline", roamCmdline)...)
+	r := watchRoamer(c)
+	host := c.HostOf("roamer")
+	c.Eventually(120*time.Second, "the volume has a current mirror", func() error {
+		state, err := stateOf(testContext(t), c.Client())
+		if err == nil && len(copies.InSet(state.Volume("data"))) < 2 {
+			return fmt.Errorf("%s", c.Run("volume", "list"))
+		}
+		return err
+	})
+	host.must(os.RemoveAll(copyDirs(host)[0]))
+	c.Eventually(180*time.Second, "the guest has started again", func() error {
+		if strings.Count(r.consoleOutput(), "has counted to") < 2 {
+			return fmt.Errorf("%s", c.Run("vm", "explain", "roamer"))
+		}
+		return nil
+	})
+	r.awaitCounting(host.Name)
+	r.checkNoLostWrites()
 }

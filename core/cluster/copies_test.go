@@ -284,16 +284,16 @@ func newRestoringFixture(t *testing.T) copyFixture {
 
 func TestMirrorsStayOutsideTheSetDuringARestore(t *testing.T) {
 	s := newRestoringFixture(t)
-	mayReplace := func() bool { return replica.MayReplace(s.wantAssigned("db").Volumes[0].Volume.Replication) }
+	mayReplace := func() bool { return replica.MayReplace(s.assignmentFor(s.VM("db"), s.ant).Volumes[0].Volume.Replication) }
 	wantEqual(t, mayReplace(), false)
 	s.runHosts()
-	s.wantSet(s.ant)
+	wantFields(t, s.VM("db"), fields{"CopyNodes": nil})
 	wantEqual(t, mayReplace(), true)
 
 	s.accept(&logv1.PowerOp{Name: "db", Run: true, Restart: true})
 	wantEqual(t, mayReplace(), false)
 	s.runHosts()
-	s.wantSet(s.ant, s.bee)
+	wantFields(t, s.VM("db"), fields{"CopyNodes": []uint64{s.bee}})
 }
 
 func TestRestoreIsGivenUpWhenTheVMLeavesItsFailedDisk(t *testing.T) {
@@ -301,7 +301,7 @@ func TestRestoreIsGivenUpWhenTheVMLeavesItsFailedDisk(t *testing.T) {
 	s.loseWriter(s.VM("db").Volumes[0].Volume)
 	gone := observationOf(s.VM("db"), vmRunning)
 	gone.Removed = true
-	s.reportFrom(s.ant, &logv1.HostReportOp{Observations: []*logv1.Observation{gone}})
+	s.sendReport(s.ant, gone)
 	s.apply(&logv1.PlaceOp{})
 	wantFields(t, s.VM("db"), fields{"Placement.NodeId": s.bee, "Restore": nil})
 }
@@ -340,6 +340,6 @@ func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
 		revision := s.VM("db").AssignmentRevision
 		s.runHosts()
 		wantValues(t, copies.InSet(s.Volume("data")), s.ant, s.bee)
-		wantEqual(t, s.VM("db").Placement.NodeId == s.ant && s.VM("db").AssignmentRevision > revision && s.wantAssigned("db").Run, true)
+		wantEqual(t, s.VM("db").Placement.NodeId == s.ant && s.VM("db").AssignmentRevision > revision && s.assignmentFor(s.VM("db"), s.ant).Run, true)
 	}
 }

@@ -285,6 +285,9 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 	if back := r.awaitCopy(); back != mirror {
 		t.Fatalf("the second copy is on %s, and not on %s", back.Name, mirror.Name)
 	}
+	c.Await("roamer", 60*time.Second, "the lease is short again", func(v *logv1.VM, _ string) bool {
+		return v.GetPlacement().GetLease() == logv1.LeaseClass_LEASE_CLASS_SHORT
+	})
 	writer.Lose()
 	c.Must("--no-wait", "vm", "resume", "roamer")
 	r.awaitCounting(mirror.Name)

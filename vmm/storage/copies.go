@@ -134,6 +134,8 @@ func (v *Volumes) syncServers() {
 		case err != nil, !v.isRaw(r), v.busy[uid] != "", !blockserver.HasLabel(v.dirOf(uid)):
 		case isMirror(o) && (!isWritten || v.guests[uid] != nil && !v.guests[uid].isActive), !isWritten && replica.NeedsSession(o.Replication):
 			wants = append(wants, blockserver.Want{Volume: uid, Dir: v.dirOf(uid), Order: o})
+		default:
+			wants = append(wants, blockserver.Want{Volume: uid, Order: o, IsIdle: true})
 		}
 	}
 	for uid, g := range v.guests {

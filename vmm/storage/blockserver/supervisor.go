@@ -47,6 +47,8 @@ type Want struct {
 	Order *logv1.VolumeOrder
 	// Guest is the name from NewGuestName, for a process under a shim. Otherwise the order decides the role.
 	Guest string
+	// IsIdle is set if the copy needs no block server. The order is then only for one that is closing.
+	IsIdle bool
 }
 
 func (w Want) isMirror() bool { return w.Guest == "" && !w.Order.GetReplication().GetWriter() }
@@ -133,8 +135,11 @@ func (s *Supervisor) Set(wants []Want) {
 	defer s.mu.Unlock()
 	names, orders := map[string]bool{}, map[string]*logv1.VolumeOrder{}
 	for _, want := range wants {
+		if orders[want.Volume] = want.Order; want.IsIdle {
+			continue
+		}
 		name := want.socketName()
-		names[name], orders[want.Volume] = true, want.Order
+		names[name] = true
 		if w := s.workers[name]; w == nil || w.isStopping {
 			s.startWorker(name, want, false)
 		}

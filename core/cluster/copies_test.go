@@ -343,3 +343,16 @@ func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
 		wantEqual(t, s.VM("db").Placement.NodeId == s.ant && s.VM("db").AssignmentRevision > revision && s.assignmentFor(s.VM("db"), s.ant).Run, true)
 	}
 }
+
+func TestRemovedHostOfAnotherVolumeDoesNotCountAsACopy(t *testing.T) {
+	s := newCopyFixture(t)
+	s.accept(&logv1.CreateVolumeOp{Name: "plain", Host: "ant", Spec: &logv1.VolumeSpec{SizeMib: 1}})
+	spec := clone(s.VM("db").WrittenSpec)
+	spec.Volumes = append(spec.Volumes, &logv1.VolumeMount{Volume: "plain", ReadOnly: true})
+	s.accept(updateCmd("db", spec))
+	s.fenceHost(s.ant, false)
+	s.fenceHost(s.ant, true)
+	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
+	s.runHosts()
+	wantValues(t, copies.InSet(s.Volume("data")), s.bee, s.cat)
+}

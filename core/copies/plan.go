@@ -87,6 +87,9 @@ func (s Site) IsBeingCopied(v *logv1.ClusterVolume) bool {
 // Plan returns the next version of each replicated volume of a group, in the group's order.
 func (s Site) Plan(g Group) (edits []*Edit) {
 	g.IsAnchored = g.IsAnchored && isMember(s.Node(g.Host)) // the volumes of a removed host are lost while its guests may run
+	if !g.IsInUse && !isMember(s.Node(g.Host)) {
+		g.Host = 0
+	}
 	for _, v := range g.Volumes {
 		s.planned = edits
 		e := s.Edit(v)

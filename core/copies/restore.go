@@ -96,7 +96,7 @@ func (e *Edit) continueSearch() {
 		}
 	case own != nil && own.Id.Copy == v.Copy && !own.Label.Partial: // no session has ever begun
 		e.endSearch(own)
-	case own == nil: // the file has no label or does not exist, as its host will report
+	case own == nil || own.Id.Copy != v.Copy && own.Label.Partial: // the file has no label or does not exist, as its host will report
 		v.Replication, v.Status.Message = &logv1.Replication{}, ""
 		e.Reorder()
 	}

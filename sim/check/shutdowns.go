@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/newest"
@@ -95,7 +97,8 @@ func (ck *shutdownsChecker) onEntry(w *env, n *newest.State) {
 		}
 		i, st := ck.stopped[vm.Uid], vm.Status
 		isFinal := vm.FinishedRun == vm.RunGeneration && st.Attempt == i.Attempt
-		if p.Incarnation.GetIndex() == i.Index && (isFinal || st.LastFailure.GetAttempt() == i.Attempt) && wasAskedToStop(w.ByID(p.NodeId), i) {
+		hasFailed := st.LastFailure.GetAttempt() == i.Attempt && !proto.Equal(st.LastFailure, c.Old.GetStatus().GetLastFailure())
+		if p.Incarnation.GetIndex() == i.Index && (isFinal || hasFailed) && wasAskedToStop(w.ByID(p.NodeId), i) {
 			w.FailRun(isNoFailure, "index %d: a shutdown has stopped %s, and its status is %v", n.Index, i, st)
 		}
 	}

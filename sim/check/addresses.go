@@ -21,8 +21,6 @@ type addressesChecker struct {
 	owner     map[string]string   // "10.0.0.2", "02:...", "node 3 port 8080/1" -> uid
 	byVM      map[string][]string // the same, by uid
 	usedCount uint32              // addresses of NetworkName that VMs have in the newest state
-	// backupSpecs has the spec generations in the backup, by uid. A restore raises them.
-	backupSpecs map[string]uint32
 }
 
 const (
@@ -33,17 +31,11 @@ const (
 )
 
 func (ck *addressesChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = addressesChecker{owner: map[string]string{}, backupSpecs: map[string]uint32{}} })
+	eachGeneration(w, func() { *ck = addressesChecker{owner: map[string]string{}} })
 	onEntry(w, ck.onEntry)
 	on(w, func(e world.StateFollowed) { ck.checkUsage(w, e.State) })
 	on(w, func(world.StateLoaded) { ck.loadState(w, &w.Newest) })
 	on(w, func(e world.GuestStarted) { ck.checkGuest(w, e.Guest) })
-	on(w, func(world.RestoreBegun) {
-		w.Backup.VMs("", func(vm *logv1.VM) bool {
-			ck.backupSpecs[vm.Uid] = vm.SpecGeneration
-			return true
-		})
-	})
 }
 
 // heldBy returns the addresses, ports and devices in a VM's record.
@@ -181,12 +173,8 @@ func (ck *addressesChecker) checkUsage(w *env, v *cluster.State) {
 // checkGuest checks that a guest's addresses still belong to its VM.
 func (ck *addressesChecker) checkGuest(w *env, g *world.Guest) {
 	n := &w.Newest
-	if w.mayBeMisplaced(g) {
+	if w.mayBeMisplaced(g) || w.hasSpecAfterBackup(g) {
 		return
-	}
-	if w.Generation > 1 && g.Dir.SpecGeneration > ck.backupSpecs[g.Instance.UID] &&
-		g.Dir.SpecGeneration < w.Backup.VMByUID(g.Instance.UID).GetSpecGeneration() {
-		return // the backup lacks the guest's spec, and its host is about to restart it: see docs/backup.md
 	}
 	for _, i := range g.Nets {
 		w.checks["addresses"]++

@@ -23,6 +23,8 @@ type env struct {
 	used    coverage.Fields
 	// patience, if set, replaces convergenceLimit.
 	patience time.Duration
+	// backupSpecs has the spec generations in the backup, by uid. A restore raises them.
+	backupSpecs map[string]uint32
 
 	access    accessChecker
 	requests  requestsChecker

@@ -17,6 +17,13 @@ import (
 type placedChecker struct{}
 
 func (ck *placedChecker) subscribe(w *env) {
+	on(w, func(world.RestoreBegun) {
+		w.backupSpecs = map[string]uint32{}
+		w.Backup.VMs("", func(vm *logv1.VM) bool {
+			w.backupSpecs[vm.Uid] = vm.SpecGeneration
+			return true
+		})
+	})
 	onEntry(w, ck.onEntry)
 	on(w, func(world.StateLoaded) { ck.checkAllGuests(w) })
 	on(w, func(e world.GuestStarted) { ck.checkGuest(w, e.Guest, "is started") })
@@ -144,4 +151,11 @@ func requestedRuns(vm *logv1.VM) uint32 { return vm.GetRunGeneration() + vm.GetP
 func (w *env) mayBeMisplaced(g *world.Guest) bool {
 	return w.Newest.VMs == nil || w.Newest.Meta.GetUnsettled() || g.Orphan ||
 		w.clients.WronglyOff[g.Machine.ID] && g.Dir.LooserLease().Class == logv1.LeaseClass_LEASE_CLASS_NONE
+}
+
+// hasSpecAfterBackup reports whether a guest has continued through a restore with a spec that the backup lacks. The host is
+// about to restart it: see docs/backup.md.
+func (w *env) hasSpecAfterBackup(g *world.Guest) bool {
+	runs := g.Dir.SpecGeneration
+	return w.Generation > 1 && runs > w.backupSpecs[g.Instance.UID] && runs < w.Backup.VMByUID(g.Instance.UID).GetSpecGeneration()
 }

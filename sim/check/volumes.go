@@ -181,7 +181,7 @@ func (ck *volumesChecker) onArrival(v *world.Volume) {
 // checkGuest checks that a guest's VM holds its open volumes in the newest state.
 func (ck *volumesChecker) checkGuest(w *env, g *world.Guest) {
 	n := &w.Newest
-	if w.mayBeMisplaced(g) {
+	if w.mayBeMisplaced(g) || w.hasSpecAfterBackup(g) {
 		return
 	}
 	if g.Dir.HandedOver != 0 && g.Instance.Generation < w.Generation {

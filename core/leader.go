@@ -215,8 +215,8 @@ func (l *leader) maybeSettle() {
 	}
 }
 
-// isHostUnaccounted reports whether a host from before a restore is not known to be off, and has not reported that it
-// runs only VMs that are placed on it. A host's VMs are recorded by then (Host.unsearched), so
+// isHostUnaccounted reports whether a host from before a restore may run a VM that is not placed on it.
+// A host's VMs are recorded by then (Host.unsearched), so
 // none is placed elsewhere before the SettleOp is applied.
 func (l *leader) isHostUnaccounted(n *logv1.Node) bool {
 	h := n.Host

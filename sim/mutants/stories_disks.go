@@ -219,7 +219,7 @@ func startOrphan(s *sim.Story) {
 	s.Inject(fault.ShimKill{Node: host.Number()})
 }
 
-// A VM is placed after the backup, and outlives its shim. Its host misses the restore.
+// A VM is placed after the backup, and outlives its shim. The host misses the restore.
 func orphanAfterBackup(s *sim.Story) {
 	createWaitingVM(s)
 	s.Wait(5 * time.Second)
@@ -261,7 +261,7 @@ func slowerKillsAfterBackup(s *sim.Story) {
 	s.Wait(2 * time.Minute)
 }
 
-// A host is confirmed to be off in the backup. It returns, gets a VM, and misses the restore.
+// A host is confirmed to be off in the backup. The host returns, gets a VM, and misses the restore.
 func switchedOnAfterBackup(s *sim.Story) {
 	host := s.Machines[1]
 	s.MustDo(client.Cordon, "n1", nil)

@@ -16,8 +16,8 @@ func Survives(vm *logv1.VM) bool {
 // IsRestoring reports whether a snapshot is about to replace the disks of a VM, whose mirrors must then stay outside the set.
 // A paused VM has not begun with that, or has finished. Both arguments may be nil.
 func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
-	return vm.GetRestore() != nil && vm.Placement != nil && vm.Run && vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED &&
-		from.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
+	return vm.GetRestore() != nil && vm.Placement != nil && !vm.Placement.Held && vm.Run && !hasFinished(vm) &&
+		vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED && from.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
 }
 
 // Anchor returns the host that a VM does not leave for a copy of its volumes, or 0. The VM has disks without copies or a

@@ -112,6 +112,14 @@ type Config struct {
 	Store string   `json:"store,omitempty"`
 	// Writable has the volumes and shares that are not read-only, and the devices.
 	Writable []string `json:"writable,omitempty"`
+	// Volumes can have copies, and OtherStorage prevents them.
+	Volumes      []volume `json:"volumes,omitempty"`
+	OtherStorage []string `json:"other_storage,omitempty"`
+}
+
+type volume struct {
+	Image   string `json:"image"`
+	SizeMiB uint64 `json:"size_mib"`
 }
 
 // IsHostPath reports whether the path of a share or volume names a file of the host, which the host must
@@ -135,6 +143,9 @@ func configOf(m *logv1.MicrovmConfig) Config {
 		HostVolumes: list(m.HostVolumes), HostInterfaces: list(m.HostInterfaces), PCIDevices: list(m.PciDevices),
 		HostLinks: list(m.HostLinks), NeedsBridgeHelper: m.NeedsBridgeHelper,
 	}
+	for _, v := range m.Volumes {
+		c.Volumes = append(c.Volumes, volume{v.Image, v.SizeMib})
+	}
 	for _, p := range m.Ports {
 		c.Ports = append(c.Ports, port{p.Address, p.HostPort, p.GuestPort, p.Protocol == logv1.Protocol_PROTOCOL_UDP})
 	}
@@ -150,9 +161,12 @@ func (c *Config) Record() (*logv1.MicrovmConfig, error) {
 		Hypervisor: logv1.Hypervisor(logv1.Hypervisor_value["HYPERVISOR_"+strings.ToUpper(strings.ReplaceAll(c.Hypervisor, "-", "_"))]),
 		Vcpus:      c.VCPUs, MemoryMib: c.MemoryMiB, DiskMib: c.DiskMiB,
 		HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PCIDevices, HasInterfaces: c.HasInterfaces,
-		HostLinks: c.HostLinks, NeedsBridgeHelper: c.NeedsBridgeHelper,
+		HostLinks: c.HostLinks, NeedsBridgeHelper: c.NeedsBridgeHelper, OtherStorage: c.OtherStorage,
 		// No guest can write to the store.
 		Stateless: !slices.ContainsFunc(c.Writable, func(p string) bool { return !path.IsAbs(p) || IsHostPath(p, c.Store) }),
+	}
+	for _, v := range c.Volumes {
+		m.Volumes = append(m.Volumes, &logv1.MicrovmVolume{Image: v.Image, SizeMib: v.SizeMiB})
 	}
 	for _, p := range c.Paths {
 		if IsHostPath(p, c.Store) {

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -203,14 +204,18 @@ func promoteVolumes(tx *tx, vm *logv1.VM, node uint64) {
 // followCopies updates a VM's copy_nodes and lease, continues its live migration, and releases it from a host that it can't stay on.
 func followCopies(tx *tx, old *logv1.VM) {
 	vm := copyVM(old)
-	vm.Disks = slices.DeleteFunc(vm.Disks, func(d *logv1.VMDisk) bool { return ownVolume(tx.State, vm, d.Name).GetStatus().GetMade() })
+	vm.Disks = slices.DeleteFunc(vm.Disks, func(d *logv1.VMDisk) bool { return vmspec.IsInVolumes(vm.Spec, d.Name, tx.Volume) })
 	vm.CopyNodes = copySite(tx.State).CommonHosts(vm)
+	if vmspec.NixBuilt(vm.Spec) && !slices.Equal(copySite(tx.State).PrebuildHosts(vm), vm.PreparedNodes) {
+		tx.choosePrebuildHosts(vm)
+	}
 	node := tx.Node(vm.Placement.GetNodeId())
 	if node == nil && vm.Restore != nil && !vm.Restore.Clone { // the snapshot would tie the VM to the host that it has left
 		vm, _ = tx.cancelRestore(vm, &logv1.Node{}, text.IsOnLeftHost.With())
 		tx.retryPending()
 	}
-	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) || vm.Restore != old.Restore {
+	if len(vm.Disks) != len(old.Disks) || !slices.Equal(vm.CopyNodes, old.CopyNodes) || vm.Restore != old.Restore ||
+		!slices.Equal(vm.PreparedNodes, old.PreparedNodes) {
 		tx.putRecord(vmKey(vm.Name), vm)
 		tx.retryDrains()
 		for _, id := range []uint64{node.GetId(), vm.GetMigration().GetOther().GetNodeId()} {

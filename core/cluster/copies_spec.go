@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
@@ -17,6 +18,17 @@ import (
 // ownVolume returns the volume that holds a VM's disk, or nil.
 func ownVolume(s *State, vm *logv1.VM, disk string) *logv1.ClusterVolume {
 	return s.Volume(vmspec.OwnMount(vm.Spec, disk).GetVolume())
+}
+
+// ownHolds returns a hold of each volume that a VM owns, also of those that its spec has dropped.
+func ownHolds(s *State, vm *logv1.VM) (holds []*logv1.VolumeHold) {
+	s.idx.Replicated.Ascend(vm.Name+".", func(name string, _ struct{}) bool {
+		if v := s.Volume(name); v.Owner == vm.Uid {
+			holds = append(holds, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
+		}
+		return strings.HasPrefix(name, vm.Name+".")
+	})
+	return holds
 }
 
 // ownVolumeUID returns the uid of an own volume that the current entry creates.
@@ -42,7 +54,7 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 	for _, m := range vm.Spec.Volumes {
 		v, size := tx.Volume(m.Volume), vmspec.SizeOfOwn(vm.Spec, m)
 		switch {
-		case m.Own && v == nil && old != nil && (old.Searching || old.Restore != nil || len(missingDisks(old)) > 0):
+		case m.Own && v == nil && old != nil && (copies.AwaitsDisks(old) || len(missingDisks(old)) > 0):
 			return nil, nil, refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
 		case m.Own && v == nil:
 			v = tx.newVolume(m.Volume, ownVolumeUID(tx.State, m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
@@ -72,7 +84,7 @@ func storeVolumeCopies(tx *tx, vm *logv1.VM, edits []*copies.Edit, created []*lo
 		storeEdit(tx, e)
 	}
 	for _, v := range created {
-		if vm.Spec.Copies > 1 {
+		if vm.Spec.Copies > 1 || v.Owner != "" {
 			v.Spec.Copies, v.Replication = vm.Spec.Copies, &logv1.Replication{}
 		}
 		tx.putRecord(volumeKey(v.Name), v)

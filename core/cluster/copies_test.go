@@ -284,7 +284,9 @@ func newRestoringFixture(t *testing.T) copyFixture {
 
 func TestMirrorsStayOutsideTheSetDuringARestore(t *testing.T) {
 	s := newRestoringFixture(t)
-	mayReplace := func() bool { return replica.MayReplace(s.assignmentFor(s.VM("db"), s.ant).Volumes[0].Volume.Replication) }
+	mayReplace := func() bool {
+		return replica.MayReplace(s.assignmentFor(s.VM("db"), s.ant).Volumes[0].Volume.Replication)
+	}
 	wantEqual(t, mayReplace(), false)
 	s.runHosts()
 	wantFields(t, s.VM("db"), fields{"CopyNodes": nil})

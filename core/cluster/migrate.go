@@ -204,7 +204,7 @@ func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
 	offline := offlineAdvice(vm)
 	p, st := vm.Placement, vm.GetStatus()
 	kind := hypervisor.Get(hypervisorOf(vm))
-	why, advice = whyNixNotLive(vm)
+	why, advice = vmspec.WhyNixNotLive(vm)
 	switch {
 	case kind == nil:
 		return text.HypervisorUnknown.With(), offline

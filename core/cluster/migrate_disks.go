@@ -21,7 +21,9 @@ import (
 // Until the switch, the source has all data, and starts the VM again when the move ends.
 
 // copiesDisks reports whether an offline move of a VM copies its disks.
-func copiesDisks(vm *logv1.VM) bool { return vmspec.NixBuilt(vm.Spec) && staysWithData(vm) }
+func copiesDisks(vm *logv1.VM) bool {
+	return vmspec.NixBuilt(vm.Spec) && len(vm.Volumes) == 0 && staysWithData(vm)
+}
 
 // StoppedForMigration reports whether a VM must not run, because its disks are being copied.
 func StoppedForMigration(vm *logv1.VM) bool {

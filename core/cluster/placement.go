@@ -24,7 +24,7 @@ func scheduleHost(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	host.Labels, host.Nix, host.Links, host.BridgeHelper = LabelsOf(n), f.GetNix(), f.GetLinks(), f.GetBridgeHelper()
 	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect(), h.GetShutdown() != nil
 	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil
-	host.NoKVM = f.GetKvm() != nil && !f.Kvm.Usable
+	host.NoKVM, host.DiskFiles = f.GetKvm() != nil && !f.Kvm.Usable, f.GetDiskFiles()
 	if d := f.GetDiskShortage(); d != nil {
 		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
 	}
@@ -92,8 +92,8 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 	if layers := bootspec.LayerMiB(spec.GetImage()); layers > 0 && vmspec.OwnMount(spec, bootspec.LayerDisk) == nil {
 		n.DiskMiB -= layers - layers*1000/s.layerOvercommit()
 	}
-	n.DiskMiB += vmspec.NixosDiskMiB(spec.GetNixos()) + spec.GetFlake().GetConfig().GetDiskMib()
-	n.Interfaces, n.Devices = vmspec.HostInterfaces(spec), neededDevices(spec)
+	n.DiskMiB += vmspec.PlainNixMiB(spec)
+	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), neededDevices(spec), vmspec.NeedsDiskFiles(spec)
 	n.Links, n.BridgeHelper = spec.GetFlake().GetConfig().GetHostLinks(), spec.GetFlake().GetConfig().GetNeedsBridgeHelper()
 	for _, p := range hostPorts(spec) {
 		n.Ports = append(n.Ports, schedulePort(p))

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -19,29 +18,6 @@ func hypervisorOf(vm *logv1.VM) logv1.Hypervisor {
 		return h
 	}
 	return vm.Placement.GetHypervisor()
-}
-
-// whyNixNotLive returns why a VM built by Nix can't migrate live, or "". advice is set only if there
-// is a better remedy than an offline move.
-func whyNixNotLive(vm *logv1.VM) (why, advice string) {
-	r := vm.Runner
-	switch {
-	case !vmspec.NixBuilt(vm.Spec):
-		return "", ""
-	case r == nil || vm.Fresh:
-		return text.IsBeingBuilt.With(), text.WaitForBuild.With(vm.Name)
-	case r.Stays != "":
-		return r.Stays, ""
-	}
-	if paths := vm.Spec.GetFlake().GetConfig().GetHostPaths(); len(paths) > 0 {
-		return text.UsesHostPath.With(paths[0]), ""
-	}
-	for _, v := range vm.Spec.GetNixos().GetVolumes() {
-		if p := v.GetData().GetPath(); strings.HasPrefix(p, "/") {
-			return text.VolumeIsHostFile.With(p), ""
-		}
-	}
-	return "", ""
 }
 
 // pinsFor returns the cluster's current pins for a NixOS spec, and otherwise nil.
@@ -117,16 +93,10 @@ func (s *State) Unrecorded(node uint64, list []*logv1.Prepared) (fresh []*logv1.
 }
 
 // choosePrebuildHosts sets vm.PreparedNodes, the other hosts that keep a copy of the VM's runner.
-// The current ones are kept, and then the emptiest suitable hosts are added. The choice is made only
+// Those of copies.Site.PrebuildHosts come first, and then the emptiest suitable hosts are added. The choice is made only
 // when the VM changes, not when a host joins.
 func (tx *tx) choosePrebuildHosts(vm *logv1.VM) {
-	var nodes []uint64
-	want, here := int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
-	for _, id := range vm.PreparedNodes {
-		if len(nodes) < want && id != here && tx.Node(id).GetHost() != nil {
-			nodes = append(nodes, id)
-		}
-	}
+	nodes, want, here := copySite(tx.State).PrebuildHosts(vm), int(vm.Spec.GetPrebuild()), vm.GetPlacement().GetNodeId()
 	if vm.Runner != nil && vm.Placement != nil {
 		n := tx.specNeed(vm.Spec)
 		for h := range tx.emptiestFirst(schedule.Need{}) {

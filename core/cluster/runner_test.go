@@ -85,7 +85,7 @@ func TestMigratableNixRunnerMigratesLive(t *testing.T) {
 	own.Hypervisor = qemu
 	own.GetNixos().Volumes = []*logv1.Volume{{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: "/srv/golden.raw", ReadOnly: true}}}}
 	vm := &logv1.VM{Spec: own, Runner: &logv1.Runner{}}
-	if why, _ := whyNixNotLive(vm); !strings.Contains(why, "/srv/golden.raw") {
+	if why, _ := vmspec.WhyNixNotLive(vm); !strings.Contains(why, "/srv/golden.raw") {
 		t.Errorf("%q", why)
 	}
 }

@@ -163,7 +163,7 @@ type change struct {
 // replaceSpec makes next the VM's new generation, and moves the old spec to the history. An
 // identical spec creates no generation, unless c.fresh is set.
 func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
-	spec, err := vmspec.WithOwnMounts(next.Spec, old)
+	spec, err := vmspec.WithOwnMounts(next.Spec, old, tx.Volume)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}
@@ -316,7 +316,7 @@ func (s *State) fallbackGeneration(vm *logv1.VM) *logv1.Generation {
 		return nil
 	}
 	for _, g := range slices.Backward(s.History(vm.Name)) {
-		if g.Runner != nil {
+		if g.Runner != nil && vmspec.SameMounts(g.Spec, vm.Spec) {
 			return g
 		}
 	}

@@ -53,10 +53,10 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp != nil {
 		return resp
 	}
-	if from == nil {
+	if from == nil && op.TakeOver == nil {
 		vm.Spec.Copies = vmspec.DefaultCopies(vm.Spec, min(tx.meta.Settings.GetDefaultCopies(), uint32(tx.hostCount)))
 	}
-	spec, err := vmspec.WithOwnMounts(vm.Spec, vm)
+	spec, err := vmspec.WithOwnMounts(vm.Spec, vm, tx.Volume)
 	if err != nil {
 		return &logv1.Response{Error: err}
 	}

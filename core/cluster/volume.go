@@ -406,7 +406,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 				o = copyOrder(s, v, c)
 			}
 			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: m.Own}
-			if d := diskOf(vm, m.Disk); m.Own && d != nil {
+			if d := diskOf(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil {
 				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: hasContent(d)}
 			}
 			list = append(list, config)
@@ -646,10 +646,10 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 }
 
 // freeVolumes deletes the own volumes of a dropped VM, and its others if its user asked for that. With
-// delete_after_end, the volumes of its image are deleted. Read-only volumes, and those that an
+// delete_after_end, the volumes of its image are deleted. Read-only volumes, and others that an
 // update has detached, are always kept.
 func (tx *tx) freeVolumes(vm *logv1.VM) {
-	for _, h := range vm.Volumes {
+	for _, h := range append(ownHolds(tx.State, vm), vm.Volumes...) {
 		v := tx.VolumeByUID(h.Uid)
 		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && isImageVolume(vm, h.Volume)) {
 			continue

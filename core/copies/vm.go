@@ -150,3 +150,35 @@ func (s Site) whyNotBack(v *logv1.ClusterVolume, host *logv1.Node) string {
 	}
 	return text.CopyBack.With(v.Name, host.Name)
 }
+
+// AwaitsDisks reports whether a VM is still to get the content of a disk: from a search, a snapshot or a directory of its host.
+func AwaitsDisks(vm *logv1.VM) bool {
+	return vm.Searching || vm.Restore != nil || slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.TakeOver != "" && !d.Made })
+}
+
+// PrebuildHosts returns the other hosts that must keep the Nix build of a VM ready, in ascending order. They are
+// those with a copy of one of its volumes, and the present ones up to the number in its spec.
+func (s Site) PrebuildHosts(vm *logv1.VM) (nodes []uint64) {
+	add := func(id uint64) {
+		if id != vm.Placement.GetNodeId() && s.Node(id).GetHost() != nil && !slices.Contains(nodes, id) {
+			nodes = append(nodes, id)
+		}
+	}
+	for _, h := range vm.Volumes {
+		if v := s.Volume(h.Uid); v != nil && !h.Leaving && vm.Spec.GetImage() == nil {
+			add(v.NodeId)
+			for _, c := range v.Copies {
+				if c.Mirror != nil {
+					add(c.NodeId)
+				}
+			}
+		}
+	}
+	for _, id := range vm.PreparedNodes {
+		if len(nodes) < int(vm.Spec.GetPrebuild()) {
+			add(id)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
+}

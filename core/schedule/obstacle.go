@@ -42,6 +42,7 @@ const (
 	CutOff
 	Link
 	BridgeHelper
+	DiskFiles
 )
 
 // Obstacle is one reason why a VM cannot go to a host.
@@ -135,6 +136,8 @@ func (o Obstacle) Text() string {
 		return text.HostHasNoLink.With(o.Want)
 	case BridgeHelper:
 		return text.HostHasNoBridgeHelper.With()
+	case DiskFiles:
+		return text.HostHasNoDiskFiles.With()
 	case Interface:
 		return text.HostInterfaceTaken.With(o.Want, o.Have)
 	case Device:
@@ -232,6 +235,9 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 	if need.BridgeHelper && !h.BridgeHelper {
 		to = append(to, Obstacle{Kind: BridgeHelper})
 	}
+	if need.DiskFiles && !h.DiskFiles {
+		to = append(to, Obstacle{Kind: DiskFiles})
+	}
 	for _, t := range h.Taken {
 		to = append(to, Obstacle{Kind: Ports, Want: t.Port.String(), Have: t.By, Where: t.Where})
 	}
@@ -249,7 +255,7 @@ func Obstacles(to []Obstacle, h *Host, need Need) []Obstacle {
 // another VM has to release a port.
 func (o Obstacle) Forever() bool {
 	switch o.Kind {
-	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface, NoNetworking, Rootless, Link, BridgeHelper:
+	case Hypervisors, KVM, Lacks, Nix, Label, Bridges, Shares, Folder, Ports, Interface, NoNetworking, Rootless, Link, BridgeHelper, DiskFiles:
 		return true
 	case CPU, Memory, Disk, Device:
 		return o.All

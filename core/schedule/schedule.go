@@ -39,6 +39,8 @@ type Host struct {
 	Links []string
 	// BridgeHelper is set if the host has qemu-bridge-helper.
 	BridgeHelper bool
+	// DiskFiles is set if the host can show a replicated volume as a file.
+	DiskFiles bool
 	// Networking is how the host connects VMs to routed networks.
 	Networking Networking
 	// CutOff lists the needed networks whose other VMs the host can't reach.
@@ -154,6 +156,8 @@ type Need struct {
 	Links []string
 	// BridgeHelper is set if it attaches to one through qemu-bridge-helper.
 	BridgeHelper bool
+	// DiskFiles is set if it needs its replicated volumes as files.
+	DiskFiles bool
 	// Local lists the data that binds the VM to a host.
 	Local []Local
 	// Devices lists the devices that the VM needs exclusively, one entry per kind.
@@ -192,7 +196,7 @@ func (n *Need) AtLeast(m *Need) bool {
 		!slices.ContainsFunc(m.Directories, func(f string) bool { return !slices.Contains(n.Directories, f) }) &&
 		slices.Equal(n.Accept, m.Accept) && slices.Equal(n.Wants, m.Wants) && maps.Equal(n.Require, m.Require) &&
 		slices.Equal(n.Local, m.Local) && slices.Equal(n.Interfaces, m.Interfaces) && slices.Equal(n.Networks, m.Networks) && n.Limits == m.Limits &&
-		slices.Equal(n.Links, m.Links) && n.BridgeHelper == m.BridgeHelper
+		slices.Equal(n.Links, m.Links) && n.BridgeHelper == m.BridgeHelper && n.DiskFiles == m.DiskFiles
 }
 
 // deviceCount returns the number of needed devices of a kind.

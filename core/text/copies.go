@@ -6,7 +6,15 @@ var (
 		"add a machine with 'blixard node invite', or ask for fewer copies")
 	CopiesNeedDisks = define("CopiesNeedDisks", "the disks of %[1]s are missing, or are being restored",
 		"see 'blixard vm explain %[1]s', and try again when it runs")
-	CopiesNeedImage = define("CopiesNeedImage", "only the disks of VMs with a container image or a kernel can have copies", "remove copies from the spec")
+	CopiesNeedConfig = define("CopiesNeedConfig", "copies require the list of the flake's volumes, which the spec lacks",
+		"name the VM's NixOS configuration with --flake, and not a package that is a runner")
+	CopiesNeedVolume = define("CopiesNeedVolume", "a flake with copies needs at least one volume",
+		"add a volume, or use on_host_loss replace for a VM without data")
+	CopiesOfImageName = define("CopiesOfImageName", "the volume %[1]q can't have copies",
+		"give it a size, and a file name of its own with at most 64 letters, digits, dots, - and _")
+	CopiesOfOtherStorage = define("CopiesOfOtherStorage", "the VM uses %[1]q, which can't have copies",
+		"use a raw volume that the runner creates in the VM's directory, or remove copies")
+	CopiesOfProcess = define("CopiesOfProcess", "a process has no disks that could have copies", "remove copies from the spec")
 	CopiesOfOwnDisk = define("CopiesOfOwnDisk", "the volume %[1]s is a disk of the VM %[2]s", "change that VM with 'blixard vm update %[2]s'")
 	CopiesSearched  = define("CopiesSearched",
 		"the cluster was restored, and the hosts have not shown which copy is the newest; 'blixard volume recover %[1]s --from HOST' chooses one", "")
@@ -45,6 +53,8 @@ var (
 	OrRecoverVolume  = define("OrRecoverVolume", "'blixard volume recover %[1]s --from %[2]s' continues with an older copy, and loses the newest writes", "")
 	OwnMountInSpec   = define("OwnMountInSpec", "only the cluster attaches a volume as a VM's own disk", "remove own from the spec")
 
+	HostHasNoDiskFiles = define("HostHasNoDiskFiles", "lacks root or FUSE, which the copies of a NixOS VM require", "")
+
 	RecoverFromSilent = define("RecoverFromSilent", "%[2]s, which has the copy of %[1]s, does not respond", "wait for that host, or choose another one")
 	RecoverHasCurrent = define("RecoverHasCurrent", "%[1]s has a current copy, so nothing has to be given up for the one on %[2]s",
 		"see 'blixard volume get %[1]s'")
@@ -54,5 +64,6 @@ var (
 	RecoverWithoutCopy = define("RecoverWithoutCopy", "%[2]s has reported no copy of %[1]s", "'blixard volume get %[1]s' lists the copies")
 	RecoveryCancelled  = define("RecoveryCancelled", "%[1]s is not recovered from %[2]s, because its copies have changed", "")
 	RecoveryOrdered    = define("RecoveryOrdered", "%[1]s is recovered from %[2]s as soon as no instance can use it", "")
+	TakeOverWithCopies = define("TakeOverWithCopies", "a VM can't have copies while it takes over a directory", "add the copies afterwards")
 	VolumeRecovered    = define("VolumeRecovered", "%[1]s continues with the copy on %[2]s; newer copies become left-behind disks", "")
 )

@@ -31,16 +31,18 @@ func checkCopies(s *logv1.VMSpec) *logv1.Error {
 	case s.Copies > MaxCopies:
 		return invalidField(field, text.OutOfRange, s.Copies, 1, MaxCopies)
 	case s.Copies <= 1:
-	case s.GetImage() == nil:
-		return invalidField(field, text.CopiesNeedImage)
+	case s.GetProcess() != nil:
+		return invalidField(field, text.CopiesOfProcess)
 	case len(s.Shares) > 0:
 		return invalidField(field, text.CopiesWithShares)
 	case len(s.Devices) > 0:
 		return invalidField(field, text.CopiesWithDevices)
 	case s.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE:
 		return invalidField(field, text.CopiesWithReplace)
-	case slices.ContainsFunc(s.GetImage().Disks, func(d *logv1.Disk) bool { return !d.GetReadOnly() && d.GetSizeMib() > MaxReplicatedMiB }):
+	case slices.ContainsFunc(s.GetImage().GetDisks(), func(d *logv1.Disk) bool { return !d.GetReadOnly() && d.GetSizeMib() > MaxReplicatedMiB }):
 		return invalidField(field, text.CopiesTooLarge)
+	case NixBuilt(s):
+		return checkNixCopies(s)
 	}
 	return nil
 }
@@ -60,7 +62,32 @@ func SizeOfOwn(spec *logv1.VMSpec, m *logv1.VolumeMount) uint64 {
 			return d.SizeMib
 		}
 	}
+	for _, v := range nixVolumes(spec) {
+		if m.Own && v.Image == m.Disk {
+			return v.SizeMib
+		}
+	}
 	return 0
+}
+
+// SourceOfOwn returns the name of the disk that has the data of an own mount until its volume is made.
+func SourceOfOwn(spec *logv1.VMSpec, m *logv1.VolumeMount) string {
+	if spec.GetFlake() != nil {
+		return Directory
+	}
+	return m.Disk
+}
+
+// IsInVolumes reports whether own volumes have taken over all data of a disk. volume returns the record with a name.
+func IsInVolumes(spec *logv1.VMSpec, disk string, volume func(string) *logv1.ClusterVolume) (isIn bool) {
+	for _, m := range spec.Volumes {
+		if m.Own && SourceOfOwn(spec, m) == disk {
+			if isIn = volume(m.Volume).GetStatus().GetMade(); !isIn {
+				break
+			}
+		}
+	}
+	return isIn
 }
 
 // WithoutOwnMounts returns a shallow copy of a VM's spec that ValidateVM accepts.
@@ -85,23 +112,31 @@ func DefaultCopies(spec *logv1.VMSpec, standard uint32) uint32 {
 
 // WithOwnMounts returns the next spec of a VM, with the number of copies and the own mounts of its present one.
 // With more than one copy, each other writable disk gets an own mount too. The error is that of a spec which
-// can't have copies.
-func WithOwnMounts(next *logv1.VMSpec, vm *logv1.VM) (*logv1.VMSpec, *logv1.Error) {
+// can't have copies. volume returns the record with a name.
+//
+// A NixOS VM or a flake may drop a disk. The volume is kept, and is mounted again by a spec that names the disk.
+func WithOwnMounts(next *logv1.VMSpec, vm *logv1.VM, volume func(string) *logv1.ClusterVolume) (*logv1.VMSpec, *logv1.Error) {
 	spec := WithoutOwnMounts(next)
 	spec.Copies = cmp.Or(spec.Copies, vm.Spec.Copies)
-	hasMounts := slices.ContainsFunc(vm.Spec.Volumes, (*logv1.VolumeMount).GetOwn)
-	if spec.Copies <= 1 && !hasMounts {
+	volumeOf := func(disk string) string { return fmt.Sprintf("%s.%s.%s", vm.Name, disk, vm.Uid) }
+	exists := func(disk string) bool { return volume(volumeOf(disk)) != nil }
+	disks := OwnDisks(spec)
+	if NixBuilt(spec) {
+		disks = nil
+		for _, v := range nixVolumes(spec) {
+			disks = append(disks, v.GetImage())
+		}
+	}
+	if spec.Copies <= 1 && !slices.ContainsFunc(vm.Spec.Volumes, (*logv1.VolumeMount).GetOwn) && !slices.ContainsFunc(disks, exists) {
 		return spec, nil
 	}
 	replicated := shallowCopy(spec)
 	if replicated.Copies = max(spec.Copies, 2); ValidateVM(vm.Name, replicated) != nil {
 		return nil, ValidateVM(vm.Name, replicated)
 	}
-	for _, name := range OwnDisks(spec) {
-		if m := OwnMount(vm.Spec, name); m != nil {
-			spec.Volumes = append(spec.Volumes, m)
-		} else if spec.Copies > 1 {
-			spec.Volumes = append(spec.Volumes, &logv1.VolumeMount{Volume: fmt.Sprintf("%s.%s.%s", vm.Name, name, vm.Uid), Disk: name, Own: true})
+	for _, name := range disks {
+		if spec.Copies > 1 || exists(name) || NixBuilt(spec) {
+			spec.Volumes = append(spec.Volumes, &logv1.VolumeMount{Volume: volumeOf(name), Disk: name, Own: true})
 		}
 	}
 	return spec, nil

@@ -17,11 +17,11 @@ func OwnDisks(spec *logv1.VMSpec) (names []string) {
 		}
 	}
 	for _, v := range spec.GetNixos().GetVolumes() {
-		if !v.GetData().GetReadOnly() {
+		if !v.GetData().GetReadOnly() && OwnMount(spec, ImageOf(v)) == nil {
 			names = append(names, ImageOf(v))
 		}
 	}
-	if spec.GetFlake() != nil || spec.GetProcess() != nil {
+	if spec.GetFlake() != nil && len(spec.Volumes) == 0 || spec.GetProcess() != nil {
 		names = append(names, Directory)
 	}
 	return append(names, spec.GetFlake().GetConfig().GetHostVolumes()...)

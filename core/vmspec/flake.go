@@ -37,6 +37,11 @@ func checkMicrovmConfig(s *logv1.VMSpec) *logv1.Error {
 	case cmp.Or(s.Hypervisor, c.Hypervisor) != c.Hypervisor:
 		return invalidField("spec.hypervisor", text.FlakeDecides, "microvm.hypervisor", hypervisor.NameOf(c.Hypervisor), hypervisor.NameOf(s.Hypervisor))
 	}
+	var images []string
+	for _, v := range c.Volumes {
+		images = append(images, v.GetImage())
+	}
+	fits := func(p string) bool { return len(p) <= maxHostPath }
 	return cmp.Or(
 		checkItems(field+"host_paths", c.HostPaths, text.PathInvalid, func(p string) bool { return path.IsAbs(p) && len(p) <= maxHostPath }),
 		checkItems(field+"host_volumes", c.HostVolumes, text.PathInvalid, func(p string) bool { return slices.Contains(c.HostPaths, path.Clean(p)) }),
@@ -44,6 +49,8 @@ func checkMicrovmConfig(s *logv1.VMSpec) *logv1.Error {
 		checkItems(field+"host_links", c.HostLinks, text.InterfaceNameInvalid, isInterfaceName),
 		checkItems(field+"pci_devices", c.PciDevices, text.PCIAddressInvalid, func(a string) bool { return len(a) == 12 && strings.Count(a, ":") == 2 }),
 		checkConfigPorts(field+"ports", c.Ports),
+		checkItems(field+"volumes", images, text.PathInvalid, fits),
+		checkItems(field+"other_storage", c.OtherStorage, text.PathInvalid, fits),
 	)
 }
 
@@ -76,6 +83,9 @@ func checkConfigPorts(field string, ports []*logv1.PortForward) *logv1.Error {
 
 // ValidateTakeOver checks that a VM can take over a directory.
 func ValidateTakeOver(spec *logv1.VMSpec, directory string) *logv1.Error {
+	if spec.GetFlake() != nil && spec.Copies > 1 {
+		return invalidField("take_over", text.TakeOverWithCopies)
+	}
 	if spec.GetFlake() == nil || !WaitsForHost(spec) {
 		return invalidField("take_over", text.TakeOverNeedsFlake)
 	}

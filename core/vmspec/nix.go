@@ -477,3 +477,26 @@ func CheckPrebuild(n uint32) *logv1.Error {
 func MayOutliveShim(spec *logv1.VMSpec, host *logv1.HostFacts) bool {
 	return (spec.GetProcess() != nil || NixBuilt(spec)) && !host.GetHoldsForks()
 }
+
+// WhyNixNotLive returns why a VM built by Nix can't migrate live, or "". advice is set only if there
+// is a better remedy than an offline move.
+func WhyNixNotLive(vm *logv1.VM) (why, advice string) {
+	r := vm.Runner
+	switch {
+	case !NixBuilt(vm.Spec):
+		return "", ""
+	case r == nil || vm.Fresh:
+		return text.IsBeingBuilt.With(), text.WaitForBuild.With(vm.Name)
+	case r.Stays != "":
+		return r.Stays, ""
+	}
+	if paths := vm.Spec.GetFlake().GetConfig().GetHostPaths(); len(paths) > 0 {
+		return text.UsesHostPath.With(paths[0]), ""
+	}
+	for _, v := range vm.Spec.GetNixos().GetVolumes() {
+		if p := v.GetData().GetPath(); strings.HasPrefix(p, "/") {
+			return text.VolumeIsHostFile.With(p), ""
+		}
+	}
+	return "", ""
+}

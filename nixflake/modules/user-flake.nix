@@ -70,6 +70,9 @@ let
         cloud-hypervisor = filter (matches "--(disk|fs|pmem|device).*") microvm.cloud-hypervisor.extraArgs or [ ];
         firecracker = map (d: d.path_on_host) (filter (d: ! d.is_read_only or false) microvm.firecracker.extraConfig.drives or [ ]);
       }.${microvm.hypervisor} or [ ] ++ (if isOwnScript microvm.extraArgsScript or null then [ "extraArgsScript" ] else [ ]);
+      isCopyable = v: v.autoCreate or true && ! v.readOnly or false && ! absolute v.image && v.imageType or "raw" == "raw";
+      # Each host has these files.
+      isEverywhere = path: elem path [ ".agent.img" ".host-key.img" ] || matches "${builtins.storeDir}(/.*)?" path;
       isOwnScript = script: script != null && ! matches ''printf %s "[$][{]BLIXARD_QEMU_ARGS:-}"'' script;
       matches = pattern: text: builtins.match pattern text != null;
       # QEMU's guests share the vsock addresses of their host, so an address is reserved like the name of a tap.
@@ -85,6 +88,9 @@ let
       paths = map (v: v.image) volumes ++ map (s: s.source) microvm.shares or [ ] ++ filter isString (attrValues microvm.credentialFiles or { });
       writable = map (v: v.image or v.source) (filter (v: ! v.readOnly or false) (volumes ++ microvm.shares or [ ]))
         ++ map (d: d.path) microvm.devices or [ ] ++ extraStorage;
+      volumes = map (v: { inherit (v) image; size_mib = v.size; }) (filter isCopyable volumes);
+      other_storage = filter (path: ! isEverywhere path) (map (v: v.image or v.source) (filter (v: ! isCopyable v) volumes ++ microvm.shares or [ ]))
+        ++ map (d: d.path) microvm.devices or [ ] ++ filter (path: ! elem path (map (v: v.image) volumes)) extraStorage;
       host_volumes = filter absolute (map (v: v.image) (filter (v: ! v.readOnly or false) volumes));
       has_interfaces = microvm.interfaces or [ ] != [ ];
       host_interfaces = map (i: i.id) (filter (i: elem i.type [ "tap" "macvtap" ]) microvm.interfaces or [ ]) ++ vsock;

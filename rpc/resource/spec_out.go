@@ -160,6 +160,9 @@ func microvmConfig(c *logv1.MicrovmConfig) *blixardv1.MicrovmConfig {
 		Hypervisor: blixardv1.Hypervisor(c.Hypervisor), Vcpus: c.Vcpus, MemoryBytes: c.MemoryMib * mib, DiskBytes: c.DiskMib * mib,
 		HostPaths: c.HostPaths, HostVolumes: c.HostVolumes, HostInterfaces: c.HostInterfaces, PciDevices: c.PciDevices, Ports: Each(c.Ports, portForward),
 		Stateless: c.Stateless, HasInterfaces: c.HasInterfaces, HostLinks: c.HostLinks, NeedsBridgeHelper: c.NeedsBridgeHelper,
+		OtherStorage: c.OtherStorage, Volumes: Each(c.Volumes, func(v *logv1.MicrovmVolume) *blixardv1.MicrovmVolume {
+			return &blixardv1.MicrovmVolume{Image: v.Image, SizeBytes: v.SizeMib * mib}
+		}),
 	}
 }
 

@@ -86,7 +86,7 @@ func (w *World) BootHost(id uint64) {
 		Facts: &logv1.HostFacts{
 			Capacity:    &logv1.Resources{Vcpus: 4, MemoryMib: 4096, DiskMib: 10000},
 			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_PROCESS}, {Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}},
-			HoldsForks:  true, Nix: true,
+			HoldsForks:  true, Nix: true, DiskFiles: true,
 		}}}})
 }
 

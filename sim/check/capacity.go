@@ -240,6 +240,9 @@ func isInVolume(s *logv1.VMSpec, d *logv1.Disk) bool {
 
 // plainDiskMiB returns the size of a spec's disks, without writable layers and those in volumes.
 func plainDiskMiB(s *logv1.VMSpec) uint64 {
+	if vmspec.NixBuilt(s) && len(s.Volumes) > 0 {
+		return 0
+	}
 	mib := s.GetFlake().GetConfig().GetDiskMib()
 	for _, d := range s.GetImage().GetDisks() {
 		if d.Name != bootspec.LayerDisk && !isInVolume(s, d) {

@@ -93,6 +93,9 @@ func hasFeatures(n *logv1.Node, vm *logv1.VM) bool {
 		slices.ContainsFunc(c.GetHostLinks(), func(link string) bool { return !slices.Contains(f.GetLinks(), link) }) {
 		return false
 	}
+	if len(s.Volumes) > 0 && !f.GetDiskFiles() {
+		return false
+	}
 	// Nix brings the hypervisor, and only QEMU runs without KVM.
 	return f.GetNix() && (f.GetKvm().GetUsable() || cmp.Or(s.Hypervisor, logv1.Hypervisor_HYPERVISOR_QEMU) == logv1.Hypervisor_HYPERVISOR_QEMU)
 }

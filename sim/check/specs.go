@@ -99,8 +99,8 @@ func sameSpec(a, b *logv1.VMSpec) bool {
 	if a.GetImage() != nil && b.GetImage() != nil {
 		a, b = proto.CloneOf(a), proto.CloneOf(b)
 		a.GetImage().Disks, b.GetImage().Disks = nil, nil
-		a.Volumes, b.Volumes = vmspec.WithoutOwnMounts(a).Volumes, vmspec.WithoutOwnMounts(b).Volumes
 	}
+	a, b = vmspec.WithoutOwnMounts(a), vmspec.WithoutOwnMounts(b)
 	if a.GetPrebuild() != b.GetPrebuild() {
 		a, b = proto.CloneOf(a), proto.CloneOf(b)
 		a.Prebuild, b.Prebuild = 0, 0

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -71,7 +72,18 @@ func (w *env) leaseClassFor(vm *logv1.VM, m *world.Machine) logv1.LeaseClass {
 }
 
 func (w *env) prebuildMismatch(v *cluster.State, vm *logv1.VM) string {
-	if len(vm.PreparedNodes) > int(vm.Spec.Prebuild) || slices.Contains(vm.PreparedNodes, vm.Placement.NodeId) {
+	var mirrors []uint64
+	for _, m := range vm.Spec.Volumes {
+		for _, c := range v.Volume(m.Volume).GetCopies() {
+			if c.Mirror != nil && vmspec.NixBuilt(vm.Spec) && c.NodeId != vm.Placement.NodeId && !slices.Contains(mirrors, c.NodeId) {
+				mirrors = append(mirrors, c.NodeId)
+			}
+		}
+	}
+	if slices.ContainsFunc(mirrors, func(id uint64) bool { return !slices.Contains(vm.PreparedNodes, id) }) {
+		return fmt.Sprintf("has copies on the nodes %v, and prebuilds on %v", mirrors, vm.PreparedNodes)
+	}
+	if len(vm.PreparedNodes) > max(int(vm.Spec.Prebuild), len(mirrors)) || slices.Contains(vm.PreparedNodes, vm.Placement.NodeId) {
 		return fmt.Sprintf("needs %d prebuilds on other hosts, and has them on the nodes %v", vm.Spec.Prebuild, vm.PreparedNodes)
 	}
 	for _, id := range vm.PreparedNodes {

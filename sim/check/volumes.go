@@ -211,7 +211,7 @@ func (ck *volumesChecker) onRemoval(w *env, m *world.Machine, v *world.Volume) {
 
 // recordDeletions records the volumes that an entry may delete: by their name, or with a VM that is
 // gone. With delete_after_end, a VM takes only the volumes of its image along.
-func (ck *volumesChecker) recordDeletions(n *newest.State, accepted *logv1.Command) {
+func (ck *volumesChecker) recordDeletions(w *env, n *newest.State, accepted *logv1.Command) {
 	if v := n.Volumes[accepted.GetDeleteVolume().GetName()]; v != nil {
 		ck.deleted[v.Uid] = true
 	}
@@ -227,6 +227,13 @@ func (ck *volumesChecker) recordDeletions(n *newest.State, accepted *logv1.Comma
 			isOwn := slices.ContainsFunc(c.Old.Spec.Volumes, func(m *logv1.VolumeMount) bool { return m.Own && m.Volume == h.Volume })
 			if writesVolume(c.Old, h.Uid) && (ck.withVolumes[c.Old.Uid] || temporary || isOwn) {
 				ck.deleted[h.Uid] = true
+			}
+		}
+		for _, v := range world.SortedValues(n.Volumes) { // also those that a spec has dropped
+			if v.Owner == c.Old.Uid {
+				if ck.deleted[v.Uid] = true; !v.Deleting {
+					w.FailRun(deletesData, "index %d: the volume %s remains after its VM", n.Index, v.Name)
+				}
 			}
 		}
 	}
@@ -263,7 +270,7 @@ func (ck *volumesChecker) checkHolds(w *env, n *newest.State) {
 
 // onEntry checks changed holds, and that VMs with on_host_loss wait keep their hosts.
 func (ck *volumesChecker) onEntry(w *env, n *newest.State, accepted *logv1.Command) {
-	ck.recordDeletions(n, accepted)
+	ck.recordDeletions(w, n, accepted)
 	looked := false
 	for _, c := range n.ChangedVMs {
 		if len(c.Old.GetVolumes())+len(c.New.GetVolumes()) > 0 && !looked {

@@ -2,9 +2,11 @@ package client
 
 import (
 	"fmt"
+	"math/rand/v2"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/world"
@@ -26,15 +28,15 @@ func (c *client) useCopies() {
 	case n < 10:
 		op = c.drawVolumeOp()
 	case vm == nil:
-		op = &logv1.CreateVMOp{Name: name, Spec: c.drawCopiedSpec()}
+		op = &logv1.CreateVMOp{Name: name, Spec: c.drawCopiedSpec(chance.Pick(r, copiedKinds...))}
 	case n < 11:
 		op = &logv1.DeleteVMOp{Name: name, Volumes: r.IntN(2) == 0}
 	case n < 15:
 		op = &logv1.UpdateVMOp{
 			Name: name, Merge: true, Fields: []string{"copies"}, Spec: &logv1.VMSpec{Copies: c.drawCopies()}, Restart: r.IntN(2) == 0,
 		}
-	case n < 16:
-		spec := c.drawCopiedSpec()
+	case n < 16, n > 36 && vmspec.NixBuilt(vm.Spec):
+		spec := c.drawCopiedSpec(vm.Spec)
 		inheritDisks(spec, vm.WrittenSpec)
 		op = &logv1.UpdateVMOp{Name: name, Spec: spec, Restart: r.IntN(2) == 0}
 	case n < 17:
@@ -101,8 +103,13 @@ func (c *client) drawVolumeOp() proto.Message {
 	return &logv1.SetCopiesOp{Name: name, Copies: c.drawCopies()}
 }
 
-// drawCopiedSpec draws a spec with own disks, a volume, or both.
-func (c *client) drawCopiedSpec() *logv1.VMSpec {
+// copiedKinds has a spec of each kind of VM. nil is an image.
+var copiedKinds = []*logv1.VMSpec{
+	nil, nil, nil, nil, {Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}}, {Source: &logv1.VMSpec_Flake{Flake: &logv1.Flake{}}},
+}
+
+// drawCopiedSpec draws a spec of the same kind as like. An image has own disks, a volume, or both.
+func (c *client) drawCopiedSpec(like *logv1.VMSpec) *logv1.VMSpec {
 	r := c.choice
 	image := &logv1.Image{Kernel: File(FileName(0))}
 	s := &logv1.VMSpec{
@@ -111,6 +118,10 @@ func (c *client) drawCopiedSpec() *logv1.VMSpec {
 	if r.IntN(4) == 0 {
 		s.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
 	}
+	if vmspec.NixBuilt(like) {
+		drawCopiedNix(r, s, like.GetFlake() != nil)
+		return s
+	}
 	if r.IntN(3) == 0 {
 		s.Volumes = []*logv1.VolumeMount{{Volume: c.drawCopiedVolume(), ReadOnly: r.IntN(4) == 0}}
 	}
@@ -118,4 +129,18 @@ func (c *client) drawCopiedSpec() *logv1.VMSpec {
 		image.Disks = []*logv1.Disk{{Name: "data", Source: File(FileName(0))}, {Name: "more", SizeMib: 64}}[:chance.Pick(r, 1, 1, 2)]
 	}
 	return s
+}
+
+// drawCopiedNix makes s a NixOS VM or a flake with one or two volumes, so that updates add and drop one.
+func drawCopiedNix(r *rand.Rand, s *logv1.VMSpec, isFlake bool) {
+	version := r.IntN(3)
+	nixos := &logv1.Nixos{Modules: []*logv1.NixosModule{{Source: &logv1.NixosModule_Inline{Inline: fmt.Sprintf("{ a = %d; }", version)}}}}
+	config := &logv1.MicrovmConfig{Hypervisor: s.Hypervisor, Vcpus: 1, MemoryMib: s.MemoryMib}
+	for _, image := range []string{"a.img", "b.img"}[:1+r.IntN(2)] {
+		nixos.Volumes = append(nixos.Volumes, &logv1.Volume{Kind: &logv1.Volume_Data{Data: &logv1.DataVolume{Path: image, SizeMib: 64}}})
+		config.Volumes, config.DiskMib = append(config.Volumes, &logv1.MicrovmVolume{Image: image, SizeMib: 64}), config.DiskMib+64
+	}
+	if s.Source = (&logv1.VMSpec_Nixos{Nixos: nixos}); isFlake {
+		s.Source = &logv1.VMSpec_Flake{Flake: &logv1.Flake{From: &logv1.Flake_Ref{Ref: fmt.Sprint("github:me/infra/", version)}, Config: config}}
+	}
 }

@@ -75,6 +75,8 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"host_links":                                     {"br0", "eth0"},
 	"host_paths":                                     {"/srv/0", "/srv/1"},
 	"host_volumes":                                   {"/srv/0/c.img"},
+	"other_storage":                                  {"/srv/0"},
+	"blixard.log.v1.MicrovmVolume.image":             {"a.img", "b.img"},
 	"cidr6":                                          {"fd00:7::/64"},
 	"pci_devices":                                    {"0000:01:00.0"},
 	"directory":                                      {"/var/lib/microvms/old"},

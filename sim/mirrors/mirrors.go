@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/blocks"
 	"github.com/blixard/blixard/sim/chance"
@@ -188,6 +189,8 @@ func (k *keeper) Follow(m *world.Machine) {
 
 // AdoptDisks implements world.Replicator.
 func (k *keeper) AdoptDisks(m *world.Machine, dir *world.Dir, a *logv1.Assignment) (missing []string) {
+	var taken []string // the directory of a flake becomes several volumes
+	hasVolume := slices.ContainsFunc(a.GetVolumes(), func(c *logv1.VolumeConfig) bool { return m.Volumes[c.Volume.Uid] != nil })
 	for _, c := range a.GetVolumes() {
 		o := c.Volume
 		if !c.Own || o.Made || m.Volumes[o.Uid] != nil || !o.Replication.GetWriter() {
@@ -196,10 +199,9 @@ func (k *keeper) AdoptDisks(m *world.Machine, dir *world.Dir, a *logv1.Assignmen
 		v, disk := &world.Volume{UID: o.Uid, Name: o.Name, MiB: o.SizeMib, Format: o.Format, Copy: o.Copy}, dir.Disks[c.From.GetName()]
 		switch {
 		case disk != nil && disk.UID == c.From.Uid:
-			v.Data = disk.Data
-			delete(dir.Disks, disk.Name)
+			v.Data, taken = disk.Data, append(taken, disk.Name)
 			k.w.CountEvent("DiskAdopted")
-		case c.From.GetMade():
+		case c.From.GetMade() && (c.From.Name == c.Disk || disk != nil || !hasVolume):
 			missing = append(missing, c.From.Uid)
 			continue
 		default:
@@ -208,7 +210,10 @@ func (k *keeper) AdoptDisks(m *world.Machine, dir *world.Dir, a *logv1.Assignmen
 		v.SyncData()
 		m.Volumes[o.Uid] = v
 		k.w.TraceText(m, fmt.Sprintf("volume %s (%s) is made for the disk %s, from a file: %t", o.Name, o.Uid, c.Disk, disk != nil))
-		world.Emit(k.w, DiskAdopted{Machine: m, Dir: dir, Name: c.Disk, Disk: disk, Volume: v})
+		world.Emit(k.w, DiskAdopted{Machine: m, Dir: dir, Name: vmspec.SourceOfOwn(a.Spec, &logv1.VolumeMount{Disk: c.Disk}), Disk: disk, Volume: v})
+	}
+	for _, name := range taken {
+		delete(dir.Disks, name)
 	}
 	return missing
 }

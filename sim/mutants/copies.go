@@ -61,6 +61,12 @@ var copyBugs = []Mutant{
 		Story: recoverOldCopy, Config: twoHosts,
 	},
 	{Name: "CopiedVMWaits", What: "a VM with a second copy keeps the long lease", Caught: []string{"a failover takes one lease"}, Harder: copiesAndFailover},
+	{Name: "MirrorLacksBuild", What: "a host with a copy does not fetch the Nix build", Caught: []string{atRest}, Harder: sim.Copies},
+	{Name: "FlakeVolumeMadeAgain", What: "the volumes of a flake are empty when they get copies", Caught: []string{newestBytes}, Harder: sim.Copies},
+	{
+		Name: "DroppedVolumeOutlivesVM", What: "a volume that a NixOS spec has dropped outlives its VM",
+		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Copies,
+	},
 }
 
 // brokenStreams returns worlds in which the streams and the files of copies fail all the time.

@@ -3,6 +3,7 @@ package runner
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -18,6 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/fusedisk"
 )
@@ -67,6 +69,9 @@ func serveDisks(h *Host, r *record, b *driver.Boot) error {
 			Name: d.Server, Path: filepath.Join(b.Dir.Run, fmt.Sprintf("disk%d", i)), IsFile: needsDiskFiles(r.Hypervisor),
 			Size: uint64(d.Bytes), User: r.User,
 		}
+		if r.Nix != nil { // the runner has the name of the file
+			served.Path, served.IsFile, served.User = filepath.Join(b.Dir.WorkDir(), d.Name), true, h.nix.User
+		}
 		if served.IsFile && !h.canMountDisks() {
 			return fmt.Errorf("the disk %s has copies, for which %s needs a daemon that runs as root, and %s: use QEMU on this host",
 				d.Name, hypervisor.NameOf(r.Hypervisor), fusedisk.Device)
@@ -87,6 +92,57 @@ func serveDisks(h *Host, r *record, b *driver.Boot) error {
 		}
 	}
 	return nil
+}
+
+// serveNixVolumes creates and opens the replicated volumes of a Nix runner, and shows each as its file in the VM's directory.
+func serveNixVolumes(ctx context.Context, v *vm, b *driver.Boot) (err error) {
+	a, acquire := b.Assignment, v.h.volumes.Acquire
+	if len(a.Volumes) == 0 {
+		return nil
+	}
+	if !v.h.canMountDisks() {
+		return fmt.Errorf("the volumes of a NixOS VM with copies need a daemon that runs as root, and %s", fusedisk.Device)
+	}
+	if v.rec.Incoming {
+		acquire = v.h.volumes.AcquireIncoming
+	}
+	for _, m := range a.Volumes {
+		if err := createNixVolume(ctx, v, a, m); err != nil {
+			return fmt.Errorf("create the volume %.80s: %w", m.Disk, storage.WrapDiskFull(err, storage.ErrDiskFull))
+		}
+	}
+	if b.Disks, err = acquire(v.uid, a.Volumes); err != nil {
+		return err
+	}
+	delete(v.rec.Own, directoryDisk) // a cluster that is restored to the time before must find the disks missing
+	for _, d := range b.Disks {
+		file := filepath.Join(b.Dir.WorkDir(), d.Name)
+		if err := v.moveToLeftovers(file, d.Name, v.rec.Own[d.Name].UID, "a volume with copies has this name now"); err != nil {
+			return err
+		}
+		delete(v.rec.Own, d.Name)
+	}
+	return serveDisks(v.h, v.rec, b)
+}
+
+// createNixVolume creates a volume from the VM's file, or as its runner would, unless the volume has existed.
+func createNixVolume(ctx context.Context, v *vm, a *logv1.Assignment, m *logv1.VolumeConfig) error {
+	if storage.CheckUID(m.Disk) != nil || !m.Own {
+		return errors.New("the name is not that of a file in the VM's directory")
+	}
+	dir, err := os.MkdirTemp(v.h.paths.trashDir(), "volume-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	file := filepath.Join(v.paths.WorkDir(), m.Disk)
+	return v.h.volumes.CreateFromFile(m, file, func() (string, error) {
+		// The files of a flake have no records of their own. An empty file is the mount point of an earlier start.
+		if st, err := os.Lstat(file); err == nil && st.Size() > 0 && (m.From != nil || a.Spec.GetFlake() != nil) {
+			return file, nil
+		}
+		return filepath.Join(dir, m.Disk), v.h.nix.FormatVolume(ctx, a.Runner.StorePath, dir, m.Disk)
+	})
 }
 
 // prefetcher fetches the artifacts that the VMs of this host's mirrors need for a start. The store keeps an artifact

@@ -89,8 +89,13 @@ func (v *vm) claimDisks(a vmm.Action, r *record) error {
 	}
 	missing := &missingDisks{}
 	disks := slices.Clone(a.Assignment.GetDisks())
-	for _, m := range a.Assignment.GetVolumes() {
-		if m.From != nil && !v.h.volumes.Has(m.GetVolume().GetUid()) { // this start turns the disk into a volume
+	mounts := a.Assignment.GetVolumes()
+	isHere := func(m *logv1.VolumeConfig) bool { return v.h.volumes.Has(m.GetVolume().GetUid()) }
+	for _, m := range mounts {
+		// An earlier start may have turned the directory of a flake into other volumes, before the cluster has noticed.
+		isTaken := m.From.GetName() != m.Disk && r.Own[directoryDisk].UID == "" && slices.ContainsFunc(mounts, isHere)
+		isListed := slices.ContainsFunc(disks, func(d *logv1.DiskOrder) bool { return d.Name == m.From.GetName() })
+		if m.From != nil && !isHere(m) && !isTaken && !isListed { // this start turns the disk into a volume
 			disks = append(disks, m.From)
 		}
 	}

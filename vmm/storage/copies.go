@@ -231,11 +231,51 @@ func (v *Volumes) Has(uid string) bool { return CheckUID(uid) == nil && v.exists
 // CreateOwn creates the volume that holds the disk d of the VM with the directory state, unless it has existed. The
 // volume takes over the disk's file if m.From names it. Otherwise it has the disk's source, or is blank.
 func (v *Volumes) CreateOwn(ctx context.Context, store *artifact.Store, state string, d *logv1.Disk, m *logv1.VolumeConfig) error {
+	file := DiskPath(state, d.Name)
+	return v.createOwn(m, file, func(path string, mib uint64) error {
+		if m.From != nil && hostfs.Exists(file) {
+			if err := errors.Join(os.Link(file, path), hostfs.ReclaimFile(path)); err != nil {
+				return err
+			}
+		}
+		d = proto.CloneOf(d)
+		d.SizeMib = mib
+		return createDiskAt(ctx, store, path, d) // only grows the linked file
+	})
+}
+
+// CreateFromFile is CreateOwn for a disk whose content is always a file: the one at file, or one that source creates
+// elsewhere. source is called only for a new volume, and returns the path.
+func (v *Volumes) CreateFromFile(m *logv1.VolumeConfig, file string, source func() (string, error)) error {
+	return v.createOwn(m, file, func(path string, mib uint64) error {
+		from, err := source()
+		if err != nil {
+			return err
+		}
+		if err := os.Link(from, path); err != nil {
+			return err
+		}
+		st, err := os.Lstat(path)
+		if err != nil {
+			return err
+		}
+		if has := uint64(st.Size()+1<<20-1) >> 20; has > mib { // the other copies would lack the rest
+			return fmt.Errorf("the file of the volume %s has %d MiB, and the flake or the spec has %d: correct the volume's size", m.Disk, has, mib)
+		}
+		if err := growDisk(path, st, int64(mib)<<20); err != nil {
+			return err
+		}
+		return errors.Join(hostfs.ReclaimFile(path), durable.SyncFile(path))
+	})
+}
+
+// createOwn installs the volume that write creates at a path, unless it has existed. If the volume is a link to file, that name is removed.
+func (v *Volumes) createOwn(m *logv1.VolumeConfig, file string, write func(path string, mib uint64) error) error {
 	if err := CheckUID(m.GetVolume().GetUid()); err != nil {
 		return err
 	}
 	v.mu.Lock()
-	o, file := v.newestOrder(m.Volume), DiskPath(state, d.Name)
+	o := v.newestOrder(m.Volume)
 	isNew := !v.exists(o.Uid) && !o.Made && !v.hasExisted(o) && !isMirror(o) && v.busy[o.Uid] == ""
 	if isNew {
 		v.busy[o.Uid] = "the volume is being created"
@@ -243,17 +283,7 @@ func (v *Volumes) CreateOwn(ctx context.Context, store *artifact.Store, state st
 	}
 	v.mu.Unlock()
 	if isNew {
-		d = proto.CloneOf(d)
-		d.SizeMib = o.SizeMib
-		err := v.install(o, func(path string) error {
-			if m.From != nil && hostfs.Exists(file) {
-				if err := errors.Join(os.Link(file, path), hostfs.ReclaimFile(path)); err != nil {
-					return err
-				}
-			}
-			return createDiskAt(ctx, store, path, d) // only grows the linked file
-		})
-		if err != nil {
+		if err := v.install(o, func(path string) error { return write(path, o.SizeMib) }); err != nil {
 			return err
 		}
 	}

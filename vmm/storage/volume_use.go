@@ -58,7 +58,11 @@ func (v *Volumes) acquire(vm string, mounts []*logv1.VolumeConfig, isIncoming bo
 		if err := CheckUID(o.GetUid()); err != nil {
 			return nil, err
 		}
-		if err := CheckDisk(&logv1.Disk{Name: m.Disk, SizeMib: o.SizeMib}); err != nil {
+		name := m.Disk
+		if m.Own && CheckUID(name) == nil { // the file of a NixOS volume
+			name = "own"
+		}
+		if err := CheckDisk(&logv1.Disk{Name: name, SizeMib: o.SizeMib}); err != nil {
 			return nil, err
 		}
 		if why := v.busy[o.Uid]; why != "" {

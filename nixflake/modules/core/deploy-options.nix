@@ -9,7 +9,8 @@ in
   require = optional (types.attrsOf types.str) "Labels that the VM's host must have.";
   priority = optional (types.ints.between (-1000) 1000) "VMs with a higher priority get a new host first.";
   restartPolicy = optional (types.enum [ "always" "on-failure" "never" ]) "After which ends the VM restarts (default always).";
-  onHostLoss = optional (types.enum [ "wait" "replace" ]) "Whether the VM stays on a lost host, or starts elsewhere with new disks (default wait).";
+  onHostLoss = optional (types.enum [ "wait" "replace" ]) "Whether the VM stays on a lost host, or starts elsewhere with new disks (default wait, without copies).";
+  copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged, or the cluster's default-copies).";
   prebuild = optional (types.ints.between 0 16) "The number of other hosts that also keep the built system.";
   health = optional (types.attrsOf types.anything) ''
     The health check, with the fields of the API: `{ tcp = { host = "10.0.0.5"; port = 25; }; interval = "5s"; }`.

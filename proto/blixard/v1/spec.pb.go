@@ -1688,8 +1688,12 @@ type MicrovmConfig struct {
 	HostLinks []string `protobuf:"bytes,11,rep,name=host_links,json=hostLinks,proto3" json:"host_links,omitempty"`
 	// An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it.
 	NeedsBridgeHelper bool `protobuf:"varint,12,opt,name=needs_bridge_helper,json=needsBridgeHelper,proto3" json:"needs_bridge_helper,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The writable raw volumes that the runner creates in the VM's directory. They can have copies.
+	Volumes []*MicrovmVolume `protobuf:"bytes,13,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The other volumes, shares and storage options, except those in the Nix store. A VM with any of them can't have copies.
+	OtherStorage  []string `protobuf:"bytes,14,rep,name=other_storage,json=otherStorage,proto3" json:"other_storage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MicrovmConfig) Reset() {
@@ -1813,6 +1817,74 @@ func (x *MicrovmConfig) GetNeedsBridgeHelper() bool {
 	return false
 }
 
+func (x *MicrovmConfig) GetVolumes() []*MicrovmVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetOtherStorage() []string {
+	if x != nil {
+		return x.OtherStorage
+	}
+	return nil
+}
+
+// MicrovmVolume is an element of microvm.volumes.
+type MicrovmVolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of its file.
+	Image         string `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
+	SizeBytes     uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MicrovmVolume) Reset() {
+	*x = MicrovmVolume{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MicrovmVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MicrovmVolume) ProtoMessage() {}
+
+func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
+func (*MicrovmVolume) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *MicrovmVolume) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
+func (x *MicrovmVolume) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
 // Interface is a network interface of a VM.
 type Interface struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1840,7 +1912,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1924,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1937,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -1979,7 +2051,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1991,7 +2063,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2004,7 +2076,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 // TapInterface is an interface of the host.
@@ -2020,7 +2092,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2032,7 +2104,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2045,7 +2117,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TapInterface) GetName() string {
@@ -2075,7 +2147,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2087,7 +2159,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2100,7 +2172,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -2134,7 +2206,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2146,7 +2218,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2159,7 +2231,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -2216,7 +2288,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2228,7 +2300,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2241,7 +2313,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2295,7 +2367,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2307,7 +2379,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2320,7 +2392,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Share) GetTag() string {
@@ -2364,7 +2436,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2376,7 +2448,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2389,7 +2461,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2432,7 +2504,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2444,7 +2516,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2457,7 +2529,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -2576,7 +2648,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2588,7 +2660,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2601,7 +2673,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -2613,7 +2685,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2697,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2710,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 // TCPProbe succeeds when a port accepts a connection of the host.
@@ -2653,7 +2725,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2665,7 +2737,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2678,7 +2750,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -2711,7 +2783,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +2795,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +2808,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -2897,7 +2969,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x121\n" +
 	"\x06config\x18\x06 \x01(\v2\x19.blixard.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xee\x03\n" +
+	"\x04from\"\xc8\x04\n" +
 	"\rMicrovmConfig\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -2918,7 +2990,13 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	" \x01(\bR\rhasInterfaces\x12\x1d\n" +
 	"\n" +
 	"host_links\x18\v \x03(\tR\thostLinks\x12.\n" +
-	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\"\xdf\x02\n" +
+	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\x123\n" +
+	"\avolumes\x18\r \x03(\v2\x19.blixard.v1.MicrovmVolumeR\avolumes\x12#\n" +
+	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"D\n" +
+	"\rMicrovmVolume\x12\x14\n" +
+	"\x05image\x18\x01 \x01(\tR\x05image\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\xdf\x02\n" +
 	"\tInterface\x12/\n" +
 	"\x04user\x18\x01 \x01(\v2\x19.blixard.v1.UserInterfaceH\x00R\x04user\x12\x1a\n" +
 	"\anetwork\x18\x02 \x01(\tH\x00R\anetwork\x12,\n" +
@@ -3026,7 +3104,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(Hypervisor)(0),             // 0: blixard.v1.Hypervisor
 	(Machine)(0),                // 1: blixard.v1.Machine
@@ -3048,24 +3126,25 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(*Kernel)(nil),              // 17: blixard.v1.Kernel
 	(*Flake)(nil),               // 18: blixard.v1.Flake
 	(*MicrovmConfig)(nil),       // 19: blixard.v1.MicrovmConfig
-	(*Interface)(nil),           // 20: blixard.v1.Interface
-	(*UserInterface)(nil),       // 21: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 22: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 23: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 24: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 25: blixard.v1.VolumeMount
-	(*Share)(nil),               // 26: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 27: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 28: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 29: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 30: blixard.v1.AgentProbe
-	(*TCPProbe)(nil),            // 31: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 32: blixard.v1.HTTPProbe
-	nil,                         // 33: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 34: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 35: blixard.v1.Program.EnvEntry
-	nil,                         // 36: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 37: google.protobuf.Duration
+	(*MicrovmVolume)(nil),       // 20: blixard.v1.MicrovmVolume
+	(*Interface)(nil),           // 21: blixard.v1.Interface
+	(*UserInterface)(nil),       // 22: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 23: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 24: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 25: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 26: blixard.v1.VolumeMount
+	(*Share)(nil),               // 27: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 28: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 29: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 30: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 31: blixard.v1.AgentProbe
+	(*TCPProbe)(nil),            // 32: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 33: blixard.v1.HTTPProbe
+	nil,                         // 34: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 35: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 36: blixard.v1.Program.EnvEntry
+	nil,                         // 37: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 38: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
@@ -3074,27 +3153,27 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	13, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
 	14, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
 	18, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	20, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	25, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	26, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	27, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	21, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	26, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	27, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	28, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	1,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	2,  // 11: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	3,  // 12: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
 	4,  // 13: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	28, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	33, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	37, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	37, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	34, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	35, // 19: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	29, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	34, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	38, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	38, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	35, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	36, // 19: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
 	7,  // 20: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
 	7,  // 21: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
 	11, // 22: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
 	9,  // 23: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
 	7,  // 24: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
 	12, // 25: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	36, // 26: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	37, // 26: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
 	15, // 27: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
 	16, // 28: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
 	17, // 29: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
@@ -3103,26 +3182,27 @@ var file_blixard_v1_spec_proto_depIdxs = []int32{
 	7,  // 32: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
 	19, // 33: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
 	0,  // 34: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	24, // 35: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	21, // 36: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	22, // 37: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	24, // 38: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	23, // 39: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	23, // 40: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	5,  // 41: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	12, // 42: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	29, // 43: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	30, // 44: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	31, // 45: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	32, // 46: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	37, // 47: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	37, // 48: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	37, // 49: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	50, // [50:50] is the sub-list for method output_type
-	50, // [50:50] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	25, // 35: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	20, // 36: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	22, // 37: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	23, // 38: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	25, // 39: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	24, // 40: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	24, // 41: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	5,  // 42: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	12, // 43: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	30, // 44: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	31, // 45: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	32, // 46: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	33, // 47: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	38, // 48: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	38, // 49: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	38, // 50: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -3147,12 +3227,12 @@ func file_blixard_v1_spec_proto_init() {
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[14].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[15].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[22].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[23].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -3164,7 +3244,7 @@ func file_blixard_v1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

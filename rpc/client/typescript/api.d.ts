@@ -972,6 +972,10 @@ export interface MicrovmConfig {
   hostLinks?: string[];
   /** An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it. */
   needsBridgeHelper?: boolean;
+  /** The writable raw volumes that the runner creates in the VM's directory. They can have copies. */
+  volumes?: MicrovmVolume[];
+  /** The other volumes, shares and storage options, except those in the Nix store. A VM with any of them can't have copies. */
+  otherStorage?: string[];
 }
 
 /** PortForward forwards a port of the host to a port of the guest. */
@@ -984,6 +988,13 @@ export interface PortForward {
   protocol?: Protocol;
   /** The number of consecutive ports, from host_port and guest_port on (default 1). */
   count?: number;
+}
+
+/** MicrovmVolume is an element of microvm.volumes. */
+export interface MicrovmVolume {
+  /** The name of its file. */
+  image?: string;
+  sizeBytes?: Int64;
 }
 
 /** VMSelection selects VMs by their names. */

@@ -11,6 +11,8 @@
 // relative paths. A subdirectory is needed because the hypervisor's user owns it, and must not
 // control the daemon's files.
 //
+// A volume with copies is a FUSE file in the working directory, which only the VM's processes see (copies.go).
+//
 // A runner with QEMU gets a second QMP socket, and can then migrate (migrate.go). Other runners are
 // controlled through their own socket (session.go).
 package microvm

@@ -1,6 +1,7 @@
 package microvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -91,7 +92,7 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 	}
 	dir, runner := p.WorkDir(), a.Runner.StorePath
 	shares, err := d.allowedShares(runner) // a recorded runner is not built again
-	if err := errors.Join(err, nix.CheckFlushes(runner), checkBridgeHelper(runner), os.MkdirAll(dir, 0o700)); err != nil {
+	if err := errors.Join(err, nix.CheckFlushes(runner), checkBridgeHelper(runner), checkCopiedShares(a.Spec, shares), os.MkdirAll(dir, 0o700)); err != nil {
 		return driver.Command{}, err
 	}
 	if err := d.createDirectories(p, shares, a.Spec); err != nil {
@@ -111,7 +112,7 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 		Argv: []string{filepath.Join(runner, "bin", "microvm-run")},
 		// The daemon's environment, especially NOTIFY_SOCKET, must not be inherited.
 		Env: []string{runnerPath, "BLIXARD_NAME=" + a.Name, "BLIXARD_UID=" + i.UID, fmt.Sprintf("BLIXARD_ATTEMPT=%d", i.Attempt)},
-		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.HasPIDNamespaces, User: d.userWithDevices(a.Spec), Steps: stepsOf(runner, shares),
+		Dir: dir, Output: p.ConsoleLog(), PIDNamespace: d.HasPIDNamespaces, User: d.userWithDevices(a.Spec), Steps: stepsOf(runner, shares, b.Servers),
 		Stdin: p.ConsoleInput(hypervisorOf(runner) == logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR),
 	}
 	if err := linkWorkDir(p); err != nil {
@@ -120,15 +121,16 @@ func (d *Driver) PrepareCommand(ctx context.Context, b driver.Boot) (driver.Comm
 	agentArgs, agentErr := d.attachAgent(p, runner)
 	networkArgs, networkErr := addInterfaces(&c, p, runner, b.NICs)
 	emulationArgs, emulationErr := d.emulationArgs(p, runner)
-	if err := errors.Join(agentErr, networkErr, emulationErr); err != nil {
+	copiesArgs, copiesErr := noteServedDisks(b)
+	if err := errors.Join(agentErr, networkErr, emulationErr, copiesErr); err != nil {
 		return driver.Command{}, err
 	}
-	return c, d.addQMPSocket(b, &c, runner, slices.Concat(agentArgs, networkArgs, emulationArgs)...)
+	return c, d.addQMPSocket(b, &c, runner, slices.Concat(agentArgs, networkArgs, emulationArgs, copiesArgs)...)
 }
 
-// stepsOf returns the programs of a runner that run before, beside and after its hypervisor.
-func stepsOf(runner string, shares []nix.Share) *shim.Steps {
-	steps := &shim.Steps{}
+// stepsOf returns the programs of a runner that run before, beside and after its hypervisor. servers may be nil.
+func stepsOf(runner string, shares []nix.Share, servers *shim.Steps) *shim.Steps {
+	steps := cmp.Or(servers, &shim.Steps{})
 	if path := filepath.Join(runner, "bin", "microvm-shutdown"); hostfs.Exists(path) {
 		steps.Stop = []string{path}
 	}

@@ -50,7 +50,8 @@ func (d *Driver) addQMPSocket(b driver.Boot, c *driver.Command, runner string, m
 			return err
 		}
 	}
-	if nix.WhyNotMigratable(runner) == "" {
+	// With O_DIRECT, QEMU reads a disk at its start, when the block server of a target does not answer yet.
+	if nix.WhyNotMigratable(runner) == "" && (len(b.Disks) == 0 || !nix.BypassesCache(runner)) {
 		c.Shape = strings.Join(append(qemu.InterfaceShapes(b.NICs), runnerShape(runner, d.HasKVM())), "\n")
 	}
 	c.Env = append(c.Env, nix.ArgsEnv+"="+strings.Join(append(more, qmpArgs), " "))
@@ -160,7 +161,7 @@ func (s *qmpSession) QueryVersion(ctx context.Context) (string, error) {
 const dirtyBugMultiple = 64 * 4096
 
 // WritableDrives returns the drives to copy: writable files in the working directory. Read-only
-// files in the Nix store are skipped. Any other disk belongs to the host, and is an error.
+// files in the Nix store, and volumes with copies, are skipped. Any other disk belongs to the host, and is an error.
 func (s *qmpSession) WritableDrives(ctx context.Context) (drives []string, err error) {
 	var all []struct {
 		Device   string `json:"device"`
@@ -173,7 +174,7 @@ func (s *qmpSession) WritableDrives(ctx context.Context) (drives []string, err e
 	for _, d := range all {
 		switch f := d.Inserted; {
 		case f == nil, f.ReadOnly && f.File == nix.HostKeyImage, f.ReadOnly && strings.HasPrefix(f.File, filepath.Dir(s.runner)+"/"):
-		case f.ReadOnly && f.File == nix.AgentImage:
+		case f.ReadOnly && f.File == nix.AgentImage, isServed(s.plain.dir, f.File):
 		case f.ReadOnly, strings.ContainsAny(f.File, "/:"):
 			return nil, fmt.Errorf("the disk %s is the file %s of the host, which can't be migrated", d.Device, f.File)
 		default:

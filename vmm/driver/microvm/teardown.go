@@ -13,6 +13,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -42,17 +43,25 @@ func Teardown(ctx context.Context, log *slog.Logger, dir driver.Dir, runner stri
 func runScript(ctx context.Context, dir driver.Dir, program string) error {
 	ctx, cancel := context.WithTimeout(ctx, teardownTimeout)
 	defer cancel()
-	var out bytes.Buffer
 	cmd := exec.CommandContext(ctx, program)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = []string{runnerPath}, dir.WorkDir(), &out, &out
-	if _, err := os.Stat(cmd.Dir); err != nil {
+	if cmd.Dir = dir.WorkDir(); !hostfs.Exists(cmd.Dir) {
 		cmd.Dir = "/"
 	}
+	return runAs(cmd, nil)
+}
+
+// runAs runs a command of a Nix runner as a user, or with nil as the daemon's. An error has the last lines of the output.
+func runAs(cmd *exec.Cmd, user *shim.User) error {
+	var out bytes.Buffer
+	cmd.Env, cmd.Stdout, cmd.Stderr = []string{runnerPath}, &out, &out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if user != nil {
+		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: user.UID, Gid: user.GID}
+	}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("%s: %w: %s", program, err, driver.LastLines(out.String(), 3, 300))
+		return fmt.Errorf("%s: %w: %s", cmd.Path, err, driver.LastLines(out.String(), 3, 300))
 	}
 	return nil
 }

@@ -43,17 +43,18 @@ type File struct {
 // Mount creates a file of size bytes that only its owner can open. The caller must be root, and should have a mount
 // namespace that ends with it, because nothing unmounts the file.
 func Mount(path string, size uint64, uid, gid uint32) (*File, error) {
-	point, err := os.OpenFile(path, os.O_CREATE|os.O_RDONLY|unix.O_NOFOLLOW, 0)
+	point, err := os.OpenFile(path, os.O_CREATE|os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
-	point.Close()
+	defer point.Close()
 	fd, err := unix.Open(Device, unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: Device, Err: err}
 	}
 	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=%d,group_id=%d,allow_other,default_permissions,max_read=%d", fd, unix.S_IFREG, uid, gid, nbd.MaxData)
-	if err := unix.Mount("blixard", path, "fuse", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, options); err != nil {
+	// The directory may belong to a hypervisor's user, who could replace the name with a link.
+	if err := unix.Mount("blixard", fmt.Sprint("/proc/self/fd/", point.Fd()), "fuse", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, options); err != nil {
 		unix.Close(fd)
 		return nil, &os.PathError{Op: "mount", Path: path, Err: err}
 	}

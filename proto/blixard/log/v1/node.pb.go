@@ -293,6 +293,8 @@ type HostFacts struct {
 	Links []string `protobuf:"bytes,81,rep,name=links,proto3" json:"links,omitempty"`
 	// The host has qemu-bridge-helper where NixOS installs it.
 	BridgeHelper bool `protobuf:"varint,82,opt,name=bridge_helper,json=bridgeHelper,proto3" json:"bridge_helper,omitempty"`
+	// The host can show a replicated volume as a file, which requires root and FUSE.
+	DiskFiles bool `protobuf:"varint,83,opt,name=disk_files,json=diskFiles,proto3" json:"disk_files,omitempty"`
 	// PCI devices that it gives to VMs, in the order of their addresses; at most 256.
 	Devices []*Device `protobuf:"bytes,90,rep,name=devices,proto3" json:"devices,omitempty"`
 	// Unset: not probed.
@@ -417,6 +419,13 @@ func (x *HostFacts) GetLinks() []string {
 func (x *HostFacts) GetBridgeHelper() bool {
 	if x != nil {
 		return x.BridgeHelper
+	}
+	return false
+}
+
+func (x *HostFacts) GetDiskFiles() bool {
+	if x != nil {
+		return x.DiskFiles
 	}
 	return false
 }
@@ -1492,7 +1501,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xf0\x06\n" +
+	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\x8f\a\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1506,7 +1515,9 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x03kvm\x18\t \x01(\v2\x13.blixard.log.v1.KVMR\x03kvm\x12\x18\n" +
 	"\abridges\x18P \x01(\bR\abridges\x12\x14\n" +
 	"\x05links\x18Q \x03(\tR\x05links\x12#\n" +
-	"\rbridge_helper\x18R \x01(\bR\fbridgeHelper\x120\n" +
+	"\rbridge_helper\x18R \x01(\bR\fbridgeHelper\x12\x1d\n" +
+	"\n" +
+	"disk_files\x18S \x01(\bR\tdiskFiles\x120\n" +
 	"\adevices\x18Z \x03(\v2\x16.blixard.log.v1.DeviceR\adevices\x128\n" +
 	"\tisolation\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.IsolationR\tisolation\x12\x17\n" +
 	"\x06shares\x18\xb4\x01 \x01(\bR\x06shares\x12\x1e\n" +

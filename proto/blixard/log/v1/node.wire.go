@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4317) + uint(4317-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4348) + uint(4348-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -87,6 +87,9 @@ func (x *HostFacts) sizeWire() (n int) {
 	if x.BridgeHelper {
 		n += 2 + 1
 	}
+	if x.DiskFiles {
+		n += 2 + 1
+	}
 	for _, v := range x.Devices {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
@@ -156,6 +159,10 @@ func (x *HostFacts) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 722)
+	}
+	if x.DiskFiles {
+		i = putBool(b, i, x.DiskFiles)
+		i = putVarint(b, i, 664)
 	}
 	if x.BridgeHelper {
 		i = putBool(b, i, x.BridgeHelper)

@@ -2188,8 +2188,12 @@ type MicrovmConfig struct {
 	HostLinks []string `protobuf:"bytes,11,rep,name=host_links,json=hostLinks,proto3" json:"host_links,omitempty"`
 	// An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it.
 	NeedsBridgeHelper bool `protobuf:"varint,12,opt,name=needs_bridge_helper,json=needsBridgeHelper,proto3" json:"needs_bridge_helper,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// The writable raw volumes that the runner creates in the VM's directory. They can have copies.
+	Volumes []*MicrovmVolume `protobuf:"bytes,13,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The other volumes, shares and storage options, except those in the Nix store. A VM with any of them can't have copies.
+	OtherStorage  []string `protobuf:"bytes,14,rep,name=other_storage,json=otherStorage,proto3" json:"other_storage,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MicrovmConfig) Reset() {
@@ -2313,6 +2317,74 @@ func (x *MicrovmConfig) GetNeedsBridgeHelper() bool {
 	return false
 }
 
+func (x *MicrovmConfig) GetVolumes() []*MicrovmVolume {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *MicrovmConfig) GetOtherStorage() []string {
+	if x != nil {
+		return x.OtherStorage
+	}
+	return nil
+}
+
+// MicrovmVolume is an element of microvm.volumes.
+type MicrovmVolume struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of its file.
+	Image         string `protobuf:"bytes,1,opt,name=image,proto3" json:"image,omitempty"`
+	SizeMib       uint64 `protobuf:"varint,2,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MicrovmVolume) Reset() {
+	*x = MicrovmVolume{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MicrovmVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MicrovmVolume) ProtoMessage() {}
+
+func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
+func (*MicrovmVolume) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *MicrovmVolume) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
+}
+
+func (x *MicrovmVolume) GetSizeMib() uint64 {
+	if x != nil {
+		return x.SizeMib
+	}
+	return 0
+}
+
 // VMSpec is the desired configuration of a VM.
 type VMSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2375,7 +2447,7 @@ type VMSpec struct {
 
 func (x *VMSpec) Reset() {
 	*x = VMSpec{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2459,7 @@ func (x *VMSpec) String() string {
 func (*VMSpec) ProtoMessage() {}
 
 func (x *VMSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2472,7 @@ func (x *VMSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSpec.ProtoReflect.Descriptor instead.
 func (*VMSpec) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VMSpec) GetHypervisor() Hypervisor {
@@ -2650,7 +2722,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2662,7 +2734,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2675,7 +2747,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2704,7 +2776,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2716,7 +2788,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2729,7 +2801,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Device) GetAddress() string {
@@ -2767,7 +2839,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2779,7 +2851,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2792,7 +2864,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2852,7 +2924,7 @@ type VolumeHold struct {
 
 func (x *VolumeHold) Reset() {
 	*x = VolumeHold{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2864,7 +2936,7 @@ func (x *VolumeHold) String() string {
 func (*VolumeHold) ProtoMessage() {}
 
 func (x *VolumeHold) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2877,7 +2949,7 @@ func (x *VolumeHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHold.ProtoReflect.Descriptor instead.
 func (*VolumeHold) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *VolumeHold) GetVolume() string {
@@ -2937,7 +3009,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2949,7 +3021,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2962,7 +3034,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -3080,7 +3152,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3092,7 +3164,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3105,7 +3177,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 // AgentProbe asks the agent in the guest. Only under QEMU.
@@ -3117,7 +3189,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3129,7 +3201,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3142,7 +3214,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 // TCPProbe opens a connection, from the VM's host.
@@ -3158,7 +3230,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3170,7 +3242,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3183,7 +3255,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -3216,7 +3288,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3300,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3313,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3284,7 +3356,7 @@ type BootReport struct {
 
 func (x *BootReport) Reset() {
 	*x = BootReport{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3296,7 +3368,7 @@ func (x *BootReport) String() string {
 func (*BootReport) ProtoMessage() {}
 
 func (x *BootReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3309,7 +3381,7 @@ func (x *BootReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootReport.ProtoReflect.Descriptor instead.
 func (*BootReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BootReport) GetState() BootState {
@@ -3350,7 +3422,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3434,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3447,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Interface) GetNetwork() string {
@@ -3441,7 +3513,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3525,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3538,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3495,7 +3567,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3579,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3592,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -3554,7 +3626,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3566,7 +3638,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3579,7 +3651,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3634,7 +3706,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3646,7 +3718,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3659,7 +3731,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PortConflict) GetVmUid() string {
@@ -3708,7 +3780,7 @@ type HostPort struct {
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3720,7 +3792,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3733,7 +3805,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -3767,7 +3839,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +3851,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +3864,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -3855,7 +3927,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3867,7 +3939,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3880,7 +3952,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -3945,7 +4017,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3957,7 +4029,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3970,7 +4042,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -4052,7 +4124,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4136,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4149,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -4142,7 +4214,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4154,7 +4226,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4167,7 +4239,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -4225,7 +4297,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4237,7 +4309,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4250,7 +4322,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -4316,7 +4388,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4400,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4413,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -4537,7 +4609,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4549,7 +4621,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4562,7 +4634,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -4723,7 +4795,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4735,7 +4807,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4748,7 +4820,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -4878,7 +4950,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4890,7 +4962,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4903,7 +4975,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *VM) GetName() string {
@@ -5219,7 +5291,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5231,7 +5303,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5244,7 +5316,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -5275,7 +5347,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5287,7 +5359,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5300,7 +5372,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -5344,7 +5416,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5356,7 +5428,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5369,7 +5441,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -5406,7 +5478,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5418,7 +5490,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5431,7 +5503,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -5486,7 +5558,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5498,7 +5570,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5511,7 +5583,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *VMDisk) GetName() string {
@@ -5630,7 +5702,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5642,7 +5714,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5655,7 +5727,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -5812,7 +5884,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5824,7 +5896,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5837,7 +5909,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -5878,7 +5950,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5890,7 +5962,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5903,7 +5975,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -5962,7 +6034,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5974,7 +6046,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5987,7 +6059,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -6129,7 +6201,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"store_path\x18\x05 \x01(\tR\tstorePath\x125\n" +
 	"\x06config\x18\x06 \x01(\v2\x1d.blixard.log.v1.MicrovmConfigR\x06configB\x06\n" +
-	"\x04from\"\xee\x03\n" +
+	"\x04from\"\xcc\x04\n" +
 	"\rMicrovmConfig\x12:\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
@@ -6150,7 +6222,12 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	" \x01(\bR\rhasInterfaces\x12\x1d\n" +
 	"\n" +
 	"host_links\x18\v \x03(\tR\thostLinks\x12.\n" +
-	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\"\xb1\n" +
+	"\x13needs_bridge_helper\x18\f \x01(\bR\x11needsBridgeHelper\x127\n" +
+	"\avolumes\x18\r \x03(\v2\x1d.blixard.log.v1.MicrovmVolumeR\avolumes\x12#\n" +
+	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"@\n" +
+	"\rMicrovmVolume\x12\x14\n" +
+	"\x05image\x18\x01 \x01(\tR\x05image\x12\x19\n" +
+	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xb1\n" +
 	"\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
@@ -6611,7 +6688,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -6643,61 +6720,62 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*Kernel)(nil),                // 27: blixard.log.v1.Kernel
 	(*Flake)(nil),                 // 28: blixard.log.v1.Flake
 	(*MicrovmConfig)(nil),         // 29: blixard.log.v1.MicrovmConfig
-	(*VMSpec)(nil),                // 30: blixard.log.v1.VMSpec
-	(*DeviceRequest)(nil),         // 31: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 32: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 33: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 34: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 35: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 36: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 37: blixard.log.v1.AgentProbe
-	(*TCPProbe)(nil),              // 38: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 39: blixard.log.v1.HTTPProbe
-	(*BootReport)(nil),            // 40: blixard.log.v1.BootReport
-	(*Interface)(nil),             // 41: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 42: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 43: blixard.log.v1.DiskLimit
-	(*PortForward)(nil),           // 44: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 45: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 46: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 47: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 48: blixard.log.v1.Pins
-	(*Runner)(nil),                // 49: blixard.log.v1.Runner
-	(*Generation)(nil),            // 50: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 51: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 52: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 53: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 54: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 55: blixard.log.v1.Failure
-	(*VM)(nil),                    // 56: blixard.log.v1.VM
-	(*HostLoss)(nil),              // 57: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 58: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 59: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 60: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 61: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 62: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 63: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 64: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 65: blixard.log.v1.Explanation
-	nil,                           // 66: blixard.log.v1.Program.EnvEntry
-	nil,                           // 67: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 68: blixard.log.v1.Process.EnvEntry
-	nil,                           // 69: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 70: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 71: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 72: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 73: google.protobuf.Timestamp
+	(*MicrovmVolume)(nil),         // 30: blixard.log.v1.MicrovmVolume
+	(*VMSpec)(nil),                // 31: blixard.log.v1.VMSpec
+	(*DeviceRequest)(nil),         // 32: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 33: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 34: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 35: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 36: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 37: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 38: blixard.log.v1.AgentProbe
+	(*TCPProbe)(nil),              // 39: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 40: blixard.log.v1.HTTPProbe
+	(*BootReport)(nil),            // 41: blixard.log.v1.BootReport
+	(*Interface)(nil),             // 42: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 43: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 44: blixard.log.v1.DiskLimit
+	(*PortForward)(nil),           // 45: blixard.log.v1.PortForward
+	(*PortConflict)(nil),          // 46: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 47: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 48: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 49: blixard.log.v1.Pins
+	(*Runner)(nil),                // 50: blixard.log.v1.Runner
+	(*Generation)(nil),            // 51: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 52: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 53: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 54: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 55: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 56: blixard.log.v1.Failure
+	(*VM)(nil),                    // 57: blixard.log.v1.VM
+	(*HostLoss)(nil),              // 58: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 59: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 60: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 61: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 62: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 63: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 64: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 65: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 66: blixard.log.v1.Explanation
+	nil,                           // 67: blixard.log.v1.Program.EnvEntry
+	nil,                           // 68: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 69: blixard.log.v1.Process.EnvEntry
+	nil,                           // 70: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 71: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 72: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 73: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 74: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
 	12,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
 	16,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
 	14,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	66,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	67,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	67,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	68,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
 	12,  // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	43,  // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	68,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	44,  // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	69,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
 	19,  // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
 	22,  // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
 	25,  // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
@@ -6712,90 +6790,91 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 20: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
 	29,  // 21: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
 	0,   // 22: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	44,  // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
-	0,   // 24: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	13,  // 25: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	17,  // 26: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	18,  // 27: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	28,  // 28: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	15,  // 29: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
-	3,   // 30: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
-	4,   // 31: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	69,  // 32: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	70,  // 33: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
-	5,   // 34: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	35,  // 35: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	41,  // 36: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	31,  // 37: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	33,  // 38: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
-	2,   // 39: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	25,  // 40: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	43,  // 41: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	36,  // 42: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	37,  // 43: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	38,  // 44: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	39,  // 45: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	9,   // 46: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	44,  // 47: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	42,  // 48: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	42,  // 49: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	10,  // 50: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 51: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 52: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	12,  // 53: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 54: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	30,  // 55: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	48,  // 56: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	49,  // 57: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	73,  // 58: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	30,  // 59: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	52,  // 60: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,   // 61: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,   // 62: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 63: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	46,  // 64: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	32,  // 65: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	40,  // 66: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
-	7,   // 67: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	73,  // 68: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 69: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	40,  // 70: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	55,  // 71: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	73,  // 72: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	30,  // 73: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	53,  // 74: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	54,  // 75: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	73,  // 76: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	48,  // 77: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	49,  // 78: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	47,  // 79: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	34,  // 80: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	51,  // 81: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	62,  // 82: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	61,  // 83: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	52,  // 84: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	59,  // 85: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	30,  // 86: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	60,  // 87: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	57,  // 88: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	58,  // 89: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	45,  // 90: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	73,  // 91: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	71,  // 92: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	72,  // 93: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	52,  // 94: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	11,  // 95: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	53,  // 96: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	63,  // 97: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	73,  // 98: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	73,  // 99: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	56,  // 100: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	64,  // 101: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	102, // [102:102] is the sub-list for method output_type
-	102, // [102:102] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	45,  // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	30,  // 24: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
+	0,   // 25: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	13,  // 26: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	17,  // 27: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	18,  // 28: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	28,  // 29: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	15,  // 30: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	3,   // 31: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
+	4,   // 32: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
+	70,  // 33: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	71,  // 34: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	5,   // 35: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
+	36,  // 36: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	42,  // 37: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	32,  // 38: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	34,  // 39: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	2,   // 40: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
+	25,  // 41: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	44,  // 42: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	37,  // 43: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	38,  // 44: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	39,  // 45: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	40,  // 46: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	9,   // 47: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
+	45,  // 48: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	43,  // 49: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	43,  // 50: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	10,  // 51: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 52: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 53: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	12,  // 54: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,   // 55: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	31,  // 56: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	49,  // 57: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	50,  // 58: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	74,  // 59: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	31,  // 60: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	53,  // 61: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,   // 62: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,   // 63: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,   // 64: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	47,  // 65: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	33,  // 66: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	41,  // 67: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	7,   // 68: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	74,  // 69: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,   // 70: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	41,  // 71: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	56,  // 72: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	74,  // 73: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	31,  // 74: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	54,  // 75: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	55,  // 76: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	74,  // 77: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	49,  // 78: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	50,  // 79: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	48,  // 80: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	35,  // 81: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	52,  // 82: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	63,  // 83: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	62,  // 84: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	53,  // 85: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	60,  // 86: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	31,  // 87: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	61,  // 88: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	58,  // 89: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	59,  // 90: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	46,  // 91: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	74,  // 92: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	72,  // 93: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	73,  // 94: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	53,  // 95: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	11,  // 96: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	54,  // 97: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	64,  // 98: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	74,  // 99: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	74,  // 100: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	57,  // 101: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	65,  // 102: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	103, // [103:103] is the sub-list for method output_type
+	103, // [103:103] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -6821,14 +6900,14 @@ func file_blixard_log_v1_vm_proto_init() {
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[18].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[19].OneofWrappers = []any{
 		(*VMSpec_Image)(nil),
 		(*VMSpec_Process)(nil),
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 		(*VMSpec_Container)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[23].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[24].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -6840,7 +6919,7 @@ func file_blixard_log_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

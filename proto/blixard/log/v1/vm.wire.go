@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15506) + uint(15506-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15666) + uint(15666-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -882,6 +882,12 @@ func (x *MicrovmConfig) sizeWire() (n int) {
 	if x.NeedsBridgeHelper {
 		n += 1 + 1
 	}
+	for _, v := range x.Volumes {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	for _, v := range x.OtherStorage {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
 	if x.Stateless {
 		n += 2 + 1
 	}
@@ -897,6 +903,18 @@ func (x *MicrovmConfig) writeWire(b []byte, i int) int {
 	if x.Stateless {
 		i = putBool(b, i, x.Stateless)
 		i = putVarint(b, i, 160)
+	}
+	for k := len(x.OtherStorage) - 1; k >= 0; k-- {
+		i = putString(b, i, x.OtherStorage[k])
+		i = putVarint(b, i, 114)
+	}
+	for k := len(x.Volumes) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Volumes[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 106)
 	}
 	if x.NeedsBridgeHelper {
 		i = putBool(b, i, x.NeedsBridgeHelper)
@@ -949,6 +967,36 @@ func (x *MicrovmConfig) writeWire(b []byte, i int) int {
 	if x.Hypervisor != 0 {
 		i = putVarint(b, i, uint64(x.Hypervisor))
 		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *MicrovmVolume) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Image) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Image))
+	}
+	if x.SizeMib != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.SizeMib))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *MicrovmVolume) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.SizeMib != 0 {
+		i = putVarint(b, i, uint64(x.SizeMib))
+		i = putVarint(b, i, 16)
+	}
+	if len(x.Image) > 0 {
+		i = putString(b, i, x.Image)
+		i = putVarint(b, i, 10)
 	}
 	return i
 }

@@ -1010,6 +1010,10 @@ class MicrovmConfig(TypedDict, total=False):
     hostLinks: list[str]
     # An interface has the type bridge, so the host must have qemu-bridge-helper where NixOS installs it.
     needsBridgeHelper: bool
+    # The writable raw volumes that the runner creates in the VM's directory. They can have copies.
+    volumes: list[MicrovmVolume]
+    # The other volumes, shares and storage options, except those in the Nix store. A VM with any of them can't have copies.
+    otherStorage: list[str]
 
 
 class PortForward(TypedDict, total=False):
@@ -1022,6 +1026,13 @@ class PortForward(TypedDict, total=False):
     protocol: Protocol
     # The number of consecutive ports, from host_port and guest_port on (default 1).
     count: int
+
+
+class MicrovmVolume(TypedDict, total=False):
+    """MicrovmVolume is an element of microvm.volumes."""
+    # The name of its file.
+    image: str
+    sizeBytes: Int64
 
 
 class VMSelection(TypedDict, total=False):

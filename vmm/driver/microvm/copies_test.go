@@ -1,0 +1,42 @@
+package microvm
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/nix"
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+func TestFormatRunsOnlyThePartOfOneVolumeAsTheUser(t *testing.T) {
+	const script = "#!/bin/sh\ntouch started\nif [ ! -e 'a.img' ]; then\n  id -u >a.img\nfi\nif [ ! -e 'b.img' ]; then\n  false\n  touch b.img\nfi\n"
+	runner, dir, d, uid := t.TempDir(), t.TempDir(), &Driver{}, os.Geteuid()
+	err := errors.Join(os.Chmod(filepath.Dir(dir), 0o700), os.Mkdir(runner+"/bin", 0o755), os.WriteFile(runner+"/bin/microvm-run", []byte(script), 0o755))
+	if uid == 0 {
+		d.User, uid = &shim.User{UID: 65534, GID: 65534}, 65534
+	}
+	if err := errors.Join(err, d.FormatVolume(t.Context(), runner, dir, "a.img")); err != nil {
+		t.Fatal(err)
+	}
+	for _, image := range []string{"b.img", "c.img"} {
+		if d.FormatVolume(t.Context(), runner, dir, image) == nil {
+			t.Errorf("%s is formatted", image)
+		}
+	}
+	files, _ := os.ReadDir(dir)
+	if content, _ := os.ReadFile(dir + "/a.img"); len(files) != 1 || string(content) != fmt.Sprintln(uid) {
+		t.Errorf("the files are %v, and a.img has %q", files, content)
+	}
+}
+
+func TestOnlySharesOfTheStoreAllowCopies(t *testing.T) {
+	for share, isAllowed := range map[nix.Share]bool{{Source: "/nix/store"}: true, {Source: "data"}: false, {Source: "/srv", OnHost: true}: false} {
+		if err := checkCopiedShares(&logv1.VMSpec{Copies: 2}, []nix.Share{share}); (err == nil) != isAllowed {
+			t.Errorf("%s: %v", share.Source, err)
+		}
+	}
+}

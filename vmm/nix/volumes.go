@@ -1,0 +1,27 @@
+package nix
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+var (
+	interpreter = regexp.MustCompile(`^#! *(/\S+)`)
+	pathLine    = regexp.MustCompile(`(?m)^[ \t]*PATH=\$PATH:\S+$`)
+)
+
+// FormatCommand returns the part of a runner's script that creates a volume in the working directory and formats it.
+// microvm.nix writes that part for each volume with autoCreate (lib/volumes.nix).
+func FormatCommand(runner, image string) (argv []string, err error) {
+	script := string(readScript(runner))
+	shell := interpreter.FindStringSubmatch(script)
+	blocks := regexp.MustCompile(`(?ms)^[ \t]*if \[ ! -e '`+regexp.QuoteMeta(image)+`' \]; then$.*?^[ \t]*fi$`).FindAllString(script, -1)
+	if shell == nil || blocks == nil {
+		return nil, fmt.Errorf("the runner has no commands that create %s, as microvm.nix writes them for autoCreate", image)
+	}
+	return []string{shell[1], "-ec", strings.Join(append(pathLine.FindAllString(script, -1), blocks...), "\n")}, nil
+}
+
+// BypassesCache reports whether the QEMU of a runner opens a volume with O_DIRECT.
+func BypassesCache(runner string) bool { return scriptContains(runner, ",cache=none") }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -45,17 +46,20 @@ func TestMatrixGuests(t *testing.T) {
 		socket            string
 		paths, hostShares []string
 		links             []string
+		volumes           int
+		otherStorage      []string
 	}{
-		"forced-volumes":  {memoryMiB: 512, asksForKVM: true},
-		"odd-firecracker": {memoryMiB: 512, socket: "control.socket"},
+		"forced-volumes":  {memoryMiB: 512, asksForKVM: true, volumes: 1},
+		"odd-firecracker": {memoryMiB: 512, socket: "control.socket", volumes: 1},
 		"no-erofs":        {memoryMiB: 512, asksForKVM: true},
 		"emulated-cpu":    {memoryMiB: 512},
 		"uplinks":         {memoryMiB: 512, asksForKVM: true, links: []string{"eth1", "br0"}},
 		"hotplug":         {memoryMiB: 4096},
-		"profiles":        {memoryMiB: 512, asksForKVM: true},
+		"profiles":        {memoryMiB: 512, asksForKVM: true, volumes: 4},
 		"own-arguments": {
 			memoryMiB: 512, asksForKVM: true,
 			paths: []string{"/dev/zvol/tank/demo", "/srv/mail", "/run/secrets/token"}, hostShares: []string{"/srv/mail"},
+			otherStorage: []string{"/dev/zvol/tank/demo", "data", "/srv/mail", "extraArgsScript"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -75,7 +79,7 @@ func TestMatrixGuests(t *testing.T) {
 
 			store := t.TempDir()
 			runner := filepath.Join(store, "runner")
-			putFile(t, runner+"/bin/microvm-run", strings.ReplaceAll(guest.Script, "/nix/store", store))
+			putFile(t, runner+"/bin/microvm-run", "#!/bin/sh\n"+strings.ReplaceAll(guest.Script, "/nix/store", store))
 			putFile(t, runner+"/share/microvm/hypervisor", guest.Config.Hypervisor)
 			if !slices.Equal(config.HostLinks, want.links) || config.NeedsBridgeHelper != nix.UsesBridgeHelper(runner) {
 				t.Errorf("links %q, bridge helper %t\n%s", config.HostLinks, config.NeedsBridgeHelper, guest.Script)
@@ -90,6 +94,12 @@ func TestMatrixGuests(t *testing.T) {
 			if socket := nix.APISocket(runner); socket != cmp.Or(want.socket, "nixos.sock") || !nix.NeedsHostKey(runner) || !nix.StartsAgent(runner) {
 				t.Errorf("the socket is %q, or a disk is missing:\n%s", socket, guest.Script)
 			}
+			if len(config.Volumes) != want.volumes || !slices.Equal(config.OtherStorage, want.otherStorage) {
+				t.Errorf("the volumes are %v, and the other storage is %q", config.Volumes, config.OtherStorage)
+			}
+			for _, v := range config.Volumes {
+				checkFormat(t, runner, v.Image, v.SizeMib)
+			}
 			shares, err := nix.Shares(runner)
 			var onHost []string
 			for _, s := range shares {
@@ -101,6 +111,23 @@ func TestMatrixGuests(t *testing.T) {
 				t.Errorf("%+v, %v", shares, err)
 			}
 		})
+	}
+}
+
+// checkFormat runs the commands with which a host creates a volume with copies, with the programs of this machine.
+func checkFormat(t *testing.T, runner, image string, mib uint64) {
+	t.Helper()
+	argv, err := nix.FormatCommand(runner, image)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.Command(argv[0], argv[1], argv[2]+"\ne2fsck -fn "+image)
+	cmd.Dir, cmd.Env = t.TempDir(), []string{"PATH=/usr/sbin:/usr/bin"}
+	out, err := cmd.CombinedOutput()
+	st, _ := os.Stat(filepath.Join(cmd.Dir, image))
+	files, _ := os.ReadDir(cmd.Dir)
+	if err != nil || len(files) != 1 || st.Size() != int64(mib)<<20 || !strings.Contains(argv[2], "-e2fsprogs-") {
+		t.Errorf("%v: %s\n%s", err, out, argv[2])
 	}
 }
 

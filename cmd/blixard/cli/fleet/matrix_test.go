@@ -90,12 +90,13 @@ func TestMatrixFleet(t *testing.T) {
 	}
 
 	for i, text := range []string{
-		`flake { attribute: "db" config { hypervisor: HYPERVISOR_FIRECRACKER vcpus: 1 memory_bytes: 0x30000000 disk_bytes: 0x80000000 } }`,
+		`flake { attribute: "db" config { hypervisor: HYPERVISOR_FIRECRACKER vcpus: 1 memory_bytes: 0x30000000 disk_bytes: 0x80000000
+			volumes { image: "root.img" size_bytes: 0x80000000 } } }`,
 		`flake { attribute: "nixosConfigurations.host.config.microvm.vms.mail" config { hypervisor: HYPERVISOR_QEMU vcpus: 1 memory_bytes: 0x20000000
-			host_paths: "/srv/mail" has_interfaces: true ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
+			host_paths: "/srv/mail" other_storage: "/srv/mail" has_interfaces: true ports { host_port: 2525 guest_port: 25 protocol: PROTOCOL_TCP } } }`,
 		`flake { attribute: "web" config { hypervisor: HYPERVISOR_CLOUD_HYPERVISOR vcpus: 2 memory_bytes: 0x40000000 host_interfaces: ["vm-web", "vm-web2"]
 			has_interfaces: true stateless: true } }
-			require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
+			copies: 2 require { key: "zone" value: "a" } health { tcp { host: "10.0.0.5" port: 80 } interval { seconds: 5 } }`,
 	} {
 		got, want := e.Vms[i].Spec, &blixardv1.VMSpec{}
 		got.GetFlake().From, got.GetFlake().StorePath = nil, ""

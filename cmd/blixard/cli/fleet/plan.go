@@ -216,6 +216,7 @@ func (c *DeployCmd) planUpdate(s *session.Session, st *step, buildInputs []strin
 	if !st.build { // other parts of the flake may have changed
 		st.spec.Source = vm.Spec.Source
 	}
+	st.spec.Copies = cmp.Or(st.spec.Copies, vm.Spec.Copies) // the cluster keeps the number
 	changes := vmview.DiffSpecs(vm.Spec, st.spec)
 	if vm.Annotations[fleetAnnotation] != c.Fleet {
 		changes = append(changes, vmview.Difference{What: "fleet", From: "", To: c.Fleet})
@@ -224,7 +225,8 @@ func (c *DeployCmd) planUpdate(s *session.Session, st *step, buildInputs []strin
 
 	// The running system counts, so that a deploy completes an interrupted one.
 	running := vmview.FindGeneration(generations, vm.Status.GetGeneration())
-	if running.GetSpec().GetFlake().GetStorePath() != path {
+	beginsCopies := st.spec.Copies > 1 && running.GetSpec().GetCopies() <= 1 && len(st.spec.GetFlake().GetConfig().GetVolumes()) > 0
+	if running.GetSpec().GetFlake().GetStorePath() != path || beginsCopies {
 		startsByItself := vm.Status.GetGeneration() == 0 && st.update
 		st.restart = vm.DesiredState == blixardv1.DesiredState_DESIRED_STATE_RUNNING && !startsByItself
 		if st.restart || st.update {
@@ -284,6 +286,9 @@ func (st *step) describeChange() (state, changes, effect string) {
 	case st.create:
 		if config := st.spec.GetFlake().GetConfig(); config != nil {
 			changes = fmt.Sprintf("%d vCPU, %d MiB", config.Vcpus, config.MemoryBytes>>20)
+		}
+		if st.spec.Copies > 1 {
+			changes += fmt.Sprintf(", %d copies", st.spec.Copies)
 		}
 		if t := st.takeOver; t != nil {
 			return "new", changes, start + " with a copy of " + t.Directory

@@ -1,0 +1,95 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/storage/fusedisk"
+)
+
+// The guest of a runner syncs numbered blocks to the file data.img. The guest moves live, and then loses its host.
+// The second volume shows that the runner's mkfs has run once, and has reached the other host.
+func TestCopiesOfAFlakeSurviveTheirHost(t *testing.T) {
+	skipUnlessSlow(t)
+	if _, err := exec.LookPath("e2fsck"); err != nil || os.Geteuid() != 0 || !fileExists(fusedisk.Device) {
+		t.Skip("the test needs root, FUSE and e2fsprogs")
+	}
+	for _, isNew := range []bool{true, false} {
+		t.Run(map[bool]string{true: "new", false: "existing"}[isNew], func(t *testing.T) {
+			t.Parallel()
+			testCopiesOfAFlake(t, isNew)
+		})
+	}
+}
+
+func testCopiesOfAFlake(t *testing.T, isNew bool) {
+	boot := bootingLines(t)
+	i := slices.IndexFunc(boot, func(line string) bool { return strings.HasPrefix(line, "append=") })
+	boot[i] = strings.TrimSuffix(boot[i], "'") + " " + roamCmdline + "'"
+	c := startNixCluster(t, 3, ownStores(t), restartLease)
+	flake := func(options, shares string) string {
+		return c.fleetFlake(`blixard.vms.roamer = { `+options+` }; nixosConfigurations.roamer = guest { microvm = { shares = [ `+shares+` ];
+			volumes = [ { image = "data.img"; size = 64; fsType = "raw"; } { image = "fs.img"; size = 16; fsType = "ext4"; } ]; }; };`, append(boot, "disk=64")...)
+	}
+	var r *roamer
+	if isNew {
+		c.Fails(failure.ExitUsage, []string{`the VM uses "mail", which can't have copies`}, "deploy", flake("copies = 2;", `{ source = "mail"; }`))
+		c.mustPrint([]string{"roamer new 1 vCPU, 192 MiB, 2 copies start on"}, "--timeout", "300s", "deploy", flake("copies = 2;", `{ source = builtins.storeDir; }`))
+		r = watchRoamer(c.Cluster)
+	} else {
+		c.Must("--timeout", "300s", "deploy", flake("", ""))
+		r = watchRoamer(c.Cluster)
+		r.awaitCounting(c.HostOf("roamer").Name)
+		c.mustPrint([]string{"roamer changed copies", "restart"}, "--timeout", "300s", "deploy", flake("copies = 2;", ""))
+		c.mustPrint([]string{"Nothing to change."}, "deploy", flake("", ""))
+	}
+	writer, mirror, runner := c.HostOf("roamer"), r.awaitCopy(), c.runnerPath("roamer")
+	r.awaitCounting(writer.Name)
+	c.Eventually(60*time.Second, "the mirror has fetched the build", func() error {
+		_, err := os.Stat(c.pathOnHost(mirror, runner))
+		return err
+	})
+
+	if m := r.migrateTo(mirror.Name); m.GetState() != logv1.MigrationState_MIGRATION_STATE_DONE {
+		t.Fatalf("the move: %v", m)
+	}
+	writer, mirror = mirror, writer
+	r.awaitCounting(writer.Name)
+	c.Eventually(30*time.Second, "the old instance has ended", func() error { return checkNoVMFiles(mirror) })
+	if back := r.awaitCopy(); back != mirror {
+		t.Fatalf("the copy is on %s, and not on %s", back.Name, mirror.Name)
+	}
+
+	c.takeCalls(mirror)
+	writer.Lose()
+	r.awaitCounting(mirror.Name)
+	r.checkNoLostWrites()
+	if calls := c.takeCalls(mirror); anyEvaluates(calls) {
+		t.Errorf("%s has run %q", mirror.Name, calls)
+	}
+	writer.Start().Await()
+	r.checkClosedAndEqual(mirror, r.awaitCopy())
+	out, err := exec.Command("e2fsck", "-fn", filepath.Join(copyDirs(mirror)[1], blockserver.DiskFile)).CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "fs.img: ") {
+		t.Errorf("e2fsck: %v\n%s", err, out)
+	}
+
+	c.Must("vm", "delete", "-y", "roamer")
+	c.Eventually(60*time.Second, "the copies are gone, and nothing is left behind", func() error {
+		left, _ := filepath.Glob(filepath.Join(filepath.Dir(writer.DataDir), "*", "nix", "runners", "*"))
+		left = slices.Concat(left, copyDirs(writer), copyDirs(mirror), strings.Fields(c.Must("disk", "list", "--left", "-o", "name")))
+		if len(left) > 0 {
+			return fmt.Errorf("%q", left)
+		}
+		return nil
+	})
+}

@@ -3,7 +3,6 @@ package runner
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -107,7 +106,7 @@ func serveNixVolumes(ctx context.Context, v *vm, b *driver.Boot) (err error) {
 		acquire = v.h.volumes.AcquireIncoming
 	}
 	for _, m := range a.Volumes {
-		if err := createNixVolume(ctx, v, a, m); err != nil {
+		if err := v.h.nix.CreateVolume(ctx, v.h.volumes, v.h.paths.trashDir(), *b, m); err != nil {
 			return fmt.Errorf("create the volume %.80s: %w", m.Disk, storage.WrapDiskFull(err, storage.ErrDiskFull))
 		}
 	}
@@ -123,26 +122,6 @@ func serveNixVolumes(ctx context.Context, v *vm, b *driver.Boot) (err error) {
 		delete(v.rec.Own, d.Name)
 	}
 	return serveDisks(v.h, v.rec, b)
-}
-
-// createNixVolume creates a volume from the VM's file, or as its runner would, unless the volume has existed.
-func createNixVolume(ctx context.Context, v *vm, a *logv1.Assignment, m *logv1.VolumeConfig) error {
-	if storage.CheckUID(m.Disk) != nil || !m.Own {
-		return errors.New("the name is not that of a file in the VM's directory")
-	}
-	dir, err := os.MkdirTemp(v.h.paths.trashDir(), "volume-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-	file := filepath.Join(v.paths.WorkDir(), m.Disk)
-	return v.h.volumes.CreateFromFile(m, file, func() (string, error) {
-		// The files of a flake have no records of their own. An empty file is the mount point of an earlier start.
-		if st, err := os.Lstat(file); err == nil && st.Size() > 0 && (m.From != nil || a.Spec.GetFlake() != nil) {
-			return file, nil
-		}
-		return filepath.Join(dir, m.Disk), v.h.nix.FormatVolume(ctx, a.Runner.StorePath, dir, m.Disk)
-	})
 }
 
 // prefetcher fetches the artifacts that the VMs of this host's mirrors need for a start. The store keeps an artifact

@@ -81,8 +81,8 @@ func (ck *artifactsChecker) checkReferences(w *env, v *cluster.State) {
 	}
 	for _, a := range world.SortedValues(ck.kept) {
 		idle := time.Duration(v.Meta().LoggedTime - a.UnusedSince)
-		wanted := !deletes && (a.Name != "" || len(a.GetContainer().GetReferences()) > 0 || idle < ArtifactRetention)
-		if kept[a.Digest] == nil && (a.References > 0 || needed[a.Digest] > 0 || wanted) {
+		wanted := !deletes && (!IsCollectable(a) || idle < ArtifactRetention) // one step may remove the last user, and delete the image
+		if kept[a.Digest] == nil && (needed[a.Digest] > 0 || wanted) {
 			w.FailRun("what VMs need is known", "index %d: artifact %.8s is forgotten; it had %d needs, for %v", v.Revision(), a.Digest, a.References, idle)
 		}
 	}

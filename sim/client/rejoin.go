@@ -96,16 +96,17 @@ func (p *Pool) ConfirmOldHostsOff() {
 	p.cleaner.beginOp(op, nil)
 }
 
-// ConfirmUncontainedHostsOff runs ConfirmOldHostsOff if the restored cluster, after all old leases, still
-// waits for a host that can't end child processes (docs/backup.md).
+// ConfirmUncontainedHostsOff runs ConfirmOldHostsOff if, after half of the wait for old leases, a host that can't
+// end child processes has not rejoined (docs/backup.md).
 func (p *Pool) ConfirmUncontainedHostsOff() {
 	leader := p.w.Leader()
 	if leader == nil {
 		p.w.RunLater(int64(time.Second), p.ConfirmUncontainedHostsOff)
 		return
 	}
-	p.w.RunLater(leader.Daemon.Node.View().SettledAfter()+int64(10*time.Second), func() {
-		if len(p.w.Newest.Meta.GetUncontainedHosts()) > 0 {
+	p.w.RunLater(leader.Daemon.Node.View().SettledAfter()/2, func() {
+		isMissing := func(id uint64) bool { n := p.w.Newest.Nodes[id]; return n == nil || n.Lost || n.Host.GetUnsearched() }
+		if slices.ContainsFunc(p.w.Newest.Meta.GetUncontainedHosts(), isMissing) {
 			p.ConfirmOldHostsOff()
 		}
 	})

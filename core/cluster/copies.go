@@ -185,7 +185,7 @@ func storeEdit(tx *tx, e *copies.Edit) {
 	if old.Replication.GetSearching() != v.Replication.GetSearching() {
 		tx.notifyVolumeUsers(v)
 	}
-	if len(e.Events) > 0 {
+	if tx.retryDrains(); len(e.Events) > 0 { // a drain waits for copies
 		tx.retryPending()
 	}
 }

@@ -164,7 +164,8 @@ func (s Site) promoteIdle(g Group, edits []*Edit) {
 
 // chooseHosts returns the hosts for the copies of a group, the best first. Hosts that have copies are kept.
 func (s Site) chooseHosts(g Group, edits []*Edit) []uint64 {
-	hosts, wanted := []uint64{cmp.Or(g.Host, edits[0].Volume.NodeId)}, 0
+	first := max(0, slices.IndexFunc(edits, func(e *Edit) bool { return isMember(s.Node(e.Volume.NodeId)) }))
+	hosts, wanted := []uint64{cmp.Or(g.Host, edits[first].Volume.NodeId)}, 0
 	score := map[uint64]int{}
 	var existing []uint64
 	for _, e := range edits {

@@ -92,7 +92,9 @@ func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
 // A VM that has finished waits for nothing, and its host would forget that after an order to stop.
 func (s Site) AwaitsWriter(vm *logv1.VM) bool {
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
-		return v.Replication.Searching || v.NodeId != vm.Placement.NodeId && !hasFinished(vm)
+		// The next start releases a volume that the spec has dropped, so it must not wait for that volume.
+		isKept := slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid && !h.Leaving })
+		return isKept && (v.Replication.Searching || v.NodeId != vm.Placement.NodeId && !hasFinished(vm))
 	})
 }
 

@@ -1,6 +1,8 @@
 package check
 
 import (
+	"cmp"
+
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
@@ -19,6 +21,11 @@ func checkConditions(w *env) {
 			continue
 		}
 		switch at := w.requests.executed[op.Key]; {
+		case op.Verb == client.Explore: // its name is that of the command
+			name := cmp.Or(op.VM.GetName(), op.Command.GetCreateVm().GetName(), op.Command.GetDeleteVm().GetName())
+			if at != 0 && op.Error == nil {
+				changes[name] = append(changes[name], change{at: at})
+			}
 		case op.Unknown || op.Return == 0:
 			if at != 0 {
 				changes[op.Name] = append(changes[op.Name], change{at: at})

@@ -70,7 +70,7 @@ var layers = []string{
 	"vmm/holder vmm/hypervisor vmm/netplan vmm/replica",
 	"vmm/bootspec vmm/shim",
 
-	"nixflake vmm/distro vmm/durable",
+	"nixflake vmm/distro vmm/durable vmm/testtier",
 	"proto/*",
 }
 

@@ -1,12 +1,12 @@
 package sim
 
 import (
-	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A process may crash at any point of a create: before and after each effect of
@@ -21,7 +21,7 @@ func TestCrashAtEveryPointOfAnElection(t *testing.T) {
 
 // The story includes the removal of the VM, and its start on another host.
 func TestCrashAtEveryPointOfAFence(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	crashEverywhere(t, "fence")
 }
 
@@ -40,15 +40,8 @@ func TestCrashAtEveryPointOfAMigration(t *testing.T) {
 
 // This is the longest enumeration.
 func TestCrashAtEveryPointOfAMigrationWithAVolume(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	crashEverywhere(t, "volume")
-}
-
-func skipUnlessSlow(t *testing.T) {
-	t.Helper()
-	if os.Getenv("BLIXARD_SLOW") == "" {
-		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
-	}
 }
 
 func crashEverywhere(t *testing.T, name string) {

@@ -10,12 +10,13 @@ import (
 
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Hundreds of hosts and a thousand VMs, for a few seconds of faults: the smallest
 // of the worlds that -profile=large makes.
 func TestLargeClusterConverges(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	c := largeProfile(1)
 	c.Servers, c.Hosts, c.Spares = 3, 200, 2
 	c.scaleUp(1000)

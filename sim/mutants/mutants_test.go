@@ -18,6 +18,7 @@ import (
 
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/mutant"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Each story and harder world passes without its bug, so a failure with the bug is caused by it.
@@ -25,6 +26,9 @@ func TestStoriesPassWithoutTheirBugs(t *testing.T) {
 	var done []sim.Config
 	for _, m := range All {
 		t.Run(m.Name, func(t *testing.T) {
+			if !m.Few {
+				testtier.SkipUnlessSlow(t)
+			}
 			var r sim.Result
 			switch {
 			case m.Story != nil:

@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // awaitProposal waits until a session proposes to change the set of an order.
@@ -115,7 +116,7 @@ func testSyncReachesMirror(t *testing.T, r rig) {
 	if !r.real {
 		t.Skip("only a real guest syncs")
 	} else if !needsDiskFiles(r.kind.Hypervisor) {
-		skipUnlessSlow(t) // the short suite has TestCopiesSurviveTheirHost
+		testtier.SkipUnlessSlow(t) // the short suite has TestCopiesSurviveTheirHost
 	}
 	dir, sockets := t.TempDir(), r.h.paths.serversDir()+"2"
 	mirror, peer := startMirror(t, dir, sockets)

@@ -657,11 +657,3 @@ func runInGuest(ctx context.Context, h *Host, uid string, argv ...string) (strin
 	})
 	return out.String(), err
 }
-
-// skipUnlessSlow leaves a test to scripts/test-slow.
-func skipUnlessSlow(t *testing.T) {
-	t.Helper()
-	if os.Getenv("BLIXARD_SLOW") == "" {
-		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
-	}
-}

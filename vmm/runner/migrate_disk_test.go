@@ -13,6 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // withDisk gives a VM a disk of its own, on which its guest counts.
@@ -79,7 +80,7 @@ func TestMigrationKeepsDiskWrites(t *testing.T) {
 		{"the daemon ends when the disks have gone", "mirrored", nil, true},
 	} {
 		// scripts/test-slow runs all cases.
-		if !c.always && os.Getenv("BLIXARD_SLOW") == "" {
+		if !c.always && !testtier.IsSlow() {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {

@@ -23,6 +23,7 @@ import (
 	"github.com/blixard/blixard/vmm/migrate"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // migrationFixture is a migration fixture: a source host with a guest, a target host, and connections that a
@@ -390,7 +391,7 @@ func (r *migrationFixture) mustMigrate() shim.Instance {
 // At every step, Unsend either keeps the guest running on the source, or fails because of the
 // handover.
 func TestUnsendKeepsGuestOrReportsHandover(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms")
 	for _, at := range []string{"open", "send", "switchover", "offered", "switched"} {
@@ -432,7 +433,7 @@ func (r *migrationFixture) lastReport() (last vmm.Report) {
 
 // After a daemon restart before the switchover, the guest runs on the source and can migrate again.
 func TestDaemonRestartCancelsMigration(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms")
 	for _, at := range []string{"open", "send", "switchover", "offered"} {
@@ -450,7 +451,7 @@ func TestDaemonRestartCancelsMigration(t *testing.T) {
 }
 
 func TestSourceCrashEndsMigrationTarget(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	for _, at := range []string{"send", "switchover", "offered"} {
 		t.Run(at, func(t *testing.T) {
@@ -474,7 +475,7 @@ func TestSourceCrashEndsMigrationTarget(t *testing.T) {
 
 // A q35 guest migrates with its disk, but not to a target with another machine type.
 func TestQ35GuestMigrates(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms", func(a *logv1.Assignment) {
 		a.Spec.Machine = logv1.Machine_MACHINE_Q35
@@ -510,7 +511,7 @@ func (r *migrationFixture) finishMigration(target shim.Instance) {
 // A paused guest stays paused after a failed migration, and can migrate later. The balloon keeps its
 // size on the target.
 func TestPausedGuestMigrates(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms")
 	less, boot := proto.CloneOf(r.a), r.a.Spec.MemoryMib

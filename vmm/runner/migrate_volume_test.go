@@ -11,6 +11,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // arrivingOrder returns the order for a copy of o that arrives by a migration.
@@ -31,7 +32,7 @@ func removeOrder(o *logv1.VolumeOrder, migration uint64) *logv1.VolumeOrder {
 // This test is TestMigrationKeepsDiskWrites for a volume.
 func TestMigrationKeepsVolumeWrites(t *testing.T) {
 	formats := []logv1.VolumeFormat{qcow2Format}
-	if os.Getenv("BLIXARD_SLOW") != "" { // set by scripts/test-slow
+	if testtier.IsSlow() { // set by scripts/test-slow
 		formats = append(formats, rawFormat)
 	}
 	for _, format := range formats {
@@ -60,7 +61,7 @@ func testVolumeMigration(t *testing.T, format logv1.VolumeFormat) {
 		{"the daemon ends when the disks have gone", "mirrored", nil, true},
 	} {
 		// scripts/test-slow runs all cases.
-		if !c.always && os.Getenv("BLIXARD_SLOW") == "" {
+		if !c.always && !testtier.IsSlow() {
 			continue
 		}
 		t.Run(c.name, func(t *testing.T) {

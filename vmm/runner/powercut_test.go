@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/hypervisor"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // The synced writes of a guest survive a power cut of its host, on each kind of disk. Killing the
@@ -27,7 +28,7 @@ func testPowerCut(t *testing.T, r rig) {
 		t.Skip("only a real guest syncs its disks")
 	case os.Geteuid() != 0:
 		t.Skip("only root can mount a file system")
-	case testKVM() == kvm.No && os.Getenv("BLIXARD_SLOW") == "":
+	case testKVM() == kvm.No && !testtier.IsSlow():
 		t.Skip("two emulated boots: set BLIXARD_SLOW=1")
 	}
 	fs := newLoopFS(t, filepath.Join(r.cfg.StateDir, "host")) // next to the artifacts, as in a daemon

@@ -11,11 +11,12 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qemu"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A guest that gets no CPU during timer calibration is reset, and then boots normally.
 func TestGuestWithoutTimerIsReset(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	b := newGuestBench(t)
 	if b.h.installed(logv1.Hypervisor_HYPERVISOR_QEMU).driver.(*qemu.Driver).Machine().KVM {

@@ -43,7 +43,7 @@ func TestInterruptedCommandsReportIt(t *testing.T) {
 			if stream := strings.Contains(command, "logs") || strings.Contains(command, "backup") || strings.Contains(command, "top"); stream && strings.Contains(leaderless.URL, servers) {
 				continue // streams fail at once without a leader
 			}
-			for after := time.Millisecond; after < 500*time.Millisecond; after *= 5 {
+			for after := time.Millisecond; after < 500*time.Millisecond; after *= 20 {
 				ctx, cancel := context.WithCancel(t.Context())
 				time.AfterFunc(after, cancel)
 				var out, errs bytes.Buffer

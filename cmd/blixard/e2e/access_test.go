@@ -20,6 +20,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // invite returns the token of an invitation for a node.
@@ -318,7 +319,7 @@ func TestEndOfOwnCAIsInStatusAndLog(t *testing.T) {
 }
 
 func TestRunGuestGetsNothingFromItsHost(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c, registry := newMachine(t)
 	address := freeAddress(t)

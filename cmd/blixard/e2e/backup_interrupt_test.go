@@ -13,11 +13,12 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A backup that pauses its VM and ends early, however that happens, leaves the VM running and no file.
 func TestInterruptedBackupResumesVM(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	programs := t.TempDir()
 	if err := os.Symlink(orPanic(os.Executable()), filepath.Join(programs, fakevmm.CloudHypervisor)); err != nil {

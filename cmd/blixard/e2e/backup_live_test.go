@@ -15,6 +15,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // recipe is the section "Nightly backups" of docs/backup.md, with its paths moved to a directory.
@@ -60,7 +61,7 @@ func (r *recipe) mustShell(commands string) result {
 }
 
 func TestNightlyBackupRecipe(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	for _, program := range []string{"restic", "jq", "systemd-analyze"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip(err)
@@ -106,7 +107,7 @@ func TestNightlyBackupRecipe(t *testing.T) {
 
 // The VM runs on another node than the server, and writes all the time.
 func TestGuestSurvivesFailedBackups(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{}))
 	c := upForImages(t, 2, longLease)
@@ -165,7 +166,7 @@ func TestGuestSurvivesFailedBackups(t *testing.T) {
 
 // The own disk of a VM with copies is in a volume, which QEMU reaches through the block server.
 func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 2, longLease)

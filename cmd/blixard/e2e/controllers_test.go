@@ -11,6 +11,7 @@ import (
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // controllers are programs that keep a number of VMs with a label alive.
@@ -25,7 +26,7 @@ var controllers = []struct {
 
 // Controllers in three languages keep their VMs alive while servers are killed.
 func TestControllersSurviveLeaderCrashes(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	const count = 2
 	if out, err := exec.Command("go", "build", "-o", bin+"/", "github.com/blixard/blixard/rpc/client/controller").CombinedOutput(); err != nil {

@@ -22,6 +22,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // copyFaults each begin with two current copies. All machines have power and a network again afterwards.
@@ -44,7 +45,7 @@ var copyFaults = map[string]func(*database){
 
 // TestCopiesKeepCommitsThroughFaults is 'scripts/test-slow copies'. A client on each host commits numbered rows.
 func TestCopiesKeepCommitsThroughFaults(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	seed := orPanic(strconv.ParseUint(cmp.Or(os.Getenv("BLIXARD_SEED"), fmt.Sprint(rand.Uint32())), 10, 64))
 	random := rand.New(rand.NewPCG(seed, 0))
 	faults := chooseFaults(t, random, cmp.Or(os.Getenv("BLIXARD_FAULTS"), "30"))

@@ -14,12 +14,13 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
 	"github.com/blixard/blixard/vmm/storage/fusedisk"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // The guest of a runner syncs numbered blocks to the file data.img. The guest moves live, and then loses its host.
 // The second volume shows that the runner's mkfs has run once, and has reached the other host.
 func TestCopiesOfAFlakeSurviveTheirHost(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	if _, err := exec.LookPath("e2fsck"); err != nil || os.Geteuid() != 0 || !fileExists(fusedisk.Device) {
 		t.Skip("the test needs root, FUSE and e2fsprogs")
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/storage/blockserver"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // awaitCopy waits until another host has all data of the guest, and returns that host.
@@ -125,7 +126,7 @@ func bytesRead(t *testing.T, n *Node) (count int) {
 // One guest gets copies while it exists, and then keeps counting through restarts of daemons, the absence of its
 // mirror, and live moves. Neither a return nor a move reads or sends the 32 MiB on its disk.
 func TestCopiesThroughRestartsAndMoves(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3, longLease)
@@ -200,7 +201,7 @@ func TestCopiesThroughRestartsAndMoves(t *testing.T) {
 
 // A qcow2 volume is converted when it gets copies, catches up without a guest, and grows.
 func TestCopiesOfAnExistingVolume(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3, longLease)
@@ -223,7 +224,7 @@ func TestCopiesOfAnExistingVolume(t *testing.T) {
 
 // A host that shuts down keeps its mirror in the set while one of its guests is still stopping.
 func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3, longLease)
@@ -250,7 +251,7 @@ func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 
 // After a restore, the mirror gets the content of the snapshot, and the VM continues with that when its host is lost.
 func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3, restartLease)
@@ -311,7 +312,7 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 
 // A guest keeps the size of its volume through live moves, and gets the new size at its next start.
 func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3, longLease)
@@ -338,7 +339,7 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 
 // A VM with a disk without copies stays on its host, and gets a lost volume back from the mirror.
 func TestLostVolumeIsCopiedBack(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3, longLease)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // guestLine returns the output of a flake for a stand-in that reports a boot: see testdata/runner-flake.
@@ -41,7 +42,7 @@ func TestDeployRollsBackGuestInEmergencyMode(t *testing.T) {
 }
 
 func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(boot string) string {
@@ -74,7 +75,7 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 }
 
 func TestDeployRemembersFailure(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(boot string) string {
@@ -91,7 +92,7 @@ func TestDeployRemembersFailure(t *testing.T) {
 }
 
 func TestDeployRejectsGuestThatNeverWasUp(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(boot, settings string) string {
@@ -107,7 +108,7 @@ func TestDeployRejectsGuestThatNeverWasUp(t *testing.T) {
 }
 
 func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	flake := func(boot, microvm string) string {
@@ -126,7 +127,7 @@ func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
 }
 
 func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 2, longLease)
 	const shop = `blixard.fleet = "shop";`

@@ -12,11 +12,12 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/vmm/guest"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // This machine's systemd boots in an emulated microVM, with the units of the NixOS module.
 func TestSystemdReportsItsBootToDeploy(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	system := systemdFiles(t)
 	c := startNixCluster(t, 1)

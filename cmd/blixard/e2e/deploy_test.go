@@ -16,6 +16,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // fleetFlake returns a directory with testdata/runner-flake and more outputs. The lines are those of its file "here".
@@ -113,7 +114,7 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 }
 
 func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1, ownStores(t))
 	const web = `nixosConfigurations.web = guest { packages = [ "nginx-1.28.0" ]; };`
@@ -158,7 +159,7 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 
 // The runner appends a line to its disk at each start.
 func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	put := func(name, content string) {

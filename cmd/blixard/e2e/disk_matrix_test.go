@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/guest/marks"
 	"github.com/blixard/blixard/vmm/storage/fusedisk"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // TestDiskMatrix tries each kind of storage against each command and event that can
@@ -167,12 +168,12 @@ func TestDiskMatrix(t *testing.T) {
 	}{{"calm", calmRows}, {"disasters", disasters}} {
 		t.Run(part.name, func(t *testing.T) {
 			if part.name == "disasters" {
-				skipUnlessSlow(t)
+				testtier.SkipUnlessSlow(t)
 			}
 			t.Parallel()
 			m := newMatrix(t)
 			for _, r := range part.rows {
-				if !r.slow || slow {
+				if !r.slow || testtier.IsSlow() {
 					m.runRow(t, r)
 				}
 			}

@@ -13,12 +13,13 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A drain moves each VM once, even if the leader is killed. VMs that stay on their host keep
 // running, or stop with --stop-local. A restored node accepts VMs again.
 func TestDrainSurvivesLeaderCrash(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.Must("node", "cordon", "n2", "n3")

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestFlakeVMHasAgentPortsAndConsole(t *testing.T) {
@@ -21,7 +22,7 @@ func TestFlakeVMHasAgentPortsAndConsole(t *testing.T) {
 }
 
 func TestRunFlakeVMWithOwnUserNetwork(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	checkFlakeGuest(t, `net="-netdev user,id=own -device virtio-net-device,netdev=own"`)
 }
@@ -59,7 +60,7 @@ func checkFlakeGuest(t *testing.T, settings ...string) {
 
 // The real runner has a fixed command line, without the arguments that an emulated guest needs.
 func TestFlakeVMIsEmulatedWithoutKVM(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1, func(o *options) {
 		change := o.change
@@ -79,7 +80,7 @@ func messageHas(words string) func(*logv1.VM, string) bool {
 }
 
 func TestFlakeVMWaitsForShareThatHasDisappeared(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	allowed := t.TempDir()
 	c := startNixCluster(t, 1, func(o *options) {

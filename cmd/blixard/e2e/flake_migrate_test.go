@@ -11,12 +11,13 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A live migration of a Nix VM copies the closure, then the disk and the memory. The guest misses no
 // count, and the source releases its GC roots.
 func TestFlakeVMMovesLive(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	boot := bootingLines(t)
 	i := slices.IndexFunc(boot, func(line string) bool { return strings.HasPrefix(line, "append=") })

@@ -18,6 +18,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/guest/tsc"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // In these tests, a real Nix builds runners that boot real microVMs: see testdata/runner-flake. Each
@@ -180,7 +181,7 @@ func (c *nixCluster) runnerPath(vm string) string {
 }
 
 func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	boot := bootingLines(t)
 	c := startNixCluster(t, 1)
@@ -278,7 +279,7 @@ func TestFlakeVMRestartsWithoutRebuild(t *testing.T) {
 
 // Killing the daemon ends its build, and the next daemon builds again.
 func TestKilledBuildLeavesNoProcess(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	n := c.Node(1)
@@ -354,7 +355,7 @@ func (c *nixCluster) builderProcesses() (list []string) {
 }
 
 func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	boot := bootingLines(t)
 	c := startNixCluster(t, 3)
@@ -393,7 +394,7 @@ func TestFlakeVMFailsOverWithoutRebuild(t *testing.T) {
 
 // Recovering ten VMs starts no evaluation.
 func TestTenFlakeVMsRecover(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 3)
 	host := c.Node(c.otherIndex(c.Leader()))
@@ -478,7 +479,7 @@ func (c *nixCluster) pathOnHost(n *Node, path string) string {
 // With separate stores, a build is copied: in advance to the prebuild hosts, and on demand to any
 // other.
 func TestFlakeVMIsCopied(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 3, ownStores(t))
 	c.Must("--timeout", "120s", "vm", "create", "web", "--memory", "64", "--on-host-loss", "replace", "--prebuild", "1", "--flake", c.writeFlake("one", sleepingLines...))
@@ -535,7 +536,7 @@ func TestFlakeVMIsCopied(t *testing.T) {
 // virtiofsd starts before its VM and ends with it. A directory that the host does not allow is
 // rejected with an explanation.
 func TestFlakeVMShareRunsVirtiofsd(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	const virtiofsd = "/usr/lib/qemu/virtiofsd"
 	if !fileExists(virtiofsd) {
 		t.Skipf("there is no %s, which Debian 12's QEMU has", virtiofsd)

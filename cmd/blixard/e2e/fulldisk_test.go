@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // smallDisk mounts a tmpfs of the given size as a node's data directory.
@@ -41,7 +43,7 @@ func fillDisk(t *testing.T, file string) {
 // On a full disk, the daemon continues with the space that its database has reserved. After that, it
 // exits and logs the cause. The VMs keep running, and no acknowledged change is lost.
 func TestFullDiskKillsNoVM(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := newCluster(t)
 	n := c.Add()

@@ -15,11 +15,12 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Any node reports the usage of all VMs, as counters and as rates.
 func TestTopShowsUsageFromAnyNode(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 2, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 60_000, RenewMs: 600} })
 	c.Must("vm", "create", "busy", "--process", "--memory", "64", "--", "/bin/sh", "-c", "while :; do :; done")

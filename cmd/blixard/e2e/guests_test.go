@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // pushGuest uploads a real kernel and the test guest. create returns the command for a VM that boots
@@ -45,7 +46,7 @@ func tailOf(s string, n int) string { return s[max(0, len(s)-n):] }
 
 // A real microVM recovers from a restart, a killed daemon, a killed hypervisor and a stopped shim.
 func TestRealVMRecoversFromKills(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3, restartLease)
@@ -113,7 +114,7 @@ func TestRealVMRecoversFromKills(t *testing.T) {
 }
 
 func TestBadGuestsReportTheirFailure(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/describe"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func healthIs(h logv1.HealthState) func(*logv1.VM, string) bool {
@@ -90,7 +91,7 @@ health:
 }
 
 func TestAgentProbeRestartsHungGuest(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

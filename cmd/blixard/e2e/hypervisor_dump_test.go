@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/vmm/driver/qmp"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // dumpHypervisors describes each hypervisor that a failed test has left: its threads over half a
@@ -70,7 +71,7 @@ func queryMonitor(socket string, commands ...string) string {
 }
 
 func TestDumpHypervisorsShowsGuestState(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -20,6 +20,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Prints runs a command line that has to succeed, and to print all of words.
@@ -150,7 +151,7 @@ func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 }
 
 func TestKernelOfServerIsStoredIfNewerAndBootable(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	if installed, _ := filepath.Glob("/lib/modules/*/kernel"); len(installed) > 0 {
 		t.Skip("the server would prefer the kernel of this machine")

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // These tests kill, stop or lose parts of a node, and check that a VM runs again and never runs
@@ -191,7 +192,7 @@ func TestLoseLeaderWaitsForWindow(t *testing.T) {
 }
 
 func TestLoseHostWaitsForDefaultWindow(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) { o.settings = nil })
 	loseHost(t, c, c.Node(c.otherIndex(c.Leader())), 15*time.Second, 23833*time.Millisecond)

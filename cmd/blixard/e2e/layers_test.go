@@ -14,6 +14,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // idleImage returns an image whose program waits.
@@ -28,7 +29,7 @@ func (n *Node) findLayers() []string {
 }
 
 func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{User: "mail", WorkingDir: "/tmp", Env: []string{"MODE=fast"}, Volumes: map[string]struct{}{"/var/mail/": {}}}))
 	c := upForImages(t, 2, longLease)
@@ -64,7 +65,7 @@ func TestLayerAndImageVolumeFollowTheirVM(t *testing.T) {
 }
 
 func TestLayerAfterHostLoss(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 3, longLease)
@@ -88,7 +89,7 @@ func TestLayerAfterHostLoss(t *testing.T) {
 }
 
 func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 1, func(o *options) { o.change = func(_ int, n *Node) { smallDisk(t, n, 1200) } })
@@ -131,7 +132,7 @@ func openDir(t *testing.T, dir string) {
 }
 
 func TestLayerIsClonedUnderVMUsers(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 1)
@@ -144,7 +145,7 @@ func TestLayerIsClonedUnderVMUsers(t *testing.T) {
 }
 
 func TestRunWithoutRoot(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	const user = 65534
 	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/data": {}}}))
@@ -182,7 +183,7 @@ func TestRunWithoutRoot(t *testing.T) {
 
 // The machine of this local cluster is a guest with systemd.
 func TestRunningLocalClusterReturnsAfterReboot(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c, registry := newMachine(t)
 	c.Must("run", "-d", "--name", "machine", "-m", "1g", registry.Image("systemd"))

@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/vmm/isolate/cgroup"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // These variables set the number of lifecycles and the seed of TestNothingIsLeft. 'scripts/soak
@@ -32,7 +33,7 @@ const (
 // VMs go through random lifecycles while daemons, shims and hypervisors are killed. After all VMs
 // are deleted, no process, link, socket, cgroup, file, address or reservation remains.
 func TestNothingIsLeft(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	lives := 8
 	if text := os.Getenv(lifecyclesEnv); text != "" {

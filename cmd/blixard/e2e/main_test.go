@@ -63,17 +63,6 @@ func TestMain(m *testing.M) {
 	}())
 }
 
-// skipUnlessSlow leaves a test to scripts/test-slow.
-func skipUnlessSlow(t *testing.T) {
-	t.Helper()
-	if !slow {
-		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
-	}
-}
-
-// slow selects the tests and cases that take too long for scripts/test.
-var slow = os.Getenv("BLIXARD_SLOW") != ""
-
 // guestFiles returns the kernel and the test guest that scripts/setup has prepared. The test is
 // skipped if they or QEMU are missing.
 func guestFiles(t testing.TB) (kernel, initrd string) {

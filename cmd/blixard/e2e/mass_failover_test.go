@@ -7,6 +7,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A node with ten VMs is lost. All ten run elsewhere, and none moves back when it returns. Then
@@ -15,7 +16,7 @@ import (
 // 'scripts/soak ten' sets BLIXARD_TEN=guests, which uses real microVMs and the default lease. The
 // test logs the duration of each step.
 func TestTenVMs(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	real := os.Getenv("BLIXARD_TEN") == "guests"
 	patience := 60 * time.Second

@@ -17,6 +17,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // These tests migrate a real guest that counts. The guest writes each number to its disk before it
@@ -336,7 +337,7 @@ func watchRoamer(c *Cluster) *roamer {
 // A process is killed at each step of a migration. In the end exactly one guest runs: the original
 // on either host, or a restarted one.
 func TestKillWhileItMoves(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	guestFiles(t)
 	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 6000, RenewMs: 1000} })
@@ -349,7 +350,7 @@ func TestKillWhileItMoves(t *testing.T) {
 	// A sample covers each victim and each step. scripts/test-slow runs all twenty pairs.
 	for i, victim := range []string{"target's daemon", "target's hypervisor", "source's daemon", "source's hypervisor", "leader"} {
 		for j, at := range steps {
-			if !slow && (i+j)%3 != 0 {
+			if !testtier.IsSlow() && (i+j)%3 != 0 {
 				continue
 			}
 			name := victim + " at " + strings.ToLower(strings.TrimPrefix(at.String(), "MIGRATION_STATE_"))

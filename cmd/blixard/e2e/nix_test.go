@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // These tests build VMs with a real Nix, and each host has its own store. The output has the layout
@@ -173,7 +174,7 @@ func onTerminal(t *testing.T, cmd *exec.Cmd) result {
 }
 
 func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	hosts, stores := nixStores(t)
 	c := startCluster(t, 3, stores, func(o *options) { // the third node keeps the quorum when a host is lost

@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // TestOverlayCommandsOfDocs runs the first console block of docs/networks.md. Only the floating address differs.
 func TestOverlayCommandsOfDocs(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	_, block, _ := strings.Cut(string(orPanic(os.ReadFile("../../../docs/networks.md"))), "```console\n")
 	block, _, _ = strings.Cut(strings.ReplaceAll(block, "192.168.1.50", floatingAddresses[0]), "```")

@@ -12,6 +12,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 var floatingAddresses = []string{netnstest.Address(50), netnstest.Address6(50)}
@@ -52,7 +53,7 @@ func TestOverlayFloatingAddressSurvivesItsHost(t *testing.T) {
 }
 
 func TestOverlayFloatingAddressIsHandedOver(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, &logv1.Settings{LeaseMs: 6000, RenewMs: 1000}, threeHosts...)
 	for address, why := range map[string]string{

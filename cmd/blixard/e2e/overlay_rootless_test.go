@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // startRootless starts nodes that share this machine and its ports, as those of 'blixard up' do.
@@ -75,7 +76,7 @@ func TestOverlayWithoutRoot(t *testing.T) {
 }
 
 func TestOverlayJoinsHostsWithAndWithoutRoot(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, patientLease(), "rootless", "auto")
 	o.run(o.Node(1), "db", "-p", "8001:7")
@@ -97,7 +98,7 @@ func TestOverlayJoinsHostsWithAndWithoutRoot(t *testing.T) {
 }
 
 func TestOverlayReachesResumedGuests(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startRootless(t, 1)
 	o.run(o.Node(1), "db", "--warm")

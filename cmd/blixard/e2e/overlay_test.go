@@ -17,6 +17,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/network/router"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func withPorts(ports ...string) (flags []string) {
@@ -77,7 +78,7 @@ func (o *overlay) upgrade(n *Node) {
 }
 
 func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
 	o.run(o.Node(1), "db", withPorts("80:7")...)
@@ -121,7 +122,7 @@ func TestOverlayConnectionsSurviveMoveAndRestarts(t *testing.T) {
 }
 
 func TestOverlayIsClosedByDefault(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
 	o.Must("network", "create", "shop")
@@ -176,7 +177,7 @@ func serveEcho(tcp net.Listener, _ net.PacketConn) {
 
 // An operator confirms by mistake that a host is off. The host's guest and router continue, with the old table.
 func TestOverlayCutsOffFencedInstance(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, &logv1.Settings{LeaseMs: 120_000, RenewMs: 1000}, threeHosts...)
 	lost := o.Node(3)
@@ -216,7 +217,7 @@ func TestOverlayCutsOffFencedInstance(t *testing.T) {
 }
 
 func TestOverlayReportsProblemsAndCleansUp(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
 	n2, n3 := o.Node(2), o.Node(3)

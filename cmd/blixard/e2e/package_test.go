@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // mustRunInRoot runs a command in the root of the repository, and returns its output.
@@ -33,7 +35,7 @@ func TestGoInstallBuildsStaticAgent(t *testing.T) {
 }
 
 func TestPackagesAreReproducible(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	build := func() (dir, sums string) {
 		dir = t.TempDir()
 		mustRunInRoot(t, "scripts/package", "--version", "1.2.3", dir)

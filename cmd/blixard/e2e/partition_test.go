@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestNetworkCutBlocksConnections(t *testing.T) {
@@ -155,7 +156,7 @@ func TestNameReuseWaitsForCutOffHost(t *testing.T) {
 // Two of three daemons, including the leader, are down for two minutes. A VM with on_host_loss wait
 // keeps running, and one with replace ends by its deadline.
 func TestLongLeaseSurvivesQuorumLoss(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	host := c.Node(c.otherIndex(c.Leader()))

@@ -8,11 +8,12 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Without a quorum, each command reports the cause and a valid next step.
 func TestCommandsReportMissingQuorum(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3)
 	c.Node(2).Kill()

@@ -14,13 +14,14 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Two of three servers are lost. The third restores the cluster in place from its own copy, and one
 // lost machine rejoins with its disk. No VM runs twice. All VMs restart, but only after the leases
 // of the first generation have certainly expired.
 func TestClusterRestoreWaitsForOldLeases(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) {
 		o.settings = shortLease()
@@ -155,7 +156,7 @@ func (c *Cluster) commandAt(n *Node, args ...string) *exec.Cmd {
 // After a restore, a host in the backup rejoins. A newer host joins as a new node, and the disks of
 // its VMs are left behind instead of deleted.
 func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 2, longLease, func(o *options) {
 		o.flags = func(i int) []string {

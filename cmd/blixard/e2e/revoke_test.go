@@ -12,6 +12,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // oneServer makes the first node only a server, and all others only hosts.
@@ -78,7 +79,7 @@ func TestOpenStreamsEndWithTheReason(t *testing.T) {
 }
 
 func TestGuestOnStatelessHostsIsReachedWithTickets(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	guestFiles(t)
 	c := startCluster(t, 3, oneServer, longLease)
@@ -146,7 +147,7 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 
 // One host gets the packed flake from the server. The other one copies the directory with a ticket.
 func TestFlakeOnStatelessHostsIsDeployedAndMoved(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 3, longLease, oneServer)
 	c.Must("deploy", c.fleetFlake(`nixosConfigurations.db = guest { microvm.volumes = [ { image = "data.img"; size = 32; } ]; };`, "boots=no", "marks=yes"))

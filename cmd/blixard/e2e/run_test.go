@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // bootTimeout is for an emulated guest on a busy machine.
@@ -203,7 +204,7 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 }
 
 func TestRunReportsEndOfProgram(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c, registry := newMachine(t)
 	image := registry.Image("debian:12")
@@ -222,7 +223,7 @@ func TestRunReportsEndOfProgram(t *testing.T) {
 }
 
 func TestRunKeepsFilesOfKilledProgram(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c, registry := newMachine(t)
 	image := registry.Image("debian:12")
@@ -236,7 +237,7 @@ func TestRunKeepsFilesOfKilledProgram(t *testing.T) {
 }
 
 func TestRunSystemd(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c, registry := newMachine(t)
 	c.Must("run", "-d", "--name", "a", "--stop-grace", "2m", registry.Image("systemd"))

@@ -7,12 +7,13 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Changing the lease does not disturb a running VM. When its host is lost, the VM moves after the
 // new window, and not before.
 func TestLeaseChangeAppliesToRunningVM(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3, func(o *options) { o.settings = &logv1.Settings{LeaseMs: 60_000, RenewMs: 600} })
 	host := c.Node(c.otherIndex(c.Node(1)))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // shutDown runs 'blixard shutdown' with the flags of the node's serve.
@@ -67,7 +68,7 @@ func TestShutdownStopsVMsUntilItIsCancelled(t *testing.T) {
 }
 
 func TestShutdownReplacesHungDaemon(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 1)
 	n, file := c.Node(1), filepath.Join(t.TempDir(), "saved")
@@ -79,7 +80,7 @@ func TestShutdownReplacesHungDaemon(t *testing.T) {
 
 // The VM's lease is so long that only the acknowledged removal lets it start elsewhere.
 func TestShutdownMovesVMWithoutData(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 3, longLease)
 	c.Must(pushGuest(c)("web", "--lease", "5m")...)
@@ -96,7 +97,7 @@ func TestShutdownMovesVMWithoutData(t *testing.T) {
 
 // An init system that ends all processes must not end the run of a VM.
 func TestVMRestartsAfterSIGTERMToItsShim(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 1)
 	awaitAttempt := createSaver(c, "db", os.DevNull)

@@ -8,12 +8,13 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // 'blixard sim' passes its arguments to the blixard-sim next to it, and returns its exit code. If
 // that program is missing, the error gives advice.
 func TestSimExecutesSimulator(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	program := filepath.Join(dir, "blixard")

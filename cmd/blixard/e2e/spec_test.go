@@ -3,6 +3,8 @@ package e2e
 import (
 	"strings"
 	"testing"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // checkPrintedSpec creates a copy of a VM from its printed spec, and updates the VM with that spec.
@@ -25,7 +27,7 @@ func (c *Cluster) checkPrintedSpec(name string) {
 
 // No host has the label that the VMs require, so none is built or started.
 func TestPrintedSpecsAreAccepted(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	kernel, initrd := guestFiles(t)
 	image := startRegistry(t).Add("app:1", tinyImage("/one"))

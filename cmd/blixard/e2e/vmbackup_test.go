@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A backup of a running VM recreates it on another cluster, with the content of its own disks and of its raw and
@@ -77,7 +78,7 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 // A backup with memory resumes on another cluster without a boot, and the guest gets its new
 // identity. The temporary snapshots are removed.
 func TestVMBackupWithMemoryResumes(t *testing.T) {
-	skipUnlessSlow(t)
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

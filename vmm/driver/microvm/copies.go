@@ -13,6 +13,7 @@ import (
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/storage"
 )
@@ -85,7 +86,7 @@ func noteServedDisks(b driver.Boot) (args []string, err error) {
 		names += d.Name + "\n"
 		args = strings.Fields("-global virtio-blk-device.cyls=16383 -global virtio-blk-device.heads=16 -global virtio-blk-device.secs=63")
 	}
-	return args, os.WriteFile(filepath.Join(b.Dir.Run, servedList), []byte(names), 0o600)
+	return args, durable.WriteFile(filepath.Join(b.Dir.Run, servedList), []byte(names), 0o600)
 }
 
 // isServed reports whether a block server shows a file of a VM.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // startDocker runs Docker's engine on a host until the test ends, and returns the command of its client. The engine has the image nginx.
@@ -45,9 +46,7 @@ func startDocker(t *testing.T, host *netnstest.Namespace) (docker string) {
 }
 
 func TestBesideRealDocker(t *testing.T) {
-	if os.Getenv("BLIXARD_SLOW") == "" {
-		t.Skip("scripts/test-slow runs this test")
-	}
+	testtier.SkipUnlessSlow(t)
 	w := newWorld(t, 2)
 	w.needs("dockerd", "docker")
 	h1, h2 := w.hosts[0], w.hosts[1]

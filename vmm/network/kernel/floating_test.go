@@ -2,7 +2,6 @@ package kernel_test
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"syscall"
@@ -14,6 +13,7 @@ import (
 	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/network/netnstest"
 	"github.com/blixard/blixard/vmm/shim/lease"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 var floatingAddresses = []string{netnstest.Address(50), netnstest.Address6(50)}
@@ -140,9 +140,7 @@ func TestOnlyHolderWithoutLeaseYields(t *testing.T) {
 }
 
 func TestFloatingAddressOutlivesDaemonButNotHungHost(t *testing.T) {
-	if os.Getenv("BLIXARD_SLOW") == "" {
-		t.Skip("waits for the lifetime of an address twice")
-	}
+	testtier.SkipUnlessSlow(t)
 	w := floatingWorld(t)
 	h := w.hosts[0]
 	h.extendLease(0)

@@ -196,11 +196,11 @@ func (r *rig) step() {
 	}
 	var wants []Want
 	if r.guest != "" || replica.NeedsSession(r.order) {
-		wants = []Want{{volume, r.writer.dir, &logv1.VolumeOrder{SizeMib: sizeMiB, Replication: r.order}, r.guest}}
+		wants = []Want{{Volume: volume, Dir: r.writer.dir, Order: &logv1.VolumeOrder{SizeMib: sizeMiB, Replication: r.order}, Guest: r.guest}}
 	}
 	r.writer.daemon.Load().Set(wants)
 	mirrors := &logv1.ReplicationOrder{Generation: 1, Version: r.order.Version, Epoch: r.order.Epoch, SessionKey: r.order.SessionKey}
-	r.mirror.daemon.Load().Set([]Want{{volume, r.mirror.dir, &logv1.VolumeOrder{SizeMib: sizeMiB, Copy: 7, Replication: mirrors}, ""}})
+	r.mirror.daemon.Load().Set([]Want{{Volume: volume, Dir: r.mirror.dir, Order: &logv1.VolumeOrder{SizeMib: sizeMiB, Copy: 7, Replication: mirrors}}})
 }
 
 func (r *rig) isInSync() (inSync bool) {

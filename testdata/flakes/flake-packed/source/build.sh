@@ -19,6 +19,18 @@ if [ -n "${boot:-}" ]; then # which may come from the derivation
 else
     sed -i '/The guest reports its boot/d' "$out/bin/microvm-run"
 fi
+# As microvm.nix creates a volume with autoCreate. The type raw gets no file system.
+for volume in ${volumes:-}; do
+    IFS=: read -r image mib type <<END
+$volume
+END
+    {
+        printf "if [ ! -e '%s' ]; then\n  truncate -s %sM '%s'\n" "$image" "$mib" "$image"
+        [ "$type" = raw ] || echo "  mkfs.$type -q -L '$image' '$image'"
+        echo fi
+    } >create
+    sed -i '/^set -eu$/r create' "$out/bin/microvm-run"
+done
 # One share, or none.
 if [ -n "${share:-}" ]; then
     mkdir -p "$out/share/microvm/virtiofs/data"

@@ -21,7 +21,12 @@
       interfaces = if bootsNothing then [{ type = "user"; id = "own"; mac = "02:00:00:00:00:01"; }] else [ ];
       guest = { packages ? [ ], microvm ? { }, boot ? "" }: {
         config.microvm = { hypervisor = "qemu"; vcpu = 1; mem = 192; inherit interfaces; } // microvm // {
-          declaredRunner = runner { inherit boot; packages = map package packages; settings = builtins.toJSON microvm; };
+          declaredRunner = runner {
+            inherit boot;
+            packages = map package packages;
+            settings = builtins.toJSON microvm;
+            volumes = map (v: "${v.image}:${toString v.size}:${v.fsType}") (builtins.filter (v: v ? fsType) microvm.volumes or [ ]);
+          };
         };
       };
     in

@@ -1,0 +1,18 @@
+// Package testtier selects the tests that take too long for scripts/test.
+package testtier
+
+import (
+	"os"
+	"testing"
+)
+
+// IsSlow reports whether this is a run of scripts/test-slow, which sets BLIXARD_SLOW.
+func IsSlow() bool { return os.Getenv("BLIXARD_SLOW") != "" }
+
+// SkipUnlessSlow leaves a test to scripts/test-slow.
+func SkipUnlessSlow(t testing.TB) {
+	t.Helper()
+	if !IsSlow() {
+		t.Skip("scripts/test-slow runs this test, with BLIXARD_SLOW=1")
+	}
+}

@@ -24,7 +24,7 @@ func TestVolumeMayGoOnlyWithItsOwnDeletedVM(t *testing.T) {
 		if c.gone {
 			n.ChangedVMs[0].New = nil
 		}
-		ck.recordDeletions(n, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: c.deleted, Volumes: true}}})
+		ck.recordDeletions(nil, n, &logv1.Command{Op: &logv1.Command_DeleteVm{DeleteVm: &logv1.DeleteVMOp{Name: c.deleted, Volumes: true}}})
 		if ck.deleted["1-5.0"] != c.wanted {
 			t.Errorf("%+v: the volume may be removed: %t", c, !c.wanted)
 		}

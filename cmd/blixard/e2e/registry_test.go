@@ -28,6 +28,7 @@ type testImage struct {
 	base     string            // NAME of images/NAME.tar from scripts/setup; empty: no files
 	links    map[string]string // symbolic links in a second layer, by their paths
 	programs map[string]string // executable files in that layer, by their paths
+	entries  []tar.Header      // other files in that layer, without content
 	config   v1.Config
 }
 
@@ -107,7 +108,9 @@ func (r *Registry) Add(name string, i testImage) string {
 	for _, l := range append(orPanic(image.Layers()), static.NewLayer(orPanic(image.RawConfigFile()), types.DockerConfigJSON)) {
 		r.files.Store("/v2/"+repository+"/blobs/"+orPanic(l.Digest()).String(), l)
 	}
-	r.files.Store("/v2/"+repository+"/manifests/"+tag, static.NewLayer(orPanic(image.RawManifest()), types.DockerManifestSchema2))
+	for _, reference := range []string{tag, orPanic(image.Digest()).String()} {
+		r.files.Store("/v2/"+repository+"/manifests/"+reference, static.NewLayer(orPanic(image.RawManifest()), types.DockerManifestSchema2))
+	}
 	return r.Host + "/" + name
 }
 
@@ -148,6 +151,9 @@ func (i testImage) buildImage(t testing.TB) v1.Image {
 	for _, path := range slices.Sorted(maps.Keys(i.programs)) {
 		orPanic(0, w.WriteHeader(&tar.Header{Name: path, Mode: 0o755, Size: int64(len(i.programs[path]))}))
 		orPanic(io.WriteString(w, i.programs[path]))
+	}
+	for _, h := range i.entries {
+		orPanic(0, w.WriteHeader(&h))
 	}
 	w.Close()
 	layers = append(layers, static.NewLayer(links.Bytes(), types.DockerUncompressedLayer))

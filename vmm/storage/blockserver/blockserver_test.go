@@ -39,6 +39,13 @@ func TestGuestWritesBothCopiesAndClosesCleanly(t *testing.T) {
 		t.Fatalf("read %q", data)
 	}
 	g.write(5<<20, strings.Repeat("x", nbd.MaxData))
+	for _, before := range []int{1, 0, 4096} { // the first range has more pages than the pipe
+		large := make([]byte, nbd.MaxData)
+		g.send(nbd.Read, uint64(5<<20-before), nbd.MaxData, nil)
+		if g.expect(nbd.OK, large); !bytes.Equal(large, r.writer.content()[5<<20-before:][:nbd.MaxData]) {
+			t.Fatalf("a large read from %d bytes before the write has other data", before)
+		}
+	}
 	g.send(nbd.Trim, 100, 200_000, nil)
 	g.expect(nbd.OK, nil)
 	g.send(nbd.Write, sizeMiB<<20-1, 2, []byte("no"))

@@ -26,18 +26,19 @@ type device interface {
 type nbdDevice struct {
 	listener *net.UnixListener
 	size     uint64
-	conn     net.Conn
+	conn     *net.UnixConn
 	in       *bufio.Reader
 	replying sync.Mutex
+	pipe     *pagePipe // nil if the system refuses it
 }
 
 func (d *nbdDevice) Next() (q nbd.Request, err error) {
 	if d.conn == nil {
-		if d.conn, err = d.listener.Accept(); err != nil {
+		if d.conn, err = d.listener.AcceptUnix(); err != nil {
 			return q, err
 		}
 		d.listener.Close()
-		d.in = bufio.NewReaderSize(d.conn, streamBuffer)
+		d.in, d.pipe = bufio.NewReaderSize(d.conn, streamBuffer), newPagePipe()
 		if err := nbd.Negotiate(d.in, d.conn, d.size); err != nil {
 			return q, err
 		}
@@ -49,6 +50,20 @@ func (d *nbdDevice) Reply(q nbd.Request, result nbd.Errno, data []byte) {
 	d.replying.Lock()
 	defer d.replying.Unlock()
 	_ = nbd.WriteReply(d.conn, q.Cookie, result, data) // the next read fails, too
+}
+
+// replyWithPages answers a large read with pages of the cache, and reports whether it could. That saves two copies.
+func (d *nbdDevice) replyWithPages(q nbd.Request, f *copyFile, scratch []byte) bool {
+	if d.pipe == nil || q.Length < minSplice || !f.readCached(scratch[:1], q.Offset+q.Length-1) || !d.pipe.fill(f.fd, q.Offset, scratch[:q.Length]) {
+		return false
+	}
+	d.replying.Lock()
+	defer d.replying.Unlock()
+	if nbd.WriteReply(d.conn, q.Cookie, nbd.OK, nil) != nil || d.pipe.send(d.conn, int(q.Length)) != nil {
+		d.conn.Close() // the stream and the pipe are out of step
+		d.pipe = nil
+	}
+	return true
 }
 
 // serveGuest serves a hypervisor until it disconnects, and then closes the session.
@@ -76,7 +91,11 @@ func (s *session) serveRequests(d device) error {
 		case nbd.Invalid:
 			d.Reply(q, nbd.EINVAL, nil)
 		case nbd.Read:
-			if s.awaitOpen(); s.file.readCached(buffer[:q.Length], q.Offset) {
+			s.awaitOpen()
+			if socket, ok := d.(*nbdDevice); ok && socket.replyWithPages(q, s.file, buffer) {
+				break
+			}
+			if s.file.readCached(buffer[:q.Length], q.Offset) {
 				d.Reply(q, nbd.OK, buffer[:q.Length])
 				break
 			}

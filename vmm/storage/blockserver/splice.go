@@ -1,0 +1,53 @@
+package blockserver
+
+import (
+	"errors"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/storage/nbd"
+)
+
+// minSplice is the size of a read, in bytes, from which a splice is faster than a copy.
+const minSplice = 64 << 10
+
+// pagePipe passes pages from a file to a socket. Unlike sendfile, it shows an error of the disk before the reply begins.
+type pagePipe struct{ out, in int }
+
+// newPagePipe returns a pipe for the largest read, or nil. It is never closed.
+func newPagePipe() *pagePipe {
+	var fds [2]int
+	if unix.Pipe2(fds[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
+		return nil
+	}
+	_, _ = unix.FcntlInt(uintptr(fds[1]), unix.F_SETPIPE_SZ, nbd.MaxData) // a smaller pipe only fails to fill
+	return &pagePipe{out: fds[0], in: fds[1]}
+}
+
+// fill puts len(scratch) bytes of a file into the empty pipe, and reports whether it could. Otherwise the pipe stays empty.
+func (p *pagePipe) fill(file int, offset uint64, scratch []byte) bool {
+	at := int64(offset)
+	n, _ := unix.Splice(file, &at, p.in, nil, len(scratch), unix.SPLICE_F_NONBLOCK)
+	if n > 0 && int(n) < len(scratch) {
+		_, _ = unix.Read(p.out, scratch) // takes all that the pipe has
+	}
+	return int(n) == len(scratch)
+}
+
+// send moves the n bytes in the pipe to a socket.
+func (p *pagePipe) send(to syscall.Conn, n int) error {
+	raw, err := to.SyscallConn()
+	if err != nil {
+		return err
+	}
+	waitErr := raw.Write(func(fd uintptr) (isDone bool) {
+		for err = nil; n > 0 && (err == nil || err == unix.EINTR); {
+			var sent int64
+			sent, err = unix.Splice(p.out, nil, int(fd), nil, n, unix.SPLICE_F_NONBLOCK)
+			n -= int(max(sent, 0))
+		}
+		return err != unix.EAGAIN
+	})
+	return errors.Join(waitErr, err)
+}

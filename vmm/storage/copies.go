@@ -340,10 +340,8 @@ func (v *Volumes) convert(r volumeRecord) error {
 	}
 	defer to.Close()
 	size := int64(current.SizeMib) << 20
-	if err := v.checkSpace(size); err != nil { // each retry would otherwise fill the disk under other guests
-		return err
-	}
-	if isImage, err := unpackImage(v.ctx, from, to.File, size); err != nil || !isImage {
+	// Without the check, each retry would fill the disk under other guests.
+	if isImage, err := unpackImage(v.ctx, from, to.File, size, v.checkSpace); err != nil || !isImage {
 		return cmp.Or(err, fmt.Errorf("%s is not a qcow2 image", from.Name()))
 	}
 	if err := to.Truncate(size); err != nil {

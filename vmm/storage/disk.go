@@ -134,7 +134,7 @@ func copyArtifact(ctx context.Context, store *artifact.Store, to *os.File, diges
 		return err
 	}
 	defer from.Close()
-	if converted, err := unpackImage(ctx, from, to, size); converted || err != nil {
+	if converted, err := unpackImage(ctx, from, to, size, func(int64) error { return nil }); converted || err != nil {
 		return err
 	}
 	if unix.IoctlFileClone(int(to.Fd()), int(from.Fd())) == nil {

@@ -35,8 +35,8 @@ func (i inflater) Read(b []byte) (int, error) {
 }
 
 // unpackImage reports whether from is a qcow2 image, and if so converts it into the empty raw file
-// to. Formats other than raw and qcow2 are an error.
-func unpackImage(ctx context.Context, from, to *os.File, size int64) (bool, error) {
+// to. Formats other than raw and qcow2 are an error. checkSpace is first called with the most bytes that will be written.
+func unpackImage(ctx context.Context, from, to *os.File, size int64, checkSpace func(int64) error) (bool, error) {
 	head := make([]byte, diskimage.Head)
 	n, err := from.ReadAt(head, 0)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -62,21 +62,41 @@ func unpackImage(ctx context.Context, from, to *os.File, size int64) (bool, erro
 	if err != nil {
 		return true, fmt.Errorf("%w: read the qcow2 image: %w", diskimage.ErrRefused, err)
 	}
-	return true, copyImage(ctx, img, to, int64(virtualSize))
+	return true, copyImage(ctx, img, to, int64(virtualSize), checkSpace)
 }
 
 // copyImage copies the non-zero extents of an image.
-func copyImage(ctx context.Context, img image.Image, to *os.File, size int64) (err error) {
+func copyImage(ctx context.Context, img image.Image, to *os.File, size int64, checkSpace func(int64) error) (err error) {
 	defer func() {
 		if p := recover(); p != nil { // an untrusted image may make the library panic
 			err = fmt.Errorf("%w: read the qcow2 image: %v", diskimage.ErrRefused, p)
 		}
 	}()
-	buf := make([]byte, 1<<20)
-	for at := int64(0); at < size; {
-		if err := ctx.Err(); err != nil {
-			return err
+	var total int64
+	if err := forEachPiece(ctx, img, size, func(_, length int64) error { total += length; return nil }); err != nil {
+		return err
+	}
+	if err := checkSpace(total); err != nil {
+		return err
+	}
+	buf := make([]byte, pieceBytes)
+	return forEachPiece(ctx, img, size, func(at, length int64) (err error) {
+		piece := buf[:length]
+		if _, err := io.ReadFull(io.NewSectionReader(img, at, length), piece); err != nil {
+			return fmt.Errorf("%w: read the qcow2 image at %d: %w", diskimage.ErrRefused, at, err)
 		}
+		if !hostfs.IsZero(piece) {
+			_, err = to.WriteAt(piece, at)
+		}
+		return err
+	})
+}
+
+const pieceBytes = 1 << 20
+
+// forEachPiece calls f for the non-zero extents of an image, in pieces of at most pieceBytes.
+func forEachPiece(ctx context.Context, img image.Image, size int64, f func(at, length int64) error) error {
+	for at := int64(0); at < size; {
 		e, err := img.Extent(at, size-at)
 		if err != nil {
 			return fmt.Errorf("read the qcow2 image: %w", err)
@@ -84,20 +104,15 @@ func copyImage(ctx context.Context, img image.Image, to *os.File, size int64) (e
 		if e.Length <= 0 {
 			return fmt.Errorf("%w: the qcow2 image ends at %d of %d bytes", diskimage.ErrRefused, at, size)
 		}
-		if e.Zero {
-			at += e.Length
-			continue
-		}
-		piece := buf[:min(int64(len(buf)), e.Length)]
-		if _, err := io.ReadFull(io.NewSectionReader(img, at, int64(len(piece))), piece); err != nil {
-			return fmt.Errorf("%w: read the qcow2 image at %d: %w", diskimage.ErrRefused, at, err)
-		}
-		if !hostfs.IsZero(piece) {
-			if _, err := to.WriteAt(piece, at); err != nil {
+		end := at + e.Length
+		for ; at < end && !e.Zero && ctx.Err() == nil; at += pieceBytes {
+			if err := f(at, min(pieceBytes, end-at)); err != nil {
 				return err
 			}
 		}
-		at += int64(len(piece))
+		if at = end; ctx.Err() != nil {
+			return ctx.Err()
+		}
 	}
 	return nil
 }

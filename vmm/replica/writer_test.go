@@ -79,3 +79,25 @@ func TestBadSectorOfTheWriterLeavesAWholeMirrorUnchanged(t *testing.T) {
 		t.Errorf("without a bad sector, the mirror has %q with the label %v (%v)", mirror.data, mirror.label, err)
 	}
 }
+
+func TestCatchUpKeepsItsRate(t *testing.T) {
+	const size, chunk, rate, seconds = 100_000, 1000, 4000, 10
+	own, mirror := &memoryCopy{data: bytes.Repeat([]byte("n"), size)}, &memoryCopy{data: make([]byte, size), label: &logv1.CopyLabel{}}
+	epoch, id, effects := &logv1.Incarnation{Index: 1}, &logv1.CopyID{NodeId: 2}, &recorder{}
+	w := NewWriter(Config{Size: size, Chunk: chunk, Run: 1, Window: 1, Backlog: 1e6, FlushEvery: 1e6, Timeout: 1e18}, own, nil, []byte("key"), effects, 0)
+	w.Update(&logv1.ReplicationOrder{Writer: true, Epoch: epoch, SessionKey: []byte("key"), CatchUpBytesPerSecond: rate, Peers: []*logv1.CopyPeer{{Id: id}}})
+	w.Synced(1)
+	stream, label, err := NewReceiver(mirror, mirror.label, chunk).Accept(epoch, size)
+	if err != nil || !w.Connected(id, label) {
+		t.Fatalf("the session has not begun (%v)", err)
+	}
+	for now := int64(1e8); now <= seconds*1e9; now += 1e8 {
+		for w.Tick(now); len(effects.queue) > 0; effects.queue = effects.queue[1:] {
+			ack, _ := stream.Handle(effects.queue[0])
+			w.Acked(id, ack)
+		}
+	}
+	if got := bytes.Count(mirror.data, []byte("n")); got == 0 || got > rate*seconds {
+		t.Errorf("the mirror has got %d bytes, want some, and at most %d", got, rate*seconds)
+	}
+}

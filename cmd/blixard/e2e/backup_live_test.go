@@ -15,6 +15,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -179,5 +180,30 @@ func TestBackupHasDiskWithCopiesOnce(t *testing.T) {
 		c.Must("vm", "stop", "web")
 		c.Must("--timeout", "120s", "vm", "restore", file, "--name", state)
 		c.AwaitOutput(fmt.Sprintf("disk own of %d holds %q", 8<<20, "uid="+vm.GetUid()+" attempt=1"), "vm", "logs", state)
+	}
+}
+
+// A restored VM gets the copies of its backup, as far as the cluster has hosts for them.
+func TestRestoredVMGetsItsCopies(t *testing.T) {
+	c := startSlowCluster(t, longLease)
+	source, file := filepath.Join(t.TempDir(), "source"), filepath.Join(t.TempDir(), "backup")
+	putFile(t, source, "content")
+	c.Must("image", "push", source, "source")
+	c.Must("volume", "create", "data", "--size", "8", "--copies", "3")
+	c.Must(pushGuest(c)("web", "--volume", "data", "--disk", "name=fixed,source=source,ro", "--cmdline", "blixard.note=data")...)
+	c.awaitTick("web", 1)
+	c.Must("vm", "backup", "web", file)
+	c.Must("--timeout", "120s", "vm", "restore", file, "--name", "again")
+	c.Await("again", 120*time.Second, "has three copies", func(v *logv1.VM, _ string) bool {
+		return len(v.GetCopyNodes()) == 2 && v.Spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
+	})
+
+	c.Must("--timeout", "120s", "vm", "update", "again", "--copies", "2", "--disk", "name=late,size=8")
+	c.Await("again", 120*time.Second, "has copies of the added disk", func(v *logv1.VM, _ string) bool {
+		return len(v.GetVolumes()) == 2 && len(v.CopyNodes) == 1 && v.Status.Attempt == 1
+	})
+
+	if r := startCluster(t, 1, longLease).Run("--timeout", "120s", "vm", "restore", file); r.code != 0 || !strings.Contains(r.err, "asks for 3 copies") {
+		t.Errorf("on one machine: %v", r)
 	}
 }

@@ -237,7 +237,9 @@ type VMBackupDisk struct {
 	// The name of the disk in the VM.
 	Disk string `protobuf:"bytes,1,opt,name=disk,proto3" json:"disk,omitempty"`
 	// The name of the volume; empty: the disk belonged to the VM.
-	Volume        string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	Volume string `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	// The number of copies that the volume should have; 0: as the VM.
+	Copies        uint32 `protobuf:"varint,3,opt,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -284,6 +286,13 @@ func (x *VMBackupDisk) GetVolume() string {
 		return x.Volume
 	}
 	return ""
+}
+
+func (x *VMBackupDisk) GetCopies() uint32 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
 }
 
 // VMBackupPart is a part of the file.
@@ -441,10 +450,11 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x12hypervisor_version\x18\x02 \x01(\tR\x11hypervisorVersion\x12\x18\n" +
 	"\amachine\x18\x03 \x01(\tR\amachine\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\":\n" +
+	"size_bytes\x18\x04 \x01(\x04R\tsizeBytes\"R\n" +
 	"\fVMBackupDisk\x12\x12\n" +
 	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x16\n" +
-	"\x06volume\x18\x02 \x01(\tR\x06volume\"\x9a\x01\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x16\n" +
+	"\x06copies\x18\x03 \x01(\rR\x06copies\"\x9a\x01\n" +
 	"\fVMBackupPart\x12\x16\n" +
 	"\x05image\x18\x01 \x01(\fH\x00R\x05image\x12*\n" +
 	"\x04disk\x18\x02 \x01(\v2\x14.blixard.v1.DiskDataH\x00R\x04disk\x12*\n" +

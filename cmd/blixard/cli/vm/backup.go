@@ -17,7 +17,6 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/version"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
-	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 type backupCmd struct {
@@ -216,14 +215,20 @@ func describeBackup(s *session.Session, vm *blixardv1.VM) (*blixardv1.VMBackup, 
 		h.Images = append(h.Images, image.GetInitrd())
 	}
 	for _, d := range image.GetDisks() {
-		if image.GetProgram() != nil && d.GetName() == bootspec.RootDisk { // the VM has no copy of its container image
+		if d.GetReadOnly() && d.GetSource() != nil { // the disk is that image
 			h.Images = append(h.Images, d.GetSource())
 			continue
 		}
 		h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: d.GetName()})
 	}
 	for _, m := range vm.GetEffectiveSpec().GetVolumes() {
-		h.Disks = append(h.Disks, &blixardv1.VMBackupDisk{Disk: m.GetDisk(), Volume: m.GetVolume()})
+		disk := &blixardv1.VMBackupDisk{Disk: m.GetDisk(), Volume: m.GetVolume()}
+		for _, held := range vm.GetStatus().GetVolumes() {
+			if held.GetVolume() == m.GetVolume() {
+				disk.Copies = held.GetReplication().GetWantedCopies()
+			}
+		}
+		h.Disks = append(h.Disks, disk)
 	}
 	return h, nil
 }

@@ -93,6 +93,9 @@ func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1
 	if header.GetMemory() != nil && c.Memory {
 		return c.restoreWithMemory(s, id, name, header, b)
 	}
+	if err := limitCopies(s, header); err != nil {
+		return err
+	}
 	spec, volumes := restoredSpec(name, header)
 	host := c.Host
 	for i, v := range volumes {
@@ -101,11 +104,42 @@ func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1
 			return err
 		}
 		host = volume.GetStatus().GetNode()
+		if count := header.Disks[i].Copies; count > 1 {
+			update := &blixardv1.UpdateVolumeRequest{Name: v, Spec: &blixardv1.VolumeSpec{Copies: count}}
+			if _, err := s.API.Volume.UpdateVolume(s.Context(), update); err != nil {
+				return err
+			}
+		}
 	}
 	return s.ChangeVMs("restore", []string{name}, nil, func(request, name string) (*blixardv1.VM, error) {
 		return s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
 			RequestId: request, Name: name, Labels: header.GetLabels(), Annotations: header.GetAnnotations(), Spec: spec})
 	}, session.Until(session.VMStarted))
+}
+
+// limitCopies lowers the numbers of copies in the header of a backup to the number of hosts.
+func limitCopies(s *session.Session, h *blixardv1.VMBackup) error {
+	h.Spec = cmp.Or(h.Spec, &blixardv1.VMSpec{}) // the file is untrusted
+	counts := []*uint32{&h.Spec.Copies}
+	for _, d := range h.Disks {
+		counts = append(counts, &d.Copies)
+	}
+	most := *slices.MaxFunc(counts, func(a, b *uint32) int { return cmp.Compare(*a, *b) })
+	if most <= 1 {
+		return nil
+	}
+	all, err := s.ListNodes(false)
+	if err != nil {
+		return err
+	}
+	hosts := uint32(len(slices.DeleteFunc(all.Nodes, func(n *blixardv1.Node) bool { return !n.GetStatus().GetHost() })))
+	if most > hosts {
+		fmt.Fprintf(s.Err, "Warning: the backup asks for %d copies, and gets %d, one for each host of this cluster.\n", most, hosts)
+		for _, count := range counts {
+			*count = min(*count, hosts)
+		}
+	}
+	return nil
 }
 
 // restoredSpec returns the spec of a restored VM, in which the saved disks are volumes, and the
@@ -136,8 +170,8 @@ func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []stri
 		})
 		names = append(names, v)
 	}
-	if len(names) > 0 && spec.Copies < 2 {
-		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if len(names) > 0 && spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE { // volumes are never replaced
+		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	}
 	return spec, names
 }

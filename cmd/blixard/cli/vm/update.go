@@ -90,8 +90,8 @@ func (c *updateCmd) draftFromFlags(vm *blixardv1.VM) (*draft.VM, error) {
 	if err := c.detachVolumes(d.Spec); err != nil {
 		return nil, err
 	}
-	replacesCopies := d.Spec.Copies > 1 && d.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE
-	if (len(c.Disk)+len(c.Volume)+len(c.Share) > 0 || replacesCopies) && c.OnHostLoss == "" {
+	keepsData := len(c.Disk)+len(c.Volume)+len(c.Share) > 0 || d.Spec.Copies > 1
+	if keepsData && d.Spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE && c.OnHostLoss == "" {
 		// Reset the policy to its default: the old one could lose the data of the new disk, share or copy.
 		d.Spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
 	}

@@ -102,6 +102,11 @@ func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 			t.Errorf("%s: %v\n got %v\nwant %v", c.args, err, d, want)
 		}
 	}
+	waiting := proto.CloneOf(vm)
+	waiting.Spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	if d, err := parseArgs(t, "update", "web", "--volume", "data").Update.draftFromFlags(waiting); err != nil || d.Spec.OnHostLoss != waiting.Spec.OnHostLoss {
+		t.Errorf("a new volume changes the policy wait: %v, %v", d, err)
+	}
 	d, err := parseArgs(t, "update", "web", "--label", "b=2", "--label", "a=3").Update.draftFromFlags(vm)
 	if err != nil || !maps.Equal(d.Labels, map[string]string{"a": "3", "b": "2"}) || !proto.Equal(d.Spec, vm.Spec) || len(vm.Labels) != 1 {
 		t.Errorf("--label: %v, %v", d, err)

@@ -126,10 +126,7 @@ func bytesRead(t *testing.T, n *Node) (count int) {
 // One guest gets copies while it exists, and then keeps counting through restarts of daemons, the absence of its
 // mirror, and live moves. Neither a return nor a move reads or sends the 32 MiB on its disk.
 func TestCopiesThroughRestartsAndMoves(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	guestFiles(t)
-	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startSlowCluster(t, longLease)
 	const fillBytes = 32 << 20
 	image := filepath.Join(c.dir, "image")
 	putFile(t, image, string(make([]byte, 1<<20))+strings.Repeat("fill", fillBytes/4)+"odd")
@@ -201,10 +198,7 @@ func TestCopiesThroughRestartsAndMoves(t *testing.T) {
 
 // A qcow2 volume is converted when it gets copies, catches up without a guest, and grows.
 func TestCopiesOfAnExistingVolume(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	guestFiles(t)
-	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startSlowCluster(t, longLease)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32", "--format", "qcow2")
 	c.Must(create("roamer", "--volume", "data", "--cmdline", "blixard.note=data "+roamCmdline)...)
@@ -224,10 +218,7 @@ func TestCopiesOfAnExistingVolume(t *testing.T) {
 
 // A host that shuts down keeps its mirror in the set while one of its guests is still stopping.
 func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	guestFiles(t)
-	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startSlowCluster(t, longLease)
 	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
 	writer, mirror, release := c.HostOf("roamer"), r.awaitCopy(), filepath.Join(c.dir, "release")
@@ -251,10 +242,7 @@ func TestShutdownServesCopiesUntilTheLastGuestEnds(t *testing.T) {
 
 // After a restore, the mirror gets the content of the snapshot, and the VM continues with that when its host is lost.
 func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	guestFiles(t)
-	t.Parallel()
-	c := startCluster(t, 3, restartLease)
+	c := startSlowCluster(t, restartLease)
 	c.Must(pushGuest(c)("roamer", "--copies", "2", "--disk", roamDisk, "--cmdline", roamCmdline)...)
 	r := watchRoamer(c)
 	writer, mirror := c.HostOf("roamer"), r.awaitCopy()
@@ -312,10 +300,7 @@ func TestRestoredSnapshotSurvivesItsHost(t *testing.T) {
 
 // A guest keeps the size of its volume through live moves, and gets the new size at its next start.
 func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	guestFiles(t)
-	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startSlowCluster(t, longLease)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
 	c.Must(create("roamer", "--volume", "data", "--cmdline", "blixard.note=data "+roamCmdline)...)
@@ -339,10 +324,7 @@ func TestCopiesMoveLiveBeforeTheyGrow(t *testing.T) {
 
 // A VM with a disk without copies stays on its host, and gets a lost volume back from the mirror.
 func TestLostVolumeIsCopiedBack(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
-	guestFiles(t)
-	t.Parallel()
-	c := startCluster(t, 3, longLease)
+	c := startSlowCluster(t, longLease)
 	create := pushGuest(c)
 	c.Must("volume", "create", "data", "--size", "32", "--copies", "2")
 	c.Must(create("roamer", "--volume", "data", "--disk", "name=plain,size=8", "--cmdline", roamCmdline)...)
@@ -364,4 +346,12 @@ func TestLostVolumeIsCopiedBack(t *testing.T) {
 	})
 	r.awaitCounting(host.Name)
 	r.checkNoLostWrites()
+}
+
+// startSlowCluster starts three hosts for a slow, parallel test with real guests.
+func startSlowCluster(t *testing.T, change func(*options)) *Cluster {
+	testtier.SkipUnlessSlow(t)
+	guestFiles(t)
+	t.Parallel()
+	return startCluster(t, 3, change)
 }

@@ -81,7 +81,7 @@ var calmRows = []row{
 	{"vm migrate", "==========", func(m *matrix) { m.migrateAll() }, true},
 	{"vm migrate --offline", "==========", func(m *matrix) { m.migrateAll("--offline"); m.migrateAll("--offline") }, false},
 	{"node drain, node restore, node cordon, node uncordon", "==========", (*matrix).drainAll, false},
-	{"snapshot create, snapshot restore, snapshot delete", "<<========", (*matrix).revertToSnapshot, false},
+	{"snapshot create, snapshot restore, snapshot delete", "<<======<=", (*matrix).revertToSnapshot, false},
 	{"vm clone", "==========", func(m *matrix) { m.Must("vm", "clone", "kept", "twin"); m.Must("-y", "vm", "delete", "twin") }, true},
 	{"vm backup, vm restore", "==========", (*matrix).backUp, true},
 	{"volume create, volume grow, volume delete", "==========", (*matrix).growVolumes, true},
@@ -577,17 +577,16 @@ func (m *matrix) revertToSnapshot() {
 	for key, list := range m.marked {
 		m.snapshotMarks[key] = list
 	}
-	m.Must("snapshot", "create", "image", "moment")
-	m.Must("vm", "restart", "image")
-	for _, disk := range []string{"own", "seeded"} {
-		got, err := m.marksOn("image", disk)
-		if err != nil {
-			m.t.Fatal(err)
+	for _, vm := range m.existingVMs() {
+		if vm != "image" && vm != "twice" { // the others have volumes, or no memory to save
+			continue
 		}
-		m.marked["image/"+disk] = got
+		m.Must("snapshot", "create", vm, "moment")
+		m.Must("vm", "restart", vm)
+		m.recordMarks(m.t.(*testing.T))
+		m.Must("-y", "--timeout", "120s", "snapshot", "restore", "moment")
+		m.Must("-y", "--timeout", "60s", "snapshot", "delete", "moment")
 	}
-	m.Must("-y", "--timeout", "120s", "snapshot", "restore", "moment")
-	m.Must("-y", "snapshot", "delete", "moment")
 }
 
 // backUp restores a backup of each VM as a copy, checks its marks, and deletes it with its volumes.

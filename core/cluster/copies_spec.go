@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -44,11 +45,25 @@ func checkCopyCount(s *State, count uint32) *logv1.Response {
 	return nil
 }
 
+// defaultCopies returns the number of copies for a new VM. The setting skips a VM whose hosts can't give it copies.
+func defaultCopies(s *State, spec *logv1.VMSpec) uint32 {
+	count := vmspec.DefaultCopies(spec, min(s.meta.Settings.GetDefaultCopies(), uint32(s.hostCount)), s.Volume)
+	if count == spec.Copies {
+		return count
+	}
+	plain, replicated := s.specNeed(spec), s.specNeed(spec)
+	replicated.Wants, replicated.DiskFiles = append(replicated.Wants, vmspec.WantCopies), replicated.Nix
+	if !schedule.FitsWhenEmpty(s.emptiestFirst(replicated), replicated) && schedule.FitsWhenEmpty(s.emptiestFirst(plain), plain) {
+		return 0
+	}
+	return count
+}
+
 // planVolumeCopies returns the changes of existing volumes, and the new own volumes, that a VM's new spec
-// requires. old is nil for a new VM. A volume that is newly attached never loses copies.
+// requires. old is nil for a new VM. A volume loses copies only if its VM had it with more.
 func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created []*logv1.ClusterVolume, _ *logv1.Response) {
 	count, was := vm.Spec.Copies, old.GetSpec().GetCopies()
-	if resp := checkCopyCount(tx.State, count); resp != nil && count > was {
+	if resp := checkCopyCount(tx.State, count); resp != nil && count > was && (old != nil || vm.Restore == nil) { // a clone gets as many as it can
 		return nil, nil, resp
 	}
 	for _, m := range vm.Spec.Volumes {
@@ -58,12 +73,12 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 			return nil, nil, refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
 		case m.Own && v == nil:
 			v = tx.newVolume(m.Volume, ownVolumeUID(tx.State, m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
-			v.Owner, v.Written = vm.Uid, true
+			v.Owner, v.Written = vm.Uid, old == nil || !vmspec.IsAddedBlank(vm.Spec, old, m)
 			created = append(created, v)
 		case v != nil && !m.ReadOnly:
 			e := copySite(tx.State).Edit(v)
 			isNew := !slices.ContainsFunc(old.GetVolumes(), func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid })
-			if isNew && count > uint32(copies.Wanted(v)) || !isNew && count != was {
+			if (isNew || count != was) && int(count) > copies.Wanted(v) || !isNew && count < was {
 				e.SetWanted(count)
 			}
 			if resp := cmp.Or(checkReplicable(e.Volume, v), growCopies(tx.State, e, size)); resp != nil {
@@ -198,8 +213,7 @@ func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) {
 	}
 }
 
-// FitsBesideCopy reports whether one of a VM's copy_nodes could run it now.
-func FitsBesideCopy(s *State, vm *logv1.VM) bool {
-	need := s.vmNeed(vm)
-	return slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return s.fitsNode(need, s.Node(id)) })
+// HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".
+func HostLossRisk(s *State, vm *logv1.VM) copies.Risk {
+	return copySite(s).Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.fitsNode(s.vmNeed(vm), n) })
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/replica"
 )
@@ -337,7 +338,7 @@ func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
 			s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
 		}
 		wantValues(t, copies.InSet(s.Volume("data")), s.bee)
-		wantEqual(t, s.wantAssigned("db").Run, false)
+		wantFields(t, s.wantAssigned("db"), fields{"Run": false, "StopMessage": text.StoppedForDisks.With("db")})
 		wantEqual(t, strings.Contains(s.explain(), "data has been copied back"), true)
 		revision := s.VM("db").AssignmentRevision
 		s.runHosts()
@@ -357,4 +358,64 @@ func TestRemovedHostOfAnotherVolumeDoesNotCountAsACopy(t *testing.T) {
 	s.accept(&logv1.RemoveNodeOp{Name: "ant", Lost: true})
 	s.runHosts()
 	wantValues(t, copies.InSet(s.Volume("data")), s.bee, s.cat)
+}
+
+func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
+	s := newSite(t)
+	s.accept(&logv1.SetSettingsOp{Settings: &logv1.Settings{DefaultCopies: 2}})
+	s.addHost("cat", func(h *logv1.HostFacts) {
+		h.Labels = map[string]string{"rootless": "yes"}
+		for _, v := range h.Hypervisors {
+			v.Capabilities = (capabilitiesOf(v) &^ vmspec.Copies).List()
+		}
+	})
+	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})
+	spec.OnHostLoss, spec.Require = 0, map[string]string{"rootless": "yes"}
+	wantFields(t, s.accept(createCmd("db", spec)).GetVm(), fields{"Spec.Copies": uint32(0), "Placement.Node": "cat"})
+}
+
+func TestUpdateOfAVMKeepsTheHigherNumberOfItsVolume(t *testing.T) {
+	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.Copies = 0 })
+	s.accept(&logv1.SetCopiesOp{Name: "data", Copies: 3})
+	for _, step := range []struct{ vm, volume uint32 }{{1, 3}, {2, 3}, {1, 1}} {
+		s.accept(&logv1.UpdateVMOp{Name: "db", Merge: true, Spec: &logv1.VMSpec{Copies: step.vm}})
+		wantEqual(t, s.Volume("data").Spec.Copies, step.volume)
+	}
+	spec := clone(s.VM("db").WrittenSpec)
+	spec.Shares = []*logv1.Share{{Tag: "www", Source: "/srv"}}
+	wantEqual(t, s.apply(updateCmd("db", spec)).GetError().GetReason(), text.CopiesWithOne.Name)
+}
+
+func TestBlankDiskOfARunningVMGetsItsCopiesAtOnce(t *testing.T) {
+	s := newCopyFixture(t)
+	spec := clone(s.VM("db").WrittenSpec)
+	spec.GetImage().Disks = append(spec.GetImage().Disks, &logv1.Disk{Name: "late", SizeMib: 5})
+	s.accept(updateCmd("db", spec))
+	wantFields(t, ownVolume(s.State, s.VM("db"), "late"), fields{"Written": false, "NodeId": s.ant})
+}
+
+func TestExplainPromisesOnlyATakeoverThatWouldHappen(t *testing.T) {
+	s := newCopyFixture(t, func(spec *logv1.VMSpec) { spec.OnHostLoss, spec.Copies = logv1.OnHostLoss_ON_HOST_LOSS_WAIT, 3 })
+	s.fenceHost(s.VM("db").CopyNodes[1], false)
+	s.runHosts()
+	got := s.explain()
+	if !strings.Contains(got, "only after 'blixard node confirm-off ant'") || !strings.Contains(got, "has 2 current copies, and should have 3") {
+		t.Errorf("got %s", got)
+	}
+	s = newCopyFixture(t)
+	onlyVoter := slices.Values([]*logv1.Node{{Id: s.ant, Server: logv1.ServerState_SERVER_STATE_VOTER}})
+	site, vm := copySite(s.State), s.VM("db")
+	wantEqual(t, site.Describe(vm, site.Risk(vm, onlyVoter, nil)), "; "+text.CopiesLackQuorum.With("bee", "ant"))
+}
+
+func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
+	s := newCopyFixture(t)
+	wantEqual(t, s.apply(&logv1.RemoveNodeOp{Name: "bee"}).GetError().GetReason(), text.NodeHasReplica.Name)
+	s.accept(&logv1.CreateVolumeOp{Name: "spare", Host: "cat", Spec: &logv1.VolumeSpec{SizeMib: 1, Copies: 2}})
+	s.runHosts()
+	mirror := s.Node(s.Volume("spare").Copies[0].NodeId)
+	s.fenceHost(mirror.Id, false)
+	s.accept(&logv1.DeleteVolumeOp{Name: "spare"})
+	s.runHosts()
+	wantEqual(t, s.Volume("spare").Status.Message, text.CopiesToDelete.With(mirror.Name))
 }

@@ -52,7 +52,7 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 		out.Verdicts = append(out.Verdicts, v)
 		return true
 	})
-	survival := copySite(s).Describe(vm, func(node *logv1.Node) bool { return s.fitsNode(n, node) })
+	survival := copySite(s).Describe(vm, HostLossRisk(s, vm))
 	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + ipam.DescribeConflicts(out.Vm.PortConflicts))
 	return out, nil
 }

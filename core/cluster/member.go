@@ -209,6 +209,9 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	} else if k := old.GetHost().GetInstances(); k > 0 {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasVMs, k, op.Name)
 	}
+	if err := copies.WhyHostStays(old, slices.Concat(tx.volumesOf(old.Id), tx.copiesOf(old.Id))); err != nil && !op.Lost {
+		return &logv1.Response{Error: err}
+	}
 	if k := len(tx.volumesOf(old.Id)); k > 0 && !op.Lost {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NodeHasVolumes, k, op.Name)
 	}

@@ -84,6 +84,8 @@ func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	if v.Deleting && v.NodeId == 0 && len(v.Copies) == 0 {
 		tx.forgetVolume(v)
 		return
+	} else if v.Deleting && v.NodeId == 0 {
+		v.Status.Message = text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
 	}
 	tx.putRecord(volumeKey(v.Name), v)
 }

@@ -54,7 +54,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 		return resp
 	}
 	if from == nil && op.TakeOver == nil {
-		vm.Spec.Copies = vmspec.DefaultCopies(vm.Spec, min(tx.meta.Settings.GetDefaultCopies(), uint32(tx.hostCount)))
+		vm.Spec.Copies = defaultCopies(tx.State, vm.Spec)
 	}
 	spec, err := vmspec.WithOwnMounts(vm.Spec, vm, tx.Volume)
 	if err != nil {

@@ -264,7 +264,7 @@ func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	}
 	if len(v.Copies) > 0 {
 		v = clone(v)
-		v.NodeId, v.Node = 0, ""
+		v.NodeId, v.Node, v.Status.Message = 0, "", text.CopiesToDelete.With(tx.Node(v.Copies[0].NodeId).GetName())
 		tx.putRecord(volumeKey(v.Name), v)
 		return
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 

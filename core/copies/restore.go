@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/replica"
 )
@@ -18,6 +19,9 @@ const (
 	maxMembers = 8
 	maxFound   = 16
 )
+
+// onlyPartial is the status of a searched volume that no host has a complete copy of.
+var onlyPartial = text.CopiesOnlyPartial.With()
 
 // StartSearch voids the set of a volume, in a restored cluster.
 func (e *Edit) StartSearch() {
@@ -79,6 +83,7 @@ func (e *Edit) continueSearch() {
 	if !s.HasAllReports() {
 		return
 	}
+	defer e.noteOnlyPartial()
 	newest := newestWriter(v)
 	isMissing := func(id *logv1.CopyID) bool {
 		f := foundOn(v, id.NodeId)
@@ -99,6 +104,18 @@ func (e *Edit) continueSearch() {
 	case own == nil || own.Id.Copy != v.Copy && own.Label.Partial: // the file has no label or does not exist, as its host will report
 		v.Replication, v.Status.Message = &logv1.Replication{}, ""
 		e.Reorder()
+	}
+}
+
+// noteOnlyPartial marks a volume as lost if the search has found nothing to recover it from, so that a user can give it up.
+// The search continues, because a host that is added later may have a complete copy.
+func (e *Edit) noteOnlyPartial() {
+	switch v := e.Volume; {
+	case !v.Replication.Searching:
+	case slices.ContainsFunc(v.Replication.Found, func(f *logv1.FoundCopy) bool { return !f.Label.Partial }):
+		v.Status.Message = text.CopiesSearched.With(v.Name)
+	default:
+		v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_LOST, onlyPartial
 	}
 }
 
@@ -140,14 +157,13 @@ func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", t, append([]any{v.Name, from.Name}, args...)...)
 	}
 	m, found := On(v, from.Id).GetMirror(), foundOn(v, from.Id)
-	isUsable := v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_LOST && responds(s.Node(v.NodeId))
 	switch searching := v.Replication.GetSearching(); {
 	case searching && found == nil, !searching && !m.GetMade() && v.NodeId != from.Id, v.Deleting:
 		return refuse(text.RecoverWithoutCopy)
 	case searching && found.Label.Partial, m.GetPartial() && !searching && !m.InSync:
 		return refuse(text.RecoverPartial)
 	case searching:
-	case isUsable || v.NodeId == from.Id:
+	case s.hasUsableWriter(v) || v.NodeId == from.Id:
 		return refuse(text.RecoverNeedless, v.Node)
 	case slices.ContainsFunc(InSet(v), func(id uint64) bool { return id != v.NodeId && responds(s.Node(id)) }):
 		return refuse(text.RecoverHasCurrent)
@@ -158,11 +174,15 @@ func (s Site) WhyNotRecoverable(v *logv1.ClusterVolume, from *logv1.Node) *logv1
 	return nil
 }
 
-// Recover orders the recovery of the volumes of a group that have no current copy on a host. The error is that
-// of the first one which can't be recovered.
+func (s Site) hasUsableWriter(v *logv1.ClusterVolume) bool {
+	return slices.Contains(InSet(v), v.NodeId) && responds(s.Node(v.NodeId))
+}
+
+// Recover orders the recovery of the volumes of a group that have neither a usable writer nor a current copy on a host.
+// The error is that of the first one which can't be recovered.
 func (s Site) Recover(g Group, from *logv1.Node) (edits []*Edit, _ *logv1.Error) {
 	for _, v := range g.Volumes {
-		if slices.Contains(InSet(v), from.Id) {
+		if slices.Contains(InSet(v), from.Id) || v.NodeId == 0 || s.hasUsableWriter(v) {
 			continue
 		}
 		if err := s.WhyNotRecoverable(v, from); err != nil {

@@ -94,3 +94,28 @@ func TestRestoreIgnoresCopyThatBackupRemoves(t *testing.T) {
 		t.Errorf("the search has found %v", e.Volume.Replication.Found)
 	}
 }
+
+func TestRestoredVolumeWithOnlyPartialCopiesIsLost(t *testing.T) {
+	partial := label(0, 5)
+	partial.Partial = true
+	s, v := restored(map[uint64]*logv1.CopyLabel{2: partial})
+	if !IsLost(v) {
+		t.Fatalf("the volume can be neither recovered nor given up: %v", v.Status)
+	}
+	e := s.Edit(v)
+	e.Find(3, &logv1.VolumeReport{Copy: 3, Replication: &logv1.ReplicationReport{Label: label(0, 5), Key: make([]byte, keyBytes)}})
+	if e.continueSearch(); IsLost(e.Volume) {
+		t.Error("the volume is lost, although a later host has a complete copy")
+	}
+}
+
+func TestRecoverySkipsVolumesThatNeedNone(t *testing.T) {
+	s, searched := restored(map[uint64]*logv1.CopyLabel{2: label(0, 5)})
+	_, found := restored(map[uint64]*logv1.CopyLabel{1: label(5, 5, 1)})
+	givenUp := s.Edit(searched)
+	givenUp.GiveUp("2-100")
+	edits, err := s.Recover(Group{Volumes: []*logv1.ClusterVolume{found, givenUp.Volume, searched}}, s.Node(2))
+	if err != nil || len(edits) != 1 {
+		t.Errorf("got %d recoveries and the error %v, want that of the searched volume", len(edits), err)
+	}
+}

@@ -1,6 +1,7 @@
 package copies
 
 import (
+	"iter"
 	"slices"
 	"strings"
 
@@ -109,9 +110,46 @@ func (s Site) MustLeave(vm *logv1.VM) bool {
 	})
 }
 
+// Risk is a reason why a VM would not start on another host with its data, if its own were lost now.
+type Risk string
+
+// The risks, in the order of their precedence. Their values are labels of a metric.
+const (
+	NoCopy     Risk = "NoCopy"
+	Waits      Risk = "Waits" // by its on_host_loss
+	NoQuorum   Risk = "NoQuorum"
+	NoHostFits Risk = "NoHostFits"
+)
+
+// Risk returns the first risk of a VM, or "". fits reports whether a host could run the VM now.
+func (s Site) Risk(vm *logv1.VM, servers iter.Seq[*logv1.Node], fits func(*logv1.Node) bool) Risk {
+	switch {
+	case !slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return responds(s.Node(id)) }):
+		return NoCopy
+	case !Survives(vm):
+		return Waits
+	case !hasQuorumWithout(servers, vm.Placement.GetNodeId()):
+		return NoQuorum
+	case !slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return fits(s.Node(id)) }):
+		return NoHostFits
+	}
+	return ""
+}
+
+func hasQuorumWithout(servers iter.Seq[*logv1.Node], node uint64) bool {
+	voters, remaining := 0, 0
+	for n := range servers {
+		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
+			if voters++; n.Id != node && (n.Host == nil || responds(n)) {
+				remaining++
+			}
+		}
+	}
+	return remaining > voters/2
+}
+
 // Describe returns whether a placed VM with replicated volumes would survive the loss of its host, or "".
-// fits reports whether a host could run the VM now.
-func (s Site) Describe(vm *logv1.VM, fits func(*logv1.Node) bool) string {
+func (s Site) Describe(vm *logv1.VM, risk Risk) string {
 	volumes := s.VolumesOf(vm)
 	for _, v := range volumes {
 		if host := s.Node(Anchor(vm)); host != nil && len(InSet(v)) > 0 && !slices.Contains(InSet(v), host.Id) && !vm.Deleting {
@@ -121,17 +159,11 @@ func (s Site) Describe(vm *logv1.VM, fits func(*logv1.Node) bool) string {
 	if len(volumes) == 0 || vm.Placement == nil || vm.Deleting {
 		return ""
 	}
-	var names []string
-	canRun := false
-	for _, id := range vm.CopyNodes {
-		names, canRun = append(names, s.Node(id).GetName()), canRun || fits(s.Node(id))
+	if risk != NoCopy {
+		return "; " + s.describeTakeover(vm, risk) + describeShortage(volumes)
 	}
-	switch {
-	case canRun:
-		return "; " + text.CopiesKeepItSafe.With(strings.Join(names, " or "))
-	case len(names) > 0:
-		return "; " + text.CopiesLackMemory.With(strings.Join(names, " or "))
-	case responds(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && volumes[0].Replication.Epoch == nil:
+	hasNoSession := func(v *logv1.ClusterVolume) bool { return v.Replication.Epoch == nil }
+	if responds(s.Node(vm.Placement.NodeId)) && vm.Status.GetPhase() == logv1.Phase_PHASE_RUNNING && slices.ContainsFunc(volumes, hasNoSession) {
 		return "; " + text.CopiesNeedRestart.With(vm.Name)
 	}
 	for _, c := range volumes[0].Copies {
@@ -140,6 +172,46 @@ func (s Site) Describe(vm *logv1.VM, fits func(*logv1.Node) bool) string {
 		}
 	}
 	return "; " + text.CopiesNotCurrent.With()
+}
+
+// describeTakeover says what the responding hosts with all data of a VM would do after the loss of its host.
+func (s Site) describeTakeover(vm *logv1.VM, risk Risk) string {
+	var names []string
+	for _, id := range vm.CopyNodes {
+		if n := s.Node(id); responds(n) {
+			names = append(names, n.Name)
+		}
+	}
+	hosts := strings.Join(names, " or ")
+	switch risk {
+	case Waits:
+		return text.CopiesAwaitOperator.With(hosts, vm.Placement.Node)
+	case NoQuorum:
+		return text.CopiesLackQuorum.With(hosts, vm.Placement.Node)
+	case NoHostFits:
+		return text.CopiesLackMemory.With(hosts)
+	}
+	return text.CopiesKeepItSafe.With(hosts)
+}
+
+// describeShortage names the first volume that has fewer current copies than it should, or returns "".
+func describeShortage(volumes []*logv1.ClusterVolume) string {
+	for _, v := range volumes {
+		if has := len(InSet(v)); has < Wanted(v) {
+			return "; " + text.CopiesTooFew.With(v.Name, has, Wanted(v))
+		}
+	}
+	return ""
+}
+
+// WhyHostStays returns the refusal for the removal of a host that has the writer or a mirror of one of volumes, or nil.
+func WhyHostStays(n *logv1.Node, volumes []*logv1.ClusterVolume) *logv1.Error {
+	for _, v := range volumes {
+		if !v.Deleting && (v.NodeId == n.Id && Wanted(v) > 1 || On(v, n.Id).GetMirror() != nil) {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.NodeHasReplica, n.Name, v.Name)
+		}
+	}
+	return nil
 }
 
 // whyNotBack describes the wait for a current copy of a volume on the result of Anchor.

@@ -121,9 +121,10 @@ func (e *Edit) GiveUp(uid string) {
 	v.Status = &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()}
 }
 
-// IsLost reports whether a volume has no current copy left.
+// IsLost reports whether a volume has no current copy left. After a restore, all hosts must have reported for that.
 func IsLost(v *logv1.ClusterVolume) bool {
-	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && !v.Replication.GetSearching() && len(InSet(v)) == 0
+	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && len(InSet(v)) == 0 &&
+		(!v.Replication.GetSearching() || v.Status.Message == onlyPartial)
 }
 
 // Promote makes the mirror on a host the writer. No instance may have the volume open, except a source that

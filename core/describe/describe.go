@@ -34,6 +34,17 @@ func Restart(vm *logv1.VM) string {
 	return text.RestartedBecause.With(f.Time.AsTime().Format("2006-01-02 15:04:05 UTC"), f.Attempt, why)
 }
 
+// Stop returns why the cluster keeps a placed VM stopped that its user wants to run.
+func Stop(vm *logv1.VM, isMoving bool) string {
+	switch {
+	case vm.Placement.Held:
+		return text.StoppedUntilRestore.With(vm.Placement.Node)
+	case isMoving:
+		return text.StoppedForMove.With()
+	}
+	return text.StoppedForDisks.With(vm.Name)
+}
+
 // CrashLoop returns a message with advice if the VM is in a crash loop, or "".
 func CrashLoop(vm *logv1.VM) string {
 	st := vm.GetStatus()

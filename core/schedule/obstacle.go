@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strconv"
@@ -334,4 +335,14 @@ func (p Port) String() string {
 		return fmt.Sprintf("%d/udp", p.Number)
 	}
 	return fmt.Sprintf("%d/tcp", p.Number)
+}
+
+// FitsWhenEmpty reports whether one of hosts could run a VM if no other one used its resources.
+func FitsWhenEmpty(hosts iter.Seq[*Host], n Need) bool {
+	for h := range hosts {
+		if h.Used = (Resources{}); len(Obstacles(nil, h, n)) == 0 {
+			return true
+		}
+	}
+	return false
 }

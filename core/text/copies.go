@@ -18,6 +18,8 @@ var (
 	CopiesOfOwnDisk = define("CopiesOfOwnDisk", "the volume %[1]s is a disk of the VM %[2]s", "change that VM with 'blixard vm update %[2]s'")
 	CopiesSearched  = define("CopiesSearched",
 		"the cluster was restored, and the hosts have not shown which copy is the newest; 'blixard volume recover %[1]s --from HOST' chooses one", "")
+	CopiesOnlyPartial = define("CopiesOnlyPartial",
+		"the cluster was restored, and each copy that the hosts have is only partly caught up", "")
 	CopiesSnapshots   = define("CopiesSnapshots", "only some of its disks are prepared for copies; 'blixard vm update --copies 2' includes the others", "")
 	CopiesTooLarge    = define("CopiesTooLarge", "a disk with copies can have at most 4 TiB", "use several smaller disks")
 	CopiesUnsupported = define("CopiesUnsupported", "the volume %[1]s has copies, which the VM's hypervisor can't write",
@@ -26,21 +28,30 @@ var (
 	CopiesWithReplace = define("CopiesWithReplace", "a VM with copies starts elsewhere with its data, and on_host_loss replace would start it with empty disks",
 		"remove on_host_loss, or copies")
 	CopiesWithShares = define("CopiesWithShares", "a VM with shared directories can't have copies", "use a volume in place of the share, or remove copies")
-	CopyAdded        = define("CopyAdded", "the copy of %[1]s on %[2]s is up to date", "")
-	CopyDropped      = define("CopyDropped", "the copy of %[1]s on %[2]s is not up to date any more", "")
-	CopyFailed       = define("CopyFailed", "the copy of %[1]s on %[2]s has failed: %[3]s", "")
-	CopyFound        = define("CopyFound", "the newest copy of %[1]s is on %[2]s", "")
-	CopyLost         = define("CopyLost", "the copy of %[1]s on %[2]s has disappeared", "")
-	CopyPlanned      = define("CopyPlanned", "%[2]s gets a copy of %[1]s", "")
-	CopyPromoted     = define("CopyPromoted", "the copy of %[1]s on %[2]s is the writer now", "")
-	CopyRemoved      = define("CopyRemoved", "the copy of %[1]s on %[2]s is removed", "")
+	CopiesWithOne    = define("CopiesWithOne", "the VM has had copies, and keeps their limits with one copy: %[1]s",
+		"'blixard vm backup' and 'blixard vm restore' give a VM without these limits")
+	CopiesToDelete = define("CopiesToDelete",
+		"a copy is still to be deleted on %[1]s; if that machine is permanently lost, run 'blixard cluster remove --lost %[1]s'", "")
+	NodeHasReplica = define("NodeHasReplica", "%[1]s has a copy of the volume %[2]s",
+		"'blixard node drain %[1]s' moves its copies; if no other host can take them, add one, or lower --copies first")
+	CopyAdded    = define("CopyAdded", "the copy of %[1]s on %[2]s is up to date", "")
+	CopyDropped  = define("CopyDropped", "the copy of %[1]s on %[2]s is not up to date any more", "")
+	CopyFailed   = define("CopyFailed", "the copy of %[1]s on %[2]s has failed: %[3]s", "")
+	CopyFound    = define("CopyFound", "the newest copy of %[1]s is on %[2]s", "")
+	CopyLost     = define("CopyLost", "the copy of %[1]s on %[2]s has disappeared", "")
+	CopyPlanned  = define("CopyPlanned", "%[2]s gets a copy of %[1]s", "")
+	CopyPromoted = define("CopyPromoted", "the copy of %[1]s on %[2]s is the writer now", "")
+	CopyRemoved  = define("CopyRemoved", "the copy of %[1]s on %[2]s is removed", "")
 
-	CopiesCatchUp     = define("CopiesCatchUp", "the copies on %[1]s are catching up", "")
-	CopiesKeepItSafe  = define("CopiesKeepItSafe", "%[1]s can take over with all its data", "")
-	CopiesLackMemory  = define("CopiesLackMemory", "%[1]s has all its data, but could not run it now", "")
-	CopiesNeedRestart = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
-	CopiesNotCurrent  = define("CopiesNotCurrent", "it would not survive the loss of its host, because no other host has a current copy of all its data", "")
-	CopyBack          = define("CopyBack",
+	CopiesAwaitOperator = define("CopiesAwaitOperator", "%[1]s has all its data, and takes over only after 'blixard node confirm-off %[2]s'", "")
+	CopiesLackQuorum    = define("CopiesLackQuorum", "%[1]s has all its data, but could not take over, because the servers have no quorum without %[2]s", "")
+	CopiesTooFew        = define("CopiesTooFew", "%[1]s has %[2]s current copies, and should have %[3]s", "")
+	CopiesCatchUp       = define("CopiesCatchUp", "the copies on %[1]s are catching up", "")
+	CopiesKeepItSafe    = define("CopiesKeepItSafe", "%[1]s can take over with all its data", "")
+	CopiesLackMemory    = define("CopiesLackMemory", "%[1]s has all its data, but could not run it now", "")
+	CopiesNeedRestart   = define("CopiesNeedRestart", "it would not survive the loss of its host until 'blixard vm restart %[1]s' begins the copies", "")
+	CopiesNotCurrent    = define("CopiesNotCurrent", "it would not survive the loss of its host, because no other host has a current copy of all its data", "")
+	CopyBack            = define("CopyBack",
 		"the VM stays on %[2]s, and can start when %[1]s has been copied back there; 'blixard volume list' shows the progress", "")
 	CopyBackBlocked = define("CopyBackBlocked",
 		"%[1]s is copied back to %[2]s when you have attached or deleted its old file there; see 'blixard disk list --left'", "")

@@ -258,6 +258,8 @@ var (
 	StillDeletingClause   = define("StillDeletingClause", "which is still being deleted,", "")
 	StopOrdered           = define("StopOrdered", "a user has stopped the VM", "")
 	StoppedBeforePlaced   = define("StoppedBeforePlaced", "stopped by a user before it had a host", "")
+	StoppedForDisks       = define("StoppedForDisks", "the VM waits for its disks, and then starts by itself; see 'blixard vm explain %[1]s'", "")
+	StoppedForMove        = define("StoppedForMove", "the VM is stopped while its disks move to another host", "")
 	StoppedMeanwhile      = define("StoppedMeanwhile", "the VM has been stopped, and gets a host when it is started", "")
 	StoppedUnplaced       = define("StoppedUnplaced", "the VM is stopped and has no host", "")
 	StoppedUntilRestore   = define("StoppedUntilRestore", "this host is drained, and the VM stays stopped there until 'blixard node restore %[1]s'", "")

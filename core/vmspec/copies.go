@@ -98,13 +98,14 @@ func WithoutOwnMounts(spec *logv1.VMSpec) *logv1.VMSpec {
 }
 
 // DefaultCopies returns the number of copies for a new VM: that of its spec, or else standard if the VM keeps data
-// and can have copies.
-func DefaultCopies(spec *logv1.VMSpec, standard uint32) uint32 {
+// and can have copies. volume returns the record with a name.
+func DefaultCopies(spec *logv1.VMSpec, standard uint32, volume func(string) *logv1.ClusterVolume) uint32 {
 	if spec.Copies != 0 || standard <= 1 || !KeepsData(spec) || spec.DeleteAfterEnd {
 		return spec.Copies
 	}
+	isTooLarge := func(m *logv1.VolumeMount) bool { return volume(m.Volume).GetSpec().GetSizeMib() > MaxReplicatedMiB }
 	with := shallowCopy(spec)
-	if with.Copies = standard; ValidateVM("a", with) != nil {
+	if with.Copies = standard; ValidateVM("a", with) != nil || slices.ContainsFunc(spec.Volumes, isTooLarge) {
 		return 0
 	}
 	return standard
@@ -131,8 +132,11 @@ func WithOwnMounts(next *logv1.VMSpec, vm *logv1.VM, volume func(string) *logv1.
 		return spec, nil
 	}
 	replicated := shallowCopy(spec)
-	if replicated.Copies = max(spec.Copies, 2); ValidateVM(vm.Name, replicated) != nil {
-		return nil, ValidateVM(vm.Name, replicated)
+	replicated.Copies = max(spec.Copies, 2)
+	if err := ValidateVM(vm.Name, replicated); err != nil && spec.Copies <= 1 {
+		return nil, invalidField(err.Field, text.CopiesWithOne, err.Message)
+	} else if err != nil {
+		return nil, err
 	}
 	for _, name := range disks {
 		if spec.Copies > 1 || exists(name) || NixBuilt(spec) {
@@ -145,4 +149,10 @@ func WithOwnMounts(next *logv1.VMSpec, vm *logv1.VM, volume func(string) *logv1.
 // Supports reports whether one of the hypervisors that can run a spec has a capability.
 func Supports(spec *logv1.VMSpec, c hypervisor.Set) bool {
 	return slices.ContainsFunc(Kinds(spec, Wanted(spec)|c), func(k *hypervisor.Kind) bool { return k.Can().Has(c) })
+}
+
+// IsAddedBlank reports whether an own mount of a VM's next spec holds a new, empty disk. The host creates such a volume without a start.
+func IsAddedBlank(next *logv1.VMSpec, vm *logv1.VM, m *logv1.VolumeMount) bool {
+	isBlank := slices.ContainsFunc(next.GetImage().GetDisks(), func(d *logv1.Disk) bool { return d.Name == m.Disk && d.Source == nil })
+	return isBlank && !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Name == m.Disk })
 }

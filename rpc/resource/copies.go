@@ -29,7 +29,7 @@ func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replica
 		return out
 	}
 	view.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
-		if !readOnly && out.WantedCopies > 1 && !r.Searching && writesDirectly(vm, v) {
+		if !readOnly && out.WantedCopies > 1 && !r.Searching && (writesDirectly(vm, v) || awaitsFirstStart(vm, v)) {
 			out.RestartVm = vm.Name
 		}
 		return true
@@ -53,6 +53,12 @@ func writesDirectly(vm *logv1.VM, v *logv1.ClusterVolume) bool {
 	runs := st.GetPhase() == logv1.Phase_PHASE_RUNNING || st.GetPhase() == logv1.Phase_PHASE_PAUSED
 	startedWithCopies := vm.Spec.GetCopies() > 1 && st.GetSpecGeneration() == vm.SpecGeneration
 	return runs && !startedWithCopies && v.Replication.Epoch == nil
+}
+
+// awaitsFirstStart reports whether a volume is to take over a disk of a stopped VM, or was added to a running one.
+func awaitsFirstStart(vm *logv1.VM, v *logv1.ClusterVolume) bool {
+	st := vm.GetStatus()
+	return v.Owner != "" && v.Written && !v.Status.GetMade() && st.GetAttempt() > 0 && st.SpecGeneration != vm.SpecGeneration
 }
 
 func writerCopy(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.VolumeCopy {
@@ -109,7 +115,7 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 	if cluster.NeedsNoRestart(view, vm) {
 		st.Generation = vm.SpecGeneration
 	}
-	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), HostLossRisk(view, vm) == ""
+	st.CopyNodes, st.SurvivesHostLoss = Each(vm.CopyNodes, name), cluster.HostLossRisk(view, vm) == ""
 	st.Volumes = slices.DeleteFunc(st.Volumes, func(held *blixardv1.VMVolume) bool {
 		v := view.VolumeByUID(held.Uid)
 		held.Replication = Replication(view, v)
@@ -135,35 +141,6 @@ func VMIn(view *cluster.State, vm *logv1.VM) *blixardv1.VM {
 		}
 	}
 	return out
-}
-
-// HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "":
-// NoCopy, Waits (by its on_host_loss), NoQuorum or NoHostFits.
-func HostLossRisk(view *cluster.State, vm *logv1.VM) string {
-	switch {
-	case !slices.ContainsFunc(vm.CopyNodes, func(id uint64) bool { return !isAbsent(view.Node(id)) }):
-		return "NoCopy"
-	case !copies.Survives(vm):
-		return "Waits"
-	case !hasQuorumWithout(view, vm.Placement.GetNodeId()):
-		return "NoQuorum"
-	case !cluster.FitsBesideCopy(view, vm):
-		return "NoHostFits"
-	}
-	return ""
-}
-
-func hasQuorumWithout(view *cluster.State, node uint64) bool {
-	voters, remaining := 0, 0
-	view.Servers(func(n *logv1.Node) bool {
-		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			if voters++; n.Id != node && (n.Host == nil || !isAbsent(n)) {
-				remaining++
-			}
-		}
-		return true
-	})
-	return remaining > voters/2
 }
 
 // IsCopying reports whether a copy of a volume will become current without another change.

@@ -29,14 +29,14 @@ func collectCopies(view *cluster.State, gauge func(*prometheus.Desc, float64, ..
 		if !needsData || !vm.Run || vm.Deleting || vm.Placement == nil || cluster.HasFinished(vm) {
 			return true
 		}
-		risk := resource.HostLossRisk(view, vm)
+		risk := cluster.HostLossRisk(view, vm)
 		if risk == "" {
 			survivors++
 			return true
 		}
 		others++
 		if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return !h.ReadOnly && copies.Wanted(view.VolumeByUID(h.Uid)) > 1 }) {
-			gauge(descAtRisk, 1, vm.Name, risk)
+			gauge(descAtRisk, 1, vm.Name, string(risk))
 		}
 		return true
 	})

@@ -53,6 +53,7 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 	switch {
 	case r.RecoverFrom != "":
 		notes = append(notes, "The recovery of "+volume+" is "+RecoveryText(r))
+	case r.Searching && all[0].Message != "": // no complete copy is left
 	case r.Searching:
 		notes = append(notes, fmt.Sprintf("The cluster was restored, and waits for the hosts that may have the newest copy of %s. "+
 			"'blixard volume recover %[1]s --from HOST' chooses a copy, which may lack writes", volume))

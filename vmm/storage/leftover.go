@@ -159,8 +159,12 @@ func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
 		if st, _ := os.Lstat(v.DiskPath(r.Uid)); isHardLinked(st) {
 			continue
 		}
+		reason := "the cluster has no record of this volume"
+		if r.Replication.GetLabel().GetWrote() != nil {
+			reason = "an earlier writer of this volume, which may have writes that the present one lacks"
+		}
 		list = append(list, &logv1.LeftDisk{
-			Id: r.Uid, Disk: r.Name, Reason: "the cluster has no record of this volume", Path: v.DiskPath(r.Uid),
+			Id: r.Uid, Disk: r.Name, Reason: reason, Path: v.DiskPath(r.Uid),
 			SizeBytes: uint64(hostfs.Usage(v.dirOf(r.Uid))),
 			Format:    max(r.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW), SizeMib: r.SizeMib, LeftTime: modTime(v.DiskPath(r.Uid)),
 		})

@@ -308,6 +308,18 @@ func TestFailedDisks(t *testing.T) {
 	await(t, "the writer reports its disk", func() bool { return strings.Contains(r.writer.daemon.Load().Report(volume, nil), errDisk.Error()) })
 }
 
+func TestDeletedMirrorLeavesTheSetBeforeTheNextFlushEnds(t *testing.T) {
+	r := newRig(t, sameUser())
+	g := r.activate(r.startGuest())
+	g.write(0, "first")
+	await(t, "the mirror is in the set", r.isInSync)
+	check(t, os.Remove(r.mirror.disk()))
+	g.write(0, "second")
+	if g.flush(); r.isInSync() {
+		t.Fatal("the deleted mirror is in the set")
+	}
+}
+
 // confinedMain tries what a compromised receiver would, in threads from before and after the filter.
 func confinedMain() int {
 	runtime.LockOSThread()

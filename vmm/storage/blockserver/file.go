@@ -120,3 +120,14 @@ func (f *copyFile) StoreLabel(label *logv1.CopyLabel) error {
 	f.onLabel()
 	return nil
 }
+
+// mirrorFile is a copy whose syncs fail once it is deleted, because no promotion could open it again.
+type mirrorFile struct{ *copyFile }
+
+func (f mirrorFile) Sync() error {
+	var st unix.Stat_t
+	if unix.Fstat(f.fd, &st) == nil && st.Nlink == 0 {
+		return diskError(errors.New("the file of the copy was deleted"))
+	}
+	return f.copyFile.Sync()
+}

@@ -52,7 +52,7 @@ func (d *nbdDevice) Reply(q nbd.Request, result nbd.Errno, data []byte) {
 	_ = nbd.WriteReply(d.conn, q.Cookie, result, data) // the next read fails, too
 }
 
-// replyWithPages answers a large read with pages of the cache, and reports whether it could. That saves two copies.
+// replyWithPages answers a large read with pages of the cache instead of a copy, and reports whether it could.
 func (d *nbdDevice) replyWithPages(q nbd.Request, f *copyFile, scratch []byte) bool {
 	if d.pipe == nil || q.Length < minSplice || !f.readCached(scratch[:1], q.Offset+q.Length-1) || !d.pipe.fill(f.fd, q.Offset, scratch[:q.Length]) {
 		return false

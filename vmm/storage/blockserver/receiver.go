@@ -34,7 +34,7 @@ func (r *receiver) begin(cmd command, files []*os.File) error {
 	if err != nil {
 		return err
 	}
-	r.file, r.replica = file, replica.NewReceiver(file, label, replica.DefaultChunk)
+	r.file, r.replica = file, replica.NewReceiver(mirrorFile{file}, label, replica.DefaultChunk)
 	r.certificate, err = certificateOf(cmd.Key)
 	return err
 }

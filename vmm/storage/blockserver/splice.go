@@ -15,7 +15,7 @@ const minSplice = 64 << 10
 // pagePipe passes pages from a file to a socket. Unlike sendfile, it shows an error of the disk before the reply begins.
 type pagePipe struct{ out, in int }
 
-// newPagePipe returns a pipe for the largest read, or nil. It is never closed.
+// newPagePipe returns a pipe for the largest read, or nil. The pipe is never closed.
 func newPagePipe() *pagePipe {
 	var fds [2]int
 	if unix.Pipe2(fds[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {

@@ -156,7 +156,9 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 		p := placementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
 		if reboot {
-			p.Lease, p.LeaseMs = 0, 0
+			if !epoch.MayPredateRestore(p, tx.meta.Generation) {
+				p.Lease, p.LeaseMs = 0, 0
+			}
 			tx.setTargetLease(vm, p, n)
 		}
 		if isStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left

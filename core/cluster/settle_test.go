@@ -136,6 +136,17 @@ func TestSettlingLoosensLeasesOfHostThatStoppedResponding(t *testing.T) {
 	s.wantVM("web", fields{"Placement.Lease": leaseNone})
 }
 
+// Seed 821542: the machine had rebooted between the backup and the restore, and its VM ran with a longer lease since.
+func TestOtherBootThanInBackupKeepsLeaseLoose(t *testing.T) {
+	s := webScene(t, statefulSpec()).restored()
+	s.suspect("ant", false)
+	s.accept(&logv1.ConfirmOldOffOp{NodeIds: []uint64{s.id("bee")}})
+	s.apply(&logv1.SettleOp{Term: s.term, Accounted: true})
+	s.fenceHost(s.id("ant"), true)
+	s.accept(s.bootOf("ant", "later"))
+	s.wantVM("web", fields{"Placement.Lease": leaseNone})
+}
+
 func TestPlacedVMJoinsNoBridgeUntilClusterSettles(t *testing.T) {
 	old := webScene(t, statelessSpec())
 	old.requestNetwork("lan", &logv1.NetworkSpec{Cidr: "10.1.2.0/24", Bridge: "br0"})

@@ -44,6 +44,12 @@ func (tx *tx) recordDisks(vm *logv1.VM) {
 			loseDisks(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
 		}
 	}
+	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk { // bindDisks would replace a disk that the lost host has not reported
+		if waitsForHost(vm) && vm.Placement == nil && vm.HostLoss != nil && d.NodeId != 0 && !tiedToHost(d) {
+			d.Made, d.Missing = true, text.LostBeforeReport.With(d.Node)
+		}
+		return d
+	})
 }
 
 // recordTakeOver has the directory of a new VM begin as a copy of one on a host.

@@ -363,7 +363,7 @@ func (w *env) volumeMismatches(v *cluster.State) (why []string) {
 		if vol.Deleting && slices.ContainsFunc(vol.Copies, func(c *logv1.VolumeCopy) bool { return w.isUsable(c.NodeId) }) && len(w.StillBroken) == 0 {
 			why = append(why, "the copies of volume "+vol.Name+" are still being deleted")
 		}
-		if m == nil || slices.Contains(w.StillBroken, m) || m.Busy && len(w.StillBroken) > 0 || w.lacksData(vol) {
+		if m == nil || slices.Contains(w.StillBroken, m) || m.Busy && len(w.StillBroken) > 0 || !vol.Deleting && w.lacksData(vol) {
 			return true
 		}
 		is := m.Volumes[vol.Uid]

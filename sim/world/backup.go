@@ -51,6 +51,7 @@ type upload struct {
 	record  *logv1.VMSnapshot
 	host    *Daemon   // nil until the host accepts the upload
 	saved   *Snapshot // the host's copy
+	stalls  int       // the seconds for which a daemon was paused
 }
 
 const errTransferBroke = "the transfer broke off"
@@ -128,12 +129,28 @@ func (u *upload) abortReason() string {
 	return ""
 }
 
+// stallSeconds is how long a host waits for the next part of an upload, as in package hostapi.
+const stallSeconds = 120
+
+// stall calls retry in a second. After stallSeconds, a running host discards what it has got, and the upload is abandoned.
+func (u *upload) stall(retry func()) {
+	w := u.server.Machine.w
+	if u.stalls++; u.stalls < stallSeconds || u.host != nil && w.anyPaused(u.host) {
+		w.RunLater(int64(time.Second), retry)
+		return
+	}
+	if u.host != nil && u.host.Machine.Daemon == u.host && u.host.Machine.Snapshots[u.record.Uid] == u.saved {
+		delete(u.host.Machine.Snapshots, u.record.Uid)
+	}
+	u.server.Uploads = slices.DeleteFunc(u.server.Uploads, func(o *upload) bool { return o == u })
+}
+
 // startTransfer asks the host with an id to accept the upload.
 func (u *upload) startTransfer(id uint64) {
 	w := u.server.Machine.w
 	m := w.ByID(id)
 	if w.anyPaused(u.server) {
-		w.RunLater(int64(time.Second), func() { u.startTransfer(id) })
+		u.stall(func() { u.startTransfer(id) })
 		return
 	}
 	why := u.abortReason()
@@ -165,7 +182,7 @@ func (u *upload) startTransfer(id uint64) {
 func (u *upload) finishTransfer() {
 	w, m, from := u.server.Machine.w, u.host.Machine, u.request.Upload.Archive
 	if w.anyPaused(u.server, u.host) {
-		w.RunLater(int64(time.Second), u.finishTransfer)
+		u.stall(u.finishTransfer)
 		return
 	}
 	here := m.Daemon == u.host

@@ -455,7 +455,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	}
 	if !w.Run {
 		u.failures, u.retryAt = 0, 0
-		message := cmp.Or(w.StopMessage, "the VM was stopped by its user")
+		message := "the VM was stopped by its user"
 		if u.exitForced {
 			message += "; it did not power off within its grace time, and was killed"
 		}

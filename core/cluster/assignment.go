@@ -3,7 +3,6 @@ package cluster
 import (
 	"encoding/binary"
 
-	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -50,9 +49,6 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
 	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), devicesForSpec(vm)
 	a.Volumes, a.Run = s.volumeConfigs(vm, node), a.Run && !copySite(s).AwaitsWriter(vm)
-	if vm.Run && !a.Run && !isStandbyOn(vm, node) {
-		a.StopMessage = describe.Stop(vm, StoppedForMigration(vm))
-	}
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
 		if g := s.generationBeforeResize(vm); g != nil { // the target must match the size of the running guest

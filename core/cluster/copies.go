@@ -74,7 +74,9 @@ func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 func hostsForCopy(s *State, vm *logv1.VM, mib uint64) iter.Seq[*logv1.Node] {
 	return func(yield func(*logv1.Node) bool) {
 		var need schedule.Need
-		if vm != nil {
+		if len(vm.GetSpec().GetShares()) > 0 { // such a VM never follows its volumes, and they must still get copies
+			vm = nil
+		} else if vm != nil {
 			need = s.specNeed(vm.Spec)
 		}
 		need.DiskMiB = mib

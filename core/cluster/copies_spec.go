@@ -71,6 +71,8 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 		switch {
 		case m.Own && v == nil && old != nil && (copies.AwaitsDisks(old) || len(missingDisks(old)) > 0):
 			return nil, nil, refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
+		case m.Own && v.GetDeleting():
+			return nil, nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, v.Name)
 		case m.Own && v == nil:
 			v = tx.newVolume(m.Volume, ownVolumeUID(tx.State, m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
 			v.Owner, v.Written = vm.Uid, old == nil || !vmspec.IsAddedBlank(vm.Spec, old, m)

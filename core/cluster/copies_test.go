@@ -338,7 +338,11 @@ func TestLostVolumeIsCopiedBackToAVMWithOtherDisks(t *testing.T) {
 			s.accept(&logv1.RecoverVolumeOp{Name: "data", From: "bee"})
 		}
 		wantValues(t, copies.InSet(s.Volume("data")), s.bee)
-		wantFields(t, s.wantAssigned("db"), fields{"Run": false, "StopMessage": text.StoppedForDisks.With("db")})
+		wantEqual(t, s.wantAssigned("db").Run, false)
+		host, o := s.sideObservation(s.VM("db"), true)
+		o.Phase, o.Reason, o.Message = logv1.Phase_PHASE_STOPPED, "Stopped", "the VM was stopped by its user"
+		s.sendReport(host, o)
+		wantEqual(t, s.VM("db").Status.Message, text.StoppedForDisks.With("db"))
 		wantEqual(t, strings.Contains(s.explain(), "data has been copied back"), true)
 		revision := s.VM("db").AssignmentRevision
 		s.runHosts()
@@ -418,4 +422,21 @@ func TestAdviceNamesTheHostOfAMirror(t *testing.T) {
 	s.accept(&logv1.DeleteVolumeOp{Name: "spare"})
 	s.runHosts()
 	wantEqual(t, s.Volume("spare").Status.Message, text.CopiesToDelete.With(mirror.Name))
+}
+
+// Seed 820925: a new disk without a host kept the other volume from its third copy.
+func TestVolumeWithoutAHostDoesNotBlockTheOthers(t *testing.T) {
+	s := newCopyFixture(t)
+	g, _ := groupOf(s.State, s.Volume("data"))
+	more := clone(g.Volumes[0])
+	more.Spec.Copies = 3
+	g.Volumes = []*logv1.ClusterVolume{{Spec: more.Spec, Replication: &logv1.Replication{}}, more}
+	wantEqual(t, len(copySite(s.State).Plan(g)[1].Volume.Copies), 2)
+}
+
+func TestVolumeOfAVMWithASharedDirectoryGetsItsCopy(t *testing.T) {
+	s := newCopyFixture(t)
+	vm := &logv1.VM{Spec: clone(s.VM("db").Spec)}
+	vm.Spec.Shares = []*logv1.Share{{Tag: "www", Source: "/only/here"}}
+	wantEqual(t, len(slices.Collect(hostsForCopy(s.State, vm, 1))) > 0, true)
 }

@@ -537,20 +537,3 @@ func (r *room) whyNoHost(beside []uint64, need schedule.Need, unfit func(*logv1.
 	}
 	return all
 }
-
-// explainStop adds the reason to the reported status of a leaving or held VM. The host gets the
-// order without its reason.
-func explainStop(n *logv1.Node, vm *logv1.VM, st *logv1.VMStatus) {
-	switch p := vm.Placement; {
-	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
-		st.Phase, st.Reason = logv1.Phase_PHASE_STOPPING, "Moving"
-		st.Message = text.LeavesDrained.With(n.Name)
-		if isMigratingOffline(vm) || p.UnlessRun || p.Evacuated {
-			st.Message = text.Leaves.With(n.Name)
-		}
-	case StoppedForMigration(vm) && st.Phase == logv1.Phase_PHASE_STOPPING:
-		st.Reason, st.Message = "Moving", text.Leaves.With(n.Name)
-	case p.Held && vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED:
-		st.Reason, st.Message = "HostDrained", text.HeldByDrain.With(n.Name)
-	}
-}

@@ -145,7 +145,7 @@ func TestUnmovableVolumePreventsMigration(t *testing.T) {
 			d.sendInventory(id, &logv1.VolumeInventory{Revision: 1, Sequence: 9, Volumes: []*logv1.VolumeReport{{Uid: v.Uid, Name: "data", SizeMib: 100}}})
 		}
 	}
-	wantRefused(t, d.requestMigration("web", ""), "has an unknown volume")
+	wantRefused(t, d.requestMigration("web", ""), "has the left-behind disk")
 	d, from = newClusterWithVolumes(t, "data")
 	for i, id := range d.hostsByID() {
 		if id != from.Id {

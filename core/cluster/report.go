@@ -103,7 +103,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
-	explainStop(n, vm, st)
+	describe.Stop(st, vm, isMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || copySite(tx.State).AwaitsWriter(vm))
 	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil || n.Host.Shutdown != nil {
 		tx.retryDrains() // a running VM can migrate live, and one that a shutdown has stopped can leave
 	}

@@ -108,12 +108,13 @@ func (s Site) Plan(g Group) (edits []*Edit) {
 			e.Reorder()
 		}
 	}
-	if slices.ContainsFunc(edits, func(e *Edit) bool { return e.Volume.Replication.Searching || e.Volume.NodeId == 0 }) {
+	bound := slices.DeleteFunc(slices.Clone(edits), func(e *Edit) bool { return e.Volume.NodeId == 0 }) // the others get a host with their VM
+	if len(bound) == 0 || slices.ContainsFunc(edits, func(e *Edit) bool { return e.Volume.Replication.Searching }) {
 		return edits
 	}
-	s.promoteIdle(g, edits)
-	hosts := s.chooseHosts(g, edits)
-	for _, e := range edits {
+	s.promoteIdle(g, bound)
+	hosts := s.chooseHosts(g, bound)
+	for _, e := range bound {
 		e.moveCopies(hosts[:min(len(hosts), Wanted(e.Volume))], g.Target)
 	}
 	return edits

@@ -34,15 +34,24 @@ func Restart(vm *logv1.VM) string {
 	return text.RestartedBecause.With(f.Time.AsTime().Format("2006-01-02 15:04:05 UTC"), f.Attempt, why)
 }
 
-// Stop returns why the cluster keeps a placed VM stopped that its user wants to run.
-func Stop(vm *logv1.VM, isMoving bool) string {
-	switch {
-	case vm.Placement.Held:
-		return text.StoppedUntilRestore.With(vm.Placement.Node)
-	case isMoving:
-		return text.StoppedForMove.With()
+// Stop adds the reason to the reported status of a placed VM that the cluster stops. The host gets the order without its reason.
+func Stop(st *logv1.VMStatus, vm *logv1.VM, movesOffline, isStoppedForMove, awaitsDisks bool) {
+	switch p, isKeptStopped := vm.Placement, vm.Run && st.Phase == logv1.Phase_PHASE_STOPPED; {
+	case p.Leaving && st.Phase == logv1.Phase_PHASE_DELETING:
+		st.Phase, st.Reason = logv1.Phase_PHASE_STOPPING, "Moving"
+		st.Message = text.LeavesDrained.With(p.Node)
+		if movesOffline || p.UnlessRun || p.Evacuated {
+			st.Message = text.Leaves.With(p.Node)
+		}
+	case isStoppedForMove && st.Phase == logv1.Phase_PHASE_STOPPING:
+		st.Reason, st.Message = "Moving", text.Leaves.With(p.Node)
+	case isKeptStopped && p.Held:
+		st.Reason, st.Message = "HostDrained", text.HeldByDrain.With(p.Node)
+	case isKeptStopped && st.Reason == "Stopped" && isStoppedForMove:
+		st.Message = text.Leaves.With(p.Node)
+	case isKeptStopped && st.Reason == "Stopped" && awaitsDisks:
+		st.Message = text.StoppedForDisks.With(vm.Name)
 	}
-	return text.StoppedForDisks.With(vm.Name)
 }
 
 // CrashLoop returns a message with advice if the VM is in a crash loop, or "".

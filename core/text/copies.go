@@ -33,7 +33,7 @@ var (
 	CopiesToDelete = define("CopiesToDelete",
 		"a copy is still to be deleted on %[1]s; if that machine is permanently lost, run 'blixard cluster remove --lost %[1]s'", "")
 	NodeHasReplica = define("NodeHasReplica", "%[1]s has a copy of the volume %[2]s",
-		"'blixard node drain %[1]s' moves its copies; if no other host can take them, add one, or lower --copies first")
+		"'blixard node drain %[1]s' moves its copies; if no other host can take them, add one, clear 'disk list --left', or lower --copies")
 	CopyAdded    = define("CopyAdded", "the copy of %[1]s on %[2]s is up to date", "")
 	CopyDropped  = define("CopyDropped", "the copy of %[1]s on %[2]s is not up to date any more", "")
 	CopyFailed   = define("CopyFailed", "the copy of %[1]s on %[2]s has failed: %[3]s", "")

@@ -62,7 +62,7 @@ var (
 	HasNoHostNow        = define("HasNoHostNow", "has no host", "")
 	HasOldCopy          = define("HasOldCopy", "has not yet deleted its old copy of the volume %[1]s", "")
 	HasOtherGeneration  = define("HasOtherGeneration", "has spec generation %[1]s now, and the change refers to %[2]s", "")
-	HasUnknownVolume    = define("HasUnknownVolume", "has an unknown volume with the uid of %[1]s (%[2]s), which must be moved away there", "")
+	HasUnknownVolume    = define("HasUnknownVolume", "has the left-behind disk %[2]s of %[1]s, which must be attached or deleted first", "")
 	HeldByDrain         = define("HeldByDrain",
 		"the host %[1]s is drained, and the VM's disks keep it there: 'blixard node restore %[1]s' starts it again", "")
 	HeldUntilSettled      = define("HeldUntilSettled", "the cluster was restored from a backup, and its VMs may have moved since; %[1]s", "")
@@ -152,6 +152,7 @@ var (
 	LongLeaseTooShort  = define("LongLeaseTooShort", "the long lease (%[1]s) must be longer than the lease (%[2]s)", "")
 	LostAfterLiveMove  = define("LostAfterLiveMove",
 		"the disk was handed over for a move, and no host of the restored cluster has the result; the previous host's copy may be older", "")
+	LostBeforeReport = define("LostBeforeReport", "%[1]s was lost before it had reported the disk", "")
 	LostAfterRestore = define("LostAfterRestore",
 		"the disk may have moved after the backup to a host that is not a member; 'blixard disk list --left' shows the remaining copy, which may be older", "")
 	LostWithHost       = define("LostWithHost", "was lost with its host", "")
@@ -259,7 +260,6 @@ var (
 	StopOrdered           = define("StopOrdered", "a user has stopped the VM", "")
 	StoppedBeforePlaced   = define("StoppedBeforePlaced", "stopped by a user before it had a host", "")
 	StoppedForDisks       = define("StoppedForDisks", "the VM waits for its disks, and then starts by itself; see 'blixard vm explain %[1]s'", "")
-	StoppedForMove        = define("StoppedForMove", "the VM is stopped while its disks move to another host", "")
 	StoppedMeanwhile      = define("StoppedMeanwhile", "the VM has been stopped, and gets a host when it is started", "")
 	StoppedUnplaced       = define("StoppedUnplaced", "the VM is stopped and has no host", "")
 	StoppedUntilRestore   = define("StoppedUntilRestore", "this host is drained, and the VM stays stopped there until 'blixard node restore %[1]s'", "")

@@ -243,7 +243,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	if v, _ := c.VM("web"); v.GetSpecGeneration() != 1 {
 		t.Errorf("--validate-only made generation %d", v.GetSpecGeneration())
 	}
-	if out := c.Must("vm", "update", "web", "--flake", flake+"#web"); !strings.Contains(out, "Spec generation 2 is built, and takes effect at the next start (blixard vm restart web); the VM runs with 1") {
+	if out := c.Must("vm", "update", "web", "--flake", flake+"#web"); !strings.Contains(out, "Spec generation 2 is built, and takes effect at the next start (blixard vm restart web); the VM runs with generation 1") {
 		t.Errorf("update: %s", out)
 	}
 	says("one")
@@ -260,7 +260,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	if out := c.Must("vm", "logs", "--build", "web"); !strings.Contains(out, "failed: ") {
 		t.Errorf("the log of a build that failed: %q", out)
 	}
-	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Running") || !strings.Contains(out, "Spec generation 3 could not be built; the VM runs with 2") {
+	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Running") || !strings.Contains(out, "Spec generation 3 could not be built; the VM runs with generation 2") {
 		t.Errorf("get: %s", out)
 	}
 	says("two")

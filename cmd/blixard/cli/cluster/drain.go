@@ -252,7 +252,8 @@ func drainNotes(n *blixardv1.Node) (notes []string) {
 	}
 	for _, c := range n.GetStatus().GetDrain().GetCopies() {
 		if !c.Moving {
-			notes = append(notes, fmt.Sprintf("  the copy of %s stays until another host has replaced it (blixard volume get %[1]s)", c.Volume))
+			notes = append(notes, fmt.Sprintf("  the copy of %s stays until another host has replaced it; "+
+				"that host needs space, and no left-behind disk of the volume (blixard disk list --left)", c.Volume))
 		}
 	}
 	return notes

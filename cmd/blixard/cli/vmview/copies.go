@@ -61,7 +61,8 @@ func ReplicationNotes(volume string, r *blixardv1.Replication) (notes []string) 
 		notes = append(notes, fmt.Sprintf("Only %s has had all writes to %s. 'blixard volume recover %[2]s --from %s' continues without the newest ones",
 			all[0].Node, volume, all[outdated].Node))
 	case len(all) < int(r.WantedCopies):
-		notes = append(notes, fmt.Sprintf("%s should have %d copies, and has %d. Each copy needs a host with enough space that could run its VM",
+		notes = append(notes, fmt.Sprintf("%s should have %d copies, and has %d. Each copy needs a host that could run its VM, "+
+			"with enough space and without a left-behind disk of the volume (blixard disk list --left)",
 			volume, r.WantedCopies, len(all)))
 	}
 	return notes
@@ -140,6 +141,5 @@ func HostLossNote(vm *blixardv1.VM) string {
 	case vm.GetEffectiveSpec().GetOnHostLoss() == blixardv1.OnHostLoss_ON_HOST_LOSS_WAIT:
 		return start + "starts on " + others + " with all its data after 'blixard node confirm-off " + st.GetNode() + "'"
 	}
-	return start + "does not start by itself, although " + others + " has all its data. " +
-		"That host must respond and have free resources, and a majority of the servers must remain"
+	return start + "does not start by itself, although " + others + " has all its data (blixard vm explain " + vm.GetName() + ")"
 }

@@ -148,14 +148,14 @@ func buildNotes(v *blixardv1.VM) (notes []string) {
 	switch {
 	case gen <= 1 || runs == 0 || runs >= gen || !ShouldRun(v):
 	case build.GetMessage() != "":
-		note("Spec generation %d could not be built; the VM runs with %d: %s", gen, runs, output.FirstLine(build.GetMessage()))
+		note("Spec generation %d could not be built; the VM runs with generation %d: %s", gen, runs, output.FirstLine(build.GetMessage()))
 		note("'blixard vm logs --build %s' shows the build log; 'blixard vm rollback %s' restores the earlier spec", v.GetName(), v.GetName())
 	case !isBuilt(v):
-		note("Spec generation %d is being built; the VM runs with %d until then", gen, runs)
+		note("Spec generation %d is being built; the VM runs with generation %d until then", gen, runs)
 	case st.GetRestartPending():
 		note("Spec generation %d is built, and the VM is being restarted with it", gen)
 	default:
-		note("Spec generation %d is built, and takes effect at the next start (blixard vm restart %s); the VM runs with %d", gen, v.GetName(), runs)
+		note("Spec generation %d is built, and takes effect at the next start (blixard vm restart %s); the VM runs with generation %d", gen, v.GetName(), runs)
 	}
 	return notes
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5896) + uint(5896-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5861) + uint(5861-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -936,9 +936,6 @@ func (x *Assignment) sizeWire() (n int) {
 	if x.Paused {
 		n += 2 + 1
 	}
-	if len(x.StopMessage) > 0 {
-		n += 2 + protowire.SizeBytes(len(x.StopMessage))
-	}
 	if x.ArrivingBoot != nil {
 		n += 2 + protowire.SizeBytes(x.ArrivingBoot.sizeWire())
 	}
@@ -1064,10 +1061,6 @@ func (x *Assignment) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 498)
-	}
-	if len(x.StopMessage) > 0 {
-		i = putString(b, i, x.StopMessage)
-		i = putVarint(b, i, 170)
 	}
 	if x.Paused {
 		i = putBool(b, i, x.Paused)

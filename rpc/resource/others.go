@@ -147,13 +147,15 @@ func convertContainer(c *logv1.ContainerConfig) *blixardv1.ContainerConfig {
 	}
 	return &blixardv1.ContainerConfig{
 		References: c.References, ManifestDigest: c.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
-		Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes,
+		Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes, Health: convertHealth(c.Health),
 	}
 }
 
 // GuestKernel converts a kernel for VMs with container images.
 func GuestKernel(k *logv1.GuestKernel) *blixardv1.GuestKernel {
-	return &blixardv1.GuestKernel{Version: k.Version, Kernel: imageRef(k.Kernel), Initrd: imageRef(k.Initrd), CreateTime: k.CreateTime, Pinned: k.Pinned}
+	return &blixardv1.GuestKernel{
+		Version: k.Version, Kernel: imageRef(k.Kernel), Initrd: imageRef(k.Initrd), Modules: imageRef(k.Modules), CreateTime: k.CreateTime, Pinned: k.Pinned,
+	}
 }
 
 // Event converts an event.

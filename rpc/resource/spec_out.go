@@ -31,7 +31,7 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 	case *logv1.VMSpec_Container:
 		c := src.Container
 		out.Source = &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{
-			Reference: c.Reference, Entrypoint: c.Entrypoint, Args: c.Args, Env: c.Env, WorkingDir: c.WorkingDir, User: c.User,
+			Reference: c.Reference, Entrypoint: c.Entrypoint, Args: c.Args, Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, Guest: guestOptions(c.Guest),
 			SizeBytes: c.SizeMib * mib, Terminal: c.Terminal, AwaitClient: c.AwaitClient,
 		}}
 	case *logv1.VMSpec_Process:
@@ -84,6 +84,18 @@ func convertProgram(p *logv1.Program) *blixardv1.Program {
 	}
 	return &blixardv1.Program{
 		Argv: p.Argv, Env: p.Env, WorkingDir: p.WorkingDir, User: p.User, StopSignal: p.StopSignal, Terminal: p.Terminal, AwaitClient: p.AwaitClient,
+		Guest: guestOptions(p.Guest),
+	}
+}
+
+func guestOptions(g *logv1.GuestOptions) *blixardv1.GuestOptions {
+	if g == nil {
+		return nil
+	}
+	return &blixardv1.GuestOptions{
+		Hostname: g.Hostname, DomainName: g.DomainName, ExtraHosts: g.ExtraHosts, Dns: g.Dns, DnsSearch: g.DnsSearch, DnsOptions: g.DnsOptions,
+		Tmpfs: g.Tmpfs, ReadOnly: g.ReadOnly, Ulimits: g.Ulimits, ShmSizeBytes: g.ShmSizeBytes, Init: g.Init, Groups: g.Groups, Sysctls: g.Sysctls,
+		CapDrop: g.CapDrop, CapAdd: g.CapAdd, NoNewPrivileges: g.NoNewPrivileges,
 	}
 }
 
@@ -205,13 +217,15 @@ func convertHealth(h *logv1.Health) *blixardv1.Health {
 	}
 	out := &blixardv1.Health{
 		StartPeriod: optionalDuration(h.StartPeriodMs), Interval: optionalDuration(h.IntervalMs), Timeout: optionalDuration(h.TimeoutMs),
-		HealthyThreshold: h.HealthyThreshold, UnhealthyThreshold: h.UnhealthyThreshold,
+		HealthyThreshold: h.HealthyThreshold, UnhealthyThreshold: h.UnhealthyThreshold, StartInterval: optionalDuration(h.StartIntervalMs),
 	}
 	switch p := h.Probe.(type) {
 	case *logv1.Health_Process:
 		out.Probe = &blixardv1.Health_Process{Process: &blixardv1.ProcessProbe{}}
 	case *logv1.Health_Agent:
 		out.Probe = &blixardv1.Health_Agent{Agent: &blixardv1.AgentProbe{}}
+	case *logv1.Health_Command:
+		out.Probe = &blixardv1.Health_Command{Command: &blixardv1.CommandProbe{Argv: p.Command.Argv}}
 	case *logv1.Health_Tcp:
 		out.Probe = &blixardv1.Health_Tcp{Tcp: &blixardv1.TCPProbe{Host: p.Tcp.Host, Port: p.Tcp.Port}}
 	case *logv1.Health_Http:

@@ -260,6 +260,8 @@ type ContainerConfig struct {
 	WorkingDir   string            `protobuf:"bytes,7,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	User         string            `protobuf:"bytes,8,opt,name=user,proto3" json:"user,omitempty"`
 	StopSignal   string            `protobuf:"bytes,9,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
+	// The HEALTHCHECK of the image; unset: none.
+	Health *Health `protobuf:"bytes,50,opt,name=health,proto3" json:"health,omitempty"`
 	// Directories with data that other images don't have.
 	Volumes       []string `protobuf:"bytes,10,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -357,6 +359,13 @@ func (x *ContainerConfig) GetStopSignal() string {
 		return x.StopSignal
 	}
 	return ""
+}
+
+func (x *ContainerConfig) GetHealth() *Health {
+	if x != nil {
+		return x.Health
+	}
+	return nil
 }
 
 func (x *ContainerConfig) GetVolumes() []string {
@@ -1268,8 +1277,10 @@ type GuestKernel struct {
 	// As 'uname -r' prints it.
 	Version string    `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
 	Kernel  *ImageRef `protobuf:"bytes,2,opt,name=kernel,proto3" json:"kernel,omitempty"`
-	// The modules of the kernel, and Blixard's agent.
-	Initrd     *ImageRef              `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
+	// The modules that a guest needs to boot, and Blixard's agent.
+	Initrd *ImageRef `protobuf:"bytes,3,opt,name=initrd,proto3" json:"initrd,omitempty"`
+	// A file system with the modules that guests load on demand.
+	Modules    *ImageRef              `protobuf:"bytes,50,opt,name=modules,proto3" json:"modules,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// SetKernel has chosen this kernel. New VMs get it even if the cluster has a newer one.
 	Pinned        bool `protobuf:"varint,5,opt,name=pinned,proto3" json:"pinned,omitempty"`
@@ -1324,6 +1335,13 @@ func (x *GuestKernel) GetKernel() *ImageRef {
 func (x *GuestKernel) GetInitrd() *ImageRef {
 	if x != nil {
 		return x.Initrd
+	}
+	return nil
+}
+
+func (x *GuestKernel) GetModules() *ImageRef {
+	if x != nil {
+		return x.Modules
 	}
 	return nil
 }
@@ -1510,7 +1528,7 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x129\n" +
-	"\tcontainer\x18\x03 \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\"\x98\x03\n" +
+	"\tcontainer\x18\x03 \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\"\xc4\x03\n" +
 	"\x0fContainerConfig\x12\x1e\n" +
 	"\n" +
 	"references\x18\x01 \x03(\tR\n" +
@@ -1526,7 +1544,8 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"workingDir\x12\x12\n" +
 	"\x04user\x18\b \x01(\tR\x04user\x12\x1f\n" +
 	"\vstop_signal\x18\t \x01(\tR\n" +
-	"stopSignal\x12\x18\n" +
+	"stopSignal\x12*\n" +
+	"\x06health\x182 \x01(\v2\x12.blixard.v1.HealthR\x06health\x12\x18\n" +
 	"\avolumes\x18\n" +
 	" \x03(\tR\avolumes\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
@@ -1594,11 +1613,12 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\xd8\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\x88\x02\n" +
 	"\vGuestKernel\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12,\n" +
 	"\x06kernel\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
-	"\x06initrd\x18\x03 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12;\n" +
+	"\x06initrd\x18\x03 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12.\n" +
+	"\amodules\x182 \x01(\v2\x14.blixard.v1.ImageRefR\amodules\x12;\n" +
 	"\vcreate_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12\x16\n" +
 	"\x06pinned\x18\x05 \x01(\bR\x06pinned\"*\n" +
@@ -1671,7 +1691,8 @@ var file_blixard_v1_image_proto_goTypes = []any{
 	nil,                           // 24: blixard.v1.ContainerConfig.EnvEntry
 	nil,                           // 25: blixard.v1.ListImagesRequest.LabelsEntry
 	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
-	(*ImageRef)(nil),              // 27: blixard.v1.ImageRef
+	(*Health)(nil),                // 27: blixard.v1.Health
+	(*ImageRef)(nil),              // 28: blixard.v1.ImageRef
 }
 var file_blixard_v1_image_proto_depIdxs = []int32{
 	22, // 0: blixard.v1.Image.labels:type_name -> blixard.v1.Image.LabelsEntry
@@ -1681,41 +1702,43 @@ var file_blixard_v1_image_proto_depIdxs = []int32{
 	4,  // 4: blixard.v1.Image.status:type_name -> blixard.v1.ImageStatus
 	3,  // 5: blixard.v1.ImageSpec.container:type_name -> blixard.v1.ContainerConfig
 	24, // 6: blixard.v1.ContainerConfig.env:type_name -> blixard.v1.ContainerConfig.EnvEntry
-	25, // 7: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
-	1,  // 8: blixard.v1.ListImagesResponse.images:type_name -> blixard.v1.Image
-	9,  // 9: blixard.v1.UploadImageRequest.header:type_name -> blixard.v1.UploadImageHeader
-	0,  // 10: blixard.v1.PullImageRequest.policy:type_name -> blixard.v1.PullPolicy
-	1,  // 11: blixard.v1.PullImageResponse.image:type_name -> blixard.v1.Image
-	16, // 12: blixard.v1.ImportImageRequest.header:type_name -> blixard.v1.ImportImageHeader
-	27, // 13: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
-	27, // 14: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
-	26, // 15: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
-	18, // 16: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
-	5,  // 17: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
-	6,  // 18: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
-	8,  // 19: blixard.v1.ImageService.UploadImage:input_type -> blixard.v1.UploadImageRequest
-	10, // 20: blixard.v1.ImageService.NameImage:input_type -> blixard.v1.NameImageRequest
-	11, // 21: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
-	13, // 22: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
-	15, // 23: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
-	17, // 24: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
-	19, // 25: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
-	21, // 26: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
-	1,  // 27: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
-	7,  // 28: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
-	1,  // 29: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
-	1,  // 30: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
-	12, // 31: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
-	14, // 32: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
-	1,  // 33: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.Image
-	1,  // 34: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
-	20, // 35: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
-	18, // 36: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
-	27, // [27:37] is the sub-list for method output_type
-	17, // [17:27] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	27, // 7: blixard.v1.ContainerConfig.health:type_name -> blixard.v1.Health
+	25, // 8: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
+	1,  // 9: blixard.v1.ListImagesResponse.images:type_name -> blixard.v1.Image
+	9,  // 10: blixard.v1.UploadImageRequest.header:type_name -> blixard.v1.UploadImageHeader
+	0,  // 11: blixard.v1.PullImageRequest.policy:type_name -> blixard.v1.PullPolicy
+	1,  // 12: blixard.v1.PullImageResponse.image:type_name -> blixard.v1.Image
+	16, // 13: blixard.v1.ImportImageRequest.header:type_name -> blixard.v1.ImportImageHeader
+	28, // 14: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
+	28, // 15: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
+	28, // 16: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
+	26, // 17: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
+	18, // 18: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
+	5,  // 19: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
+	6,  // 20: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
+	8,  // 21: blixard.v1.ImageService.UploadImage:input_type -> blixard.v1.UploadImageRequest
+	10, // 22: blixard.v1.ImageService.NameImage:input_type -> blixard.v1.NameImageRequest
+	11, // 23: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
+	13, // 24: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
+	15, // 25: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
+	17, // 26: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
+	19, // 27: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
+	21, // 28: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
+	1,  // 29: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
+	7,  // 30: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
+	1,  // 31: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
+	1,  // 32: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
+	12, // 33: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
+	14, // 34: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
+	1,  // 35: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.Image
+	1,  // 36: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
+	20, // 37: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
+	18, // 38: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
+	29, // [29:39] is the sub-list for method output_type
+	19, // [19:29] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_image_proto_init() }

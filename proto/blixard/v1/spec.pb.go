@@ -352,7 +352,8 @@ type VMSpec struct {
 	Hypervisor Hypervisor `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// 1 to 256 (default 1).
 	Vcpus uint32 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
-	// A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB).
+	// A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB). With image, this is the memory
+	// of the program, from 6 MiB. VM.effective_spec adds what the guest itself needs.
 	MemoryBytes uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// The system that the VM runs. An update can't change the kind of source.
 	//
@@ -385,7 +386,7 @@ type VMSpec struct {
 	OnHostLoss OnHostLoss `protobuf:"varint,15,opt,name=on_host_loss,json=onHostLoss,proto3,enum=blixard.v1.OnHostLoss" json:"on_host_loss,omitempty"`
 	// When a changed spec takes effect.
 	OnUpdate OnUpdate `protobuf:"varint,16,opt,name=on_update,json=onUpdate,proto3,enum=blixard.v1.OnUpdate" json:"on_update,omitempty"`
-	// Restart the VM when a check fails. Unset: the VM is healthy while it runs.
+	// How the host checks the VM (default: as its container image says, or else not at all).
 	Health *Health `protobuf:"bytes,17,opt,name=health,proto3" json:"health,omitempty"`
 	// Labels that a host must have.
 	Require map[string]string `protobuf:"bytes,18,rep,name=require,proto3" json:"require,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -737,7 +738,8 @@ type ContainerImage struct {
 	// An absolute path (default: that of the image).
 	WorkingDir string `protobuf:"bytes,5,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	// As Program.user (default: that of the image).
-	User string `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	User  string        `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	Guest *GuestOptions `protobuf:"bytes,50,opt,name=guest,proto3" json:"guest,omitempty"`
 	// How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
 	// as the VM writes.
 	SizeBytes uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
@@ -821,6 +823,13 @@ func (x *ContainerImage) GetUser() string {
 	return ""
 }
 
+func (x *ContainerImage) GetGuest() *GuestOptions {
+	if x != nil {
+		return x.Guest
+	}
+	return nil
+}
+
 func (x *ContainerImage) GetSizeBytes() uint64 {
 	if x != nil {
 		return x.SizeBytes
@@ -852,7 +861,8 @@ type Program struct {
 	// An absolute path (default: /).
 	WorkingDir string `protobuf:"bytes,3,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	// USER, USER:GROUP, or their numbers (default: root).
-	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	User  string        `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	Guest *GuestOptions `protobuf:"bytes,50,opt,name=guest,proto3" json:"guest,omitempty"`
 	// The signal that asks the program to end, such as SIGQUIT (default: SIGTERM).
 	StopSignal string `protobuf:"bytes,5,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	// Start the program on a terminal.
@@ -922,6 +932,13 @@ func (x *Program) GetUser() string {
 	return ""
 }
 
+func (x *Program) GetGuest() *GuestOptions {
+	if x != nil {
+		return x.Guest
+	}
+	return nil
+}
+
 func (x *Program) GetStopSignal() string {
 	if x != nil {
 		return x.StopSignal
@@ -943,6 +960,188 @@ func (x *Program) GetAwaitClient() bool {
 	return false
 }
 
+// GuestOptions change what a program finds in its guest. Values have the syntax of Docker's flags.
+// Each list has at most 64 entries.
+type GuestOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 64 characters (default: the name of the VM). Other VMs can't resolve this name.
+	Hostname string `protobuf:"bytes,1,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	// The domain of the host name.
+	DomainName string `protobuf:"bytes,2,opt,name=domain_name,json=domainName,proto3" json:"domain_name,omitempty"`
+	// Entries of /etc/hosts, such as db:10.0.0.5. The address host-gateway stands for the VM's gateway.
+	ExtraHosts []string `protobuf:"bytes,3,rep,name=extra_hosts,json=extraHosts,proto3" json:"extra_hosts,omitempty"`
+	// Addresses of name servers that replace those of the VM's networks.
+	Dns []string `protobuf:"bytes,4,rep,name=dns,proto3" json:"dns,omitempty"`
+	// Domains that replace the search domains of the VM's networks. A dot stands for none.
+	DnsSearch []string `protobuf:"bytes,5,rep,name=dns_search,json=dnsSearch,proto3" json:"dns_search,omitempty"`
+	// Options of /etc/resolv.conf, such as ndots:2.
+	DnsOptions []string `protobuf:"bytes,6,rep,name=dns_options,json=dnsOptions,proto3" json:"dns_options,omitempty"`
+	// File systems in memory, such as /run or /tmp:exec,size=64m.
+	Tmpfs []string `protobuf:"bytes,7,rep,name=tmpfs,proto3" json:"tmpfs,omitempty"`
+	// The program can write only to volumes, shares, tmpfs and /dev.
+	ReadOnly bool `protobuf:"varint,8,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// Limits of each process as NAME=SOFT[:HARD], such as nofile=1024:4096. -1 means no limit.
+	Ulimits []string `protobuf:"bytes,9,rep,name=ulimits,proto3" json:"ulimits,omitempty"`
+	// The size of /dev/shm (default 64 MiB).
+	ShmSizeBytes uint64 `protobuf:"varint,10,opt,name=shm_size_bytes,json=shmSizeBytes,proto3" json:"shm_size_bytes,omitempty"`
+	// Process 1 is a small init, which forwards signals to the program and reaps orphans.
+	Init bool `protobuf:"varint,11,opt,name=init,proto3" json:"init,omitempty"`
+	// Additional groups of the user, by name or number.
+	Groups []string `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
+	// Parameters of the guest's kernel, such as net.core.somaxconn=1024.
+	Sysctls []string `protobuf:"bytes,13,rep,name=sysctls,proto3" json:"sysctls,omitempty"`
+	// Capabilities such as NET_RAW, or ALL. A program has all capabilities, unless cap_drop is set. It then has
+	// Docker's default ones, without cap_drop and with cap_add.
+	CapDrop []string `protobuf:"bytes,14,rep,name=cap_drop,json=capDrop,proto3" json:"cap_drop,omitempty"`
+	CapAdd  []string `protobuf:"bytes,15,rep,name=cap_add,json=capAdd,proto3" json:"cap_add,omitempty"`
+	// Set-user-ID bits and capabilities of files have no effect.
+	NoNewPrivileges bool `protobuf:"varint,16,opt,name=no_new_privileges,json=noNewPrivileges,proto3" json:"no_new_privileges,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *GuestOptions) Reset() {
+	*x = GuestOptions{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuestOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuestOptions) ProtoMessage() {}
+
+func (x *GuestOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuestOptions.ProtoReflect.Descriptor instead.
+func (*GuestOptions) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GuestOptions) GetHostname() string {
+	if x != nil {
+		return x.Hostname
+	}
+	return ""
+}
+
+func (x *GuestOptions) GetDomainName() string {
+	if x != nil {
+		return x.DomainName
+	}
+	return ""
+}
+
+func (x *GuestOptions) GetExtraHosts() []string {
+	if x != nil {
+		return x.ExtraHosts
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetDns() []string {
+	if x != nil {
+		return x.Dns
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetDnsSearch() []string {
+	if x != nil {
+		return x.DnsSearch
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetDnsOptions() []string {
+	if x != nil {
+		return x.DnsOptions
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetTmpfs() []string {
+	if x != nil {
+		return x.Tmpfs
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *GuestOptions) GetUlimits() []string {
+	if x != nil {
+		return x.Ulimits
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetShmSizeBytes() uint64 {
+	if x != nil {
+		return x.ShmSizeBytes
+	}
+	return 0
+}
+
+func (x *GuestOptions) GetInit() bool {
+	if x != nil {
+		return x.Init
+	}
+	return false
+}
+
+func (x *GuestOptions) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetSysctls() []string {
+	if x != nil {
+		return x.Sysctls
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetCapDrop() []string {
+	if x != nil {
+		return x.CapDrop
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetCapAdd() []string {
+	if x != nil {
+		return x.CapAdd
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetNoNewPrivileges() bool {
+	if x != nil {
+		return x.NoNewPrivileges
+	}
+	return false
+}
+
 // BootImage boots a kernel.
 type BootImage struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -959,7 +1158,7 @@ type BootImage struct {
 
 func (x *BootImage) Reset() {
 	*x = BootImage{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1170,7 @@ func (x *BootImage) String() string {
 func (*BootImage) ProtoMessage() {}
 
 func (x *BootImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1183,7 @@ func (x *BootImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootImage.ProtoReflect.Descriptor instead.
 func (*BootImage) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BootImage) GetKernel() *ImageRef {
@@ -1039,7 +1238,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1250,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1263,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Disk) GetName() string {
@@ -1114,7 +1313,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1325,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1338,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -1168,7 +1367,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1379,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1392,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Process) GetArgv() []string {
@@ -1231,7 +1430,7 @@ type Nixos struct {
 
 func (x *Nixos) Reset() {
 	*x = Nixos{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +1442,7 @@ func (x *Nixos) String() string {
 func (*Nixos) ProtoMessage() {}
 
 func (x *Nixos) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +1455,7 @@ func (x *Nixos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Nixos.ProtoReflect.Descriptor instead.
 func (*Nixos) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Nixos) GetDisks() []*NixosDisk {
@@ -1318,7 +1517,7 @@ type NixosDisk struct {
 
 func (x *NixosDisk) Reset() {
 	*x = NixosDisk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1529,7 @@ func (x *NixosDisk) String() string {
 func (*NixosDisk) ProtoMessage() {}
 
 func (x *NixosDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1542,7 @@ func (x *NixosDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosDisk.ProtoReflect.Descriptor instead.
 func (*NixosDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *NixosDisk) GetPath() string {
@@ -1389,7 +1588,7 @@ type NixosModule struct {
 
 func (x *NixosModule) Reset() {
 	*x = NixosModule{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1401,7 +1600,7 @@ func (x *NixosModule) String() string {
 func (*NixosModule) ProtoMessage() {}
 
 func (x *NixosModule) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1414,7 +1613,7 @@ func (x *NixosModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosModule.ProtoReflect.Descriptor instead.
 func (*NixosModule) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NixosModule) GetSource() isNixosModule_Source {
@@ -1489,7 +1688,7 @@ type Kernel struct {
 
 func (x *Kernel) Reset() {
 	*x = Kernel{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1501,7 +1700,7 @@ func (x *Kernel) String() string {
 func (*Kernel) ProtoMessage() {}
 
 func (x *Kernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1514,7 +1713,7 @@ func (x *Kernel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Kernel.ProtoReflect.Descriptor instead.
 func (*Kernel) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Kernel) GetPackage() string {
@@ -1553,7 +1752,7 @@ type Flake struct {
 
 func (x *Flake) Reset() {
 	*x = Flake{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1764,7 @@ func (x *Flake) String() string {
 func (*Flake) ProtoMessage() {}
 
 func (x *Flake) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1777,7 @@ func (x *Flake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flake.ProtoReflect.Descriptor instead.
 func (*Flake) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Flake) GetFrom() isFlake_From {
@@ -1698,7 +1897,7 @@ type MicrovmConfig struct {
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1710,7 +1909,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1723,7 +1922,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -1843,7 +2042,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +2054,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +2067,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -1912,7 +2111,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1924,7 +2123,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1937,7 +2136,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -2051,7 +2250,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2063,7 +2262,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2076,7 +2275,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 // TapInterface is an interface of the host.
@@ -2092,7 +2291,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +2303,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +2316,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TapInterface) GetName() string {
@@ -2147,7 +2346,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2358,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2371,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -2206,7 +2405,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2218,7 +2417,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2231,7 +2430,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -2288,7 +2487,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2300,7 +2499,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2313,7 +2512,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2367,7 +2566,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2379,7 +2578,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2392,7 +2591,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Share) GetTag() string {
@@ -2436,7 +2635,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2647,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2660,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2478,7 +2677,8 @@ func (x *DeviceRequest) GetCount() uint32 {
 	return 0
 }
 
-// Health describes how the host checks a VM.
+// Health describes how the host checks a VM. An unhealthy VM is restarted, unless the probe is a command.
+// With a container image, a command or a missing probe inherits unset fields from the image's check.
 type Health struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Probe:
@@ -2487,6 +2687,7 @@ type Health struct {
 	//	*Health_Agent
 	//	*Health_Tcp
 	//	*Health_Http
+	//	*Health_Command
 	Probe isHealth_Probe `protobuf_oneof:"probe"`
 	// Failures do not count during this time after a start, at most 1 h (default 30 s).
 	StartPeriod *durationpb.Duration `protobuf:"bytes,5,opt,name=start_period,json=startPeriod,proto3" json:"start_period,omitempty"`
@@ -2498,13 +2699,15 @@ type Health struct {
 	HealthyThreshold uint32 `protobuf:"varint,8,opt,name=healthy_threshold,json=healthyThreshold,proto3" json:"healthy_threshold,omitempty"`
 	// Failures in a row after which the VM is unhealthy, 1 to 100 (default 3).
 	UnhealthyThreshold uint32 `protobuf:"varint,9,opt,name=unhealthy_threshold,json=unhealthyThreshold,proto3" json:"unhealthy_threshold,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Only with command: the interval during the start period, until the first success (default 5 s).
+	StartInterval *durationpb.Duration `protobuf:"bytes,51,opt,name=start_interval,json=startInterval,proto3" json:"start_interval,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2516,7 +2719,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2529,7 +2732,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -2575,6 +2778,15 @@ func (x *Health) GetHttp() *HTTPProbe {
 	return nil
 }
 
+func (x *Health) GetCommand() *CommandProbe {
+	if x != nil {
+		if x, ok := x.Probe.(*Health_Command); ok {
+			return x.Command
+		}
+	}
+	return nil
+}
+
 func (x *Health) GetStartPeriod() *durationpb.Duration {
 	if x != nil {
 		return x.StartPeriod
@@ -2610,6 +2822,13 @@ func (x *Health) GetUnhealthyThreshold() uint32 {
 	return 0
 }
 
+func (x *Health) GetStartInterval() *durationpb.Duration {
+	if x != nil {
+		return x.StartInterval
+	}
+	return nil
+}
+
 type isHealth_Probe interface {
 	isHealth_Probe()
 }
@@ -2631,6 +2850,10 @@ type Health_Http struct {
 	Http *HTTPProbe `protobuf:"bytes,4,opt,name=http,proto3,oneof"`
 }
 
+type Health_Command struct {
+	Command *CommandProbe `protobuf:"bytes,50,opt,name=command,proto3,oneof"`
+}
+
 func (*Health_Process) isHealth_Probe() {}
 
 func (*Health_Agent) isHealth_Probe() {}
@@ -2638,6 +2861,8 @@ func (*Health_Agent) isHealth_Probe() {}
 func (*Health_Tcp) isHealth_Probe() {}
 
 func (*Health_Http) isHealth_Probe() {}
+
+func (*Health_Command) isHealth_Probe() {}
 
 // ProcessProbe succeeds while the VM runs.
 type ProcessProbe struct {
@@ -2648,7 +2873,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2660,7 +2885,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2673,7 +2898,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -2685,7 +2910,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2697,7 +2922,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2710,7 +2935,56 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+}
+
+// CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
+//   - The first check runs after one interval.
+//   - By default, the start period is 0, and the interval and the timeout are 30 s.
+//   - Times can be up to 24 h, and the interval can be 100 ms.
+type CommandProbe struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The program and its arguments.
+	Argv          []string `protobuf:"bytes,1,rep,name=argv,proto3" json:"argv,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommandProbe) Reset() {
+	*x = CommandProbe{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommandProbe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommandProbe) ProtoMessage() {}
+
+func (x *CommandProbe) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
+func (*CommandProbe) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *CommandProbe) GetArgv() []string {
+	if x != nil {
+		return x.Argv
+	}
+	return nil
 }
 
 // TCPProbe succeeds when a port accepts a connection of the host.
@@ -2725,7 +2999,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +3011,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +3024,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -2783,7 +3057,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2795,7 +3069,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2808,7 +3082,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -2885,7 +3159,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\bImageRef\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\xe4\x02\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x94\x03\n" +
 	"\x0eContainerImage\x12\x1c\n" +
 	"\treference\x18\x01 \x01(\tR\treference\x12\x1e\n" +
 	"\n" +
@@ -2895,27 +3169,51 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x03env\x18\x04 \x03(\v2#.blixard.v1.ContainerImage.EnvEntryR\x03env\x12\x1f\n" +
 	"\vworking_dir\x18\x05 \x01(\tR\n" +
 	"workingDir\x12\x12\n" +
-	"\x04user\x18\x06 \x01(\tR\x04user\x12\x1d\n" +
+	"\x04user\x18\x06 \x01(\tR\x04user\x12.\n" +
+	"\x05guest\x182 \x01(\v2\x18.blixard.v1.GuestOptionsR\x05guest\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x1a\n" +
 	"\bterminal\x18\b \x01(\bR\bterminal\x12!\n" +
 	"\fawait_client\x18\t \x01(\bR\vawaitClient\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9a\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xca\x02\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x12.\n" +
 	"\x03env\x18\x02 \x03(\v2\x1c.blixard.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
 	"\vworking_dir\x18\x03 \x01(\tR\n" +
 	"workingDir\x12\x12\n" +
-	"\x04user\x18\x04 \x01(\tR\x04user\x12\x1f\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12.\n" +
+	"\x05guest\x182 \x01(\v2\x18.blixard.v1.GuestOptionsR\x05guest\x12\x1f\n" +
 	"\vstop_signal\x18\x05 \x01(\tR\n" +
 	"stopSignal\x12\x1a\n" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12!\n" +
 	"\fawait_client\x18\a \x01(\bR\vawaitClient\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd7\x03\n" +
+	"\fGuestOptions\x12\x1a\n" +
+	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
+	"\vdomain_name\x18\x02 \x01(\tR\n" +
+	"domainName\x12\x1f\n" +
+	"\vextra_hosts\x18\x03 \x03(\tR\n" +
+	"extraHosts\x12\x10\n" +
+	"\x03dns\x18\x04 \x03(\tR\x03dns\x12\x1d\n" +
+	"\n" +
+	"dns_search\x18\x05 \x03(\tR\tdnsSearch\x12\x1f\n" +
+	"\vdns_options\x18\x06 \x03(\tR\n" +
+	"dnsOptions\x12\x14\n" +
+	"\x05tmpfs\x18\a \x03(\tR\x05tmpfs\x12\x1b\n" +
+	"\tread_only\x18\b \x01(\bR\breadOnly\x12\x18\n" +
+	"\aulimits\x18\t \x03(\tR\aulimits\x12$\n" +
+	"\x0eshm_size_bytes\x18\n" +
+	" \x01(\x04R\fshmSizeBytes\x12\x12\n" +
+	"\x04init\x18\v \x01(\bR\x04init\x12\x16\n" +
+	"\x06groups\x18\f \x03(\tR\x06groups\x12\x18\n" +
+	"\asysctls\x18\r \x03(\tR\asysctls\x12\x19\n" +
+	"\bcap_drop\x18\x0e \x03(\tR\acapDrop\x12\x17\n" +
+	"\acap_add\x18\x0f \x03(\tR\x06capAdd\x12*\n" +
+	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\"\xd8\x01\n" +
 	"\tBootImage\x12,\n" +
 	"\x06kernel\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
 	"\x06initrd\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12\x18\n" +
@@ -3038,21 +3336,25 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\"9\n" +
 	"\rDeviceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\rR\x05count\"\xd6\x03\n" +
+	"\x05count\x18\x02 \x01(\rR\x05count\"\xce\x04\n" +
 	"\x06Health\x124\n" +
 	"\aprocess\x18\x01 \x01(\v2\x18.blixard.v1.ProcessProbeH\x00R\aprocess\x12.\n" +
 	"\x05agent\x18\x02 \x01(\v2\x16.blixard.v1.AgentProbeH\x00R\x05agent\x12(\n" +
 	"\x03tcp\x18\x03 \x01(\v2\x14.blixard.v1.TCPProbeH\x00R\x03tcp\x12+\n" +
-	"\x04http\x18\x04 \x01(\v2\x15.blixard.v1.HTTPProbeH\x00R\x04http\x12<\n" +
+	"\x04http\x18\x04 \x01(\v2\x15.blixard.v1.HTTPProbeH\x00R\x04http\x124\n" +
+	"\acommand\x182 \x01(\v2\x18.blixard.v1.CommandProbeH\x00R\acommand\x12<\n" +
 	"\fstart_period\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vstartPeriod\x125\n" +
 	"\binterval\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\binterval\x123\n" +
 	"\atimeout\x18\a \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12+\n" +
 	"\x11healthy_threshold\x18\b \x01(\rR\x10healthyThreshold\x12/\n" +
-	"\x13unhealthy_threshold\x18\t \x01(\rR\x12unhealthyThresholdB\a\n" +
+	"\x13unhealthy_threshold\x18\t \x01(\rR\x12unhealthyThreshold\x12@\n" +
+	"\x0estart_interval\x183 \x01(\v2\x19.google.protobuf.DurationR\rstartIntervalB\a\n" +
 	"\x05probe\"\x0e\n" +
 	"\fProcessProbe\"\f\n" +
 	"\n" +
-	"AgentProbe\"2\n" +
+	"AgentProbe\"\"\n" +
+	"\fCommandProbe\x12\x12\n" +
+	"\x04argv\x18\x01 \x03(\tR\x04argv\"2\n" +
 	"\bTCPProbe\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\"_\n" +
@@ -3104,7 +3406,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(Hypervisor)(0),             // 0: blixard.v1.Hypervisor
 	(Machine)(0),                // 1: blixard.v1.Machine
@@ -3116,93 +3418,99 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(*ImageRef)(nil),            // 7: blixard.v1.ImageRef
 	(*ContainerImage)(nil),      // 8: blixard.v1.ContainerImage
 	(*Program)(nil),             // 9: blixard.v1.Program
-	(*BootImage)(nil),           // 10: blixard.v1.BootImage
-	(*Disk)(nil),                // 11: blixard.v1.Disk
-	(*DiskLimit)(nil),           // 12: blixard.v1.DiskLimit
-	(*Process)(nil),             // 13: blixard.v1.Process
-	(*Nixos)(nil),               // 14: blixard.v1.Nixos
-	(*NixosDisk)(nil),           // 15: blixard.v1.NixosDisk
-	(*NixosModule)(nil),         // 16: blixard.v1.NixosModule
-	(*Kernel)(nil),              // 17: blixard.v1.Kernel
-	(*Flake)(nil),               // 18: blixard.v1.Flake
-	(*MicrovmConfig)(nil),       // 19: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 20: blixard.v1.MicrovmVolume
-	(*Interface)(nil),           // 21: blixard.v1.Interface
-	(*UserInterface)(nil),       // 22: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 23: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 24: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 25: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 26: blixard.v1.VolumeMount
-	(*Share)(nil),               // 27: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 28: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 29: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 30: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 31: blixard.v1.AgentProbe
-	(*TCPProbe)(nil),            // 32: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 33: blixard.v1.HTTPProbe
-	nil,                         // 34: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 35: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 36: blixard.v1.Program.EnvEntry
-	nil,                         // 37: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 38: google.protobuf.Duration
+	(*GuestOptions)(nil),        // 10: blixard.v1.GuestOptions
+	(*BootImage)(nil),           // 11: blixard.v1.BootImage
+	(*Disk)(nil),                // 12: blixard.v1.Disk
+	(*DiskLimit)(nil),           // 13: blixard.v1.DiskLimit
+	(*Process)(nil),             // 14: blixard.v1.Process
+	(*Nixos)(nil),               // 15: blixard.v1.Nixos
+	(*NixosDisk)(nil),           // 16: blixard.v1.NixosDisk
+	(*NixosModule)(nil),         // 17: blixard.v1.NixosModule
+	(*Kernel)(nil),              // 18: blixard.v1.Kernel
+	(*Flake)(nil),               // 19: blixard.v1.Flake
+	(*MicrovmConfig)(nil),       // 20: blixard.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),       // 21: blixard.v1.MicrovmVolume
+	(*Interface)(nil),           // 22: blixard.v1.Interface
+	(*UserInterface)(nil),       // 23: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 24: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 25: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 26: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 27: blixard.v1.VolumeMount
+	(*Share)(nil),               // 28: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 29: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 30: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 31: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 32: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 33: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 34: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 35: blixard.v1.HTTPProbe
+	nil,                         // 36: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 37: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 38: blixard.v1.Program.EnvEntry
+	nil,                         // 39: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 40: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
 	8,  // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
-	10, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
-	13, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
-	14, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
-	18, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	21, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	26, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	27, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	28, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	11, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
+	14, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
+	15, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
+	19, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
+	22, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	27, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	28, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	29, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	1,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	2,  // 11: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	3,  // 12: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
 	4,  // 13: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	29, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	34, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	38, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	38, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	35, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	36, // 19: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
-	7,  // 20: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
-	7,  // 21: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
-	11, // 22: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
-	9,  // 23: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
-	7,  // 24: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
-	12, // 25: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	37, // 26: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
-	15, // 27: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
-	16, // 28: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
-	17, // 29: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
-	7,  // 30: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	7,  // 31: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	7,  // 32: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
-	19, // 33: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	0,  // 34: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	25, // 35: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	20, // 36: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	22, // 37: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	23, // 38: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	25, // 39: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	24, // 40: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	24, // 41: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	5,  // 42: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	12, // 43: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	30, // 44: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	31, // 45: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	32, // 46: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	33, // 47: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	38, // 48: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	38, // 49: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	38, // 50: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	30, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	36, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	40, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	40, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	37, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	10, // 19: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
+	38, // 20: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	10, // 21: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
+	7,  // 22: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
+	7,  // 23: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
+	12, // 24: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
+	9,  // 25: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
+	7,  // 26: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
+	13, // 27: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
+	39, // 28: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	16, // 29: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
+	17, // 30: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
+	18, // 31: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
+	7,  // 32: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
+	7,  // 33: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
+	7,  // 34: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
+	20, // 35: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	0,  // 36: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	26, // 37: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	21, // 38: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	23, // 39: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	24, // 40: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	26, // 41: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	25, // 42: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	25, // 43: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	5,  // 44: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	13, // 45: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	31, // 46: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	32, // 47: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	34, // 48: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	35, // 49: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	33, // 50: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	40, // 51: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	40, // 52: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	40, // 53: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	40, // 54: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	55, // [55:55] is the sub-list for method output_type
+	55, // [55:55] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -3217,26 +3525,27 @@ func file_blixard_v1_spec_proto_init() {
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[10].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[11].OneofWrappers = []any{
 		(*NixosModule_Inline)(nil),
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[12].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[13].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[15].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[16].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[23].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[24].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
 		(*Health_Http)(nil),
+		(*Health_Command)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3244,7 +3553,7 @@ func file_blixard_v1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   32,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

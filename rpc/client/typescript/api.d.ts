@@ -1032,7 +1032,8 @@ export interface VMSpec {
   hypervisor?: Hypervisor;
   /** 1 to 256 (default 1). */
   vcpus?: number;
-  /** A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB). */
+  /** A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB). With image, this is the memory
+   * of the program, from 6 MiB. VM.effective_spec adds what the guest itself needs. */
   memoryBytes?: Int64;
   /** A container image, such as nginx:1.29. */
   image?: ContainerImage;
@@ -1062,7 +1063,7 @@ export interface VMSpec {
   onHostLoss?: OnHostLoss;
   /** When a changed spec takes effect. */
   onUpdate?: OnUpdate;
-  /** Restart the VM when a check fails. Unset: the VM is healthy while it runs. */
+  /** How the host checks the VM (default: as its container image says, or else not at all). */
   health?: Health;
   /** Labels that a host must have. */
   require?: Record<string, string>;
@@ -1100,6 +1101,7 @@ export interface ContainerImage {
   workingDir?: string;
   /** As Program.user (default: that of the image). */
   user?: string;
+  guest?: GuestOptions;
   /** How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
    * as the VM writes. */
   sizeBytes?: Int64;
@@ -1107,6 +1109,43 @@ export interface ContainerImage {
   terminal?: boolean;
   /** As Program.await_client. */
   awaitClient?: boolean;
+}
+
+/** GuestOptions change what a program finds in its guest. Values have the syntax of Docker's flags.
+ * Each list has at most 64 entries. */
+export interface GuestOptions {
+  /** At most 64 characters (default: the name of the VM). Other VMs can't resolve this name. */
+  hostname?: string;
+  /** The domain of the host name. */
+  domainName?: string;
+  /** Entries of /etc/hosts, such as db:10.0.0.5. The address host-gateway stands for the VM's gateway. */
+  extraHosts?: string[];
+  /** Addresses of name servers that replace those of the VM's networks. */
+  dns?: string[];
+  /** Domains that replace the search domains of the VM's networks. A dot stands for none. */
+  dnsSearch?: string[];
+  /** Options of /etc/resolv.conf, such as ndots:2. */
+  dnsOptions?: string[];
+  /** File systems in memory, such as /run or /tmp:exec,size=64m. */
+  tmpfs?: string[];
+  /** The program can write only to volumes, shares, tmpfs and /dev. */
+  readOnly?: boolean;
+  /** Limits of each process as NAME=SOFT[:HARD], such as nofile=1024:4096. -1 means no limit. */
+  ulimits?: string[];
+  /** The size of /dev/shm (default 64 MiB). */
+  shmSizeBytes?: Int64;
+  /** Process 1 is a small init, which forwards signals to the program and reaps orphans. */
+  init?: boolean;
+  /** Additional groups of the user, by name or number. */
+  groups?: string[];
+  /** Parameters of the guest's kernel, such as net.core.somaxconn=1024. */
+  sysctls?: string[];
+  /** Capabilities such as NET_RAW, or ALL. A program has all capabilities, unless cap_drop is set. It then has
+   * Docker's default ones, without cap_drop and with cap_add. */
+  capDrop?: string[];
+  capAdd?: string[];
+  /** Set-user-ID bits and capabilities of files have no effect. */
+  noNewPrivileges?: boolean;
 }
 
 /** BootImage boots a kernel. */
@@ -1149,6 +1188,7 @@ export interface Program {
   workingDir?: string;
   /** USER, USER:GROUP, or their numbers (default: root). */
   user?: string;
+  guest?: GuestOptions;
   /** The signal that asks the program to end, such as SIGQUIT (default: SIGTERM). */
   stopSignal?: string;
   /** Start the program on a terminal. */
@@ -1287,13 +1327,15 @@ export interface DeviceRequest {
   count?: number;
 }
 
-/** Health describes how the host checks a VM. */
+/** Health describes how the host checks a VM. An unhealthy VM is restarted, unless the probe is a command.
+ * With a container image, a command or a missing probe inherits unset fields from the image's check. */
 export interface Health {
   /** The VM is healthy while it runs. */
   process?: ProcessProbe;
   agent?: AgentProbe;
   tcp?: TCPProbe;
   http?: HTTPProbe;
+  command?: CommandProbe;
   /** Failures do not count during this time after a start, at most 1 h (default 30 s). */
   startPeriod?: string;
   /** 1 s to 1 h (default 10 s). */
@@ -1304,6 +1346,8 @@ export interface Health {
   healthyThreshold?: number;
   /** Failures in a row after which the VM is unhealthy, 1 to 100 (default 3). */
   unhealthyThreshold?: number;
+  /** Only with command: the interval during the start period, until the first success (default 5 s). */
+  startInterval?: string;
 }
 
 /** ProcessProbe succeeds while the VM runs. */
@@ -1330,6 +1374,15 @@ export interface HTTPProbe {
   path?: string;
   /** Default: any from 200 to 399. */
   status?: number;
+}
+
+/** CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
+ * - The first check runs after one interval.
+ * - By default, the start period is 0, and the interval and the timeout are 30 s.
+ * - Times can be up to 24 h, and the interval can be 100 ms. */
+export interface CommandProbe {
+  /** The program and its arguments. */
+  argv?: string[];
 }
 
 export interface EnsureHostKeyRequest {
@@ -1455,6 +1508,8 @@ export interface ContainerConfig {
   workingDir?: string;
   user?: string;
   stopSignal?: string;
+  /** The HEALTHCHECK of the image; unset: none. */
+  health?: Health;
   /** Directories with data that other images don't have. */
   volumes?: string[];
 }
@@ -1549,8 +1604,10 @@ export interface GuestKernel {
   /** As 'uname -r' prints it. */
   version?: string;
   kernel?: ImageRef;
-  /** The modules of the kernel, and Blixard's agent. */
+  /** The modules that a guest needs to boot, and Blixard's agent. */
   initrd?: ImageRef;
+  /** A file system with the modules that guests load on demand. */
+  modules?: ImageRef;
   createTime?: string;
   /** SetKernel has chosen this kernel. New VMs get it even if the cluster has a newer one. */
   pinned?: boolean;

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-1347) + uint(1347-len(file_blixard_log_v1_artifact_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-1449) + uint(1449-len(file_blixard_log_v1_artifact_proto_rawDesc))
 
 func (x *ArtifactRecord) sizeWire() (n int) {
 	if x == nil {
@@ -164,6 +164,9 @@ func (x *ContainerConfig) sizeWire() (n int) {
 	for _, v := range x.Volumes {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
+	if x.Health != nil {
+		n += 2 + protowire.SizeBytes(x.Health.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -173,6 +176,14 @@ func (x *ContainerConfig) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Health != nil {
+		{
+			end := i
+			i = x.Health.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 4002)
+	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		i = putString(b, i, x.Volumes[k])
 		i = putVarint(b, i, 82)
@@ -246,6 +257,9 @@ func (x *GuestKernel) sizeWire() (n int) {
 	if x.Pinned {
 		n += 1 + 1
 	}
+	if x.Modules != nil {
+		n += 2 + protowire.SizeBytes(x.Modules.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -255,6 +269,14 @@ func (x *GuestKernel) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Modules != nil {
+		{
+			end := i
+			i = x.Modules.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 4002)
+	}
 	if x.Pinned {
 		i = putBool(b, i, x.Pinned)
 		i = putVarint(b, i, 48)

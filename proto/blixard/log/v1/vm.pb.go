@@ -947,7 +947,8 @@ type Program struct {
 	// Empty: /
 	WorkingDir string `protobuf:"bytes,3,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	// USER, USER:GROUP, or numbers; empty: root.
-	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	User  string        `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	Guest *GuestOptions `protobuf:"bytes,500,opt,name=guest,proto3" json:"guest,omitempty"`
 	// Such as SIGQUIT; empty: SIGTERM.
 	StopSignal string `protobuf:"bytes,5,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	// The program gets a terminal.
@@ -1016,6 +1017,13 @@ func (x *Program) GetUser() string {
 	return ""
 }
 
+func (x *Program) GetGuest() *GuestOptions {
+	if x != nil {
+		return x.Guest
+	}
+	return nil
+}
+
 func (x *Program) GetStopSignal() string {
 	if x != nil {
 		return x.StopSignal
@@ -1052,7 +1060,8 @@ type ContainerImage struct {
 	// Empty: the image's.
 	WorkingDir string `protobuf:"bytes,5,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	// As Program.user; empty: the image's.
-	User string `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	User  string        `protobuf:"bytes,6,opt,name=user,proto3" json:"user,omitempty"`
+	Guest *GuestOptions `protobuf:"bytes,500,opt,name=guest,proto3" json:"guest,omitempty"`
 	// MiB that the VM can write besides the image; 0 means 20480.
 	SizeMib uint64 `protobuf:"varint,7,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// See Program.
@@ -1134,6 +1143,13 @@ func (x *ContainerImage) GetUser() string {
 	return ""
 }
 
+func (x *ContainerImage) GetGuest() *GuestOptions {
+	if x != nil {
+		return x.Guest
+	}
+	return nil
+}
+
 func (x *ContainerImage) GetSizeMib() uint64 {
 	if x != nil {
 		return x.SizeMib
@@ -1151,6 +1167,172 @@ func (x *ContainerImage) GetTerminal() bool {
 func (x *ContainerImage) GetAwaitClient() bool {
 	if x != nil {
 		return x.AwaitClient
+	}
+	return false
+}
+
+// GuestOptions change what a program finds in its guest. The public API describes the fields, and
+// package vmm/bootspec parses them.
+type GuestOptions struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Hostname        string                 `protobuf:"bytes,1,opt,name=hostname,proto3" json:"hostname,omitempty"`
+	DomainName      string                 `protobuf:"bytes,2,opt,name=domain_name,json=domainName,proto3" json:"domain_name,omitempty"`
+	ExtraHosts      []string               `protobuf:"bytes,3,rep,name=extra_hosts,json=extraHosts,proto3" json:"extra_hosts,omitempty"`
+	Dns             []string               `protobuf:"bytes,4,rep,name=dns,proto3" json:"dns,omitempty"`
+	DnsSearch       []string               `protobuf:"bytes,5,rep,name=dns_search,json=dnsSearch,proto3" json:"dns_search,omitempty"`
+	DnsOptions      []string               `protobuf:"bytes,6,rep,name=dns_options,json=dnsOptions,proto3" json:"dns_options,omitempty"`
+	Tmpfs           []string               `protobuf:"bytes,7,rep,name=tmpfs,proto3" json:"tmpfs,omitempty"`
+	ReadOnly        bool                   `protobuf:"varint,8,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	Ulimits         []string               `protobuf:"bytes,9,rep,name=ulimits,proto3" json:"ulimits,omitempty"`
+	ShmSizeBytes    uint64                 `protobuf:"varint,10,opt,name=shm_size_bytes,json=shmSizeBytes,proto3" json:"shm_size_bytes,omitempty"`
+	Init            bool                   `protobuf:"varint,11,opt,name=init,proto3" json:"init,omitempty"`
+	Groups          []string               `protobuf:"bytes,12,rep,name=groups,proto3" json:"groups,omitempty"`
+	Sysctls         []string               `protobuf:"bytes,13,rep,name=sysctls,proto3" json:"sysctls,omitempty"`
+	CapDrop         []string               `protobuf:"bytes,14,rep,name=cap_drop,json=capDrop,proto3" json:"cap_drop,omitempty"`
+	CapAdd          []string               `protobuf:"bytes,15,rep,name=cap_add,json=capAdd,proto3" json:"cap_add,omitempty"`
+	NoNewPrivileges bool                   `protobuf:"varint,16,opt,name=no_new_privileges,json=noNewPrivileges,proto3" json:"no_new_privileges,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *GuestOptions) Reset() {
+	*x = GuestOptions{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuestOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuestOptions) ProtoMessage() {}
+
+func (x *GuestOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuestOptions.ProtoReflect.Descriptor instead.
+func (*GuestOptions) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GuestOptions) GetHostname() string {
+	if x != nil {
+		return x.Hostname
+	}
+	return ""
+}
+
+func (x *GuestOptions) GetDomainName() string {
+	if x != nil {
+		return x.DomainName
+	}
+	return ""
+}
+
+func (x *GuestOptions) GetExtraHosts() []string {
+	if x != nil {
+		return x.ExtraHosts
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetDns() []string {
+	if x != nil {
+		return x.Dns
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetDnsSearch() []string {
+	if x != nil {
+		return x.DnsSearch
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetDnsOptions() []string {
+	if x != nil {
+		return x.DnsOptions
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetTmpfs() []string {
+	if x != nil {
+		return x.Tmpfs
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetReadOnly() bool {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *GuestOptions) GetUlimits() []string {
+	if x != nil {
+		return x.Ulimits
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetShmSizeBytes() uint64 {
+	if x != nil {
+		return x.ShmSizeBytes
+	}
+	return 0
+}
+
+func (x *GuestOptions) GetInit() bool {
+	if x != nil {
+		return x.Init
+	}
+	return false
+}
+
+func (x *GuestOptions) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetSysctls() []string {
+	if x != nil {
+		return x.Sysctls
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetCapDrop() []string {
+	if x != nil {
+		return x.CapDrop
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetCapAdd() []string {
+	if x != nil {
+		return x.CapAdd
+	}
+	return nil
+}
+
+func (x *GuestOptions) GetNoNewPrivileges() bool {
+	if x != nil {
+		return x.NoNewPrivileges
 	}
 	return false
 }
@@ -1174,7 +1356,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1368,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1381,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Disk) GetName() string {
@@ -1249,7 +1431,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1261,7 +1443,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1274,7 +1456,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Process) GetArgv() []string {
@@ -1318,7 +1500,7 @@ type Nixos struct {
 
 func (x *Nixos) Reset() {
 	*x = Nixos{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1512,7 @@ func (x *Nixos) String() string {
 func (*Nixos) ProtoMessage() {}
 
 func (x *Nixos) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1525,7 @@ func (x *Nixos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Nixos.ProtoReflect.Descriptor instead.
 func (*Nixos) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Nixos) GetNetworks() []*Network {
@@ -1417,7 +1599,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1429,7 +1611,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1442,7 +1624,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Network) GetKind() isNetwork_Kind {
@@ -1501,7 +1683,7 @@ type Tap struct {
 
 func (x *Tap) Reset() {
 	*x = Tap{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1513,7 +1695,7 @@ func (x *Tap) String() string {
 func (*Tap) ProtoMessage() {}
 
 func (x *Tap) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1526,7 +1708,7 @@ func (x *Tap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tap.ProtoReflect.Descriptor instead.
 func (*Tap) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Tap) GetId() string {
@@ -1561,7 +1743,7 @@ type UserNetwork struct {
 
 func (x *UserNetwork) Reset() {
 	*x = UserNetwork{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1573,7 +1755,7 @@ func (x *UserNetwork) String() string {
 func (*UserNetwork) ProtoMessage() {}
 
 func (x *UserNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1586,7 +1768,7 @@ func (x *UserNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserNetwork.ProtoReflect.Descriptor instead.
 func (*UserNetwork) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *UserNetwork) GetMac() string {
@@ -1610,7 +1792,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1804,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1817,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Volume) GetKind() isVolume_Kind {
@@ -1690,7 +1872,7 @@ type RootVolume struct {
 
 func (x *RootVolume) Reset() {
 	*x = RootVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1702,7 +1884,7 @@ func (x *RootVolume) String() string {
 func (*RootVolume) ProtoMessage() {}
 
 func (x *RootVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1715,7 +1897,7 @@ func (x *RootVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RootVolume.ProtoReflect.Descriptor instead.
 func (*RootVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RootVolume) GetSizeMib() uint64 {
@@ -1743,7 +1925,7 @@ type DataVolume struct {
 
 func (x *DataVolume) Reset() {
 	*x = DataVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1937,7 @@ func (x *DataVolume) String() string {
 func (*DataVolume) ProtoMessage() {}
 
 func (x *DataVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +1950,7 @@ func (x *DataVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataVolume.ProtoReflect.Descriptor instead.
 func (*DataVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DataVolume) GetPath() string {
@@ -1815,7 +1997,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +2009,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +2022,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Share) GetTag() string {
@@ -1886,7 +2068,7 @@ type NixosModule struct {
 
 func (x *NixosModule) Reset() {
 	*x = NixosModule{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +2080,7 @@ func (x *NixosModule) String() string {
 func (*NixosModule) ProtoMessage() {}
 
 func (x *NixosModule) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +2093,7 @@ func (x *NixosModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosModule.ProtoReflect.Descriptor instead.
 func (*NixosModule) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NixosModule) GetSource() isNixosModule_Source {
@@ -1988,7 +2170,7 @@ type Kernel struct {
 
 func (x *Kernel) Reset() {
 	*x = Kernel{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2000,7 +2182,7 @@ func (x *Kernel) String() string {
 func (*Kernel) ProtoMessage() {}
 
 func (x *Kernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2013,7 +2195,7 @@ func (x *Kernel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Kernel.ProtoReflect.Descriptor instead.
 func (*Kernel) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Kernel) GetPackage() string {
@@ -2053,7 +2235,7 @@ type Flake struct {
 
 func (x *Flake) Reset() {
 	*x = Flake{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2065,7 +2247,7 @@ func (x *Flake) String() string {
 func (*Flake) ProtoMessage() {}
 
 func (x *Flake) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2078,7 +2260,7 @@ func (x *Flake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flake.ProtoReflect.Descriptor instead.
 func (*Flake) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Flake) GetFrom() isFlake_From {
@@ -2198,7 +2380,7 @@ type MicrovmConfig struct {
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2392,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2405,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -2343,7 +2525,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2355,7 +2537,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2368,7 +2550,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -2392,7 +2574,7 @@ type VMSpec struct {
 	Hypervisor Hypervisor `protobuf:"varint,1,opt,name=hypervisor,proto3,enum=blixard.log.v1.Hypervisor" json:"hypervisor,omitempty"`
 	// 1 to 256; 0 means 1.
 	Vcpus uint32 `protobuf:"varint,2,opt,name=vcpus,proto3" json:"vcpus,omitempty"`
-	// MiB, 32 to 16777216; 0 means 512.
+	// MiB, 32 to 16777216; 0 means 512. With container: the part of the program.
 	MemoryMib uint64 `protobuf:"varint,3,opt,name=memory_mib,json=memoryMib,proto3" json:"memory_mib,omitempty"`
 	// Types that are valid to be assigned to Source:
 	//
@@ -2447,7 +2629,7 @@ type VMSpec struct {
 
 func (x *VMSpec) Reset() {
 	*x = VMSpec{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2641,7 @@ func (x *VMSpec) String() string {
 func (*VMSpec) ProtoMessage() {}
 
 func (x *VMSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2654,7 @@ func (x *VMSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSpec.ProtoReflect.Descriptor instead.
 func (*VMSpec) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *VMSpec) GetHypervisor() Hypervisor {
@@ -2722,7 +2904,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2734,7 +2916,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2747,7 +2929,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2776,7 +2958,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +2970,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +2983,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Device) GetAddress() string {
@@ -2839,7 +3021,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2851,7 +3033,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2864,7 +3046,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2924,7 +3106,7 @@ type VolumeHold struct {
 
 func (x *VolumeHold) Reset() {
 	*x = VolumeHold{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3118,7 @@ func (x *VolumeHold) String() string {
 func (*VolumeHold) ProtoMessage() {}
 
 func (x *VolumeHold) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3131,7 @@ func (x *VolumeHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHold.ProtoReflect.Descriptor instead.
 func (*VolumeHold) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *VolumeHold) GetVolume() string {
@@ -2981,8 +3163,8 @@ func (x *VolumeHold) GetLeaving() bool {
 }
 
 // Health defines how the host checks a VM. An unhealthy VM counts as a failure for the restart
-// policy; RESTART_POLICY_NEVER only reports it. A probe is ignored if it could not run, or if the
-// host stalled meanwhile.
+// policy; RESTART_POLICY_NEVER and a CommandProbe only report it. A probe is ignored if it could not
+// run, or if the host stalled meanwhile.
 type Health struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Probe:
@@ -2991,6 +3173,7 @@ type Health struct {
 	//	*Health_Agent
 	//	*Health_Tcp
 	//	*Health_Http
+	//	*Health_Command
 	Probe isHealth_Probe `protobuf_oneof:"probe"`
 	// Failures during this time after the start are ignored, until the VM is first healthy. At most
 	// 3600000; 0 means 30000.
@@ -3003,13 +3186,15 @@ type Health struct {
 	HealthyThreshold uint32 `protobuf:"varint,13,opt,name=healthy_threshold,json=healthyThreshold,proto3" json:"healthy_threshold,omitempty"`
 	// Consecutive failures that make the VM unhealthy, 1 to 100; 0 means 3.
 	UnhealthyThreshold uint32 `protobuf:"varint,14,opt,name=unhealthy_threshold,json=unhealthyThreshold,proto3" json:"unhealthy_threshold,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Only with command: the interval during the start period, until the first success; 0 means 5000.
+	StartIntervalMs uint32 `protobuf:"varint,501,opt,name=start_interval_ms,json=startIntervalMs,proto3" json:"start_interval_ms,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3206,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3219,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -3080,6 +3265,15 @@ func (x *Health) GetHttp() *HTTPProbe {
 	return nil
 }
 
+func (x *Health) GetCommand() *CommandProbe {
+	if x != nil {
+		if x, ok := x.Probe.(*Health_Command); ok {
+			return x.Command
+		}
+	}
+	return nil
+}
+
 func (x *Health) GetStartPeriodMs() uint32 {
 	if x != nil {
 		return x.StartPeriodMs
@@ -3115,6 +3309,13 @@ func (x *Health) GetUnhealthyThreshold() uint32 {
 	return 0
 }
 
+func (x *Health) GetStartIntervalMs() uint32 {
+	if x != nil {
+		return x.StartIntervalMs
+	}
+	return 0
+}
+
 type isHealth_Probe interface {
 	isHealth_Probe()
 }
@@ -3136,6 +3337,10 @@ type Health_Http struct {
 	Http *HTTPProbe `protobuf:"bytes,4,opt,name=http,proto3,oneof"`
 }
 
+type Health_Command struct {
+	Command *CommandProbe `protobuf:"bytes,500,opt,name=command,proto3,oneof"`
+}
+
 func (*Health_Process) isHealth_Probe() {}
 
 func (*Health_Agent) isHealth_Probe() {}
@@ -3143,6 +3348,8 @@ func (*Health_Agent) isHealth_Probe() {}
 func (*Health_Tcp) isHealth_Probe() {}
 
 func (*Health_Http) isHealth_Probe() {}
+
+func (*Health_Command) isHealth_Probe() {}
 
 type ProcessProbe struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3152,7 +3359,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3164,7 +3371,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3177,7 +3384,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 // AgentProbe asks the agent in the guest. Only under QEMU.
@@ -3189,7 +3396,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3201,7 +3408,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3214,7 +3421,52 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
+}
+
+// CommandProbe runs a command in the guest. The public API describes its limits and defaults, which are Docker's.
+type CommandProbe struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Argv          []string               `protobuf:"bytes,1,rep,name=argv,proto3" json:"argv,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommandProbe) Reset() {
+	*x = CommandProbe{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommandProbe) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommandProbe) ProtoMessage() {}
+
+func (x *CommandProbe) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
+func (*CommandProbe) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *CommandProbe) GetArgv() []string {
+	if x != nil {
+		return x.Argv
+	}
+	return nil
 }
 
 // TCPProbe opens a connection, from the VM's host.
@@ -3230,7 +3482,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3242,7 +3494,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3255,7 +3507,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -3288,7 +3540,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3300,7 +3552,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3313,7 +3565,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3356,7 +3608,7 @@ type BootReport struct {
 
 func (x *BootReport) Reset() {
 	*x = BootReport{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3368,7 +3620,7 @@ func (x *BootReport) String() string {
 func (*BootReport) ProtoMessage() {}
 
 func (x *BootReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3381,7 +3633,7 @@ func (x *BootReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootReport.ProtoReflect.Descriptor instead.
 func (*BootReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *BootReport) GetState() BootState {
@@ -3422,7 +3674,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3434,7 +3686,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3447,7 +3699,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Interface) GetNetwork() string {
@@ -3513,7 +3765,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3525,7 +3777,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3538,7 +3790,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3567,7 +3819,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3579,7 +3831,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3592,7 +3844,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -3626,7 +3878,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3638,7 +3890,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3651,7 +3903,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3706,7 +3958,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3718,7 +3970,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3731,7 +3983,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PortConflict) GetVmUid() string {
@@ -3780,7 +4032,7 @@ type HostPort struct {
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3792,7 +4044,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3805,7 +4057,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -3839,7 +4091,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3851,7 +4103,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3864,7 +4116,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -3927,7 +4179,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3939,7 +4191,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3952,7 +4204,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -4017,7 +4269,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4029,7 +4281,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4042,7 +4294,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -4124,7 +4376,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4136,7 +4388,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4149,7 +4401,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -4214,7 +4466,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4478,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4491,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -4297,7 +4549,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4561,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4574,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -4388,7 +4640,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4652,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4665,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -4609,7 +4861,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4621,7 +4873,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4634,7 +4886,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -4795,7 +5047,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4807,7 +5059,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4820,7 +5072,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -4950,7 +5202,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4962,7 +5214,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4975,7 +5227,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *VM) GetName() string {
@@ -5291,7 +5543,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +5555,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +5568,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -5347,7 +5599,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5359,7 +5611,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5372,7 +5624,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -5416,7 +5668,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5428,7 +5680,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5441,7 +5693,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -5478,7 +5730,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5490,7 +5742,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5503,7 +5755,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -5558,7 +5810,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5570,7 +5822,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5583,7 +5835,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *VMDisk) GetName() string {
@@ -5702,7 +5954,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5714,7 +5966,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5727,7 +5979,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -5884,7 +6136,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5896,7 +6148,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5909,7 +6161,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -5950,7 +6202,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5962,7 +6214,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5975,7 +6227,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -6034,7 +6286,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6046,7 +6298,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6059,7 +6311,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -6103,20 +6355,21 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06initrd\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12*\n" +
 	"\x05disks\x18\x04 \x03(\v2\x14.blixard.log.v1.DiskR\x05disks\x122\n" +
-	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\x9e\x02\n" +
+	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xd3\x02\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
 	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
 	"\vworking_dir\x18\x03 \x01(\tR\n" +
 	"workingDir\x12\x12\n" +
-	"\x04user\x18\x04 \x01(\tR\x04user\x12\x1f\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x123\n" +
+	"\x05guest\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.GuestOptionsR\x05guest\x12\x1f\n" +
 	"\vstop_signal\x18\x05 \x01(\tR\n" +
 	"stopSignal\x12\x1a\n" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12!\n" +
 	"\fawait_client\x18\a \x01(\bR\vawaitClient\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x99\x03\n" +
 	"\x0eContainerImage\x12\x1c\n" +
 	"\treference\x18\x01 \x01(\tR\treference\x12\x1e\n" +
 	"\n" +
@@ -6126,13 +6379,36 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x03env\x18\x04 \x03(\v2'.blixard.log.v1.ContainerImage.EnvEntryR\x03env\x12\x1f\n" +
 	"\vworking_dir\x18\x05 \x01(\tR\n" +
 	"workingDir\x12\x12\n" +
-	"\x04user\x18\x06 \x01(\tR\x04user\x12\x19\n" +
+	"\x04user\x18\x06 \x01(\tR\x04user\x123\n" +
+	"\x05guest\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.GuestOptionsR\x05guest\x12\x19\n" +
 	"\bsize_mib\x18\a \x01(\x04R\asizeMib\x12\x1a\n" +
 	"\bterminal\x18\b \x01(\bR\bterminal\x12!\n" +
 	"\fawait_client\x18\t \x01(\bR\vawaitClient\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd7\x03\n" +
+	"\fGuestOptions\x12\x1a\n" +
+	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
+	"\vdomain_name\x18\x02 \x01(\tR\n" +
+	"domainName\x12\x1f\n" +
+	"\vextra_hosts\x18\x03 \x03(\tR\n" +
+	"extraHosts\x12\x10\n" +
+	"\x03dns\x18\x04 \x03(\tR\x03dns\x12\x1d\n" +
+	"\n" +
+	"dns_search\x18\x05 \x03(\tR\tdnsSearch\x12\x1f\n" +
+	"\vdns_options\x18\x06 \x03(\tR\n" +
+	"dnsOptions\x12\x14\n" +
+	"\x05tmpfs\x18\a \x03(\tR\x05tmpfs\x12\x1b\n" +
+	"\tread_only\x18\b \x01(\bR\breadOnly\x12\x18\n" +
+	"\aulimits\x18\t \x03(\tR\aulimits\x12$\n" +
+	"\x0eshm_size_bytes\x18\n" +
+	" \x01(\x04R\fshmSizeBytes\x12\x12\n" +
+	"\x04init\x18\v \x01(\bR\x04init\x12\x16\n" +
+	"\x06groups\x18\f \x03(\tR\x06groups\x12\x18\n" +
+	"\asysctls\x18\r \x03(\tR\asysctls\x12\x19\n" +
+	"\bcap_drop\x18\x0e \x03(\tR\acapDrop\x12\x17\n" +
+	"\acap_add\x18\x0f \x03(\tR\x06capAdd\x12*\n" +
+	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\"\xb6\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
 	"\x06source\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06source\x12\x19\n" +
@@ -6287,12 +6563,13 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving\"\xa4\x03\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\"\x8c\x04\n" +
 	"\x06Health\x128\n" +
 	"\aprocess\x18\x01 \x01(\v2\x1c.blixard.log.v1.ProcessProbeH\x00R\aprocess\x122\n" +
 	"\x05agent\x18\x02 \x01(\v2\x1a.blixard.log.v1.AgentProbeH\x00R\x05agent\x12,\n" +
 	"\x03tcp\x18\x03 \x01(\v2\x18.blixard.log.v1.TCPProbeH\x00R\x03tcp\x12/\n" +
-	"\x04http\x18\x04 \x01(\v2\x19.blixard.log.v1.HTTPProbeH\x00R\x04http\x12&\n" +
+	"\x04http\x18\x04 \x01(\v2\x19.blixard.log.v1.HTTPProbeH\x00R\x04http\x129\n" +
+	"\acommand\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.CommandProbeH\x00R\acommand\x12&\n" +
 	"\x0fstart_period_ms\x18\n" +
 	" \x01(\rR\rstartPeriodMs\x12\x1f\n" +
 	"\vinterval_ms\x18\v \x01(\rR\n" +
@@ -6300,11 +6577,14 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"timeout_ms\x18\f \x01(\rR\ttimeoutMs\x12+\n" +
 	"\x11healthy_threshold\x18\r \x01(\rR\x10healthyThreshold\x12/\n" +
-	"\x13unhealthy_threshold\x18\x0e \x01(\rR\x12unhealthyThresholdB\a\n" +
+	"\x13unhealthy_threshold\x18\x0e \x01(\rR\x12unhealthyThreshold\x12+\n" +
+	"\x11start_interval_ms\x18\xf5\x03 \x01(\rR\x0fstartIntervalMsB\a\n" +
 	"\x05probe\"\x0e\n" +
 	"\fProcessProbe\"\f\n" +
 	"\n" +
-	"AgentProbe\"2\n" +
+	"AgentProbe\"\"\n" +
+	"\fCommandProbe\x12\x12\n" +
+	"\x04argv\x18\x01 \x03(\tR\x04argv\"2\n" +
 	"\bTCPProbe\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\"_\n" +
@@ -6688,7 +6968,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -6706,175 +6986,180 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*Image)(nil),                 // 13: blixard.log.v1.Image
 	(*Program)(nil),               // 14: blixard.log.v1.Program
 	(*ContainerImage)(nil),        // 15: blixard.log.v1.ContainerImage
-	(*Disk)(nil),                  // 16: blixard.log.v1.Disk
-	(*Process)(nil),               // 17: blixard.log.v1.Process
-	(*Nixos)(nil),                 // 18: blixard.log.v1.Nixos
-	(*Network)(nil),               // 19: blixard.log.v1.Network
-	(*Tap)(nil),                   // 20: blixard.log.v1.Tap
-	(*UserNetwork)(nil),           // 21: blixard.log.v1.UserNetwork
-	(*Volume)(nil),                // 22: blixard.log.v1.Volume
-	(*RootVolume)(nil),            // 23: blixard.log.v1.RootVolume
-	(*DataVolume)(nil),            // 24: blixard.log.v1.DataVolume
-	(*Share)(nil),                 // 25: blixard.log.v1.Share
-	(*NixosModule)(nil),           // 26: blixard.log.v1.NixosModule
-	(*Kernel)(nil),                // 27: blixard.log.v1.Kernel
-	(*Flake)(nil),                 // 28: blixard.log.v1.Flake
-	(*MicrovmConfig)(nil),         // 29: blixard.log.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),         // 30: blixard.log.v1.MicrovmVolume
-	(*VMSpec)(nil),                // 31: blixard.log.v1.VMSpec
-	(*DeviceRequest)(nil),         // 32: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 33: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 34: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 35: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 36: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 37: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 38: blixard.log.v1.AgentProbe
-	(*TCPProbe)(nil),              // 39: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 40: blixard.log.v1.HTTPProbe
-	(*BootReport)(nil),            // 41: blixard.log.v1.BootReport
-	(*Interface)(nil),             // 42: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 43: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 44: blixard.log.v1.DiskLimit
-	(*PortForward)(nil),           // 45: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 46: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 47: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 48: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 49: blixard.log.v1.Pins
-	(*Runner)(nil),                // 50: blixard.log.v1.Runner
-	(*Generation)(nil),            // 51: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 52: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 53: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 54: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 55: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 56: blixard.log.v1.Failure
-	(*VM)(nil),                    // 57: blixard.log.v1.VM
-	(*HostLoss)(nil),              // 58: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 59: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 60: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 61: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 62: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 63: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 64: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 65: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 66: blixard.log.v1.Explanation
-	nil,                           // 67: blixard.log.v1.Program.EnvEntry
-	nil,                           // 68: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 69: blixard.log.v1.Process.EnvEntry
-	nil,                           // 70: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 71: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 72: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 73: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 74: google.protobuf.Timestamp
+	(*GuestOptions)(nil),          // 16: blixard.log.v1.GuestOptions
+	(*Disk)(nil),                  // 17: blixard.log.v1.Disk
+	(*Process)(nil),               // 18: blixard.log.v1.Process
+	(*Nixos)(nil),                 // 19: blixard.log.v1.Nixos
+	(*Network)(nil),               // 20: blixard.log.v1.Network
+	(*Tap)(nil),                   // 21: blixard.log.v1.Tap
+	(*UserNetwork)(nil),           // 22: blixard.log.v1.UserNetwork
+	(*Volume)(nil),                // 23: blixard.log.v1.Volume
+	(*RootVolume)(nil),            // 24: blixard.log.v1.RootVolume
+	(*DataVolume)(nil),            // 25: blixard.log.v1.DataVolume
+	(*Share)(nil),                 // 26: blixard.log.v1.Share
+	(*NixosModule)(nil),           // 27: blixard.log.v1.NixosModule
+	(*Kernel)(nil),                // 28: blixard.log.v1.Kernel
+	(*Flake)(nil),                 // 29: blixard.log.v1.Flake
+	(*MicrovmConfig)(nil),         // 30: blixard.log.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),         // 31: blixard.log.v1.MicrovmVolume
+	(*VMSpec)(nil),                // 32: blixard.log.v1.VMSpec
+	(*DeviceRequest)(nil),         // 33: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 34: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 35: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 36: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 37: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 38: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 39: blixard.log.v1.AgentProbe
+	(*CommandProbe)(nil),          // 40: blixard.log.v1.CommandProbe
+	(*TCPProbe)(nil),              // 41: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 42: blixard.log.v1.HTTPProbe
+	(*BootReport)(nil),            // 43: blixard.log.v1.BootReport
+	(*Interface)(nil),             // 44: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 45: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 46: blixard.log.v1.DiskLimit
+	(*PortForward)(nil),           // 47: blixard.log.v1.PortForward
+	(*PortConflict)(nil),          // 48: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 49: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 50: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 51: blixard.log.v1.Pins
+	(*Runner)(nil),                // 52: blixard.log.v1.Runner
+	(*Generation)(nil),            // 53: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 54: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 55: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 56: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 57: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 58: blixard.log.v1.Failure
+	(*VM)(nil),                    // 59: blixard.log.v1.VM
+	(*HostLoss)(nil),              // 60: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 61: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 62: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 63: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 64: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 65: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 66: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 67: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 68: blixard.log.v1.Explanation
+	nil,                           // 69: blixard.log.v1.Program.EnvEntry
+	nil,                           // 70: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 71: blixard.log.v1.Process.EnvEntry
+	nil,                           // 72: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 73: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 74: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 75: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 76: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
 	12,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
-	16,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
+	17,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
 	14,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	67,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	68,  // 5: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
-	12,  // 6: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	44,  // 7: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	69,  // 8: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
-	19,  // 9: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
-	22,  // 10: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
-	25,  // 11: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
-	26,  // 12: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
-	27,  // 13: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
-	20,  // 14: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
-	21,  // 15: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
-	23,  // 16: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
-	24,  // 17: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
-	12,  // 18: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
-	12,  // 19: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	12,  // 20: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
-	29,  // 21: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
-	0,   // 22: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	45,  // 23: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
-	30,  // 24: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
-	0,   // 25: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	13,  // 26: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	17,  // 27: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	18,  // 28: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	28,  // 29: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	15,  // 30: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
-	3,   // 31: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
-	4,   // 32: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	70,  // 33: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	71,  // 34: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
-	5,   // 35: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	36,  // 36: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	42,  // 37: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	32,  // 38: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	34,  // 39: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
-	2,   // 40: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	25,  // 41: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	44,  // 42: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	37,  // 43: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	38,  // 44: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	39,  // 45: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	40,  // 46: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	9,   // 47: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	45,  // 48: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	43,  // 49: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	43,  // 50: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	10,  // 51: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 52: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 53: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	12,  // 54: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 55: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	31,  // 56: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	49,  // 57: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	50,  // 58: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	74,  // 59: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	31,  // 60: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	53,  // 61: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,   // 62: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,   // 63: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 64: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	47,  // 65: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	33,  // 66: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	41,  // 67: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
-	7,   // 68: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	74,  // 69: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 70: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	41,  // 71: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	56,  // 72: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	74,  // 73: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	31,  // 74: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	54,  // 75: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	55,  // 76: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	74,  // 77: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	49,  // 78: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	50,  // 79: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	48,  // 80: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	35,  // 81: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	52,  // 82: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	63,  // 83: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	62,  // 84: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	53,  // 85: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	60,  // 86: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	31,  // 87: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	61,  // 88: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	58,  // 89: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	59,  // 90: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	46,  // 91: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	74,  // 92: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	72,  // 93: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	73,  // 94: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	53,  // 95: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	11,  // 96: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	54,  // 97: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	64,  // 98: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	74,  // 99: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	74,  // 100: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	57,  // 101: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	65,  // 102: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	103, // [103:103] is the sub-list for method output_type
-	103, // [103:103] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	69,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	16,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
+	70,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	16,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
+	12,  // 8: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
+	46,  // 9: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	71,  // 10: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	20,  // 11: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
+	23,  // 12: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
+	26,  // 13: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
+	27,  // 14: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
+	28,  // 15: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
+	21,  // 16: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
+	22,  // 17: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
+	24,  // 18: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
+	25,  // 19: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
+	12,  // 20: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
+	12,  // 21: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
+	12,  // 22: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
+	30,  // 23: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
+	0,   // 24: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	47,  // 25: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	31,  // 26: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
+	0,   // 27: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	13,  // 28: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	18,  // 29: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	19,  // 30: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	29,  // 31: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	15,  // 32: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	3,   // 33: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
+	4,   // 34: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
+	72,  // 35: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	73,  // 36: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	5,   // 37: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
+	37,  // 38: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	44,  // 39: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	33,  // 40: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	35,  // 41: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	2,   // 42: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
+	26,  // 43: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	46,  // 44: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	38,  // 45: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	39,  // 46: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	41,  // 47: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	42,  // 48: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	40,  // 49: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
+	9,   // 50: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
+	47,  // 51: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	45,  // 52: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	45,  // 53: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	10,  // 54: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 55: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 56: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	12,  // 57: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,   // 58: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	32,  // 59: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	51,  // 60: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	52,  // 61: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	76,  // 62: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	32,  // 63: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	55,  // 64: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,   // 65: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,   // 66: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,   // 67: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	49,  // 68: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	34,  // 69: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	43,  // 70: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	7,   // 71: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	76,  // 72: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,   // 73: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	43,  // 74: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	58,  // 75: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	76,  // 76: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	32,  // 77: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	56,  // 78: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	57,  // 79: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	76,  // 80: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	51,  // 81: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	52,  // 82: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	50,  // 83: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	36,  // 84: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	54,  // 85: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	65,  // 86: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	64,  // 87: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	55,  // 88: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	62,  // 89: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	32,  // 90: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	63,  // 91: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	60,  // 92: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	61,  // 93: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	48,  // 94: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	76,  // 95: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	74,  // 96: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	75,  // 97: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	55,  // 98: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	11,  // 99: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	56,  // 100: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	66,  // 101: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	76,  // 102: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	76,  // 103: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	59,  // 104: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	67,  // 105: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	106, // [106:106] is the sub-list for method output_type
+	106, // [106:106] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -6882,36 +7167,37 @@ func file_blixard_log_v1_vm_proto_init() {
 	if File_blixard_log_v1_vm_proto != nil {
 		return
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[7].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[8].OneofWrappers = []any{
 		(*Network_Tap)(nil),
 		(*Network_User)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[10].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[11].OneofWrappers = []any{
 		(*Volume_Root)(nil),
 		(*Volume_Data)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[14].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[15].OneofWrappers = []any{
 		(*NixosModule_Inline)(nil),
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[16].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[17].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[19].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[20].OneofWrappers = []any{
 		(*VMSpec_Image)(nil),
 		(*VMSpec_Process)(nil),
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 		(*VMSpec_Container)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[24].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[25].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
 		(*Health_Http)(nil),
+		(*Health_Command)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -6919,7 +7205,7 @@ func file_blixard_log_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   62,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-15666) + uint(15666-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-16386) + uint(16386-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -132,6 +132,9 @@ func (x *Program) sizeWire() (n int) {
 	if x.AwaitClient {
 		n += 1 + 1
 	}
+	if x.Guest != nil {
+		n += 2 + protowire.SizeBytes(x.Guest.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -141,6 +144,14 @@ func (x *Program) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Guest != nil {
+		{
+			end := i
+			i = x.Guest.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 4002)
+	}
 	if x.AwaitClient {
 		i = putBool(b, i, x.AwaitClient)
 		i = putVarint(b, i, 56)
@@ -212,6 +223,9 @@ func (x *ContainerImage) sizeWire() (n int) {
 	if x.AwaitClient {
 		n += 1 + 1
 	}
+	if x.Guest != nil {
+		n += 2 + protowire.SizeBytes(x.Guest.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -221,6 +235,14 @@ func (x *ContainerImage) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Guest != nil {
+		{
+			end := i
+			i = x.Guest.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 4002)
+	}
 	if x.AwaitClient {
 		i = putBool(b, i, x.AwaitClient)
 		i = putVarint(b, i, 72)
@@ -263,6 +285,134 @@ func (x *ContainerImage) writeWire(b []byte, i int) int {
 	}
 	if len(x.Reference) > 0 {
 		i = putString(b, i, x.Reference)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *GuestOptions) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Hostname) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Hostname))
+	}
+	if len(x.DomainName) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.DomainName))
+	}
+	for _, v := range x.ExtraHosts {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.Dns {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.DnsSearch {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.DnsOptions {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.Tmpfs {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if x.ReadOnly {
+		n += 1 + 1
+	}
+	for _, v := range x.Ulimits {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if x.ShmSizeBytes != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.ShmSizeBytes))
+	}
+	if x.Init {
+		n += 1 + 1
+	}
+	for _, v := range x.Groups {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.Sysctls {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.CapDrop {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.CapAdd {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if x.NoNewPrivileges {
+		n += 2 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *GuestOptions) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.NoNewPrivileges {
+		i = putBool(b, i, x.NoNewPrivileges)
+		i = putVarint(b, i, 128)
+	}
+	for k := len(x.CapAdd) - 1; k >= 0; k-- {
+		i = putString(b, i, x.CapAdd[k])
+		i = putVarint(b, i, 122)
+	}
+	for k := len(x.CapDrop) - 1; k >= 0; k-- {
+		i = putString(b, i, x.CapDrop[k])
+		i = putVarint(b, i, 114)
+	}
+	for k := len(x.Sysctls) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Sysctls[k])
+		i = putVarint(b, i, 106)
+	}
+	for k := len(x.Groups) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Groups[k])
+		i = putVarint(b, i, 98)
+	}
+	if x.Init {
+		i = putBool(b, i, x.Init)
+		i = putVarint(b, i, 88)
+	}
+	if x.ShmSizeBytes != 0 {
+		i = putVarint(b, i, uint64(x.ShmSizeBytes))
+		i = putVarint(b, i, 80)
+	}
+	for k := len(x.Ulimits) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Ulimits[k])
+		i = putVarint(b, i, 74)
+	}
+	if x.ReadOnly {
+		i = putBool(b, i, x.ReadOnly)
+		i = putVarint(b, i, 64)
+	}
+	for k := len(x.Tmpfs) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Tmpfs[k])
+		i = putVarint(b, i, 58)
+	}
+	for k := len(x.DnsOptions) - 1; k >= 0; k-- {
+		i = putString(b, i, x.DnsOptions[k])
+		i = putVarint(b, i, 50)
+	}
+	for k := len(x.DnsSearch) - 1; k >= 0; k-- {
+		i = putString(b, i, x.DnsSearch[k])
+		i = putVarint(b, i, 42)
+	}
+	for k := len(x.Dns) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Dns[k])
+		i = putVarint(b, i, 34)
+	}
+	for k := len(x.ExtraHosts) - 1; k >= 0; k-- {
+		i = putString(b, i, x.ExtraHosts[k])
+		i = putVarint(b, i, 26)
+	}
+	if len(x.DomainName) > 0 {
+		i = putString(b, i, x.DomainName)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Hostname) > 0 {
+		i = putString(b, i, x.Hostname)
 		i = putVarint(b, i, 10)
 	}
 	return i
@@ -1436,6 +1586,9 @@ func (x *Health) sizeWire() (n int) {
 	if x.UnhealthyThreshold != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.UnhealthyThreshold))
 	}
+	if x.StartIntervalMs != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.StartIntervalMs))
+	}
 	switch o := x.Probe.(type) {
 	case *Health_Process:
 		n += 1 + protowire.SizeBytes(o.Process.sizeWire())
@@ -1445,6 +1598,8 @@ func (x *Health) sizeWire() (n int) {
 		n += 1 + protowire.SizeBytes(o.Tcp.sizeWire())
 	case *Health_Http:
 		n += 1 + protowire.SizeBytes(o.Http.sizeWire())
+	case *Health_Command:
+		n += 2 + protowire.SizeBytes(o.Command.sizeWire())
 	}
 	return n + len(x.unknownFields)
 }
@@ -1484,6 +1639,17 @@ func (x *Health) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 34)
+	case *Health_Command:
+		{
+			end := i
+			i = o.Command.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 4002)
+	}
+	if x.StartIntervalMs != 0 {
+		i = putVarint(b, i, uint64(x.StartIntervalMs))
+		i = putVarint(b, i, 4008)
 	}
 	if x.UnhealthyThreshold != 0 {
 		i = putVarint(b, i, uint64(x.UnhealthyThreshold))
@@ -1537,6 +1703,29 @@ func (x *AgentProbe) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	return i
+}
+
+func (x *CommandProbe) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	for _, v := range x.Argv {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CommandProbe) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Argv) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Argv[k])
+		i = putVarint(b, i, 10)
+	}
 	return i
 }
 

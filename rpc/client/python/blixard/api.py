@@ -1070,7 +1070,8 @@ class VMSpec(TypedDict, total=False):
     hypervisor: Hypervisor
     # 1 to 256 (default 1).
     vcpus: int
-    # A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB).
+    # A multiple of 1 MiB, from 32 MiB to 16 TiB (default 512 MiB). With image, this is the memory
+    # of the program, from 6 MiB. VM.effective_spec adds what the guest itself needs.
     memoryBytes: Int64
     # A container image, such as nginx:1.29.
     image: ContainerImage
@@ -1100,7 +1101,7 @@ class VMSpec(TypedDict, total=False):
     onHostLoss: OnHostLoss
     # When a changed spec takes effect.
     onUpdate: OnUpdate
-    # Restart the VM when a check fails. Unset: the VM is healthy while it runs.
+    # How the host checks the VM (default: as its container image says, or else not at all).
     health: Health
     # Labels that a host must have.
     require: dict[str, str]
@@ -1138,6 +1139,7 @@ class ContainerImage(TypedDict, total=False):
     workingDir: str
     # As Program.user (default: that of the image).
     user: str
+    guest: GuestOptions
     # How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
     # as the VM writes.
     sizeBytes: Int64
@@ -1145,6 +1147,43 @@ class ContainerImage(TypedDict, total=False):
     terminal: bool
     # As Program.await_client.
     awaitClient: bool
+
+
+class GuestOptions(TypedDict, total=False):
+    """GuestOptions change what a program finds in its guest. Values have the syntax of Docker's flags.
+    Each list has at most 64 entries."""
+    # At most 64 characters (default: the name of the VM). Other VMs can't resolve this name.
+    hostname: str
+    # The domain of the host name.
+    domainName: str
+    # Entries of /etc/hosts, such as db:10.0.0.5. The address host-gateway stands for the VM's gateway.
+    extraHosts: list[str]
+    # Addresses of name servers that replace those of the VM's networks.
+    dns: list[str]
+    # Domains that replace the search domains of the VM's networks. A dot stands for none.
+    dnsSearch: list[str]
+    # Options of /etc/resolv.conf, such as ndots:2.
+    dnsOptions: list[str]
+    # File systems in memory, such as /run or /tmp:exec,size=64m.
+    tmpfs: list[str]
+    # The program can write only to volumes, shares, tmpfs and /dev.
+    readOnly: bool
+    # Limits of each process as NAME=SOFT[:HARD], such as nofile=1024:4096. -1 means no limit.
+    ulimits: list[str]
+    # The size of /dev/shm (default 64 MiB).
+    shmSizeBytes: Int64
+    # Process 1 is a small init, which forwards signals to the program and reaps orphans.
+    init: bool
+    # Additional groups of the user, by name or number.
+    groups: list[str]
+    # Parameters of the guest's kernel, such as net.core.somaxconn=1024.
+    sysctls: list[str]
+    # Capabilities such as NET_RAW, or ALL. A program has all capabilities, unless cap_drop is set. It then has
+    # Docker's default ones, without cap_drop and with cap_add.
+    capDrop: list[str]
+    capAdd: list[str]
+    # Set-user-ID bits and capabilities of files have no effect.
+    noNewPrivileges: bool
 
 
 class BootImage(TypedDict, total=False):
@@ -1187,6 +1226,7 @@ class Program(TypedDict, total=False):
     workingDir: str
     # USER, USER:GROUP, or their numbers (default: root).
     user: str
+    guest: GuestOptions
     # The signal that asks the program to end, such as SIGQUIT (default: SIGTERM).
     stopSignal: str
     # Start the program on a terminal.
@@ -1326,12 +1366,14 @@ class DeviceRequest(TypedDict, total=False):
 
 
 class Health(TypedDict, total=False):
-    """Health describes how the host checks a VM."""
+    """Health describes how the host checks a VM. An unhealthy VM is restarted, unless the probe is a command.
+    With a container image, a command or a missing probe inherits unset fields from the image's check."""
     # The VM is healthy while it runs.
     process: ProcessProbe
     agent: AgentProbe
     tcp: TCPProbe
     http: HTTPProbe
+    command: CommandProbe
     # Failures do not count during this time after a start, at most 1 h (default 30 s).
     startPeriod: str
     # 1 s to 1 h (default 10 s).
@@ -1342,6 +1384,8 @@ class Health(TypedDict, total=False):
     healthyThreshold: int
     # Failures in a row after which the VM is unhealthy, 1 to 100 (default 3).
     unhealthyThreshold: int
+    # Only with command: the interval during the start period, until the first success (default 5 s).
+    startInterval: str
 
 
 class ProcessProbe(TypedDict, total=False):
@@ -1368,6 +1412,15 @@ class HTTPProbe(TypedDict, total=False):
     path: str
     # Default: any from 200 to 399.
     status: int
+
+
+class CommandProbe(TypedDict, total=False):
+    """CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
+    - The first check runs after one interval.
+    - By default, the start period is 0, and the interval and the timeout are 30 s.
+    - Times can be up to 24 h, and the interval can be 100 ms."""
+    # The program and its arguments.
+    argv: list[str]
 
 
 class EnsureHostKeyRequest(TypedDict, total=False):
@@ -1494,6 +1547,8 @@ class ContainerConfig(TypedDict, total=False):
     workingDir: str
     user: str
     stopSignal: str
+    # The HEALTHCHECK of the image; unset: none.
+    health: Health
     # Directories with data that other images don't have.
     volumes: list[str]
 
@@ -1588,8 +1643,10 @@ class GuestKernel(TypedDict, total=False):
     # As 'uname -r' prints it.
     version: str
     kernel: ImageRef
-    # The modules of the kernel, and Blixard's agent.
+    # The modules that a guest needs to boot, and Blixard's agent.
     initrd: ImageRef
+    # A file system with the modules that guests load on demand.
+    modules: ImageRef
     createTime: str
     # SetKernel has chosen this kernel. New VMs get it even if the cluster has a newer one.
     pinned: bool

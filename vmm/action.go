@@ -119,6 +119,8 @@ type Action struct {
 	Preparations []*logv1.Preparation
 	// Health is the check that Probe runs.
 	Health *logv1.Health
+	// MayBoot is set for a Probe of a guest that has started recently, and has passed no check.
+	MayBoot bool
 	// Volumes is the list for Keep, and Revision is the revision of that list.
 	Volumes  []*logv1.VolumeOrder
 	Revision uint64

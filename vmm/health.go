@@ -40,7 +40,7 @@ func (u *Unit) healthCheck() *logv1.Health {
 		}
 	}
 	h := spec.GetHealth()
-	if h.GetAgent() == nil && h.GetTcp() == nil && h.GetHttp() == nil {
+	if h.GetAgent() == nil && h.GetTcp() == nil && h.GetHttp() == nil && h.GetCommand() == nil {
 		return nil
 	}
 	return resolveProbe(h, u.Want.GetInterfaces())
@@ -49,7 +49,7 @@ func (u *Unit) healthCheck() *logv1.Health {
 // resolveProbe returns h with the address at which this host reaches the guest. A probe without an
 // address uses the first interface whose address the cluster has chosen.
 func resolveProbe(h *logv1.Health, interfaces []*logv1.InterfaceConfig) *logv1.Health {
-	if h.GetAgent() != nil || h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != "" {
+	if h.GetAgent() != nil || h.GetCommand() != nil || h.GetTcp().GetHost() != "" || h.GetHttp().GetHost() != "" {
 		return h
 	}
 	for _, c := range interfaces {
@@ -80,13 +80,24 @@ func (u *Unit) planHealth(now int64, c Context) *Action {
 		w.probeID = 0 // ignore the result of a pending probe
 		return nil
 	}
+	interval := max(int64(h.IntervalMs)*milli, milli)
+	if h.StartIntervalMs != 0 && u.isInStartPeriod(now, h) {
+		interval = min(interval, int64(h.StartIntervalMs)*milli)
+	}
+	if h.GetCommand() != nil && w.nextProbeAt == 0 { // as in Docker, a program has one interval for its start
+		w.nextProbeAt = u.readyAt + interval
+	}
 	if w.probeID != 0 && u.waitsUntil(now, w.probedAt+int64(h.TimeoutMs)*milli+probeLost) || u.waitsUntil(now, w.nextProbeAt) {
 		return nil
 	}
 	a := u.newAction(c, Probe)
-	a.Health = h
-	w.probeID, w.probedAt, w.nextProbeAt = a.ID, now, now+max(int64(h.IntervalMs)*milli, milli)
+	a.Health, a.MayBoot = h, !w.everPassed && now-u.readyAt < bootTimeout
+	w.probeID, w.probedAt, w.nextProbeAt = a.ID, now, now+interval
 	return a
+}
+
+func (u *Unit) isInStartPeriod(now int64, h *logv1.Health) bool {
+	return !u.health.everPassed && now-u.readyAt < int64(h.StartPeriodMs)*milli
 }
 
 // isMigratingOut reports whether the guest is being sent to another host. Probes are unreliable
@@ -110,13 +121,13 @@ func (u *Unit) finishProbe(now int64, d Done) {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_HEALTHY, ""
 		}
 	case d.Unknown, late:
-	case !w.everPassed && now-u.readyAt < int64(h.StartPeriodMs)*milli:
+	case u.isInStartPeriod(now, h):
 	default:
 		w.successes, w.failures = 0, w.failures+1
 		if w.failures >= h.UnhealthyThreshold && w.state != logv1.HealthState_HEALTH_STATE_UNHEALTHY {
 			w.state, w.message = logv1.HealthState_HEALTH_STATE_UNHEALTHY, sanitizeMessage(d.Err)
 		}
-		restarts := u.Want.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_NEVER
+		restarts := u.Want.GetSpec().GetRestart() != logv1.RestartPolicy_RESTART_POLICY_NEVER && h.GetCommand() == nil
 		w.mustRestart = w.failures >= h.UnhealthyThreshold && restarts
 	}
 }

@@ -232,3 +232,19 @@ func TestInstanceIsProbedWithItsOwnSpec(t *testing.T) {
 		r.wantHealth(0, "")
 	}
 }
+
+func TestCommandCheckWaitsOneIntervalAndNeverRestarts(t *testing.T) {
+	r := adoptedRig(t)
+	h := r.addHealthCheck()
+	h.Probe, h.StartPeriodMs, h.StartIntervalMs = &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: []string{"check"}}}, 3000, 2000
+	r.wantOrders()
+	wantEqual(t, r.wantOrdersAfter(2*second, Probe).MayBoot, true)
+	r.finishOrder(Probe, "starting")
+	r.wantHealth(undecided, "")
+	r.wantOrdersAfter(2*second, Probe)
+	r.finishOrder(Probe, "")
+	wantEqual(t, r.wantOrdersAfter(probeInterval, Probe).MayBoot, false)
+	r.finishOrder(Probe, "broken")
+	r.wantHealth(unhealthy, "broken")
+	r.wantOrdersAfter(probeInterval, Probe)
+}

@@ -33,7 +33,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 	}
 	if was := WrittenSpec(old).GetContainer(); was != nil {
 		now := old.GetSpec().GetImage()
-		kernel = []*logv1.GuestKernel{{Kernel: now.GetKernel(), Initrd: now.GetInitrd()}}
+		kernel = []*logv1.GuestKernel{bootspec.KernelOf(now)}
 		root := bootspec.RootOf(now).GetSource().GetDigest()
 		if was.Reference == c.Reference {
 			image = s.Artifact(root)
@@ -185,7 +185,7 @@ func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
 		if err := vmspec.ValidateKernel(k); err != nil {
 			return &logv1.Response{Error: err}
 		}
-		if resp := tx.checkArtifacts(kernelFiles(k)); resp != nil {
+		if resp := tx.checkArtifacts(bootspec.KernelFiles(k)); resp != nil {
 			return resp
 		}
 		k = clone(k)
@@ -211,20 +211,16 @@ func (tx *tx) setKernel(op *logv1.SetKernelOp) *logv1.Response {
 	})
 	next = next[:min(len(next), keptKernels)]
 	for _, o := range next {
-		tx.addReferences(kernelFiles(o), +1)
+		tx.addReferences(bootspec.KernelFiles(o), +1)
 	}
 	tx.putRecord(kernelsKey, &logv1.GuestKernels{Kernels: next})
 	for _, o := range old {
-		tx.addReferences(kernelFiles(o), -1)
+		tx.addReferences(bootspec.KernelFiles(o), -1)
 	}
 	if len(old) == 0 || old[0].Version != next[0].Version {
 		tx.addEvent("KernelSet", "", "", text.KernelSet.With(next[0].Version))
 	}
 	return &logv1.Response{Result: &logv1.Response_Kernel{Kernel: next[0]}}
-}
-
-func kernelFiles(k *logv1.GuestKernel) []*logv1.Artifact {
-	return []*logv1.Artifact{k.Kernel, k.Initrd}
 }
 
 func (s *State) layerOvercommit() uint64 {

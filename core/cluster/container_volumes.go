@@ -46,7 +46,8 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 // user take precedence. A VM with a volume is never replaced.
 func addImageMount(spec *logv1.VMSpec, m *logv1.VolumeMount) bool {
 	if slices.ContainsFunc(spec.Volumes, func(o *logv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
-		slices.ContainsFunc(spec.Shares, func(o *logv1.Share) bool { return o.MountPoint == m.MountPoint }) {
+		slices.ContainsFunc(spec.Shares, func(o *logv1.Share) bool { return o.MountPoint == m.MountPoint }) ||
+		bootspec.HasTmpfs(spec.GetImage().GetProgram().GetGuest().GetTmpfs(), m.MountPoint) {
 		return false
 	}
 	spec.Volumes = append(slices.Clip(spec.Volumes), m)

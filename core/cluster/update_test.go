@@ -551,5 +551,5 @@ func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
 		s.refuseField(cmd, codeInvalid, "spec.image.disks[1].size_mib", text.DiskShrinks, bootspec.LayerDisk, 300, 200)
 	}
 	s.reportRunning("app")
-	wantFields(t, s.VM("app").Placement, fields{"Vcpus": 1, "MemoryMib": 512})
+	wantFields(t, s.VM("app").Placement, fields{"Vcpus": 1, "MemoryMib": 640})
 }

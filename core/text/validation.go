@@ -36,7 +36,8 @@ var (
 		"%[1]q is not a flake reference that every host can use",
 		"use one such as github:me/infra or git+https://example.org/infra, without '#'; for a local directory, write packed: ./DIR")
 	GatewayOutside     = define("GatewayOutside", "%[1]s is not a usable address of %[2]s", "use another, or remove it to get the first one")
-	HealthProbeMissing = define("HealthProbeMissing", "the health check has no probe", "add one of process, agent, tcp and http")
+	HealthProbeMissing = define("HealthProbeMissing", "the health check has no probe", "add one of command, process, agent, tcp and http")
+	HealthNeedsCommand = define("HealthNeedsCommand", "this requires a health check with a command", "add a command, or remove this field")
 	HypervisorUnable   = define("HypervisorUnable", "no support for %[2]s in %[1]s", "use %[3]s, or remove this from the spec")
 	HypervisorWrong    = define("HypervisorWrong", "%[1]s can't run this kind of VM", "use %[2]s")
 	HypervisorsUnable  = define("HypervisorsUnable", "no support for %[2]s in %[1]s", "no hypervisor supports all parts of this spec: remove some")

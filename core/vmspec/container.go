@@ -1,6 +1,7 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"path"
@@ -77,6 +78,11 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 	if n := len(c.GetVolumes()); n > maxLabels {
 		return invalidField(field+".volumes", text.TooMany, n, maxLabels)
 	}
+	if h := c.GetHealth(); h != nil {
+		if err := checkCommandCheck(field+".health", h); err != nil {
+			return err
+		}
+	}
 	return checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetCommand(), c.GetVolumes()), c.GetEnv())
 }
 
@@ -87,7 +93,7 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	c := spec.GetContainer()
 	p := &logv1.Program{
 		Argv: slices.Concat(config.GetEntrypoint(), config.GetCommand()), Env: map[string]string{},
-		WorkingDir: config.GetWorkingDir(), User: config.GetUser(), StopSignal: config.GetStopSignal(),
+		Guest: c.GetGuest(), WorkingDir: config.GetWorkingDir(), User: config.GetUser(), StopSignal: config.GetStopSignal(),
 		Terminal: c.GetTerminal(), AwaitClient: c.GetAwaitClient(),
 	}
 	if len(c.GetArgs()) > 0 {
@@ -113,6 +119,10 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 		Kernel: kernel.GetKernel(), Initrd: kernel.GetInitrd(), Program: p,
 		Disks: []*logv1.Disk{{Name: bootspec.RootDisk, Source: root, ReadOnly: true}, {Name: bootspec.LayerDisk, SizeMib: size}},
 	}}
+	if modules := kernel.GetModules(); modules != nil {
+		out.GetImage().Disks = append(out.GetImage().Disks, &logv1.Disk{Name: bootspec.ModulesDisk, Source: modules, ReadOnly: true})
+	}
+	out.MemoryMib, out.Health = guestMemoryMiB(spec), inheritHealth(spec.Health, config.GetHealth())
 	return out
 }
 
@@ -133,7 +143,8 @@ func shallowCopy(s *logv1.VMSpec) *logv1.VMSpec {
 // can then be checked without the cluster.
 func withPlaceholderImage(s *logv1.VMSpec) *logv1.VMSpec {
 	any := &logv1.Artifact{Digest: strings.Repeat("0", 64), Size: 1}
-	return WithImage(s, any, &logv1.ContainerConfig{Command: []string{"program"}}, &logv1.GuestKernel{Kernel: any, Initrd: any})
+	config := &logv1.ContainerConfig{Command: []string{"program"}, Health: CommandCheck("check")}
+	return WithImage(s, any, config, &logv1.GuestKernel{Kernel: any, Initrd: any})
 }
 
 func checkContainer(c *logv1.ContainerImage) *logv1.Error {
@@ -151,7 +162,7 @@ func checkContainer(c *logv1.ContainerImage) *logv1.Error {
 	if err := checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetArgs()), c.GetEnv()); err != nil {
 		return err
 	}
-	return checkDirAndUser(field, c.GetWorkingDir(), c.GetUser())
+	return cmp.Or(checkDirAndUser(field, c.GetWorkingDir(), c.GetUser()), checkGuestOptions(field+".guest", c.GetGuest()))
 }
 
 // checkProgram checks the program that the guest agent starts.
@@ -173,7 +184,7 @@ func checkProgram(i *logv1.Image) *logv1.Error {
 	if s := p.GetStopSignal(); len(s) > 20 || !consistsOf(s, func(r rune) bool { return labelRune(r) || r == '+' }) {
 		return invalidField(field+".stop_signal", text.WordInvalid, s)
 	}
-	return checkDirAndUser(field, p.GetWorkingDir(), p.GetUser())
+	return cmp.Or(checkDirAndUser(field, p.GetWorkingDir(), p.GetUser()), checkGuestOptions(field+".guest", p.GetGuest()))
 }
 
 func checkDirAndUser(field, dir, user string) *logv1.Error {
@@ -259,7 +270,7 @@ func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
 			return err
 		}
 	}
-	return nil
+	return checkTmpfsPoints("spec.image.program.guest", s.GetImage().GetProgram().GetGuest(), s)
 }
 
 // ValidateKernel checks a kernel for VMs with container images.
@@ -272,6 +283,11 @@ func ValidateKernel(k *logv1.GuestKernel) *logv1.Error {
 	}
 	if err := ValidateArtifact("kernel.initrd", k.GetInitrd().GetDigest(), k.GetInitrd().GetSize()); err != nil {
 		return err
+	}
+	if m := k.GetModules(); m != nil {
+		if err := ValidateArtifact("kernel.modules", m.GetDigest(), m.GetSize()); err != nil {
+			return err
+		}
 	}
 	if k.GetAgent() == "" {
 		return nil

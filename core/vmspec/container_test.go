@@ -116,7 +116,7 @@ func TestSpecOverridesConfigOfImage(t *testing.T) {
 		{`entrypoint: "sh" args: "-l"` + overrides, `argv: ["sh", "-l"]` + overrides, 20480},
 	} {
 		spec := parseSpec(t, "vcpus: 7 container {"+c.container+"}")
-		wantEqual(t, WithImage(spec, &logv1.Artifact{Size: 4}, config, guest), parseSpec(t, fmt.Sprintf(`vcpus: 7 image {
+		wantEqual(t, WithImage(spec, &logv1.Artifact{Size: 4}, config, guest), parseSpec(t, fmt.Sprintf(`vcpus: 7 memory_mib: 652 image {
 			kernel {size: 2} initrd {size: 3} program {%s}
 			disks {name: "root" source {size: 4} read_only: true} disks {name: "layer" size_mib: %d}}`, c.program+always, c.layerMiB)))
 		wantEqual(t, spec.GetImage(), nil)

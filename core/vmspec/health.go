@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -17,12 +19,87 @@ const (
 	minProbeTimeout   = 100
 	maxProbeThreshold = 100
 	maxProbePath      = 1024
+
+	// Images and Compose files have commands with values outside of the limits above.
+	maxCommandTime      = 24 * 3_600_000
+	minCommandTime      = 100
+	maxCommandThreshold = 1_000_000
 )
+
+// CommandCheck returns a health check that runs a command.
+func CommandCheck(argv ...string) *logv1.Health {
+	return &logv1.Health{Probe: &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: argv}}}
+}
+
+// ImageCheck returns the HEALTHCHECK of an image, with the nearest values that are valid. Times are nanoseconds, and 0 means the default.
+func ImageCheck(argv []string, interval, timeout, startPeriod, startInterval int64, retries int) *logv1.Health {
+	if len(argv) == 0 {
+		return nil
+	}
+	ms := func(ns int64) uint32 {
+		if ns <= 0 {
+			return 0
+		}
+		return uint32(min(max(ns/1e6, minCommandTime), maxCommandTime))
+	}
+	h := CommandCheck(argv...)
+	h.IntervalMs, h.TimeoutMs, h.StartPeriodMs, h.StartIntervalMs = ms(interval), ms(timeout), ms(startPeriod), ms(startInterval)
+	h.UnhealthyThreshold = uint32(min(max(retries, 0), maxCommandThreshold))
+	return h
+}
+
+// inheritHealth returns the health check of a VM from those of its spec and its image. As in Docker, a command
+// gets the fields that it lacks from the image.
+func inheritHealth(spec, image *logv1.Health) *logv1.Health {
+	if image == nil || spec.GetProbe() != nil && spec.GetCommand() == nil {
+		return spec
+	}
+	h := proto.CloneOf(image)
+	if spec.GetCommand() != nil {
+		h.Probe = nil
+	}
+	if spec != nil {
+		proto.Merge(h, spec)
+	}
+	return h
+}
+
+func checkCommandCheck(field string, h *logv1.Health) *logv1.Error {
+	for _, f := range []struct {
+		field   string
+		ms, low uint32
+	}{
+		{"start_period_ms", h.StartPeriodMs, 0}, {"interval_ms", h.IntervalMs, minCommandTime},
+		{"timeout_ms", h.TimeoutMs, minCommandTime}, {"start_interval_ms", h.StartIntervalMs, minCommandTime},
+	} {
+		if f.ms != 0 && f.ms < f.low || f.ms > maxCommandTime {
+			return durationOutOfRange(field+"."+f.field, f.ms, f.low, maxCommandTime)
+		}
+	}
+	switch {
+	case h.HealthyThreshold > maxCommandThreshold:
+		return invalidField(field+".healthy_threshold", text.OutOfRange, h.HealthyThreshold, 0, maxCommandThreshold)
+	case h.UnhealthyThreshold > maxCommandThreshold:
+		return invalidField(field+".unhealthy_threshold", text.OutOfRange, h.UnhealthyThreshold, 0, maxCommandThreshold)
+	case len(h.GetCommand().GetArgv()) == 0:
+		return invalidField(field+".command.argv", text.ProgramMissing)
+	}
+	return checkProgramWords(field+".command.argv", h.GetCommand().Argv, nil)
+}
 
 func checkHealth(s *logv1.VMSpec) *logv1.Error {
 	h := s.GetHealth()
-	if h == nil {
+	switch {
+	case h == nil:
 		return nil
+	case h.GetCommand() != nil && s.GetProcess() != nil:
+		return invalidField("spec.health.command", text.AgentNeedsImage)
+	case h.GetCommand() != nil:
+		return checkCommandCheck("spec.health", h)
+	case h.Probe == nil:
+		return invalidField("spec.health", text.HealthProbeMissing)
+	case h.StartIntervalMs != 0:
+		return invalidField("spec.health.start_interval_ms", text.HealthNeedsCommand)
 	}
 	countOutOfRange := func(field string, n, low, high uint32) *logv1.Error {
 		return invalidField(field, text.OutOfRange, n, low, high)
@@ -44,8 +121,6 @@ func checkHealth(s *logv1.VMSpec) *logv1.Error {
 		}
 	}
 	switch p := h.Probe.(type) {
-	case nil:
-		return invalidField("spec.health", text.HealthProbeMissing)
 	case *logv1.Health_Agent:
 		if s.GetProcess() != nil {
 			return invalidField("spec.health.agent", text.AgentNeedsImage)
@@ -110,9 +185,12 @@ func CompleteHealth(s *logv1.VMSpec) {
 	if h == nil {
 		return
 	}
-	h.StartPeriodMs = cmp.Or(h.StartPeriodMs, 30_000)
-	h.IntervalMs = cmp.Or(h.IntervalMs, 10_000)
-	h.TimeoutMs = cmp.Or(h.TimeoutMs, min(5_000, h.IntervalMs))
+	if h.GetCommand() != nil {
+		h.IntervalMs, h.TimeoutMs, h.StartIntervalMs = cmp.Or(h.IntervalMs, 30_000), cmp.Or(h.TimeoutMs, 30_000), cmp.Or(h.StartIntervalMs, 5_000)
+	} else {
+		h.StartPeriodMs, h.IntervalMs = cmp.Or(h.StartPeriodMs, 30_000), cmp.Or(h.IntervalMs, 10_000)
+		h.TimeoutMs = cmp.Or(h.TimeoutMs, min(5_000, h.IntervalMs))
+	}
 	h.HealthyThreshold = cmp.Or(h.HealthyThreshold, 1)
 	h.UnhealthyThreshold = cmp.Or(h.UnhealthyThreshold, 3)
 	if p := h.GetHttp(); p != nil {

@@ -57,6 +57,9 @@ func requiredCapabilities(s *logv1.VMSpec) (list []want) {
 	if s.GetHealth().GetAgent() != nil {
 		add(logv1.Capability_CAPABILITY_AGENT, "spec.health.agent")
 	}
+	if s.GetHealth().GetCommand() != nil {
+		add(logv1.Capability_CAPABILITY_AGENT, "spec.health.command")
+	}
 	if len(s.GetDevices()) > 0 {
 		add(logv1.Capability_CAPABILITY_DEVICES, "spec.devices")
 	}

@@ -1,6 +1,7 @@
 package vmspec
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -45,7 +46,7 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 		return invalidField("spec", text.SpecMissing)
 	}
 	if c := spec.GetContainer(); c != nil {
-		if err := checkContainer(c); err != nil {
+		if err := cmp.Or(checkContainer(c), checkProgramMemory(spec), checkTmpfsPoints("spec.container.guest", c.GetGuest(), spec)); err != nil {
 			return err
 		}
 		spec = withPlaceholderImage(spec)

@@ -71,6 +71,9 @@ func (ck *artifactsChecker) checkReferences(w *env, v *cluster.State) {
 	for _, k := range v.Kernels() {
 		needed[k.Kernel.Digest]++
 		needed[k.Initrd.Digest]++
+		if k.Modules != nil {
+			needed[k.Modules.Digest]++
+		}
 	}
 	deletes := slices.ContainsFunc(w.clients.History, func(op *client.Operation) bool { return op.Command.GetDeleteImage() != nil })
 	for _, a := range world.SortedValues(kept) {

@@ -327,7 +327,7 @@ func healthMismatch(vm *logv1.VM, g *world.Guest) string {
 	want := logv1.HealthState_HEALTH_STATE_HEALTHY
 	if g.Unhealthy {
 		want = logv1.HealthState_HEALTH_STATE_UNHEALTHY
-		if vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER {
+		if vm.Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER && vm.Spec.Health.GetCommand() == nil {
 			return "is sick, and runs on"
 		}
 	}

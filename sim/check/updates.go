@@ -92,7 +92,7 @@ func (ck *updatesChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	}
 	w.checks["updates"]++
 	require(vmspec.ValidateVM(is.Name, is.WrittenSpec) == nil, asWritten, "the spec is invalid")
-	require(hasDefaults(is.WrittenSpec, is.Spec), asWritten, "a value is neither written nor the default")
+	require(newest.HasDefaults(is.WrittenSpec, is.Spec), asWritten, "a value is neither written nor the default")
 	require(is.Spec.GetNixos() == nil || proto.Equal(is.Pins, pins), asWritten, "the pins are wrong")
 	if was == nil {
 		return
@@ -145,19 +145,4 @@ func hasUpdate(before, after *logv1.VMSpec, op *logv1.UpdateVMOp) bool {
 		}
 	}
 	return true
-}
-
-// hasDefaults reports whether spec has the written values, and otherwise the defaults of docs/vms.md.
-func hasDefaults(written, spec *logv1.VMSpec) bool {
-	flake, h, full := written.GetFlake().GetConfig(), written.Health, spec.Health
-	grace := uint32(20_000)
-	if written.GetNixos() != nil || written.GetFlake() != nil {
-		grace = 150_000
-	}
-	return spec.Vcpus == cmp.Or(written.Vcpus, flake.GetVcpus(), 1) && spec.MemoryMib == cmp.Or(written.MemoryMib, flake.GetMemoryMib(), 512) &&
-		spec.Restart == cmp.Or(written.Restart, logv1.RestartPolicy_RESTART_POLICY_ALWAYS) &&
-		spec.OnUpdate == cmp.Or(written.OnUpdate, logv1.OnUpdate_ON_UPDATE_NEXT_START) &&
-		spec.StopGraceMs == cmp.Or(written.StopGraceMs, grace) && spec.Prebuild == written.Prebuild &&
-		(h == nil || full.IntervalMs == cmp.Or(h.IntervalMs, 10_000) && full.StartPeriodMs == cmp.Or(h.StartPeriodMs, 30_000) &&
-			full.HealthyThreshold == cmp.Or(h.HealthyThreshold, 1) && full.UnhealthyThreshold == cmp.Or(h.UnhealthyThreshold, 3))
 }

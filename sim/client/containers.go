@@ -2,7 +2,9 @@ package client
 
 import (
 	"fmt"
+	"math/rand/v2"
 
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 )
@@ -27,7 +29,7 @@ func (c *client) useContainers() {
 	case n < 8:
 		file := File(FileName(r.IntN(max(c.workload.Files, 1))))
 		cmd.Op = &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{
-			Version: fmt.Sprint("6.", r.IntN(20)), Kernel: file, Initrd: file,
+			Version: fmt.Sprint("6.", r.IntN(20)), Kernel: file, Initrd: file, Modules: chance.Pick(r, nil, File(FileName(0))),
 		}}}
 	case n < 10:
 		cmd.Op = &logv1.Command_DeleteImage{DeleteImage: &logv1.DeleteImageOp{Name: chance.Pick(r, "app:2", "sha256:"+imageFile(0).Digest)}}
@@ -82,5 +84,15 @@ func (c *client) drawContainer(tag string) *logv1.VMSpec {
 	if c.workload.Copies > 0 {
 		s.Copies = c.drawCopies()
 	}
+	if r.IntN(2) == 0 {
+		s.Health = drawCommandCheck(r)
+	}
 	return s
+}
+
+func drawCommandCheck(r *rand.Rand) *logv1.Health {
+	h := vmspec.CommandCheck("/check")
+	h.IntervalMs, h.TimeoutMs, h.UnhealthyThreshold = uint32(chance.Uniform(r, 1000, 5000)), uint32(chance.Uniform(r, 100, 2000)), uint32(r.IntN(3))
+	h.StartPeriodMs, h.StartIntervalMs = chance.Pick[uint32](r, 0, 4000), chance.Pick[uint32](r, 0, 1000)
+	return h
 }

@@ -95,6 +95,13 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"references":                                     {"web:1", "db:latest"},
 	"manifest_digest":                                {File("manifest").Digest},
 	"agent":                                          {File("agent").Digest},
+	"extra_hosts":                                    {"db:10.0.0.5"},
+	"blixard.log.v1.GuestOptions.dns":                {"9.9.9.9"},
+	"cap_drop":                                       {"ALL", "NET_RAW"},
+	"cap_add":                                        {"SYS_ADMIN"},
+	"tmpfs":                                          {"/run", "/data:size=1m"},
+	"ulimits":                                        {"nofile=64:128"},
+	"sysctls":                                        {"vm.swappiness=1"},
 	"working_dir":                                    {"/srv", "/tmp"},
 }
 
@@ -247,6 +254,8 @@ func (d fieldDrawer) fillField(m protoreflect.Message, f protoreflect.FieldDescr
 	case f.FullName() == "blixard.log.v1.VMSpec.require":
 		label := chance.Pick(d.Rand, [2]string{"rack", "a"}, [2]string{"rack", "b"}, [2]string{"name", chance.Pick(d.Rand, d.w.Machines...).Name})
 		m.Mutable(f).Map().Set(protoreflect.ValueOfString(label[0]).MapKey(), protoreflect.ValueOfString(label[1]))
+	case f.FullName() == "blixard.log.v1.ContainerConfig.health":
+		m.Set(f, protoreflect.ValueOfMessage(vmspec.CommandCheck("/check").ProtoReflect()))
 	case f.IsMap():
 		m.Mutable(f).Map().Set(protoreflect.ValueOfString(chance.Pick(d.Rand, "a", "b")).MapKey(), d.drawScalar(f.MapValue()))
 	case f.IsList() && f.Message() != nil:
@@ -343,6 +352,10 @@ func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
 	s.Warm = false // it writes a layer
 	c := &logv1.ContainerImage{Reference: chance.Pick(d.Rand, vocabulary["reference"]...), Args: []string{"serve"}, SizeMib: 1024}
 	s.Source = &logv1.VMSpec_Container{Container: c}
+	if d.IntN(2) == 0 {
+		s.Health, c.Guest = drawCommandCheck(d.Rand), &logv1.GuestOptions{}
+		d.fillMessage(c.Guest.ProtoReflect())
+	}
 	for i := range s.Volumes {
 		s.Volumes[i].MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))
 	}

@@ -141,6 +141,19 @@ func unhealthyGuest(s *sim.Story) {
 	}
 }
 
+// The command of a health check fails. The VM must be shown as unhealthy, and continue.
+func failingCommandCheck(s *sim.Story) {
+	s.UploadImage()
+	spec := sim.ImageVM()
+	spec.Health = probedVM().Health
+	spec.Health.Probe = &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: []string{"/check"}}}
+	s.MustDo(client.Create, "a", spec)
+	_, host := s.AwaitRunning("a")
+	s.Inject(fault.GuestSick{Node: host.Number()})
+	s.Until("a is unhealthy", 20*time.Second, func() bool { return healthOf(s, "a") == logv1.HealthState_HEALTH_STATE_UNHEALTHY })
+	s.Wait(time.Minute)
+}
+
 // A daemon is paused repeatedly, for less than its lease. The VM must not be restarted.
 func stalledHost(s *sim.Story) {
 	s.MustDo(client.Create, "a", probedVM())

@@ -16,6 +16,10 @@ var hostBugs = []Mutant{
 		Name: "StalledIsUnhealthy", What: "a probe during which the host was paused counts against the VM",
 		Caught: []string{unwell}, Story: stalledHost,
 	},
+	{
+		Name: "CommandCheckRestarts", What: "a VM is restarted because the command of its health check fails",
+		Caught: []string{undisturbed}, Story: failingCommandCheck,
+	},
 	// Drains.
 	{
 		Name: "DrainWithoutRoom", What: "a drain stops a VM that fits on no other host",

@@ -1,6 +1,7 @@
 package world
 
 import (
+	"math"
 	"time"
 
 	"github.com/blixard/blixard/core"
@@ -55,7 +56,9 @@ func (d *Daemon) finishProbe(p probe) {
 // first success. Failures that the host may have caused never count.
 func (g *Guest) countProbe(h *logv1.Health, d vmm.Done) {
 	const late = int64(time.Second) // the daemon may get the result this much later
-	g.FailureThreshold = h.GetUnhealthyThreshold()
+	if g.FailureThreshold = h.GetUnhealthyThreshold(); h.GetCommand() != nil {
+		g.FailureThreshold = math.MaxUint32 // a command only reports
+	}
 	switch {
 	case d.Err == "":
 		g.FailedProbes, g.answered = 0, true

@@ -13,7 +13,38 @@ import (
 const (
 	RootDisk  = "root"
 	LayerDisk = "layer"
+	// ModulesDisk is optional, and has the kernel's modules.
+	ModulesDisk = "kernel-modules"
 )
+
+// SharedDisks returns the disks of an image for which all VMs of a host read the same file.
+func SharedDisks(i *logv1.Image) (list []*logv1.Disk) {
+	for _, d := range i.GetDisks() {
+		if i.Program != nil && d.Source != nil && d.ReadOnly && (d.Name == RootDisk || d.Name == ModulesDisk) {
+			list = append(list, d)
+		}
+	}
+	return list
+}
+
+// KernelOf returns the files of the kernel that a VM with a program boots.
+func KernelOf(i *logv1.Image) *logv1.GuestKernel {
+	k := &logv1.GuestKernel{Kernel: i.GetKernel(), Initrd: i.GetInitrd()}
+	for _, d := range SharedDisks(i) {
+		if d.Name == ModulesDisk {
+			k.Modules = d.Source
+		}
+	}
+	return k
+}
+
+// KernelFiles returns the artifacts of a kernel.
+func KernelFiles(k *logv1.GuestKernel) []*logv1.Artifact {
+	if k.Modules == nil {
+		return []*logv1.Artifact{k.Kernel, k.Initrd}
+	}
+	return []*logv1.Artifact{k.Kernel, k.Initrd, k.Modules}
+}
 
 // LayerMiB returns the size of an image's writable layers. The files grow as the guest writes, so
 // hosts overcommit this space.

@@ -1,0 +1,54 @@
+package vmspec
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestGuestOptionsHaveSyntax(t *testing.T) {
+	for _, f := range []form{
+		vmForm(t, ".container.guest", `container {reference: "web" guest {%s}}`),
+		vmForm(t, ".image.program.guest", "image {"+agent+rootDisk+layerDisk+`program {argv: "sh" guest {%s}}}`),
+	} {
+		for field, values := range map[string][]any{ // the error, a valid value, and invalid ones
+			"extra_hosts": {text.ExtraHostInvalid, "db:host-gateway", "db", "db:x", "a b:10.0.0.1", "db:fe80::1%a\nb"},
+			"dns":         {text.NameServerInvalid, "::1", "dns.example"},
+			"dns_search":  {text.GuestNameInvalid, ".", "", "a\nb"},
+			"dns_options": {text.WordInvalid, "ndots:2", "", "a\nb"},
+			"tmpfs":       {text.TmpfsInvalid, "/dev/shm:size=10%", "run", "/run:bind", "/run:size=lots"},
+			"ulimits":     {text.UlimitInvalid, "core=-1", "core", "none=1", "core=2:1", "core=-1:1", "core=-2"},
+			"groups":      {text.WordInvalid, "audio", "", "a:b"},
+			"cap_drop":    {text.CapabilityInvalid, "all", "NONE"},
+			"cap_add":     {text.CapabilityInvalid, "CAP_KILL", ""},
+			"sysctls":     {text.SysctlInvalid, "net.ipv4.tcp_rmem=1 2 3", "vm.a", "../a.b=1"},
+		} {
+			list := f.subForm("."+field+"[0]", field+": %q")
+			list.wantValid(values[1])
+			list.wantInvalid(values[0].(*text.Template), values[2:]...)
+		}
+		f.subForm(".hostname", "hostname: %q").wantSyntax(text.GuestNameInvalid, `[\w.-]*`, 64, "web.example")
+		f.atField(".groups").wantAtMost(64, `groups: "#"`)
+		f.atField(".tmpfs[1]").wantError(`tmpfs: ["/run", "/run/:ro"]`, text.MountPointTaken, "/run")
+		f.atField(".tmpfs[0]").wantError(`tmpfs: "/proc"`, text.MountPointReserved, "/proc")
+	}
+}
+
+func TestProgramMemoryHasLimits(t *testing.T) {
+	vmForm(t, ".memory_mib", `container {reference: "web"} vcpus: 256 memory_mib: %d`).wantRange(text.SizeOutOfRange, 6, 15<<20)
+}
+
+func TestHealthCheckInheritsFromImage(t *testing.T) {
+	image := ImageCheck([]string{"image"}, 1, 2e9, 1e18, 0, 5)
+	const times = ` timeout_ms: 2000 start_period_ms: 86400000 unhealthy_threshold: 5`
+	for spec, want := range map[string]string{
+		``:                       `command {argv: "image"} interval_ms: 100` + times,
+		`interval_ms: 700`:       `command {argv: "image"} interval_ms: 700` + times,
+		`command {argv: "spec"}`: `command {argv: "spec"} interval_ms: 100` + times,
+		`process {}`:             `process {}`,
+	} {
+		wantEqual(t, inheritHealth(parseText[*logv1.Health](t, spec), image), parseText[*logv1.Health](t, want))
+	}
+	wantEqual(t, ValidateContainer("config", &logv1.ContainerConfig{Health: image}), nil)
+}

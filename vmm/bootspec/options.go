@@ -1,0 +1,149 @@
+package bootspec
+
+import (
+	"math"
+	"net/netip"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// The parsers of the lists in GuestOptions. Each reports whether its text is valid.
+
+// HostGateway stands for the gateway of a VM in an extra host.
+const HostGateway = "host-gateway"
+
+var hostName = regexp.MustCompile(`^[\w.-]{1,253}$`)
+
+// IsHostName reports whether a name can be written to /etc/hosts and /etc/resolv.conf.
+func IsHostName(name string) bool { return hostName.MatchString(name) }
+
+// IsAddress reports whether a text is an IP address without a zone.
+func IsAddress(text string) bool {
+	a, err := netip.ParseAddr(text)
+	return err == nil && a.Zone() == ""
+}
+
+// ParseExtraHost parses NAME:ADDRESS or NAME=ADDRESS.
+func ParseExtraHost(text string) (name, address string, ok bool) {
+	if name, address, ok = strings.Cut(text, "="); !ok {
+		name, address, _ = strings.Cut(text, ":")
+	}
+	address = strings.Trim(address, "[]")
+	return name, address, IsHostName(name) && (address == HostGateway || IsAddress(address))
+}
+
+// limitNames are the names of limits, in the order of their numbers in Linux.
+var limitNames = strings.Fields("cpu fsize data stack core rss nproc nofile memlock as locks sigpending msgqueue nice rtprio rttime")
+
+// ParseUlimit parses NAME=SOFT[:HARD], and returns the arguments of setrlimit(2).
+func ParseUlimit(text string) (resource int, soft, hard uint64, ok bool) {
+	name, values, _ := strings.Cut(text, "=")
+	low, high, both := strings.Cut(values, ":")
+	if !both {
+		high = low
+	}
+	s, err1 := strconv.ParseInt(low, 10, 64)
+	h, err2 := strconv.ParseInt(high, 10, 64)
+	resource, soft, hard = slices.Index(limitNames, name), uint64(s), uint64(h) // -1 becomes RLIM_INFINITY
+	return resource, soft, hard, resource >= 0 && err1 == nil && err2 == nil && min(s, h) >= -1 && soft <= hard
+}
+
+// capabilityNames are in the order of their numbers in Linux.
+var capabilityNames = []string{
+	"CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP", "LINUX_IMMUTABLE",
+	"NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW", "IPC_LOCK", "IPC_OWNER", "SYS_MODULE", "SYS_RAWIO", "SYS_CHROOT", "SYS_PTRACE",
+	"SYS_PACCT", "SYS_ADMIN", "SYS_BOOT", "SYS_NICE", "SYS_RESOURCE", "SYS_TIME", "SYS_TTY_CONFIG", "MKNOD", "LEASE", "AUDIT_WRITE",
+	"AUDIT_CONTROL", "SETFCAP", "MAC_OVERRIDE", "MAC_ADMIN", "SYSLOG", "WAKE_ALARM", "BLOCK_SUSPEND", "AUDIT_READ", "PERFMON", "BPF",
+	"CHECKPOINT_RESTORE",
+}
+
+const (
+	allCapabilities    = math.MaxUint64
+	dockerCapabilities = 0xa80425fb
+)
+
+// CapabilityMask returns the bits of capabilities such as NET_RAW, cap_net_raw or ALL. An unknown name has none.
+func CapabilityMask(names ...string) (mask uint64) {
+	for _, name := range names {
+		if name = strings.ToUpper(name); name == "ALL" {
+			return allCapabilities
+		}
+		if i := slices.Index(capabilityNames, strings.TrimPrefix(name, "CAP_")); i >= 0 {
+			mask |= 1 << i
+		}
+	}
+	return mask
+}
+
+// DroppedCapabilities returns the bits of the capabilities that a program lacks.
+func DroppedCapabilities(drop, add []string) uint64 {
+	switch dropped, added := CapabilityMask(drop...), CapabilityMask(add...); {
+	case dropped == 0 || added == allCapabilities:
+		return dropped
+	default:
+		return ^(dockerCapabilities&^dropped | added)
+	}
+}
+
+var sysctl = regexp.MustCompile(`^([\w-]+(?:\.[\w-]+)+)=([ -~]*)$`)
+
+// ParseSysctl parses NAME=VALUE.
+func ParseSysctl(text string) (name, value string, ok bool) {
+	if m := sysctl.FindStringSubmatch(text); m != nil {
+		return m[1], m[2], true
+	}
+	return "", "", false
+}
+
+// The flags of mount(2).
+const (
+	mountReadOnly = 1 << 0
+	mountNoSUID   = 1 << 1
+	mountNoDev    = 1 << 2
+	mountNoExec   = 1 << 3
+	mountSync     = 1 << 4
+	mountNoAtime  = 1 << 10
+	mountNoDirs   = 1 << 11
+	mountRelatime = 1 << 21
+	mountStrict   = 1 << 24
+)
+
+// mountFlags has the flags that each option sets and clears.
+var mountFlags = map[string]struct{ set, clear uint32 }{
+	"defaults": {}, "private": {}, "rprivate": {},
+	"ro": {set: mountReadOnly}, "rw": {clear: mountReadOnly}, "nosuid": {set: mountNoSUID}, "suid": {clear: mountNoSUID},
+	"nodev": {set: mountNoDev}, "dev": {clear: mountNoDev}, "noexec": {set: mountNoExec}, "exec": {clear: mountNoExec},
+	"sync": {set: mountSync}, "async": {clear: mountSync}, "noatime": {set: mountNoAtime}, "atime": {clear: mountNoAtime},
+	"nodiratime": {set: mountNoDirs}, "diratime": {clear: mountNoDirs}, "relatime": {set: mountRelatime}, "norelatime": {clear: mountRelatime},
+	"strictatime": {set: mountStrict}, "nostrictatime": {clear: mountStrict},
+}
+
+var tmpfsOption = regexp.MustCompile(`^((size|nr_blocks|nr_inodes)=\d+[kKmMgGtT]?|size=\d+%|mode=[0-7]{1,5}|[ug]id=\d+)$`)
+
+// ParseTmpfs parses PATH[:OPTIONS], and returns the arguments of mount(2). The defaults are Docker's.
+func ParseTmpfs(text string) (dir string, flags uint32, data string, ok bool) {
+	dir, options, _ := strings.Cut(text, ":")
+	flags = mountNoSUID | mountNoDev | mountNoExec
+	var others []string
+	for _, option := range strings.FieldsFunc(options, func(r rune) bool { return r == ',' }) {
+		if f, known := mountFlags[option]; known {
+			flags = flags&^f.clear | f.set
+		} else if tmpfsOption.MatchString(option) {
+			others = append(others, option)
+		} else {
+			return "", 0, "", false
+		}
+	}
+	return path.Clean(dir), flags, strings.Join(others, ","), path.IsAbs(dir)
+}
+
+// HasTmpfs reports whether one of the tmpfs of GuestOptions is at a path.
+func HasTmpfs(tmpfs []string, at string) bool {
+	return slices.ContainsFunc(tmpfs, func(text string) bool {
+		dir, _, _, _ := ParseTmpfs(text)
+		return dir == at
+	})
+}

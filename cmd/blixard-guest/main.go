@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/vmm/guest/agent"
 	"github.com/blixard/blixard/vmm/guest/boot"
 	"github.com/blixard/blixard/vmm/guest/container"
+	"github.com/blixard/blixard/vmm/guest/modprobe"
 	"github.com/blixard/blixard/vmm/guest/pid1"
 )
 
@@ -27,12 +28,17 @@ func main() {
 	case name == pid1.ServiceName:
 		runService()
 		os.Exit(1)
+	case name == modprobe.Name && len(os.Args) > 1: // the kernel calls "modprobe -q -- NAME"
+		if modprobe.Load(container.ModulesDir, os.Args[len(os.Args)-1]) != nil {
+			os.Exit(1)
+		}
+		return
+	case name == launcherName || name == initName:
+		runLauncher()
+		os.Exit(agent.ExitFailed)
 	case os.Getpid() != 1:
 		fmt.Fprintf(os.Stderr, "%s is the init of a Blixard guest: it runs as PID 1 inside a microVM, and does nothing elsewhere\n", name)
 		os.Exit(127)
-	case name == launcherName:
-		runLauncher()
-		os.Exit(agent.ExitFailed)
 	}
 	out, cmdline := pid1.Mount()
 	params, err := boot.Parse(cmdline)

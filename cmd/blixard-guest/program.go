@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"strconv"
 	"strings"
@@ -45,13 +46,17 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	_, _ = printk.WriteAt([]byte("4"), 0)                               // the log shows errors from now on, such as a lack of memory
 	interfaces := new(pid1.Interfaces)
 	_, netErr := interfaces.Configure(append(p.Nets.List(), pid1.Loopback))
-	used, err := c.Enter(p)
+	_ = os.RemoveAll("/modules") // they are loaded, and their files use memory
+	used, err := c.Enter(p, func(err error) { fmt.Fprintf(log, "blixard: warning: %v\n", err) })
 	pid1.MarkTime("image mounted")
 
-	ns, program := &namespace{ready: make(chan struct{})}, agent.NewMain(log)
-	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname, "container=blixard"}, c.Env...), Dir: c.Dir, User: c.User}
+	ns, program := &namespace{ready: make(chan struct{}), options: c.Options}, agent.NewMain(log)
+	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname}, c.Env...), Dir: c.Dir, User: c.User, Groups: c.Groups}
+	if name := filepath.Base(c.Argv[0]); name == "init" || name == "systemd" {
+		command.Env = append([]string{"container=blixard"}, command.Env...) // systemd before version 248 ignores /.dockerenv
+	}
 	go pid1.ServeAgent(out, p, &agent.Server{
-		Defaults: command, Start: ns.startInside, Main: program, Restored: refresher(interfaces), Freezer: pid1.FileSystems{Hidden: c.Layer()},
+		Defaults: command, Start: ns.startInside, Main: program, Restored: refresher(c, interfaces), Freezer: pid1.FileSystems{Hidden: c.Layer()},
 	})
 	if c.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
@@ -72,6 +77,7 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	default:
 		context.AfterFunc(stopping, func() { ns.stopInit(c) })
 		exit = program.Run(command, ns.startInit)
+		exit.OutOfMemory = stopping.Err() == nil && container.KilledForMemory()
 	}
 	c.Leave()
 	switch ns.endSignal() { // reboot(2) reports its command to the parent of a PID namespace
@@ -92,12 +98,15 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 }
 
 // refresher returns what updates a restored guest. A clone has another name and other addresses.
-func refresher(interfaces *pid1.Interfaces) func(agent.Restored) (time.Duration, error) {
+func refresher(c *container.Config, interfaces *pid1.Interfaces) func(agent.Restored) (time.Duration, error) {
 	return func(r agent.Restored) (time.Duration, error) {
+		if c.FixedHostname {
+			r.Name = ""
+		}
 		step, err := pid1.RefreshAfterRestore(r)
 		changed, netErr := interfaces.Configure(r.Nets)
 		if len(changed) > 0 {
-			err = errors.Join(err, container.WriteNames(r.Name, r.Nets))
+			err = errors.Join(err, c.UpdateNames(r.Name, r.Nets))
 		}
 		return step, errors.Join(err, netErr)
 	}
@@ -106,49 +115,23 @@ func refresher(interfaces *pid1.Interfaces) func(agent.Restored) (time.Duration,
 // namespace is the PID namespace of a container image. The image's program is process 1 there, which
 // systemd requires. When it exits, the kernel kills all other processes in the namespace.
 type namespace struct {
-	ready chan struct{} // closed when init runs
-	init  *exec.Cmd
-	file  *os.File
-}
-
-// launcherName is the name under which this program prepares a namespace from the inside.
-const launcherName = "blixard-launcher"
-
-// launch is the first argument of the launcher. The others are those of the program.
-type launch struct {
-	Path string
-	User *syscall.Credential
+	ready   chan struct{} // closed when init runs
+	init    *exec.Cmd
+	file    *os.File
+	options container.Options
 }
 
 // startInit starts the first process. Only a process in the namespace can mount its /proc, so the
 // launcher runs first.
 func (n *namespace) startInit(cmd *exec.Cmd) error {
-	// The limit of open files that images expect from Docker.
-	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: 1 << 20, Max: 1 << 20}); err != nil {
-		return err
-	}
-	path := cmd.Path
-	order, err := json.Marshal(launch{path, cmd.SysProcAttr.Credential})
-	if err != nil {
-		return err
-	}
-	failures, w, err := os.Pipe()
-	if err != nil {
-		return err
-	}
-	defer failures.Close()
 	outerProc, err := os.Open("/proc")
 	if err != nil {
 		return err
 	}
 	defer outerProc.Close()
-	cmd.Path, cmd.Args = "/proc/self/exe", append([]string{launcherName, string(order)}, cmd.Args...)
-	cmd.SysProcAttr.Credential, cmd.SysProcAttr.Cloneflags, cmd.ExtraFiles = nil, unix.CLONE_NEWPID, []*os.File{w}
-	if err := cmp.Or(cmd.Start(), w.Close()); err != nil {
+	cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWPID
+	if err := startLauncher(cmd, launch{First: true, Init: n.options.Init, Limits: n.options.Limits}); err != nil {
 		return err
-	}
-	if errno, _ := io.ReadAll(failures); len(errno) > 0 {
-		return fmt.Errorf("%s: %w", path, syscall.Errno(errno[0]))
 	}
 	if fd, err := unix.Openat(int(outerProc.Fd()), fmt.Sprintf("%d/ns/pid", cmd.Process.Pid), unix.O_RDONLY|unix.O_CLOEXEC, 0); err == nil {
 		n.file = os.NewFile(uintptr(fd), "PID namespace")
@@ -157,27 +140,6 @@ func (n *namespace) startInit(cmd *exec.Cmd) error {
 	close(n.ready)
 	pid1.MarkTime("program started")
 	return nil
-}
-
-// runLauncher executes the program, or writes an errno to descriptor 3.
-func runLauncher() {
-	const failures = 3
-	syscall.CloseOnExec(failures)
-	var l launch
-	err := cmp.Or(json.Unmarshal([]byte(os.Args[1]), &l), unix.Mount("proc", "/proc", "proc", 0, ""))
-	if u := l.User; u != nil && err == nil {
-		var groups []int
-		for _, g := range u.Groups {
-			groups = append(groups, int(g))
-		}
-		err = cmp.Or(syscall.Setgroups(groups), syscall.Setgid(int(u.Gid)), syscall.Setuid(int(u.Uid)))
-	}
-	if err == nil {
-		err = syscall.Exec(l.Path, os.Args[2:], os.Environ())
-	}
-	errno := syscall.EINVAL
-	errors.As(err, &errno)
-	_, _ = unix.Write(failures, []byte{byte(errno)})
 }
 
 // startInside starts another process in the namespace, as soon as that exists.
@@ -190,7 +152,11 @@ func (n *namespace) startInside(cmd *exec.Cmd) error {
 			started <- fmt.Errorf("enter the namespace of the main program: %v", err)
 			return
 		}
-		started <- cmd.Start()
+		if limits := n.options.Limits; limits.IsZero() {
+			started <- cmd.Start()
+		} else {
+			started <- startLauncher(cmd, launch{Limits: limits})
+		}
 	}()
 	return <-started
 }

@@ -218,11 +218,12 @@ func (s imageService) storeContainer(ctx context.Context, i *oci.Image, referenc
 	if err != nil {
 		return nil, err
 	}
-	c := i.Config
+	c, h := i.Config, i.Config.Health
 	resp, err := s.changes.Submit(ctx, "",
 		&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{
 			References: references, ManifestDigest: i.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
 			Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes,
+			Health: vmspec.ImageCheck(h.Argv, h.Interval, h.Timeout, h.StartPeriod, h.StartInterval, h.Retries),
 		}}}})
 	return resp.GetArtifact(), err
 }

@@ -95,7 +95,10 @@ func (s *Images) storeKernel(ctx context.Context, k *hostkernel.Packed) (err err
 	for _, f := range []struct {
 		data []byte
 		to   **logv1.Artifact
-	}{{k.Kernel, &next.Kernel}, {k.Initrd, &next.Initrd}} {
+	}{{k.Kernel, &next.Kernel}, {k.Initrd, &next.Initrd}, {k.Modules, &next.Modules}} {
+		if f.data == nil {
+			continue
+		}
 		sum := sha256.Sum256(f.data)
 		if *f.to, err = s.storeFile(ctx, bytes.NewReader(f.data), hex.EncodeToString(sum[:]), uint64(len(f.data))); err != nil {
 			return err

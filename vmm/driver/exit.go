@@ -16,6 +16,7 @@ import (
 // The values of vmm.Exit.Reason.
 const (
 	Exited          = "Exited"      // the guest or program exited
+	OutOfMemory     = "OutOfMemory" // the program failed after its guest had killed a process for lack of memory
 	Rebooted        = vmm.Rebooted  // the guest requested a reboot
 	Crashed         = "Crashed"     // the hypervisor failed, or got an unexpected signal
 	Panicked        = "Panicked"    // the guest's kernel panicked
@@ -109,6 +110,10 @@ func (d Dir) ProgramExit() *vmm.Exit {
 		return &vmm.Exit{
 			Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program did not start: %.300s", agent.Printable(exit.Message)),
 		}
+	}
+	if exit.OutOfMemory && exit.Code != 0 {
+		return &vmm.Exit{Code: int32(exit.Code), Reason: OutOfMemory, Message: fmt.Sprintf(
+			"the guest's kernel killed a process for lack of memory, and the program ended with exit code %d", exit.Code)}
 	}
 	return &vmm.Exit{Code: int32(exit.Code), Reason: Exited, Message: fmt.Sprintf("the program ended with exit code %d", exit.Code)}
 }

@@ -1,4 +1,4 @@
-package runner
+package driver
 
 import (
 	"io"
@@ -9,15 +9,14 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/guest/container"
 )
 
-// withProgram gives a VM an initrd of its own, if the agent in it is to start a program: a copy of
+// AddProgram gives a VM an initrd of its own, if the agent in it is to start a program: a copy of
 // the one in the spec, and an archive behind it. The kernel unpacks both.
-func withProgram(a *logv1.Assignment, b *driver.Boot) error {
+func AddProgram(a *logv1.Assignment, b *Boot) error {
 	if a.GetSpec().GetImage().GetProgram() == nil {
 		return nil
 	}
@@ -26,7 +25,7 @@ func withProgram(a *logv1.Assignment, b *driver.Boot) error {
 		return err
 	}
 	defer from.Close()
-	path := filepath.Join(b.Dir.State, driver.ProgramFile)
+	path := filepath.Join(b.Dir.State, ProgramFile)
 	to, err := durable.Create(path, 0o600)
 	if err != nil {
 		return err
@@ -69,6 +68,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 			c.Mounts = append(c.Mounts, container.Mount{Share: s.Tag, Path: s.MountPoint, ReadOnly: s.ReadOnly})
 		}
 	}
+	applyGuestOptions(c, p.Guest)
 	slices.SortStableFunc(c.Mounts, func(a, b container.Mount) int { return len(a.Path) - len(b.Path) }) // parents first
 	return c
 }

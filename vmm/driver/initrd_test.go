@@ -1,4 +1,4 @@
-package runner
+package driver
 
 import (
 	"bytes"
@@ -12,7 +12,6 @@ import (
 	"github.com/cavaliergopher/cpio"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/guest/container"
 )
@@ -28,7 +27,7 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	if err := os.WriteFile(shared, append(initrd.Bytes(), 0), 0o600); err != nil { // of an odd length
 		t.Fatal(err)
 	}
-	b := driver.Boot{Initrd: shared, Dir: driver.Dir{State: dir}}
+	b := Boot{Initrd: shared, Dir: Dir{State: dir}}
 	a := &logv1.Assignment{Name: "web", Spec: &logv1.VMSpec{
 		Source: &logv1.VMSpec_Image{Image: &logv1.Image{Program: &logv1.Program{Argv: []string{"nginx", "-g", "daemon off;"}, Env: map[string]string{"B": "2", "A": "1"}, User: "www"}}},
 		Volumes: []*logv1.VolumeMount{
@@ -36,7 +35,7 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 		},
 		Shares: []*logv1.Share{{Tag: "www", MountPoint: "/www"}},
 	}}
-	if err := withProgram(a, &b); err != nil {
+	if err := AddProgram(a, &b); err != nil {
 		t.Fatal(err)
 	}
 	data, err := os.ReadFile(b.Initrd)
@@ -70,8 +69,8 @@ func TestProgramConfigIsAppendedToInitrd(t *testing.T) {
 	}
 
 	// Other VMs share the initrd.
-	b = driver.Boot{Initrd: shared}
-	if err := withProgram(&logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{}}}}, &b); err != nil || b.Initrd != shared {
+	b = Boot{Initrd: shared}
+	if err := AddProgram(&logv1.Assignment{Spec: &logv1.VMSpec{Source: &logv1.VMSpec_Image{Image: &logv1.Image{}}}}, &b); err != nil || b.Initrd != shared {
 		t.Errorf("%s, %v", b.Initrd, err)
 	}
 }

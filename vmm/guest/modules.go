@@ -52,7 +52,7 @@ func FindModules(dir fs.FS) ([]Module, error) {
 		if !ok {
 			continue
 		}
-		data, err := readModule(dir, p)
+		data, err := ReadModule(dir, p)
 		if err != nil {
 			return nil, fmt.Errorf("read kernel module %s: %w", p, err)
 		}
@@ -118,7 +118,8 @@ func ModuleName(file string) string {
 
 func canonicalName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 
-func readModule(dir fs.FS, p string) ([]byte, error) {
+// ReadModule returns the content of a module's file, not compressed.
+func ReadModule(dir fs.FS, p string) ([]byte, error) {
 	data, err := fs.ReadFile(dir, p)
 	if err != nil {
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
@@ -125,5 +127,22 @@ func TestConsoleWritersShareConnection(t *testing.T) {
 	case <-conns:
 	case <-time.After(waitTimeout):
 		t.Error("no new connection after one had ended")
+	}
+}
+
+func TestCommandCheckReportsEndOfOutput(t *testing.T) {
+	t.Parallel()
+	g := newGuestAgent(t)
+	a := new(Agents)
+	defer a.Close()
+	for script, want := range map[string]string{
+		"cat":                               "<nil>",
+		"exit 2":                            "the command ended with exit code 2",
+		"printf '%9999s\\033no' >&2; false": "the command ended with exit code 1:  no",
+	} {
+		h := &logv1.Health{Probe: &logv1.Health_Command{Command: &logv1.CommandProbe{Argv: []string{"sh", "-c", script}}}}
+		if err := a.CheckHealth(t.Context(), h, g.at, nil); fmt.Sprint(err) != want {
+			t.Errorf("%s: got %v, want %s", script, err, want)
+		}
 	}
 }

@@ -1,21 +1,24 @@
 package guestconn
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"strconv"
+	"strings"
 	"syscall"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
 // Dialer opens a connection to a guest, like net.Dialer.DialContext.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
-// CheckHealth runs one agent, TCP or HTTP check, and returns nil if the guest is healthy.
+// CheckHealth runs one check, and returns nil if the guest is healthy.
 func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string, dial Dialer) error {
 	if (h.GetTcp() != nil || h.GetHttp() != nil) && h.GetTcp().GetHost()+h.GetHttp().GetHost() == "" { // which would mean this host
 		return errors.New("the cluster has not chosen the VM's address: give the health check a host")
@@ -23,6 +26,8 @@ func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string, d
 	switch p := h.GetProbe().(type) {
 	case *logv1.Health_Agent:
 		return a.Ping(ctx, run)
+	case *logv1.Health_Command:
+		return a.WithConn(ctx, run, func(c *agent.Client) error { return probeCommand(ctx, c, p.Command.Argv) })
 	case *logv1.Health_Tcp:
 		c, err := dial(ctx, "tcp", net.JoinHostPort(p.Tcp.Host, strconv.FormatUint(uint64(p.Tcp.Port), 10)))
 		if err == nil {
@@ -33,6 +38,39 @@ func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string, d
 		return probeHTTP(ctx, p.Http, dial)
 	}
 	return fmt.Errorf("this version does not support the probe %T: %w", h.GetProbe(), errHostSide)
+}
+
+// ErrNoCommand marks a check whose command the agent has not started, perhaps because the guest still boots.
+var ErrNoCommand = errors.New("the guest did not start the command")
+
+func probeCommand(ctx context.Context, c *agent.Client, argv []string) error {
+	var exit agent.Exit
+	var output tail
+	started := false
+	s, err := c.Exec(ctx, agent.Command{Argv: argv})
+	if err == nil {
+		_ = s.CloseInput() // Wait returns the error
+		exit, err = s.Wait(agent.Output{Started: func() error { started = true; return nil }, Stdout: &output, Stderr: &output})
+	}
+	switch text := agent.Printable(cmp.Or(exit.Message, strings.TrimSpace(string(output)))); {
+	case err != nil && !started:
+		return fmt.Errorf("%w: %w", ErrNoCommand, preferContextError(ctx, err))
+	case err != nil:
+		return preferContextError(ctx, err)
+	case exit.Code != 0:
+		return errors.New(strings.TrimSuffix(fmt.Sprintf("the command ended with exit code %d: %s", exit.Code, text), ": "))
+	}
+	return nil
+}
+
+// tail keeps the end of a command's output.
+type tail []byte
+
+func (t *tail) Write(p []byte) (int, error) {
+	const kept = 300
+	*t = append(*t, p...)
+	*t = (*t)[max(0, len(*t)-kept):]
+	return len(p), nil
 }
 
 // preferContextError returns ctx's error if ctx has ended, and otherwise err.

@@ -63,6 +63,7 @@ type Config struct {
 	WorkingDir   string
 	User         string
 	StopSignal   string
+	Health       Health
 	Volumes      []string
 }
 
@@ -85,6 +86,10 @@ func newImage(config []byte, architecture string) (*Image, error) {
 		Architecture: architecture, Entrypoint: c.Config.Entrypoint, Command: c.Config.Cmd, Env: map[string]string{},
 		WorkingDir: c.Config.WorkingDir, User: c.Config.User, StopSignal: c.Config.StopSignal, Volumes: slices.Sorted(maps.Keys(c.Config.Volumes)),
 	}}
+	var err error
+	if i.Config.Health, err = readHealth(config); err != nil {
+		return nil, fmt.Errorf("%w: its health check: %w", ErrInvalid, err)
+	}
 	for _, e := range c.Config.Env {
 		if k, v, ok := strings.Cut(e, "="); ok && k != "" {
 			i.Config.Env[k] = v

@@ -20,6 +20,7 @@ import (
 //   - The probe could not start.
 //   - The daemon stalled for more than a quarter of the timeout.
 //   - The host paused the guest to save its memory.
+//   - The guest may still boot, and has not started the command of the check.
 
 // runProbe executes a Probe action and reports the result.
 func (h *Host) runProbe(a vmm.Action) {
@@ -37,7 +38,8 @@ func (h *Host) runProbe(a vmm.Action) {
 		if d.Err = err.Error(); errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.ETIMEDOUT) {
 			d.Err = fmt.Sprintf("no answer within %s", timeout)
 		}
-		d.Unknown = guestconn.CausedByHost(err) || errors.Is(err, userspace.ErrNoRouter) || stall > timeout/4 || h.wasPausedSince(a.Instance.UID, start)
+		d.Unknown = guestconn.CausedByHost(err) || errors.Is(err, userspace.ErrNoRouter) || stall > timeout/4 || h.wasPausedSince(a.Instance.UID, start) ||
+			a.MayBoot && errors.Is(err, guestconn.ErrNoCommand)
 	}
 	h.sendObservation(vmm.Observed{Done: []vmm.Done{d}})
 }

@@ -146,7 +146,7 @@ func (v *vm) grantFileAccess(a vmm.Action, c driver.Command) error {
 	}
 	// Read-only files, which other VMs may also use.
 	image := a.Assignment.GetSpec().GetImage()
-	for _, artifact := range []*logv1.Artifact{image.GetKernel(), image.GetInitrd(), bootspec.RootOf(image).GetSource()} {
+	for _, artifact := range append(bootspec.KernelFiles(bootspec.KernelOf(image)), bootspec.RootOf(image).GetSource()) {
 		if artifact == nil {
 			continue
 		}

@@ -114,6 +114,18 @@ func TestTerminalHasSizeAndSignals(t *testing.T) {
 	}
 }
 
+func TestSignalSparesChildrenOfProgram(t *testing.T) {
+	s := must(connectTo(t, &Server{}).Exec(t.Context(), shell(
+		`exec 3<&0; trap 'echo stopping' TERM; (echo ready; read line <&3; exit 5) & until [ "$code" = 5 -o "$code" = 127 ]; do wait $!; code=$?; done; echo worker $code`)))
+	next := readLines(s)
+	next()
+	s.Signal("SIGTERM")
+	s.Write([]byte(next() + "\n"))
+	if got := next(); got != "worker 5" {
+		t.Error(got)
+	}
+}
+
 // The stream is full in both directions. Other streams work, and canceling still kills the program.
 func TestStalledStreamBlocksNothingElse(t *testing.T) {
 	c := connectTo(t, &Server{})

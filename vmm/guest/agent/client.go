@@ -207,7 +207,7 @@ func (s Session) Write(p []byte) (int, error) { return streamWriter{s.stream, ki
 // CloseInput ends the input.
 func (s Session) CloseInput() error { return s.stream.send(kindEOF, nil) }
 
-// Signal sends a signal such as SIGINT. The agent ignores unknown names.
+// Signal sends a signal such as SIGINT to the program, and not to its children. The agent ignores unknown names.
 func (s Session) Signal(name string) error {
 	return s.sendControl(control{Signal: fmt.Sprintf("%.20s", name)})
 }

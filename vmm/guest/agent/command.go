@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/user"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -22,9 +21,12 @@ func resolveCommand(c Command) (*exec.Cmd, error) {
 	if len(c.Argv) == 0 {
 		return nil, errors.New("the command is empty")
 	}
-	credential, home, err := lookupUser(c.User)
+	credential, home, err := lookupUser(os.DirFS("/"), c.User, c.Groups)
 	if err != nil {
 		return nil, err
+	}
+	if c.User == "" && os.Geteuid() != 0 {
+		credential = nil
 	}
 	env := []string{"PATH=" + defaultPath, "HOME=" + home}
 	if c.Terminal != nil {
@@ -61,41 +63,6 @@ func lookupProgram(cmd *exec.Cmd) (string, error) {
 		}
 	}
 	return "", fmt.Errorf("%s: %w", name, exec.ErrNotFound)
-}
-
-// lookupUser resolves USER[:GROUP] as the OCI image specification describes it (config.md, User).
-// Numbers need no entry in /etc/passwd. The credential of the empty user is nil.
-func lookupUser(spec string) (credential *syscall.Credential, home string, err error) {
-	name, group, _ := strings.Cut(cmp.Or(spec, "0"), ":")
-	u, err := user.Lookup(name)
-	if err != nil {
-		u, err = user.LookupId(name)
-	}
-	var others []string
-	if err != nil {
-		u = &user.User{Uid: name, Gid: "0", HomeDir: "/"}
-	} else if group == "" {
-		others, _ = u.GroupIds() // an image needs no /etc/group
-	}
-	if spec == "" {
-		return nil, u.HomeDir, nil
-	}
-	if g, err := user.LookupGroup(group); err == nil {
-		group = g.Gid
-	}
-	uid, err := strconv.ParseUint(u.Uid, 10, 31)
-	if err != nil {
-		return nil, "", fmt.Errorf("the user %q is not in /etc/passwd", name)
-	}
-	var gids []uint32
-	for _, g := range append([]string{cmp.Or(group, u.Gid)}, others...) {
-		gid, err := strconv.ParseUint(g, 10, 31)
-		if err != nil {
-			return nil, "", fmt.Errorf("the group %q is not in /etc/group", g)
-		}
-		gids = append(gids, uint32(gid))
-	}
-	return &syscall.Credential{Uid: uint32(uid), Gid: gids[0], Groups: gids[1:]}, u.HomeDir, nil
 }
 
 // ParseSignal returns the signal for a name such as SIGTERM, TERM, 15 or SIGRTMIN+3, or else 0.

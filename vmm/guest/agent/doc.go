@@ -84,6 +84,8 @@ type Command struct {
 	Env  []string `json:"env,omitempty"`  // NAME=VALUE, added to the default
 	Dir  string   `json:"dir,omitempty"`  // absolute
 	User string   `json:"user,omitempty"` // USER, UID, USER:GROUP or UID:GID
+	// Groups are additional groups of the user. Only the guest sets them.
+	Groups []string `json:"-"`
 	// Terminal gives the program a terminal, so that its stderr arrives as stdout.
 	Terminal *Size `json:"terminal,omitempty"`
 }
@@ -100,6 +102,8 @@ type Exit struct {
 	Code uint8 `json:"code"`
 	// Message is the reason why the program was not started; empty: it was started.
 	Message string `json:"message,omitempty"`
+	// OutOfMemory is set for a main program if the kernel has killed a process for lack of memory.
+	OutOfMemory bool `json:"out_of_memory,omitempty"`
 }
 
 // Exit codes for a program that was not started, as in Docker.

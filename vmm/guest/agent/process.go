@@ -116,12 +116,17 @@ func (p *process) resize(size *Size) {
 	}
 }
 
-func (p *process) signalGroup(signal syscall.Signal) {
+func (p *process) killGroup() {
 	select {
 	case <-p.exited: // another process may have the number now
 	default:
-		_ = unix.Kill(-p.cmd.Process.Pid, signal)
+		_ = unix.Kill(-p.cmd.Process.Pid, unix.SIGKILL)
 	}
+}
+
+// signal reaches only the process itself, which may want to end its children in its own way.
+func (p *process) signal(signal syscall.Signal) {
+	_ = p.cmd.Process.Signal(signal) // fails after the end of the process
 }
 
 // forwardInput copies the input of a stream. A terminal stays open after its end.
@@ -144,7 +149,7 @@ func (p *process) forwardControls(st *stream) {
 			_ = json.Unmarshal(payload, &c) // an empty control does nothing
 			p.resize(c.Size)
 			if signal := ParseSignal(c.Signal); signal != 0 {
-				p.signalGroup(signal)
+				p.signal(signal)
 			}
 		}
 	}

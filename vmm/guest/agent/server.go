@@ -10,7 +10,6 @@ import (
 	"io"
 	"os/exec"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/archive"
@@ -115,7 +114,7 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 		}
 	case r.Op == opUnpack:
 		err = archive.Unpack(&streamReader{stream: st}, r.Copy.Path, archive.Options{
-			Directory: r.Copy.Directory, KeepOwners: r.Copy.KeepOwners, KeepSetID: true,
+			Directory: r.Copy.Directory, KeepOwners: r.Copy.KeepOwners, Privileged: true,
 		})
 	case r.Op == opFreeze && s.Freezer != nil:
 		err = s.freeze(st)
@@ -131,12 +130,12 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 
 func (s *Server) runCommand(st *stream, c Command) Exit {
 	c.Env = slices.Concat(s.Defaults.Env, c.Env)
-	c.Dir, c.User = cmp.Or(c.Dir, s.Defaults.Dir), cmp.Or(c.User, s.Defaults.User)
+	c.Dir, c.User, c.Groups = cmp.Or(c.Dir, s.Defaults.Dir), cmp.Or(c.User, s.Defaults.User), s.Defaults.Groups
 	p, exit := startProcess(c, s.Start)
 	if p == nil {
 		return exit
 	}
-	defer context.AfterFunc(st.ctx, func() { p.signalGroup(syscall.SIGKILL) })()
+	defer context.AfterFunc(st.ctx, p.killGroup)()
 	_ = st.send(kindStarted, nil) // if the host has left, the program is killed
 	go p.forwardInput(st)
 	go p.forwardControls(st)

@@ -1,8 +1,8 @@
 // Package archive copies files as tar archives, with the rules of "docker cp".
 //
 // An archive has one top entry with everything else below it. The top entry is named after the
-// copied file or directory, or "." for the content of a directory. Sockets, devices and FIFOs are
-// left out.
+// copied file or directory, or "." for the content of a directory. Files keep their modes, times, hard links
+// and extended attributes, and blocks of zeros become holes. Sockets are left out.
 package archive
 
 import (
@@ -14,6 +14,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
+	"time"
 )
 
 // TopName returns the name of the top entry in the archive of a path.
@@ -33,30 +35,36 @@ func Pack(w io.Writer, path string, followLink bool) (err error) {
 			return err
 		}
 	}
-	tw := tar.NewWriter(w)
+	p := packer{tar.NewWriter(w), map[fileID]string{}}
 	err = filepath.Walk(path, func(file string, info fs.FileInfo, err error) error {
 		if err != nil {
 			return err
 		}
-		if info.Mode().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0 {
-			if file == path {
-				return fmt.Errorf("%s is not a regular file or a directory", path)
-			}
+		if file == path && info.Mode()&(fs.ModeSocket|fs.ModeDevice) != 0 {
+			return fmt.Errorf("%s is not a regular file or a directory", path)
+		} else if info.Mode()&fs.ModeSocket != 0 {
 			return nil
 		}
 		below, err := filepath.Rel(path, file)
 		if err != nil {
 			return err
 		}
-		return packFile(tw, file, filepath.Join(top, below), info)
+		return p.packFile(file, filepath.Join(top, below), info)
 	})
 	if err != nil {
 		return err
 	}
-	return tw.Close()
+	return p.Close()
 }
 
-func packFile(tw *tar.Writer, file, name string, info fs.FileInfo) (err error) {
+type packer struct {
+	*tar.Writer
+	linked map[fileID]string // the first name of each file with hard links
+}
+
+type fileID struct{ device, inode uint64 }
+
+func (p packer) packFile(file, name string, info fs.FileInfo) (err error) {
 	var target string
 	if info.Mode()&fs.ModeSymlink != 0 {
 		if target, err = os.Readlink(file); err != nil {
@@ -67,9 +75,20 @@ func packFile(tw *tar.Writer, file, name string, info fs.FileInfo) (err error) {
 	if err != nil {
 		return err
 	}
-	h.Name = name
+	h.Name, h.Format, h.AccessTime, h.ChangeTime = name, tar.FormatPAX, time.Time{}, time.Time{} // only PAX has fractions of a second
+	if st := info.Sys().(*syscall.Stat_t); st.Nlink > 1 && !info.IsDir() {
+		id := fileID{st.Dev, st.Ino}
+		if first, seen := p.linked[id]; seen {
+			h.Typeflag, h.Linkname, h.Size = tar.TypeLink, first, 0
+			return p.WriteHeader(h)
+		}
+		p.linked[id] = name
+	}
+	if h.PAXRecords, err = readAttributes(file); err != nil {
+		return err
+	}
 	if !info.Mode().IsRegular() {
-		return tw.WriteHeader(h)
+		return p.WriteHeader(h)
 	}
 	f, err := os.Open(file)
 	if err != nil {
@@ -84,10 +103,10 @@ func packFile(tw *tar.Writer, file, name string, info fs.FileInfo) (err error) {
 		}
 		content, h.Size = bytes.NewReader(data), int64(len(data))
 	}
-	if err := tw.WriteHeader(h); err != nil {
+	if err := p.WriteHeader(h); err != nil {
 		return err
 	}
-	if _, err = io.CopyN(tw, content, h.Size); errors.Is(err, io.EOF) {
+	if _, err = io.CopyN(p, content, h.Size); errors.Is(err, io.EOF) {
 		return fmt.Errorf("%s became shorter while it was copied", file)
 	}
 	return err

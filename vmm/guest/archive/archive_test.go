@@ -36,7 +36,7 @@ func TestCopyFollowsTheRulesOfDocker(t *testing.T) {
 	os.Chmod(src+"/d", 0o750)
 	os.Chmod(src+"/d/f", 0o751)
 	os.Symlink("f", src+"/d/l")
-	syscall.Mkfifo(src+"/d/fifo", 0o600)
+	syscall.Mknod(src+"/d/socket", syscall.S_IFSOCK|0o600, 0)
 	for _, c := range []struct {
 		from, to string
 		follow   bool

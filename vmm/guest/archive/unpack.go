@@ -24,8 +24,11 @@ type Options struct {
 	Directory bool
 	// KeepOwners keeps the user and group ids of the archive.
 	KeepOwners bool
-	// KeepSetID keeps set-user-ID and set-group-ID bits. Never use it for the archive of a guest.
-	KeepSetID bool
+	// Privileged keeps what gives rights: set-ID bits, devices, and extended attributes other than user.*,
+	// such as capabilities. Never use it for the archive of a guest.
+	Privileged bool
+	// LeftOut, if set, is called for each device or attribute that is not copied.
+	LeftOut func(what, name string)
 }
 
 // maxDirectoryBytes limits the memory for the directories of an archive: about a million.
@@ -152,17 +155,23 @@ func (u *unpacker) writeEntry(root *os.Root, name string, h *tar.Header) error {
 	switch h.Typeflag {
 	case tar.TypeDir:
 		return u.createDirectory(root, name, h)
-	case tar.TypeReg:
+	case tar.TypeReg, tar.TypeGNUSparse:
 		err = u.writeFile(root, temp, h)
 	case tar.TypeSymlink:
 		if err = root.Symlink(h.Linkname, temp); err == nil {
-			err = u.setOwner(root, temp, h)
+			err = cmp.Or(u.setOwner(root, temp, h), setTime(root, temp, h.ModTime))
 		}
 	case tar.TypeLink:
 		var target string
 		if target, err = u.nameBelowTop(h.Linkname); err == nil {
 			err = root.Link(target, temp)
 		}
+	case tar.TypeChar, tar.TypeBlock, tar.TypeFifo:
+		if h.Typeflag != tar.TypeFifo && !u.Privileged {
+			u.leaveOut("the device", h)
+			return nil
+		}
+		err = u.createNode(root, temp, h)
 	default:
 		return nil
 	}
@@ -181,8 +190,8 @@ func (u *unpacker) writeFile(root *os.Root, name string, h *tar.Header) error {
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(f, u.archive)
-	return cmp.Or(err, u.setOwner(root, name, h), f.Chmod(u.modeOf(h)), f.Close(), root.Chtimes(name, time.Time{}, h.ModTime))
+	// A change of the owner removes set-ID bits and capabilities.
+	return cmp.Or(copySparse(f, u.archive), u.setOwner(root, name, h), u.setAttributes(f, h), f.Chmod(u.modeOf(h)), f.Close(), setTime(root, name, h.ModTime))
 }
 
 func (u *unpacker) createDirectory(root *os.Root, name string, h *tar.Header) error {
@@ -201,6 +210,15 @@ func (u *unpacker) createDirectory(root *os.Root, name string, h *tar.Header) er
 		return err
 	}
 	u.created = append(u.created, directory{name, u.modeOf(h), h.ModTime, identity})
+	if len(h.PAXRecords) > 0 {
+		f, err := root.Open(name)
+		if err != nil {
+			return err
+		}
+		if err := cmp.Or(u.setAttributes(f, h), f.Close()); err != nil {
+			return err
+		}
+	}
 	return u.setOwner(root, name, h)
 }
 
@@ -229,7 +247,7 @@ func (u *unpacker) setOwner(root *os.Root, name string, h *tar.Header) error {
 
 func (u *unpacker) modeOf(h *tar.Header) fs.FileMode {
 	kept := fs.ModePerm | fs.ModeSticky
-	if u.KeepSetID {
+	if u.Privileged {
 		kept |= fs.ModeSetuid | fs.ModeSetgid
 	}
 	return h.FileInfo().Mode() & kept

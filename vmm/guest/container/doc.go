@@ -6,6 +6,8 @@
 //	/blixard/root     what the program sees
 //	/blixard/layer    the disk "layer": ext4, with all that the program writes
 //	/blixard/image    the disk "root": EROFS, read-only
+//
+// The agent and the kernel's modules are in /dev/.blixard, where the kernel finds them after the change of the root.
 package container
 
 import (
@@ -13,6 +15,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/agent"
@@ -51,11 +54,51 @@ type Config struct {
 	// Token begins each vsock connection of LogPort and ExitPort. The program can't read this file.
 	Token string `json:"token,omitempty"`
 
+	Options
+
 	layer *os.File
 }
 
-// Mount is a volume or a directory of the host. One of Disk and Share is set.
+// Options are the parsed GuestOptions of a spec.
+type Options struct {
+	// FixedHostname is set if the host name is not the name of the VM.
+	FixedHostname bool   `json:"fixed_hostname,omitempty"`
+	DomainName    string `json:"domain_name,omitempty"`
+	// ExtraHosts are addresses with their names. An empty address stands for the gateway.
+	ExtraHosts [][2]string `json:"extra_hosts,omitempty"`
+	DNS        []string    `json:"dns,omitempty"`
+	DNSSearch  []string    `json:"dns_search,omitempty"`
+	DNSOptions []string    `json:"dns_options,omitempty"`
+	ReadOnly   bool        `json:"read_only,omitempty"`
+	ShmBytes   uint64      `json:"shm_bytes,omitempty"`
+	Init       bool        `json:"init,omitempty"`
+	Groups     []string    `json:"groups,omitempty"`
+	// Sysctls are names with their values.
+	Sysctls [][2]string `json:"sysctls,omitempty"`
+	Limits  Limits      `json:"limits,omitzero"`
+}
+
+// Limits apply to the program and to each command beside it.
+type Limits struct {
+	Resources           map[int]syscall.Rlimit `json:"resources,omitempty"`
+	DroppedCapabilities uint64                 `json:"dropped_capabilities,omitempty"` // a bit for each
+	NoNewPrivileges     bool                   `json:"no_new_privileges,omitempty"`
+}
+
+// IsZero reports whether there are no limits.
+func (l Limits) IsZero() bool {
+	return len(l.Resources) == 0 && l.DroppedCapabilities == 0 && !l.NoNewPrivileges
+}
+
+// Tmpfs has the arguments of mount(2) for a file system in memory.
+type Tmpfs struct {
+	Flags uint32 `json:"flags"`
+	Data  string `json:"data"`
+}
+
+// Mount is a volume, a directory of the host or a tmpfs. One of Disk, Share and Tmpfs is set.
 type Mount struct {
+	Tmpfs *Tmpfs `json:"tmpfs,omitempty"`
 	// Disk is the name of a disk. One without a file system gets one.
 	Disk string `json:"disk,omitempty"`
 	// Share is the tag of a directory that virtiofs shares.

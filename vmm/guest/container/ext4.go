@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -74,10 +75,7 @@ func formatIfBlank(disk *os.File) error {
 
 // mountExt4 mounts a disk, with a new file system if it has none, and grows the file system to the
 // size of the disk.
-func mountExt4(device, dir string, readOnly bool) error {
-	if readOnly {
-		return mountAt(device, dir, "ext4", unix.MS_RDONLY, "")
-	}
+func mountExt4(device, dir string) error {
 	disk, err := os.OpenFile(device, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -119,4 +117,48 @@ func growExt4(dir string, blocks uint64) error {
 		return fmt.Errorf("grow the file system of %s to %d blocks: %w", dir, blocks, err)
 	}
 	return nil
+}
+
+// isClean reports whether a disk has an ext4 file system that can be mounted without a write.
+func isClean(device string) bool {
+	const start, magic, features, lastOrphan, needsRecovery = 1024, 0x38, 0x60, 0xe8, 4
+	disk, err := os.Open(device)
+	if err != nil {
+		return false
+	}
+	defer disk.Close()
+	super, le := make([]byte, 1024), binary.LittleEndian
+	_, err = disk.ReadAt(super, start)
+	return err == nil && le.Uint16(super[magic:]) == unix.EXT4_SUPER_MAGIC &&
+		le.Uint32(super[features:])&needsRecovery == 0 && le.Uint32(super[lastOrphan:]) == 0
+}
+
+// An overlay creates some files when it is mounted. On a full layer it would become read-only, and nothing could be deleted
+// again. So the start of a guest may use blocks and inodes that its program can't get.
+const (
+	spareDir    = "spare"
+	spareInodes = 16
+)
+
+func releaseReserve(device, dir string) {
+	setReservedBlocks(device, 0)
+	if st := new(unix.Statfs_t); unix.Statfs(dir, st) == nil && st.Ffree < spareInodes {
+		_ = os.RemoveAll(filepath.Join(dir, spareDir)) // the mount reports what matters
+	}
+}
+
+func restoreReserve(device string, layer *os.File) {
+	fd := int(layer.Fd())
+	_ = unix.Mkdirat(fd, spareDir, 0o700) // exists after the first start
+	for i := range spareInodes {
+		_ = unix.Mknodat(fd, fmt.Sprint(spareDir, "/", i), unix.S_IFREG, 0)
+	}
+	// The kernel's own number depends on the size at the time of the mount. That number would grow at the second start, and hide the
+	// space that a user has freed.
+	setReservedBlocks(device, 256)
+}
+
+// setReservedBlocks sets how many blocks of a mounted ext4 file system even root can't fill.
+func setReservedBlocks(device string, blocks int) {
+	_ = os.WriteFile("/sys/fs/ext4/"+filepath.Base(device)+"/reserved_clusters", fmt.Append(nil, blocks), 0) // or the old number stays
 }

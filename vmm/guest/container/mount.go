@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,45 +12,68 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/blixard/blixard/vmm/guest/archive"
 	"github.com/blixard/blixard/vmm/guest/boot"
 )
 
-// The names of the disks with the image and the writable layer.
+// The names of the disks with the image, the writable layer and the kernel's modules.
 const (
-	imageDisk = "root"
-	layerDisk = "layer"
+	imageDisk   = "root"
+	layerDisk   = "layer"
+	modulesDisk = "kernel-modules"
 )
 
 const (
 	rootDir  = "/blixard/root"
 	imageDir = "/blixard/image"
 	layerDir = "/blixard/layer"
+	ownDir   = "/dev/.blixard"
+	// AgentPath is the agent's program after Enter.
+	AgentPath = ownDir + "/agent"
+	// ModulesDir has the kernel's modules after Enter.
+	ModulesDir = ownDir + "/modules"
 	// stagingDir is where a volume is mounted while it is filled.
-	stagingDir = "/dev/.volume"
+	stagingDir = ownDir + "/volume"
 )
 
 // Enter makes the image the root directory of this process, and mounts everything that the program
-// sees. Enter reports whether the writable layer was used by an earlier start.
-func (c *Config) Enter(p boot.Params) (used bool, err error) {
-	if used, err = mountRoot(p); err != nil {
+// sees. Enter reports whether the writable layer was used by an earlier start. Problems that need not
+// stop the program go to warn: a VM must start, so that its user can repair it.
+func (c *Config) Enter(p boot.Params, warn func(error)) (used bool, err error) {
+	layer, err := findDisk(p, layerDisk)
+	if err != nil {
+		return false, err
+	}
+	if used, err = mountRoot(p, layer); err != nil {
 		return used, err
 	}
 	if c.layer, err = os.Open(layerDir); err != nil {
 		return used, err
 	}
-	if err := switchRoot(); err != nil {
+	defer restoreReserve(layer, c.layer)
+	if err := c.switchRoot(); err != nil {
 		return used, err
 	}
-	if err := WriteNames(c.Hostname, p.Nets.List()); err != nil && !errors.Is(err, unix.ENOSPC) { // a full VM must start, to be cleaned up
+	for _, err := range []error{offerModules(p), c.writeNames(c.Hostname, p.Nets.List())} {
+		if err != nil {
+			warn(err)
+		}
+	}
+	if err := c.configureKernel(); err != nil {
 		return used, err
 	}
 	for _, m := range c.Mounts {
-		if err := m.mountInRoot(p); err != nil {
+		if err := m.mountInRoot(p, !used); err != nil {
 			return used, fmt.Errorf("mount %s%s at %s: %w", m.Disk, m.Share, m.Path, err)
 		}
 	}
-	return used, os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755)
+	if err := os.MkdirAll(cmp.Or(c.Dir, "/"), 0o755); err != nil || !c.ReadOnly {
+		return used, err
+	}
+	return used, remountRoot(unix.MS_RDONLY)
+}
+
+func remountRoot(flags uintptr) error {
+	return os.NewSyscallError("remount the root directory", unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_BIND|flags, ""))
 }
 
 // Layer returns the root of the writable layer, to which no path leads after Enter; nil if Enter has failed earlier.
@@ -67,21 +88,18 @@ func (c *Config) Leave() {
 	}
 }
 
-func mountRoot(p boot.Params) (used bool, err error) {
+func mountRoot(p boot.Params, layer string) (used bool, err error) {
 	image, err := findDisk(p, imageDisk)
-	if err != nil {
-		return false, err
-	}
-	layer, err := findDisk(p, layerDisk)
 	if err != nil {
 		return false, err
 	}
 	if err := mountAt(image, imageDir, "erofs", unix.MS_RDONLY, ""); err != nil {
 		return false, err
 	}
-	if err := mountExt4(layer, layerDir, false); err != nil {
+	if err := mountExt4(layer, layerDir); err != nil {
 		return false, err
 	}
+	releaseReserve(layer, layerDir)
 	upper, work := filepath.Join(layerDir, "upper"), filepath.Join(layerDir, "work")
 	_, err = os.Stat(upper)
 	used = err == nil
@@ -93,30 +111,27 @@ func mountRoot(p boot.Params) (used bool, err error) {
 
 // switchRoot does what switch_root(8) does: an initramfs does not support pivot_root. Afterwards,
 // absolute links of the image lead to places in the image.
-func switchRoot() error {
+func (c *Config) switchRoot() error {
+	agent, err := unix.OpenTree(unix.AT_FDCWD, "/init", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return fmt.Errorf("open the agent: %w", err)
+	}
+	defer unix.Close(agent)
 	if err := cmp.Or(os.Chdir(rootDir), unix.Mount(".", "/", "", unix.MS_MOVE, ""), unix.Chroot("."), os.Chdir("/")); err != nil {
 		return fmt.Errorf("change the root directory: %w", err)
 	}
-	for _, m := range []struct{ kind, dir, options string }{
-		{"proc", "/proc", ""}, {"sysfs", "/sys", ""}, {"cgroup2", "/sys/fs/cgroup", ""}, {"devtmpfs", "/dev", ""},
-		{"devpts", "/dev/pts", "ptmxmode=0666,mode=620,gid=5"}, {"tmpfs", "/dev/shm", "mode=1777"},
-	} {
-		if err := mountAt(m.kind, m.dir, m.kind, 0, m.options); err != nil {
-			return err
-		}
+	if err := c.mountSystem(); err != nil {
+		return err
 	}
-	for name, target := range map[string]string{"fd": "", "stdin": "/0", "stdout": "/1", "stderr": "/2"} {
-		if err := os.Symlink("/proc/self/fd"+target, "/dev/"+name); err != nil {
-			return err
-		}
-	}
-	// As in Docker, every user may use ping and ports below 1024.
-	return errors.Join(
-		os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0),
-		os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 2147483647"), 0))
+	return cmp.Or(os.Mkdir(ownDir, 0o755), os.WriteFile(AgentPath, nil, 0o755),
+		os.NewSyscallError("mount the agent", unix.MoveMount(agent, "", unix.AT_FDCWD, AgentPath, unix.MOVE_MOUNT_F_EMPTY_PATH)))
 }
 
-func (m Mount) mountInRoot(p boot.Params) error {
+// mountInRoot mounts m at its path. firstStart is set at the first start of a VM.
+func (m Mount) mountInRoot(p boot.Params, firstStart bool) error {
+	if m.Tmpfs != nil {
+		return m.Tmpfs.mount(m.Path)
+	}
 	if m.Share != "" {
 		var flags uintptr
 		if m.ReadOnly {
@@ -128,67 +143,18 @@ func (m Mount) mountInRoot(p boot.Params) error {
 	if err != nil {
 		return err
 	}
-	if m.ReadOnly {
-		return mountExt4(device, m.Path, true)
-	}
-	defer os.Remove(stagingDir)
-	if err := cmp.Or(os.MkdirAll(m.Path, 0o755), mountExt4(device, stagingDir, false)); err != nil {
-		return err
-	}
-	if err := fillVolume(stagingDir, m.Path); err != nil {
-		return fmt.Errorf("copy the files of the image to the volume: %w", err)
-	}
-	return unix.Mount(stagingDir, m.Path, "", unix.MS_MOVE, "")
+	return m.mountVolume(device, firstStart)
 }
 
-// fillVolume gives a new volume the files, the owner and the mode that the image has at its place.
-// A new volume has only lost+found, which databases reject. Under another name, it marks an unfinished copy.
-func fillVolume(volume, from string) error {
-	unfinished := filepath.Join(volume, ".blixard-unfinished")
-	if entries, err := os.ReadDir(volume); err == nil && len(entries) == 1 && entries[0].Name() == "lost+found" {
-		if err := os.Rename(filepath.Join(volume, "lost+found"), unfinished); err != nil {
-			return err
-		}
-	}
-	if _, err := os.Stat(unfinished); err != nil {
-		return nil
-	}
-	r, w := io.Pipe()
-	defer r.Close()
-	go func() { w.CloseWithError(archive.Pack(w, from+"/.", false)) }()
+// mount mounts a tmpfs. As in Docker, it has the mode of an existing directory, unless its options have one.
+func (t Tmpfs) mount(dir string) error {
 	var st unix.Stat_t
-	if err := cmp.Or(archive.Unpack(r, volume, archive.Options{KeepOwners: true, KeepSetID: true}), unix.Stat(from, &st)); err != nil {
-		return err
-	}
-	if err := cmp.Or(os.Chown(volume, int(st.Uid), int(st.Gid)), unix.Chmod(volume, st.Mode&0o7777)); err != nil {
-		return err
-	}
-	unix.Sync()
-	return os.Remove(unfinished)
-}
-
-// WriteNames writes the files by which programs find the name of the guest and a name server. As in
-// Docker, each start writes them again: a clone has another name, and a network may have changed.
-func WriteNames(hostname string, nets []boot.Net) error {
-	if err := os.MkdirAll("/etc", 0o755); err != nil {
-		return err
-	}
-	for name, text := range map[string]string{
-		"/etc/hostname":    hostname + "\n",
-		"/etc/hosts":       boot.Hosts(hostname, nets),
-		"/etc/resolv.conf": boot.ResolvConf(nets),
-	} {
-		if old, _ := os.ReadFile(name); text == "" || string(old) == text {
-			continue
-		}
-		if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) { // it may be a link
-			return err
-		}
-		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
+	if unix.Stat(dir, &st) != nil {
+		if err := cmp.Or(os.MkdirAll(dir, 0o755), unix.Chmod(dir, 0o1777), unix.Stat(dir, &st)); err != nil { // later starts find this mode
 			return err
 		}
 	}
-	return nil
+	return mountAt("tmpfs", dir, "tmpfs", uintptr(t.Flags), fmt.Sprintf("mode=%o,%s", st.Mode&0o7777, t.Data))
 }
 
 // diskTimeout is how long a disk may take to appear.
@@ -213,7 +179,7 @@ func mountAt(source, dir, kind string, flags uintptr, options string) error {
 	return nil
 }
 
-func ioctl(f *os.File, request uintptr, value *uint64) error {
+func ioctl[T any](f *os.File, request uintptr, value *T) error {
 	if _, _, no := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(value))); no != 0 {
 		return no
 	}

@@ -145,6 +145,7 @@ func (k *Kernel) whyUnusable() string {
 type Packed struct {
 	Version        string
 	Kernel, Initrd []byte
+	Modules        []byte // the file system with the modules that guests load on demand
 	Agent          string // SHA-256 of the agent in Initrd
 }
 
@@ -171,7 +172,11 @@ func (k *Kernel) Pack(agent []byte) (*Packed, error) {
 	if err := guest.Write(&initrd, guest.Files(agent, list)); err != nil {
 		return nil, err
 	}
-	return &Packed{Version: k.Version, Kernel: image, Initrd: initrd.Bytes(), Agent: AgentDigest(agent)}, nil
+	disk, err := packModules(modules)
+	if err != nil {
+		return nil, fmt.Errorf("kernel %s: %w", k.Version, err)
+	}
+	return &Packed{Version: k.Version, Kernel: image, Initrd: initrd.Bytes(), Modules: disk, Agent: AgentDigest(agent)}, nil
 }
 
 // CheckConsole returns an error unless the console of a test boot shows that the agent has started,

@@ -105,6 +105,9 @@ func TestPackBuildsELFKernelAndInitrd(t *testing.T) {
 	if !strings.HasPrefix(string(p.Kernel), "\x7fELF") || !strings.Contains(string(p.Initrd), "erofs.ko") || p.Agent != AgentDigest([]byte("agent")) {
 		t.Errorf("a kernel of %d bytes and an initrd of %d", len(p.Kernel), len(p.Initrd))
 	}
+	if !bytes.Contains(p.Modules, []byte("\nalias rtnl-link-veth veth\n")) || bytes.Contains(p.Modules, []byte("drivers/net/ethernet/intel")) {
+		t.Error("the modules lack veth, or have drivers for hardware")
+	}
 }
 
 func acceptAll(*Kernel) error { return nil }

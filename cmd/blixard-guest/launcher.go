@@ -1,0 +1,158 @@
+//go:build linux && amd64
+
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"runtime"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/container"
+)
+
+// The launcher does what must happen between the creation of a process and the start of its program.
+const (
+	launcherName = "blixard-launcher"
+	// initName is the name of a launcher that stays as process 1.
+	initName = "blixard-init"
+	// launchVariable has the launch in JSON. The arguments of the launcher are those of the program.
+	launchVariable = "BLIXARD_LAUNCH"
+	// failureFile is the descriptor to which a launcher writes an errno and a text.
+	failureFile = 3
+)
+
+type launch struct {
+	Path     string
+	User     *syscall.Credential
+	Terminal bool
+	First    bool // the process is the first of its namespace
+	Init     bool // the launcher stays, and the program is its child
+	Limits   container.Limits
+}
+
+// startLauncher starts a command through the launcher, and returns when the program runs.
+func startLauncher(cmd *exec.Cmd, l launch) error {
+	l.Path, l.User, l.Terminal = cmd.Path, cmd.SysProcAttr.Credential, cmd.SysProcAttr.Setctty
+	order, err := json.Marshal(l)
+	if err != nil {
+		return err
+	}
+	failures, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer failures.Close()
+	name := launcherName
+	if l.Init {
+		name = initName
+	}
+	cmd.Path, cmd.Args, cmd.Env = container.AgentPath, append([]string{name}, cmd.Args...), append(cmd.Env, launchVariable+"="+string(order))
+	cmd.SysProcAttr.Credential, cmd.ExtraFiles = nil, []*os.File{w}
+	if err := cmp.Or(cmd.Start(), w.Close()); err != nil {
+		return err
+	}
+	if failure, _ := io.ReadAll(failures); len(failure) > 0 {
+		_ = cmd.Wait() // a namespace can't end while it has a zombie
+		return fmt.Errorf("%s: %w", failure[1:], syscall.Errno(failure[0]))
+	}
+	return nil
+}
+
+// runLauncher executes the program, and returns only after a failure.
+func runLauncher() {
+	runtime.LockOSThread() // each thread has its own capabilities
+	syscall.CloseOnExec(failureFile)
+	step, err := launchProgram()
+	errno := syscall.EINVAL
+	errors.As(err, &errno)
+	_, _ = unix.Write(failureFile, append([]byte{byte(errno)}, step...))
+}
+
+func launchProgram() (failedStep string, err error) {
+	var l launch
+	if err := cmp.Or(json.Unmarshal([]byte(os.Getenv(launchVariable)), &l), os.Unsetenv(launchVariable)); err != nil {
+		return "read " + launchVariable, err
+	}
+	if l.First {
+		if err := unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+			return "mount /proc", err
+		}
+		if l.Terminal {
+			_ = unix.Mount("/proc/self/fd/0", "/dev/console", "", unix.MS_BIND, "") // or the console stays the serial port
+		}
+	}
+	if l.Init {
+		return runInit(l)
+	}
+	for resource, limit := range l.Limits.Resources {
+		if err := syscall.Setrlimit(resource, &limit); err != nil {
+			return fmt.Sprintf("set a limit to %d:%d", int64(limit.Cur), int64(limit.Max)), err
+		}
+	}
+	for capability := range uintptr(64) {
+		if l.Limits.DroppedCapabilities&(1<<capability) != 0 {
+			if err := unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0); err != nil && err != unix.EINVAL { // EINVAL: no such capability
+				return "drop capabilities", err
+			}
+		}
+	}
+	if l.Limits.NoNewPrivileges {
+		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+			return "forbid new privileges", err
+		}
+	}
+	if err := becomeUser(l.User); err != nil {
+		return "change the user", err
+	}
+	return l.Path, syscall.Exec(l.Path, os.Args[1:], os.Environ())
+}
+
+func becomeUser(u *syscall.Credential) error {
+	var groups []int
+	for _, g := range u.Groups {
+		groups = append(groups, int(g))
+	}
+	return cmp.Or(syscall.Setgroups(groups), syscall.Setgid(int(u.Gid)), syscall.Setuid(int(u.Uid)))
+}
+
+// runInit starts the program through a second launcher, forwards signals to it, reaps all processes, and exits with its code.
+func runInit(l launch) (failedStep string, err error) {
+	signals := make(chan os.Signal, 64)
+	signal.Notify(signals)
+	l.First, l.Init = false, false
+	order, _ := json.Marshal(l) // it was JSON before
+	child, err := syscall.ForkExec(container.AgentPath, append([]string{launcherName}, os.Args[1:]...), &syscall.ProcAttr{
+		Env: append(os.Environ(), launchVariable+"="+string(order)), Files: []uintptr{0, 1, 2, failureFile},
+		Sys: &syscall.SysProcAttr{Setpgid: true, Foreground: l.Terminal},
+	})
+	if err != nil {
+		return "start the program", err
+	}
+	_ = os.WriteFile("/proc/1/comm", []byte(initName), 0)
+	if err := becomeUser(l.User); err != nil { // so that the program can send signals to process 1
+		return "change the user", err
+	}
+	unix.Close(failureFile)
+	for {
+		if s := (<-signals).(syscall.Signal); s != unix.SIGCHLD && s != unix.SIGURG { // Go's runtime sends itself SIGURG
+			_ = unix.Kill(child, s)
+		}
+		var status unix.WaitStatus
+		for pid := 1; pid > 0; {
+			if pid, _ = unix.Wait4(-1, &status, unix.WNOHANG, nil); pid == child && status.Signaled() {
+				os.Exit(128 + int(status.Signal()))
+			} else if pid == child {
+				os.Exit(status.ExitStatus())
+			}
+		}
+	}
+}

@@ -1,0 +1,136 @@
+package archive
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// attributeRecord begins the PAX record of an extended attribute.
+const attributeRecord = "SCHILY.xattr."
+
+// readAttributes returns the extended attributes of a file as PAX records, except those that describe its place.
+func readAttributes(file string) (map[string]string, error) {
+	if n, err := unix.Llistxattr(file, nil); n <= 0 || err != nil { // some file systems have no attributes
+		return nil, nil
+	}
+	buf := make([]byte, 64<<10) // the limit of Linux for names and values
+	n, err := unix.Llistxattr(file, buf)
+	if err != nil {
+		return nil, fmt.Errorf("list the attributes of %s: %w", file, err)
+	}
+	records := map[string]string{}
+	for name := range strings.SplitSeq(string(buf[:n]), "\x00") {
+		if name == "" || name == "security.selinux" || strings.HasPrefix(name, "trusted.overlay.") {
+			continue
+		}
+		n, err := unix.Lgetxattr(file, name, buf)
+		if err != nil {
+			return nil, fmt.Errorf("read the attribute %s of %s: %w", name, file, err)
+		}
+		records[attributeRecord+name] = string(buf[:n])
+	}
+	return records, nil
+}
+
+func (u *unpacker) setAttributes(f *os.File, h *tar.Header) error {
+	for record, value := range h.PAXRecords {
+		name, ok := strings.CutPrefix(record, attributeRecord)
+		if !ok {
+			continue
+		}
+		err := errors.ErrUnsupported
+		if u.Privileged || strings.HasPrefix(name, "user.") {
+			err = unix.Fsetxattr(int(f.Fd()), name, []byte(value), 0)
+		}
+		if errors.Is(err, errors.ErrUnsupported) {
+			u.leaveOut(fmt.Sprintf("the attribute %.80q of", name), h)
+		} else if err != nil {
+			return fmt.Errorf("set the attribute %.80q: %w", name, err)
+		}
+	}
+	return nil
+}
+
+func (u *unpacker) leaveOut(what string, h *tar.Header) {
+	if u.LeftOut != nil {
+		u.LeftOut(what, h.Name)
+	}
+}
+
+// createNode creates a FIFO or a device.
+func (u *unpacker) createNode(root *os.Root, name string, h *tar.Header) error {
+	kind := map[byte]uint32{tar.TypeFifo: unix.S_IFIFO, tar.TypeChar: unix.S_IFCHR, tar.TypeBlock: unix.S_IFBLK}[h.Typeflag]
+	return inParent(root, name, func(dir int, base string) error {
+		if err := unix.Mknodat(dir, base, kind|0o600, int(unix.Mkdev(uint32(h.Devmajor), uint32(h.Devminor)))); err != nil {
+			return err
+		}
+		return cmp.Or(u.setOwner(root, name, h), unix.Fchmodat(dir, base, uint32(h.Mode&0o777), 0), setTime(root, name, h.ModTime))
+	})
+}
+
+// setTime sets the modification time of a file, or of a symbolic link itself.
+func setTime(root *os.Root, name string, modified time.Time) error {
+	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Sec: modified.Unix(), Nsec: int64(modified.Nanosecond())}}
+	return inParent(root, name, func(dir int, base string) error { return unix.UtimesNanoAt(dir, base, times, unix.AT_SYMLINK_NOFOLLOW) })
+}
+
+// inParent calls do with the directory of a file, for system calls that os.Root lacks.
+func inParent(root *os.Root, name string, do func(dir int, base string) error) error {
+	dir, err := root.Open(filepath.Dir(name))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return do(int(dir.Fd()), filepath.Base(name))
+}
+
+const holeSize = 4096
+
+var (
+	hole    [holeSize]byte
+	buffers = sync.Pool{New: func() any { return new([32 * holeSize]byte) }}
+)
+
+// copySparse writes an empty file, with holes for blocks of zeros.
+func copySparse(f *os.File, r io.Reader) error {
+	buf := buffers.Get().(*[32 * holeSize]byte)
+	defer buffers.Put(buf)
+	for size, written := int64(0), int64(0); ; {
+		n, err := 0, error(nil)
+		for m := 0; n < len(buf) && err == nil; n += m { // io.ReadFull would hide an archive that ends early
+			m, err = r.Read(buf[n:])
+		}
+		for start := 0; start < n; {
+			end := start
+			for end < n && !bytes.HasPrefix(buf[end:n], hole[:]) {
+				end = min(end+holeSize, n)
+			}
+			if end > start {
+				if _, err := f.WriteAt(buf[start:end], size+int64(start)); err != nil {
+					return err
+				}
+				written = size + int64(end)
+			}
+			start = end + holeSize
+		}
+		switch size += int64(n); {
+		case err == io.EOF && written < size:
+			return f.Truncate(size)
+		case err == io.EOF:
+			return nil
+		case err != nil:
+			return err
+		}
+	}
+}

@@ -1,0 +1,112 @@
+package container
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/boot"
+	"github.com/blixard/blixard/vmm/guest/modprobe"
+)
+
+// mountSystem mounts the kernel's file systems, and creates the files that Docker gives each container.
+func (c *Config) mountSystem() error {
+	const plain = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+	for _, m := range []struct {
+		kind, dir string
+		flags     uintptr
+		options   string
+	}{
+		{"proc", "/proc", plain, ""}, {"sysfs", "/sys", plain, ""}, {"cgroup2", "/sys/fs/cgroup", plain, ""}, {"devtmpfs", "/dev", unix.MS_NOSUID, ""},
+		{"devpts", "/dev/pts", plain &^ unix.MS_NODEV, "ptmxmode=0666,mode=620,gid=5"}, {"mqueue", "/dev/mqueue", plain, ""},
+		{"tmpfs", "/dev/shm", plain, fmt.Sprint("mode=1777,size=", cmp.Or(c.ShmBytes, 64<<20))},
+	} {
+		if err := mountAt(m.kind, m.dir, m.kind, m.flags, m.options); err != nil && !errors.Is(err, unix.ENODEV) { // a kernel may lack mqueue
+			return err
+		}
+	}
+	for name, target := range map[string]string{"fd": "self/fd", "stdin": "self/fd/0", "stdout": "self/fd/1", "stderr": "self/fd/2", "core": "kcore"} {
+		if err := os.Symlink("/proc/"+target, "/dev/"+name); err != nil {
+			return err
+		}
+	}
+	// These exist after the first start, and no program needs them to start.
+	_ = unix.Mknod("/.dockerenv", unix.S_IFREG|0o755, 0) // programs and systemd detect a container by this file
+	_, _ = os.Mkdir("/etc", 0o755), os.Symlink("/proc/mounts", "/etc/mtab")
+	return nil
+}
+
+// defaultSysctls give a program what it has under Docker. The kernel would derive its limits from the small memory of a guest.
+var defaultSysctls = [][2]string{
+	{"net.ipv4.ip_unprivileged_port_start", "0"}, {"net.ipv4.ping_group_range", "0 2147483647"},
+	{"fs.file-max", "9223372036854775807"}, {"kernel.threads-max", "1048576"}, {"kernel.pid_max", "4194304"},
+}
+
+// configureKernel sets the names, parameters and limits that all processes inherit.
+func (c *Config) configureKernel() error {
+	if err := unix.Sethostname([]byte(c.Hostname)); err != nil {
+		return fmt.Errorf("set the host name: %w", err)
+	}
+	if c.DomainName != "" {
+		if err := unix.Setdomainname([]byte(c.DomainName)); err != nil {
+			return fmt.Errorf("set the domain name: %w", err)
+		}
+	}
+	for resource, n := range map[int]uint64{
+		unix.RLIMIT_NOFILE: 1 << 20, unix.RLIMIT_SIGPENDING: 1 << 16, unix.RLIMIT_NPROC: unix.RLIM_INFINITY, unix.RLIMIT_CORE: unix.RLIM_INFINITY,
+	} {
+		if err := unix.Setrlimit(resource, &unix.Rlimit{Cur: n, Max: n}); err != nil {
+			return os.NewSyscallError("setrlimit", err)
+		}
+	}
+	for _, s := range append(defaultSysctls, c.Sysctls...) {
+		if err := setSysctl(s[0], s[1]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func setSysctl(name, value string) error {
+	f, err := os.OpenFile("/proc/sys/"+strings.ReplaceAll(name, ".", "/"), os.O_WRONLY, 0)
+	if err == nil {
+		_, err = f.WriteString(value + "\n")
+		f.Close()
+	}
+	if err != nil {
+		return fmt.Errorf("set the kernel parameter %s to %q: %w", name, value, errors.Unwrap(err))
+	}
+	return nil
+}
+
+// offerModules lets the kernel load modules on demand, with the agent as its modprobe. The modprobe of an image finds them, too.
+func offerModules(p boot.Params) error {
+	device, err := p.FindDisk(os.DirFS("/sys/block"), modulesDisk) // disks appear together
+	if err != nil {
+		return nil
+	}
+	helper := filepath.Join(ownDir, modprobe.Name)
+	if err := cmp.Or(mountAt("/dev/"+device, ModulesDir, "erofs", unix.MS_RDONLY, ""), os.Symlink(AgentPath, helper)); err != nil {
+		return err
+	}
+	var name unix.Utsname
+	if err := cmp.Or(setSysctl("kernel.modprobe", helper), modprobe.CreateDevices(ModulesDir), unix.Uname(&name)); err != nil {
+		return err
+	}
+	if info, err := os.Stat("/lib"); err == nil && info.IsDir() { // an image without /lib has no modprobe
+		_, _ = os.Mkdir("/lib/modules", 0o755), os.Symlink(ModulesDir, "/lib/modules/"+unix.ByteSliceToString(name.Release[:])) // both may exist
+	}
+	return nil
+}
+
+// KilledForMemory reports whether the kernel has killed a process for lack of memory.
+func KilledForMemory() bool {
+	counters, _ := os.ReadFile("/proc/vmstat")
+	_, count, found := strings.Cut(string(counters), "\noom_kill ")
+	return found && !strings.HasPrefix(count, "0")
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -63,7 +64,10 @@ func (c *CopyCmd) copyFromVM(ctx context.Context, s *session.Session, vm, from, 
 	if to == "-" {
 		_, err = io.Copy(output.FilterEscapes(s.Out, output.ColorEscapes), r)
 	} else {
-		err = archive.Unpack(r, to, archive.Options{Top: archive.TopName(from), KeepOwners: c.Archive})
+		err = archive.Unpack(r, to, archive.Options{Top: archive.TopName(from), KeepOwners: c.Archive, LeftOut: func(what, name string) {
+			r.progress.Clear()
+			fmt.Fprintf(s.Err, "Warning: %s %.200q was not copied.\n", what, name)
+		}})
 	}
 	if err != nil { // the text may have names that the guest chose
 		return cmp.Or[error](stream.Err(), &failure.Failure{Code: failure.ExitError, What: "cannot copy to " + to, Why: output.OneLine(err.Error())})

@@ -37,7 +37,7 @@ func (c *PsCmd) Run(s *session.Session) error {
 			command = output.Shorten(command, 24)
 		}
 		t.AddRow(vm.GetName(), vm.GetName(), vm.GetSpec().GetImage().GetReference(), output.OneLine(command),
-			programStatus(vm), publishedPorts(spec), vm.GetStatus().GetNode(), output.Age(vm.GetCreateTime()))
+			programStatus(vm)+vmview.ProgramNote(vm), publishedPorts(spec), vm.GetStatus().GetNode(), output.Age(vm.GetCreateTime()))
 		for _, note := range vmview.PortConflicts(vm) {
 			t.Notes = append(t.Notes, vm.GetName()+": "+note)
 		}

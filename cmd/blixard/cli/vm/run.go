@@ -34,6 +34,7 @@ type RunCmd struct {
 	Name   string `placeholder:"NAME" help:"Name of the VM (default: two random words)."`
 	Rm     bool   `help:"Delete the VM when its program ends."`
 	ProgramFlags
+	GuestFlags
 	Entrypoint *string           `placeholder:"PROGRAM" help:"Program that replaces the entry point and the command of the image."`
 	Publish    []string          `short:"p" sep:"none" placeholder:"[ADDRESS:]HOST:GUEST[/udp]" help:"Port or range to publish on the hosts. Repeatable."`
 	Volume     []string          `short:"v" sep:"none" placeholder:"NAME:/PATH[:ro]" help:"Mount a volume, which is created if necessary. Repeatable."`
@@ -127,7 +128,7 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 	if c.Rm && len(c.Volume) == 0 && (c.Copies == nil || *c.Copies == 1) {
 		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")
 	}
-	if err := flags.applyFlags(d, "--restart", restart); err != nil {
+	if err := cmp.Or(flags.applyFlags(d, "--restart", restart), c.applyGuestFlags(d.Spec)); err != nil {
 		return nil, err
 	}
 	for i, text := range c.Volume {

@@ -40,6 +40,9 @@ func StatusNotes(v *blixardv1.VM) []string {
 	if st.GetReason() == "BuildFailed" && UsesNix(v) {
 		note += " (blixard vm logs --build " + v.GetName() + ")"
 	}
+	if st.GetReason() == outOfMemory {
+		note += " (blixard vm resize " + v.GetName() + " --memory SIZE)"
+	}
 	return append(notes, note)
 }
 
@@ -115,12 +118,23 @@ func PortConflicts(vm *blixardv1.VM) (notes []string) {
 	return notes
 }
 
-// memoryNotes returns a note if the memory of a guest differs from its spec.
-func memoryNotes(v *blixardv1.VM) []string {
-	if m := v.GetStatus().GetMemoryMessage(); m != "" {
-		return []string{"Memory: " + m}
+// memoryNotes returns notes if the memory of a guest differs from its spec.
+func memoryNotes(v *blixardv1.VM) (notes []string) {
+	if program, all := specMemory(v), v.GetEffectiveSpec().GetMemoryBytes(); program < all {
+		notes = append(notes, fmt.Sprintf("Memory: %s for the program, and %s for its kernel and agent", output.Size(program), output.Size(all-program)))
 	}
-	return nil
+	if m := v.GetStatus().GetMemoryMessage(); m != "" {
+		notes = append(notes, "Memory: "+m)
+	}
+	return notes
+}
+
+// specMemory returns the memory that a user has asked for. With a container image, that is the part of the program.
+func specMemory(v *blixardv1.VM) uint64 {
+	if v.GetSpec().GetImage() != nil {
+		return cmp.Or(v.GetSpec().GetMemoryBytes(), 512<<20)
+	}
+	return v.GetEffectiveSpec().GetMemoryBytes()
 }
 
 // buildNotes describes the build of a VM, the hosts that have it, and the generation of the next

@@ -33,6 +33,24 @@ func Phase(v *blixardv1.VM) string {
 	return output.CamelCase(v.GetStatus().GetPhase().String(), "VM_PHASE_")
 }
 
+// ProgramNote returns what 'blixard ps' adds to the status of a VM, such as " (healthy)", or "".
+func ProgramNote(v *blixardv1.VM) string {
+	st, note := v.GetStatus(), map[blixardv1.HealthState]string{
+		blixardv1.HealthState_HEALTH_STATE_UNKNOWN: " (health: starting)", blixardv1.HealthState_HEALTH_STATE_HEALTHY: " (healthy)",
+		blixardv1.HealthState_HEALTH_STATE_UNHEALTHY: " (unhealthy)",
+	}
+	switch f := st.GetLastFailure(); {
+	case st.GetReason() == outOfMemory:
+		return " (out of memory)"
+	case f.GetReason() == outOfMemory && f.GetStart()+1 == st.GetStartCount() && st.GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING:
+		return note[st.GetHealth()] + " (was out of memory)"
+	}
+	return note[st.GetHealth()]
+}
+
+// outOfMemory is the reason of a VM whose guest has killed a process for lack of memory.
+const outOfMemory = "OutOfMemory"
+
 // healthText returns the HEALTH column: the result of the probes, or CrashLoop.
 func healthText(v *blixardv1.VM) string {
 	if isCrashLooping(v) {

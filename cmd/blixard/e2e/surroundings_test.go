@@ -136,10 +136,10 @@ func checkFlagsAndVolumeAfterCrash(c *Cluster, image string) {
 			`box\nbox.example.test\nbox\nbox\n192.0.2.7 +db\nnameserver 192.0.2.53\nsearch example.test\noptions ndots:2`},
 		[2]string{`for d in /tmp /fast /run /dev/shm; do cp /bin/true $d 2>&- && { $d/true 2>&-; echo $d $?; }; done`, "/fast 126\n/run 0\n/dev/shm 126"},
 		[2]string{`df -k --output=size /run /dev/shm | tail -2 | xargs; stat -c %a /fast /run; cat /proc/sys/net/core/somaxconn; id -G`, "4096 10240\n1777\n707\n777\n65534 29"},
-		[2]string{`read main _ </proc/$(grep -l 'trap .exit 5' /proc/[0-9]*/cmdline | sort -V | sed -n 2p | cut -d/ -f3)/stat
+		[2]string{`read main _ </proc/$(grep -ls 'trap .exit 5' /proc/[0-9]*/cmdline | sort -V | sed -n 2p | cut -d/ -f3)/stat
 			for p in $main self; do grep -h 'open files' /proc/$p/limits; grep -h 'CapBnd\|NoNew' /proc/$p/status; done | xargs`,
 			`(Max open files 100 200 files CapBnd: 0+1 NoNewPrivs: 1 ?){2}`},
-		[2]string{`sleep 1; cat /proc/1/comm; grep -l zombie /proc/[0-9]*/status; stat -c %t /dev/console; grep ' /data ' /proc/mounts`, `blixard-init\n88\n\S+ /data ext4 ro,\S+ 0 0`},
+		[2]string{`sleep 1; cat /proc/1/comm; grep -ls zombie /proc/[0-9]*/status; stat -c %t /dev/console; grep ' /data ' /proc/mounts`, `blixard-init\n88\n\S+ /data ext4 ro,\S+ 0 0`},
 	)
 	c.expectOutput(`^journal\r?\n$`, "exec", "-u", "7", "flags", "cat", "/data/file")
 	c.awaitOutput(`flags .*\(healthy\)`, "ps")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -64,7 +65,11 @@ func (c *Config) configureKernel() error {
 			return os.NewSyscallError("setrlimit", err)
 		}
 	}
-	for _, s := range append(defaultSysctls, c.Sysctls...) {
+	// For huge pages, the kernel would keep up to 5% of a small guest free, which is more than the guest has besides the program's memory.
+	var info unix.Sysinfo_t
+	_ = unix.Sysinfo(&info) // fails only for a bad pointer
+	keptFree := [2]string{"vm.min_free_kbytes", fmt.Sprint(min(max(info.Totalram>>10/256, 2048), 64<<10))}
+	for _, s := range slices.Concat(defaultSysctls, [][2]string{keptFree}, c.Sysctls) {
 		if err := setSysctl(s[0], s[1]); err != nil {
 			return err
 		}

@@ -133,7 +133,7 @@ func (d *moduleDisk) addIndexes() error {
 		builtins.add(guest.ModuleName(file), "")
 	}
 	files := map[string][]byte{
-		"dep": dependencyText.Bytes(), "alias": aliasText.Bytes(), "devname": []byte(d.devices.String()), "builtin": builtin,
+		"dep": dependencyText.Bytes(), "alias": aliasText.Bytes(), "devices": []byte(d.devices.String()), "builtin": builtin,
 		"dep.bin": dependencies.encode(), "alias.bin": aliases.encode(), "builtin.bin": builtins.encode(),
 		"symbols.bin": new(trie).encode(), "builtin.alias.bin": new(trie).encode(),
 	}

@@ -89,8 +89,9 @@ func loadFile(file string) error {
 }
 
 // CreateDevices creates the devices whose first use loads their module, such as /dev/net/tun.
+// Their list is not named modules.devname, because systemd would then need kmod, which few images have.
 func CreateDevices(dir string) error {
-	table, err := os.ReadFile(path.Join(dir, "modules.devname"))
+	table, err := os.ReadFile(path.Join(dir, "modules.devices"))
 	for line := range strings.Lines(string(table)) {
 		var module, name string
 		var major, minor uint32

@@ -129,3 +129,15 @@ func TestFloatingAddressIsReserved(t *testing.T) {
 	s.accept(&logv1.DeleteFloatingAddressOp{Address: anAddress})
 	wantEqual(t, s.addVM("db2", onNetwork("lan")).Attachments[0].Address, anAddress)
 }
+
+// Seed 823921: the only responding host had the address as its own.
+func TestAddressThatAHostOwnsIsGivenUp(t *testing.T) {
+	s := lanScene(t)
+	s.addVerified(anAddress)
+	r := rootNetwork("cat")
+	r.Addresses = []string{anAddress + "/24"}
+	s.reportNetwork(s.id("cat"), r)
+	s.suspect("bee", true)
+	s.suspect("ant", true)
+	wantFields(t, FloatingAddress(s.State, anAddress), fields{"UsedBy": "cat", "NodeId": 0})
+}

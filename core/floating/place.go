@@ -133,6 +133,15 @@ func (s Site) move(f *logv1.FloatingAddress) (Change, bool) {
 		return Change{}, false
 	}
 	best := s.bestHost(a, max(has, unresponsive))
+	if best == nil {
+		for n := range s.Nodes { // the owner may have been off during the probe
+			if standing(n) == ready && hasAddress(n, a) {
+				f = proto.CloneOf(f)
+				f.UsedBy, f.NodeId = n.Name, 0
+				return Change{f, "AddressInUse", n.Name, text.FloatingInUse.With(f.Address, f.UsedBy)}, true
+			}
+		}
+	}
 	if best == nil && (has > unfit || f.NodeId == 0) {
 		return Change{}, false
 	}

@@ -16,7 +16,7 @@ var (
 		"publish it at another address, or free the ports of that VM: 'blixard vm update %[2]s -p none'")
 	FloatingHostSilent = define("FloatingHostSilent", "%[1]s has no lease, and no other host can take the address now", "")
 	FloatingInNetwork  = define("FloatingInNetwork", "a network of the cluster has given out the address %[1]s", "use another address")
-	FloatingInUse      = define("FloatingInUse", "the machine with the MAC address %[2]s already answers at %[1]s", "")
+	FloatingInUse      = define("FloatingInUse", "the machine %[2]s already answers at %[1]s", "")
 	FloatingInvalid    = define("FloatingInvalid",
 		"%[1]q is not a unicast address of a subnet",
 		"write an IPv4 or IPv6 address without a prefix length, such as 192.168.1.50")

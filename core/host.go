@@ -53,6 +53,7 @@ type host struct {
 	grantedSyncAt int64             // send time of the newest Sync that was granted
 	grantedTime   permit.LeaderTime // in the answer to that Sync
 	leaderHint    uint64            // id of the presumed leader, or 0
+	lastRenewalTo uint64            // id of the server that got the last renewal
 	serverCursor  int               // round-robin position in the search for a leader
 
 	// sequence is the number of the last observation or volume inventory. Numbering starts at the
@@ -279,7 +280,7 @@ func (h *host) maybeSync() {
 	if h.hasShutdownNews() {
 		renew = min(renew, shutdownSyncInterval)
 	}
-	due := h.now.Boot-h.lastRenewalAt >= renew
+	due := h.now.Boot-h.lastRenewalAt >= renew || h.isLastChance(h.lastRenewalAt+renew)
 	if h.removed || !h.hasInventory || !due && !((h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval) {
 		return
 	}
@@ -291,7 +292,7 @@ func (h *host) maybeSync() {
 	h.needsGrant, h.hasUnsent = false, false
 	h.lastSyncAt = h.now.Boot
 	if !news {
-		h.lastRenewalAt = h.now.Boot
+		h.lastRenewalAt, h.lastRenewalTo = h.now.Boot, to
 	}
 	h.lastNonce++
 	h.pendingSyncs[h.lastNonce] = h.now.Boot
@@ -311,6 +312,20 @@ func (h *host) maybeSync() {
 		s.Facts, s.Network, s.NetworkCursor = h.facts, h.network.report, h.network.table.Cursor()
 	}
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})
+}
+
+// isLastChance reports whether this server knows a new leader, and a lease would end before the renewal at next is answered.
+func (h *host) isLastChance(next int64) bool {
+	if h.server == nil || h.server.leaderID() == 0 || h.server.leaderID() == h.lastRenewalTo {
+		return false
+	}
+	// any order: one match is enough
+	for _, deadline := range h.leaseDeadlines {
+		if h.now.Boot < deadline && deadline < next+minSyncInterval {
+			return true
+		}
+	}
+	return false
 }
 
 // unclaimedVMs returns the VMs that have files on this host but no assignment. Before the first

@@ -25,7 +25,8 @@ type Options struct {
 	// KeepOwners keeps the user and group ids of the archive.
 	KeepOwners bool
 	// Privileged keeps what gives rights: set-ID bits, devices, and extended attributes other than user.*,
-	// such as capabilities. Never use it for the archive of a guest.
+	// such as capabilities. Unpack then also follows a destination that is a symbolic link.
+	// Never use it for the archive of a guest.
 	Privileged bool
 	// LeftOut, if set, is called for each device or attribute that is not copied.
 	LeftOut func(what, name string)
@@ -83,6 +84,9 @@ func (u *unpacker) unpackAs(path string, first *tar.Header) error {
 	if name := filepath.Clean(first.Name); name != u.Top {
 		return fmt.Errorf("the archive begins with %.200q instead of %q", name, u.Top)
 	}
+	if target, err := filepath.EvalSymlinks(path); err == nil && u.Privileged && first.Typeflag != tar.TypeSymlink {
+		path = target
+	}
 	parent, err := os.OpenRoot(filepath.Dir(path))
 	if err != nil {
 		return err
@@ -93,6 +97,9 @@ func (u *unpacker) unpackAs(path string, first *tar.Header) error {
 	}
 	if info, err := os.Lstat(path); err == nil && first.Typeflag == tar.TypeDir && !info.IsDir() {
 		return fmt.Errorf("%s exists and is not a directory", path) // also a link, which an earlier copy may have left
+	}
+	if err := checkDestination(path, first); err != nil {
+		return err
 	}
 	if err := u.writeEntry(parent, filepath.Base(path), first); err != nil {
 		return err
@@ -124,6 +131,9 @@ func (u *unpacker) unpackInto(dir string, h *tar.Header) error {
 		name, err := u.nameBelowTop(h.Name)
 		if err != nil {
 			return err
+		}
+		if info, err := root.Lstat(name); err == nil && isSpecial(info) && info.Mode().Type() != h.FileInfo().Mode().Type() {
+			return specialFileError(filepath.Join(dir, name))
 		}
 		if err := u.writeEntry(root, name, h); err != nil {
 			return err

@@ -1,19 +1,25 @@
 package backupfile
 
 import (
-	"errors"
+	"os"
+	"path/filepath"
+
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/vmm/durable"
-	"os"
 )
 
 // File is a backup that gets its name when it is complete. Errors include the next step for the user.
 type File struct{ *durable.File }
 
-// Create creates a file that Commit will name path. The caller closes the file.
+// Create creates a file that Commit will name path, or the target of that link. The caller closes the file.
 func Create(path string) (*File, error) {
-	if st, err := os.Stat(path); err == nil && !st.Mode().IsRegular() { // Commit would replace a device
-		return nil, writeError(path, errors.New("the path is not a regular file"))
+	if _, err := os.Lstat(path); err == nil { // Commit would replace a device, or a link such as /dev/stdout
+		target, err := filepath.EvalSymlinks(path)
+		if info, statErr := os.Stat(target); err != nil || statErr != nil || !info.Mode().IsRegular() {
+			return nil, &failure.Failure{Code: failure.ExitError, What: "cannot write " + path, Why: "the path is not a regular file",
+				Next: "name a file, or - for standard output"}
+		}
+		path = target
 	}
 	f, err := durable.Create(path, 0o600)
 	if err != nil {

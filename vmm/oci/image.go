@@ -65,6 +65,7 @@ type Config struct {
 	StopSignal   string
 	Health       Health
 	Volumes      []string
+	ExposedPorts []string
 }
 
 type layer struct {
@@ -85,6 +86,7 @@ func newImage(config []byte, architecture string) (*Image, error) {
 	i := &Image{ID: hex.EncodeToString(sum[:]), Config: Config{
 		Architecture: architecture, Entrypoint: c.Config.Entrypoint, Command: c.Config.Cmd, Env: map[string]string{},
 		WorkingDir: c.Config.WorkingDir, User: c.Config.User, StopSignal: c.Config.StopSignal, Volumes: slices.Sorted(maps.Keys(c.Config.Volumes)),
+		ExposedPorts: slices.Sorted(maps.Keys(c.Config.ExposedPorts)),
 	}}
 	var err error
 	if i.Config.Health, err = readHealth(config); err != nil {

@@ -173,6 +173,8 @@ func TestLayersAreMerged(t *testing.T) {
 	img := imageOf(t,
 		layerOf(t, file{name: "./usr/lib/"}, file{name: "lib", link: "usr/lib"}, file{name: "usr/lib/a", data: "1"}, file{name: "hard", link: "usr/lib/a", kind: tar.TypeLink},
 			file{name: "gone", data: "x"}, file{name: "old/"}, file{name: "old/x", data: "x"}, file{name: "old/sub/x", data: "x"}, file{name: "dev/null", kind: tar.TypeChar}, file{name: "out", link: "../../etc/passwd"}),
+		layerOf(t, file{name: "disk", data: "x"}),
+		layerOf(t, file{name: "disk", kind: tar.TypeBlock}, file{name: "same-disk", link: "./disk", kind: tar.TypeLink}),
 		layerOf(t, file{name: ".wh.gone"}, file{name: "old/new", data: "n"}, file{name: "old/.wh.new"}, file{name: "old/sub/y", data: "y"}, file{name: "old/.wh..wh..opq"}, file{name: "lib/b", data: "2"}, file{name: "usr/lib/a", data: "3"}),
 	)
 	i, err := openBytes(archiveOf(t, img))
@@ -259,7 +261,6 @@ func TestLayoutsAndArchivesGiveTheSameFile(t *testing.T) {
 func TestHarmfulImagesAreRefused(t *testing.T) {
 	for want, files := range map[string][]file{
 		"has '..'":                  {{name: "a/../../etc/passwd", data: "x"}},
-		"device file outside":       {{name: "disk", kind: tar.TypeBlock}},
 		"not a file of the image":   {{name: "a", link: "/etc/passwd", kind: tar.TypeLink}},
 		"the link has no valid":     {{name: "a", link: "..", kind: tar.TypeLink}},
 		"too many links":            {{name: "a", link: "b"}, {name: "b", link: "a"}, {name: "a/x", data: "x"}},
@@ -426,7 +427,7 @@ func TestPullEnforcesAddressAndIdleLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	stops = true
-	if _, err := convertImage(t, i, DefaultLimits); err == nil || !strings.Contains(err.Error(), "has sent nothing") {
+	if _, err := convertImage(t, i, DefaultLimits); !errors.Is(err, ErrTemporary) || !strings.Contains(err.Error(), "has sent nothing") {
 		t.Errorf("a registry that stops in the middle: %v", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/netip"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/google/go-containerregistry/pkg/authn"
@@ -41,6 +42,9 @@ type Puller struct {
 // ErrNotFound is returned if a registry does not have an image, or denies access to it.
 var ErrNotFound = errors.New("the registry does not have the image, or requires a login")
 
+// ErrTemporary marks the errors of a pull that may not occur again.
+var ErrTemporary = errors.New("the download was interrupted")
+
 // ErrAddress is returned for a non-public address that is not in Puller.Registries.
 var ErrAddress = egress.ErrAddress
 
@@ -65,7 +69,7 @@ func (p *Puller) Pull(ctx context.Context, reference, token string, progress fun
 	}
 	idle.ctx, idle.cancel = context.WithCancelCause(ctx)
 	idle.timer = time.AfterFunc(idle.limit, func() {
-		idle.cancel(fmt.Errorf("the registry has sent nothing for %v", idle.limit))
+		idle.cancel(fmt.Errorf("%w: the registry has sent nothing for %v", ErrTemporary, idle.limit))
 	})
 	img, err := remote.Image(ref, remote.WithContext(idle.ctx), remote.WithTransport(p.http), remote.WithAuth(auth),
 		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: p.Architecture}))
@@ -133,12 +137,21 @@ type idleTimer struct {
 
 // explainError converts an error of the registry client to one for users.
 func (i *idleTimer) explainError(err error) error {
-	var refused *transport.Error
 	switch {
 	case errors.Is(err, ErrAddress):
 		return ErrAddress
 	case i.ctx.Err() != nil:
 		return context.Cause(i.ctx)
+	}
+	return explainRegistryError(err)
+}
+
+func explainRegistryError(err error) error {
+	var refused *transport.Error
+	switch {
+	case errors.As(err, &refused) && (refused.StatusCode == http.StatusTooManyRequests || refused.StatusCode >= http.StatusInternalServerError),
+		errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
+		return fmt.Errorf("%w: %w", ErrTemporary, err)
 	case errors.As(err, &refused) && (refused.StatusCode == http.StatusNotFound || refused.StatusCode == http.StatusUnauthorized ||
 		refused.StatusCode == http.StatusForbidden):
 		return ErrNotFound

@@ -4,16 +4,20 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"strings"
 
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
 // ErrNoTokens is the error of a registry that requires the password with each request.
-var ErrNoTokens = errors.New("the registry does not issue tokens, and passwords are not sent to a cluster")
+var ErrNoTokens = errors.New("the registry does not issue tokens")
 
 // FetchToken exchanges the credentials of 'docker login' or 'podman login' for a token that can only
 // pull from the repository of an image. The token is empty if the user has no credentials, or the
@@ -40,4 +44,19 @@ func FetchToken(ctx context.Context, reference string) (string, error) {
 		return "", err
 	}
 	return cmp.Or(token.AccessToken, token.Token), nil
+}
+
+// Download writes an image as an archive for Open. Download runs on the machine of the user, with the
+// credentials of 'docker login' or 'podman login'.
+func Download(ctx context.Context, reference, architecture string, w io.Writer) error {
+	ref, err := name.ParseReference(reference)
+	if err != nil {
+		return err
+	}
+	image, err := remote.Image(ref, remote.WithContext(ctx), remote.WithAuthFromKeychain(authn.DefaultKeychain),
+		remote.WithPlatform(v1.Platform{OS: "linux", Architecture: architecture}))
+	if err == nil {
+		err = tarball.Write(ref, image, w)
+	}
+	return explainRegistryError(err)
 }

@@ -18,7 +18,9 @@ type tree struct {
 	// inLayer holds the inodes of the current layer, which an opaque whiteout keeps.
 	inLayer map[*erofs.Inode]bool
 	// cleared are the fresh inodes without files of lower layers, so that whiteouts visit each only once.
-	cleared        map[*erofs.Inode]bool
+	cleared map[*erofs.Inode]bool
+	// devices has the paths of the device files that were left out. Hard links to them are left out, too.
+	devices        map[string]bool
 	layerBytesLeft int64
 	fileBytesLeft  int64 // separate, because sparse files can exceed their layer
 	entriesLeft    int
@@ -36,7 +38,7 @@ const (
 )
 
 func newTree(w *erofs.Writer, limits Limits) *tree {
-	return &tree{w: w, root: newDir(), layerBytesLeft: limits.Bytes, fileBytesLeft: limits.Bytes, entriesLeft: limits.Files}
+	return &tree{w: w, root: newDir(), devices: map[string]bool{}, layerBytesLeft: limits.Bytes, fileBytesLeft: limits.Bytes, entriesLeft: limits.Files}
 }
 
 func newDir() *erofs.Inode {
@@ -139,6 +141,7 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 		return nil
 	}
 	i := &erofs.Inode{}
+	delete(t.devices, path.Join(parts...))
 	switch h.Typeflag {
 	case tar.TypeDir:
 		if i = dir.Entries[name]; i == nil || !i.IsDir() {
@@ -158,6 +161,10 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 		}
 		i.Mode, i.Target = erofs.TypeLink, h.Linkname
 	case tar.TypeLink:
+		if t.devices[path.Clean("/" + h.Linkname)[1:]] {
+			delete(dir.Entries, name)
+			return nil
+		}
 		if i, err = t.hardLinkTarget(h.Linkname); err != nil {
 			return err
 		}
@@ -166,10 +173,9 @@ func (t *tree) applyEntry(h *tar.Header, data io.Reader) error {
 	case tar.TypeFifo:
 		i.Mode = erofs.TypeFifo
 	case tar.TypeChar, tar.TypeBlock:
-		if parts[0] == "dev" { // the guest mounts its own /dev
-			return nil
-		}
-		return fmt.Errorf("%w: it has a device file outside of /dev", ErrInvalid)
+		delete(dir.Entries, name) // the guest mounts its own /dev
+		t.devices[path.Join(parts...)] = true
+		return nil
 	default:
 		return fmt.Errorf("%w: it has a file of the unknown type %q", ErrInvalid, h.Typeflag)
 	}

@@ -13,6 +13,8 @@
 // So an offset always means the same byte. If the file system has no holes, or the file exceeds 1
 // TiB, the file is truncated instead. Readers then continue at its beginning. Readers end when the
 // file is deleted.
+//
+// A second file has the times of the output: see times.go.
 package console
 
 import (
@@ -46,6 +48,9 @@ func Mark(path string, attempt uint32) error {
 	line := fmt.Sprintf("--- attempt %d ---\n", attempt)
 	if !endsLine(path) {
 		line = "\n" + line
+	}
+	if start, err := f.Seek(0, io.SeekEnd); err == nil {
+		recordMark(path, start, start+int64(len(line)))
 	}
 	_, err = f.WriteString(line)
 	if err = errors.Join(err, f.Close()); err != nil {
@@ -92,13 +97,14 @@ func Tail(path string, limit int64) ([]byte, error) {
 
 // Reader reads a log. Close may be called from another goroutine.
 type Reader struct {
-	ctx    context.Context
-	cancel context.CancelFunc
-	f      *os.File
-	id     string // of the file, also after another has its name or its inode number
-	at     int64
-	follow bool
-	done   <-chan struct{} // nil, or closed when nothing more comes
+	ctx        context.Context
+	cancel     context.CancelFunc
+	f          *os.File
+	id         string // of the file, also after another has its name or its inode number
+	at         int64
+	follow     bool
+	timestamps bool
+	done       <-chan struct{} // nil, or closed when nothing more comes
 
 	mu     sync.Mutex // held during a read of the file, so that Close does not pull it away
 	closed bool
@@ -206,8 +212,12 @@ func (r *Reader) readAvailable(b []byte) (n int, gone bool, err error) {
 			r.at = data
 		}
 	}
-	n, err = r.f.ReadAt(b, r.at)
-	r.at += int64(n)
+	if r.timestamps {
+		n, err = r.readWithTimes(b)
+	} else {
+		n, err = r.f.ReadAt(b, r.at)
+		r.at += int64(n)
+	}
 	if err == io.EOF {
 		err = nil
 	}

@@ -3,6 +3,7 @@ package console
 import (
 	"fmt"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -13,11 +14,22 @@ type Writer struct {
 	f    *os.File
 	keep int64
 	used int64 // bytes of disk space, rounded up
+
+	times    *Writer // nil if the log has no times
+	recorded time.Time
 }
 
 // Append opens a log, which is created if it doesn't exist.
 func Append(path string, keep int64) (*Writer, error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
+	w, err := openWriter(path, keep, os.O_CREATE)
+	if err == nil {
+		w.times, _ = openWriter(path+timesSuffix, keepTimes, 0) // only Mark creates the file
+	}
+	return w, err
+}
+
+func openWriter(path string, keep int64, flags int) (*Writer, error) {
+	f, err := os.OpenFile(path, flags|os.O_WRONLY|os.O_APPEND|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("log: %w", err)
 	}
@@ -39,6 +51,7 @@ func (w *Writer) Write(b []byte) (int, error) {
 				return written, err
 			}
 		}
+		w.recordTime()
 		n, err := w.f.Write(piece)
 		written, w.used = written+n, w.used+int64(n)
 		if err != nil {
@@ -73,9 +86,17 @@ func (w *Writer) releaseOldest() error {
 	if err := w.f.Truncate(0); err != nil { // every write appends, so the next one is at 0
 		return fmt.Errorf("log: %w", err)
 	}
-	w.used = 0
+	if w.used = 0; w.times != nil {
+		w.recorded = time.Time{}
+		_ = w.times.f.Truncate(0)
+	}
 	return nil
 }
 
 // Close closes the log.
-func (w *Writer) Close() error { return w.f.Close() }
+func (w *Writer) Close() error {
+	if w.times != nil {
+		w.times.Close()
+	}
+	return w.f.Close()
+}

@@ -132,6 +132,12 @@ type Action struct {
 	// Restore.Memory the guest resumes from the saved memory. If the start fails before the guest runs,
 	// the old disks are put back.
 	Restore *logv1.RestoreFrom
+	// Restarts is a count that Start records for Report.Restarts.
+	Restarts uint32
+	// AwaitClient makes the program of a Start wait for a client.
+	AwaitClient bool
+	// StopOrder has the grace period of a Stop, if it differs from that of the start.
+	StopOrder *logv1.PowerOrder
 	// Disposal lists the data that Remove may delete. Nil allows none.
 	Disposal *logv1.Disposal
 	// Shutdown is set while the host shuts down. Stop and Kill then first record durably that the
@@ -176,6 +182,8 @@ type Report struct {
 	PendingLeaseMs uint32
 	// RunGeneration comes from the assignment that started the instance.
 	RunGeneration uint32
+	// Restarts comes from the Start of the instance.
+	Restarts uint32
 	// SpecGeneration comes from the same assignment.
 	SpecGeneration uint32
 	// StopGraceMs is the grace period in the spec of that assignment, in milliseconds.

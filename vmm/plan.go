@@ -314,10 +314,12 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 	case u.health.mustRestart && u.Want.GetRun():
 		reason = "Unhealthy"
 	}
-	if u.stopDeadline == 0 {
-		u.stopDeadline = now + u.gracePeriod()
+	if order := u.stopOrder(); u.stopDeadline == 0 || u.killedAt == 0 && order != nil && order.Revision != u.stopRevision {
+		u.stopDeadline, u.stopRevision = now+u.gracePeriod(), order.GetRevision()
 		u.setStatus(phase, reason, "asked to power off")
-		return u.newAction(c, Stop)
+		a := u.newAction(c, Stop)
+		a.StopOrder = order
+		return a
 	}
 	if u.waitsUntil(now, u.stopDeadline) {
 		return nil
@@ -328,6 +330,13 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 
 // gracePeriod returns how long the guest may take to power off, in nanoseconds.
 func (u *Unit) gracePeriod() int64 {
+	if order := u.stopOrder(); order != nil {
+		grace := int64(order.GetStopGraceMs()) * milli
+		if u.Want.Spec.GetImage().GetProgram() != nil {
+			grace += FlushTime
+		}
+		return max(grace, 1)
+	}
 	return max(int64(cmp.Or(u.Want.GetSpec().GetStopGraceMs(), u.Seen.StopGraceMs))*milli, 1)
 }
 
@@ -505,6 +514,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 		u.fallbackRun = w.RunGeneration
 		w = u.fallbackAssignment()
 	}
+	isFirst := u.countStart(w)
 	u.attempt++
 	u.runGeneration, u.specGeneration, u.incarnation = w.RunGeneration, w.SpecGeneration, w.Incarnation.GetIndex()
 	u.setStatus(logv1.Phase_PHASE_STARTING, "Starting", fmt.Sprintf("attempt %d", u.attempt))
@@ -514,6 +524,7 @@ func (u *Unit) planStart(now int64, c Context) *Action {
 	u.lease.ordered = leaseBound{w.Lease, w.LeaseMs}
 	a := u.blockingAction(c, Start)
 	a.Assignment, a.Instance = u.withMadeDisks(w), u.instanceFor(u.attempt)
+	a.Restarts, a.AwaitClient = u.restarts, isFirst && awaitsClient(w)
 	if u.needsRestore() {
 		a.Restore = w.Restore
 	}
@@ -553,7 +564,7 @@ func (u *Unit) mayRestart() bool {
 	}
 	policy := u.Want.GetSpec().GetRestart()
 	good := u.lastExit.Code == 0 && u.lastExit.Reason == "Exited"
-	if policy != logv1.RestartPolicy_RESTART_POLICY_NEVER && !(policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good) {
+	if policy != logv1.RestartPolicy_RESTART_POLICY_NEVER && !(policy == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && good) && u.hasRestartsLeft() {
 		return true
 	}
 	// The policy of an earlier spec may have begun a restart and changed the status.

@@ -43,6 +43,7 @@ type Unit struct {
 
 	attempt         uint32 // number of the newest attempt
 	runGeneration   uint32 // run generation of that attempt
+	restarts        uint32 // starts of that run generation that followed a failure
 	backoffResetRun uint32 // run generation that last reset the backoff
 	fallbackRun     uint32 // run generation that last started the fallback spec
 	incarnation     uint64 // incarnation index of the newest attempt
@@ -56,14 +57,20 @@ type Unit struct {
 	readyAt         int64  // when the live attempt became ready, or 0
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
+	stopState
+	killedAt int64 // when Kill was last ordered
+	failures uint32
+	retryAt  int64
+	due      int64 // see Due
+	starved  bool  // see Starved
+	finished bool  // the newest Plan found that the restart policy forbids another attempt
+}
+
+// stopState tracks the stop of the live instance.
+type stopState struct {
 	stopDeadline    int64  // end of the grace period; 0 unless stopping
+	stopRevision    uint64 // revision of the PowerOrder that has set stopDeadline, or 0
 	shutdownOrdered bool   // Stop was ordered for a shutdown of the host
-	killedAt        int64  // when Kill was last ordered
-	failures        uint32
-	retryAt         int64
-	due             int64 // see Due
-	starved         bool  // see Starved
-	finished        bool  // the newest Plan found that the restart policy forbids another attempt
 }
 
 // leaseState tracks the leases that were ordered for the instance.
@@ -178,7 +185,7 @@ func (u *Unit) Observe(now int64, r Report) {
 		u.attempt = max(u.attempt, r.Instance.Attempt)
 		u.runGeneration = max(u.runGeneration, r.RunGeneration)
 		if r.Instance.Attempt >= u.attempt {
-			u.reportDeadline, u.incarnation, u.specGeneration = 0, r.Instance.Index, r.SpecGeneration
+			u.reportDeadline, u.incarnation, u.specGeneration, u.restarts = 0, r.Instance.Index, r.SpecGeneration, r.Restarts
 		}
 	}
 	if r.Liveness != Alive && u.pendingVerb == 0 && u.reportDeadline == 0 {

@@ -31,10 +31,12 @@ const clientTimeout = time.Minute
 
 // runProgram runs the program of a container image, and then ends the guest.
 func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <-chan pid1.Press) {
-	stopping, stop := context.WithCancel(context.Background())
+	stop := newStopper()
+	stopping := stop.requested
 	go func() {
 		for range pressed {
-			stop()
+			// The host kills the whole VM at the end of the grace period, so some of it is reserved for writing cached data.
+			stop.begin(c.StopGrace - min(c.StopGrace/4, 5*time.Second))
 		}
 	}()
 	var log io.Writer = out.File
@@ -47,7 +49,7 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	interfaces := new(pid1.Interfaces)
 	_, netErr := interfaces.Configure(append(p.Nets.List(), pid1.Loopback))
 	_ = os.RemoveAll("/modules") // they are loaded, and their files use memory
-	used, err := c.Enter(p, func(err error) { fmt.Fprintf(log, "blixard: warning: %v\n", err) })
+	_, err := c.Enter(p, func(err error) { fmt.Fprintf(log, "blixard: warning: %v\n", err) })
 	pid1.MarkTime("image mounted")
 
 	ns, program := &namespace{ready: make(chan struct{}), options: c.Options}, agent.NewMain(log)
@@ -57,11 +59,13 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	}
 	go pid1.ServeAgent(out, p, &agent.Server{
 		Defaults: command, Start: ns.startInside, Main: program, Restored: refresher(c, interfaces), Freezer: pid1.FileSystems{Hidden: c.Layer()},
+		Stop: stop.setGrace,
 	})
+	program.KeepInput = c.KeepInput
 	if c.Terminal {
 		command.Terminal = &agent.Size{Rows: 24, Columns: 80}
 	}
-	if c.AwaitClient && !used {
+	if c.AwaitClient {
 		select {
 		case <-program.Attached():
 		case <-stopping.Done():
@@ -75,7 +79,7 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	case stopping.Err() != nil:
 		exit.Message = "the VM was stopped before its program started"
 	default:
-		context.AfterFunc(stopping, func() { ns.stopInit(c) })
+		context.AfterFunc(stopping, func() { ns.stopInit(c, stop.expired) })
 		exit = program.Run(command, ns.startInit)
 		exit.OutOfMemory = stopping.Err() == nil && container.KilledForMemory()
 	}
@@ -161,11 +165,13 @@ func (n *namespace) startInside(cmd *exec.Cmd) error {
 	return <-started
 }
 
-// stopInit sends the stop signal, and later SIGKILL. The host kills the whole VM at the end of the
-// grace period, so some of that time is reserved for writing cached data.
-func (n *namespace) stopInit(c *container.Config) {
+// stopInit sends the stop signal, and SIGKILL when the grace period has expired.
+func (n *namespace) stopInit(c *container.Config, expired context.Context) {
 	<-n.ready
-	time.AfterFunc(c.StopGrace-min(c.StopGrace/4, 5*time.Second), func() { _ = n.init.Process.Kill() })
+	context.AfterFunc(expired, func() { _ = n.init.Process.Kill() })
+	if expired.Err() != nil {
+		return
+	}
 	go unix.Sync()
 	signal := cmp.Or(agent.ParseSignal(c.StopSignal), syscall.SIGTERM)
 	if !initHandles(signal) {

@@ -234,7 +234,7 @@ func (d *driver) randomStep(t *rapid.T) {
 			r := d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{
 				Name: strings.Repeat("h", 63), AnyName: true, Address: "a", Host: true, Level: 1,
 			}}})
-			if n := r.GetNode(); n == nil || d.NodeByName(n.Name) != n || vmspec.ValidateName(n.Name) != nil {
+			if n := r.GetNode(); n == nil || d.NodeByName(n.Name) != n || vmspec.ValidateDNSLabel(n.Name) != nil {
 				t.Fatalf("a node that takes any name is admitted as %v: %v", n, r.Error)
 			}
 		}

@@ -29,7 +29,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		Uid: vm.Uid, Name: vm.Name, Incarnation: p.Incarnation, Revision: vm.AssignmentRevision,
 		Spec: vm.Spec, Run: vm.Run && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts, Remove: isBeingRemoved(vm),
 		Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
-		Hypervisor: p.Hypervisor,
+		Hypervisor: p.Hypervisor, PowerOrder: vm.PowerOrder,
 	}
 	if isStandbyOn(vm, node) {
 		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !isMigrating(vm)

@@ -32,6 +32,9 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 		image = s.Image(reference)
 	}
 	if was := WrittenSpec(old).GetContainer(); was != nil {
+		if !slices.Equal(was.Volumes, c.Volumes) {
+			return nil, refuseField("spec.container.volumes", text.UnnamedVolumesChanged)
+		}
 		now := old.GetSpec().GetImage()
 		kernel = []*logv1.GuestKernel{bootspec.KernelOf(now)}
 		root := bootspec.RootOf(now).GetSource().GetDigest()
@@ -49,7 +52,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 	}
 	next := vmspec.WithImage(spec, &logv1.Artifact{Digest: image.Digest, Size: image.Size}, image.Container, kernel[0])
 	for _, m := range imageMounts(old) {
-		addImageMount(next, m)
+		vmspec.AddImageMount(next, m)
 	}
 	if len(next.GetImage().Program.Argv) == 0 {
 		return nil, refuseField("spec.container.args", text.ContainerHasNoCommand, c.Reference)

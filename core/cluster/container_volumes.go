@@ -24,9 +24,9 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 		return nil, nil
 	}
 	image := vm.Spec.GetImage()
-	for i, path := range vmspec.VolumePaths(tx.Artifact(bootspec.RootOf(image).Source.Digest).Container) {
+	for i, path := range vmspec.VolumePaths(tx.Artifact(bootspec.RootOf(image).Source.Digest).Container, vm.WrittenSpec.GetContainer().Volumes...) {
 		name := fmt.Sprintf("%.36s-%s-%d", vm.Name, vm.Uid, i)
-		if !addImageMount(vm.Spec, &logv1.VolumeMount{Volume: name, Disk: fmt.Sprint("image-volume-", i), MountPoint: path}) {
+		if !vmspec.AddImageMount(vm.Spec, &logv1.VolumeMount{Volume: name, Disk: fmt.Sprint("image-volume-", i), MountPoint: path}) {
 			continue
 		}
 		if tx.Volume(name) != nil {
@@ -40,21 +40,6 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 		return nil, &logv1.Response{Error: err}
 	}
 	return volumes, nil
-}
-
-// addImageMount adds a volume of the image to a spec, and reports whether it did. The mounts of the
-// user take precedence. A VM with a volume is never replaced.
-func addImageMount(spec *logv1.VMSpec, m *logv1.VolumeMount) bool {
-	if slices.ContainsFunc(spec.Volumes, func(o *logv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
-		slices.ContainsFunc(spec.Shares, func(o *logv1.Share) bool { return o.MountPoint == m.MountPoint }) ||
-		bootspec.HasTmpfs(spec.GetImage().GetProgram().GetGuest().GetTmpfs(), m.MountPoint) {
-		return false
-	}
-	spec.Volumes = append(slices.Clip(spec.Volumes), m)
-	if spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
-		spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	}
-	return true
 }
 
 // imageMounts returns the volumes that a VM has because of its image.

@@ -102,7 +102,7 @@ func TestDevicesArePlaced(t *testing.T) {
 	}
 
 	for needs, want := range map[string]string{
-		"gpu=17": "TooMany", "GPU": "NameInvalid", "gpu gpu=2": "Duplicate", "a b c d e f g h i": "TooMany",
+		"gpu=17": "TooMany", "GPU": "DNSLabelInvalid", "gpu gpu=2": "Duplicate", "a b c d e f g h i": "TooMany",
 	} {
 		if err := create("bad", strings.Fields(needs)...); err.GetReason() != want {
 			t.Errorf("%s: %v", needs, err)

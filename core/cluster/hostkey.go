@@ -16,7 +16,7 @@ func (s *State) HostKey(vm string) *logv1.HostKey {
 // setHostKey stores a key. If several servers create one at the same time, the first key is kept.
 func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	k := op.GetKey()
-	if err := vmspec.ValidateName(k.GetVm()); err != nil {
+	if err := vmspec.ValidateDNSLabel(k.GetVm()); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	if k.PublicKey == "" || len(k.Encrypted) == 0 || len(k.PublicKey)+len(k.AgeRecipient)+len(k.Encrypted) > maxHostKeyBytes {

@@ -24,7 +24,7 @@ const MaxServers = 7
 // FirstID. A server is only recorded as JOINING, and the leader then adds it to the Raft
 // configuration.
 func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
-	if err := vmspec.ValidateName(op.GetName()); err != nil {
+	if err := vmspec.ValidateDNSLabel(op.GetName()); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	if !op.Server && !op.Host {

@@ -86,7 +86,7 @@ func TestAddNodeChecksNameRoleKeyAndLevel(t *testing.T) {
 	s.wantNode("ant", fields{"Id": s.index, "ServerSince": s.index, "Server": serverJoining, "CreateTime": s.wallTime(), "Key": "key"})
 	s.wantEvents(event{"NodeAdded", "", "ant", text.At.With("ant:2")})
 	op := nodeOp("bee", true, false)
-	wantProto(t, s.ignore(nodeOp("Bee", true, true)).Error, vmspec.ValidateName("Bee"))
+	wantProto(t, s.ignore(nodeOp("Bee", true, true)).Error, vmspec.ValidateDNSLabel("Bee"))
 	s.refuse(nodeOp("bee", false, false), codeInvalid, text.NodeWithoutRole)
 	s.refuse(edited(op, fields{"Key": "key"}), codeExists, text.KeyInUse)
 	s.refuse(edited(op, fields{"Name": "ant"}), codeExists, text.NodeExists, "ant")

@@ -71,7 +71,7 @@ func ValidateToken(op *logv1.CreateTokenOp) *logv1.Error {
 	case !validRole(op.Role):
 		return invalidField("role", text.RoleInvalid)
 	}
-	return vmspec.ValidateName(op.Name)
+	return vmspec.ValidateDNSLabel(op.Name)
 }
 
 func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 
+	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -16,7 +18,8 @@ func (tx *tx) createVM(op *logv1.CreateVMOp) *logv1.Response {
 // createFrom creates a VM, which starts from a snapshot if from is not nil.
 func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.Response {
 	if op.Name == "" && op.NamePrefix != "" {
-		op = &logv1.CreateVMOp{Name: tx.generateName(op.NamePrefix), Spec: op.Spec, ValidateOnly: op.ValidateOnly, TakeOver: op.TakeOver}
+		op = clone(op)
+		op.Name = tx.generateName(op.NamePrefix)
 	}
 	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
 		return &logv1.Response{Error: err}
@@ -39,8 +42,8 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	}
 	vm := &logv1.VM{
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
-		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: true, RunGeneration: 1,
-		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from,
+		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1,
+		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from, PowerOrder: command.PowerOrder(nil, tx.index, nil, op.AwaitClient),
 	}
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
 		return resp
@@ -81,7 +84,12 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	vm.Pins = tx.pinsFor(vm.Spec)
 	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), +1)
 	tx.keepVolumes(vm)
-	tx.placeVM(vm)
+	if vm.Run {
+		tx.placeVM(vm)
+	} else {
+		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, "Created", text.NotStartedYet.With())
+		tx.putRecord(vmKey(vm.Name), vm)
+	}
 	return vmResponse(vm)
 }
 
@@ -140,7 +148,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	}
 	vm = copyVM(vm)
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
-	vm.DeletedBy = tx.cmd.GetPrincipal()
+	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), command.PowerOrder(vm, tx.index, op.StopGraceMs, false)
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
 	if isMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
@@ -171,7 +179,7 @@ func (tx *tx) dropVM(vm *logv1.VM) {
 	tx.deleteRecord(vmKey(vm.Name))
 	tx.deleteRecord(hostKeyPrefix + vm.Name)
 	tx.freeVolumes(vm)
-	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name})
+	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VM, Uid: vm.Uid, Name: vm.Name, ExitCode: describe.FinalExitCode(vm)})
 	tx.eventBy(vm.DeletedBy, "VMDeleted", vm.Name, vm.Uid, "", text.VMDeleted.With())
 }
 
@@ -195,7 +203,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if vm.Deleting {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
 	}
-	if vm.Run == op.Run && !op.Restart && !(op.Run && (hasEnded(vm) || len(op.NewDisks)+len(missingDisks(vm)) > 0)) {
+	if vm.Run == op.Run && !op.Restart && !(op.Run && (hasEnded(vm) || len(op.NewDisks)+len(missingDisks(vm)) > 0)) && (op.Run || op.StopGraceMs == nil) {
 		return vmResponse(vm)
 	}
 	vm = copyVM(vm)
@@ -204,7 +212,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 			return resp
 		}
 	}
-	vm.Run = op.Run
+	vm.Run, vm.PowerOrder = op.Run, command.PowerOrder(vm, tx.index, op.StopGraceMs, op.AwaitClient)
 	kind, what := "VMStopOrdered", text.StopOrdered.With()
 	switch {
 	case op.Restart:

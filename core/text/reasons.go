@@ -258,6 +258,7 @@ var (
 	StartedAfterDrain     = define("StartedAfterDrain", "the drain of its host has ended, so the VM starts again", "")
 	StillDeletingClause   = define("StillDeletingClause", "which is still being deleted,", "")
 	StopOrdered           = define("StopOrdered", "a user has stopped the VM", "")
+	NotStartedYet         = define("NotStartedYet", "the VM was created, and has not been started", "")
 	StoppedBeforePlaced   = define("StoppedBeforePlaced", "stopped by a user before it had a host", "")
 	StoppedForDisks       = define("StoppedForDisks", "the VM waits for its disks, and then starts by itself; see 'blixard vm explain %[1]s'", "")
 	StoppedMeanwhile      = define("StoppedMeanwhile", "the VM has been stopped, and gets a host when it is started", "")

@@ -58,9 +58,10 @@ var (
 	MACInvalid      = define("MACInvalid",
 		"%[1]q is not the MAC address of one interface",
 		"write it like 02:00:00:00:00:01, with an even first byte, or remove it")
-	MachineNeedsQEMU  = define("MachineNeedsQEMU", "only VMs with image or boot under QEMU have machine types", "remove it")
-	ModuleEmpty       = define("ModuleEmpty", "the module is empty", "write a module, such as { services.nginx.enable = true; }")
-	ModuleNameInvalid = define("ModuleNameInvalid",
+	MachineNeedsQEMU       = define("MachineNeedsQEMU", "only VMs with image or boot under QEMU have machine types", "remove it")
+	ModuleEmpty            = define("ModuleEmpty", "the module is empty", "write a module, such as { services.nginx.enable = true; }")
+	MaxRestartsNeedsPolicy = define("MaxRestartsNeedsPolicy", "a number of restarts requires the restart policy on-failure", "change the policy, or remove it")
+	ModuleNameInvalid      = define("ModuleNameInvalid",
 		"%[1]q is not a valid name of a module",
 		"use 1 to 64 characters A-Z a-z 0-9 _ -, beginning with a letter or '_'")
 	ModuleSourceMissing = define("ModuleSourceMissing", "the module has no source", "add one of inline, file and flake_part")
@@ -68,6 +69,10 @@ var (
 	MountPointReserved  = define("MountPointReserved", "%[1]s belongs to the guest's kernel", "use another mount point")
 	MountPointTaken     = define("MountPointTaken", "%[1]s is a mount point already", "use another one for each volume and share")
 	NameInvalid         = define("NameInvalid",
+		"%[1]q is not a valid name",
+		"use 1 to 63 letters, digits, '_', '.' and '-', and begin with a letter or digit")
+	NameReserved    = define("NameReserved", "%[1]q has the form of the volumes that hold the disks of VMs", "replace its last '.'")
+	DNSLabelInvalid = define("DNSLabelInvalid",
 		"%[1]q is not a valid name",
 		"use 1 to 63 lower-case letters, digits and '-', with a letter or digit at both ends")
 	NetworkKindMissing = define("NetworkKindMissing", "the network is neither a tap nor a user network", "write tap: {} or user: {}")

@@ -83,7 +83,7 @@ func ValidateContainer(field string, c *logv1.ContainerConfig) *logv1.Error {
 			return err
 		}
 	}
-	return checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetCommand(), c.GetVolumes()), c.GetEnv())
+	return checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetCommand(), c.GetVolumes(), c.GetExposedPorts()), c.GetEnv())
 }
 
 // WithImage returns a copy of spec with its container replaced by a bootable image. The image
@@ -93,8 +93,8 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	c := spec.GetContainer()
 	p := &logv1.Program{
 		Argv: slices.Concat(config.GetEntrypoint(), config.GetCommand()), Env: map[string]string{},
-		Guest: c.GetGuest(), WorkingDir: config.GetWorkingDir(), User: config.GetUser(), StopSignal: config.GetStopSignal(),
-		Terminal: c.GetTerminal(), AwaitClient: c.GetAwaitClient(),
+		WorkingDir: config.GetWorkingDir(), User: config.GetUser(), StopSignal: cmp.Or(c.GetStopSignal(), config.GetStopSignal()),
+		Terminal: c.GetTerminal(), KeepInput: c.GetKeepInput(), Guest: c.GetGuest(),
 	}
 	if len(c.GetArgs()) > 0 {
 		p.Argv = slices.Concat(config.GetEntrypoint(), c.Args)
@@ -161,6 +161,15 @@ func checkContainer(c *logv1.ContainerImage) *logv1.Error {
 	}
 	if err := checkProgramWords(field, slices.Concat(c.GetEntrypoint(), c.GetArgs()), c.GetEnv()); err != nil {
 		return err
+	}
+	if n := len(c.GetVolumes()); n > maxDisks {
+		return invalidField(field+".volumes", text.TooMany, n, maxDisks)
+	}
+	seen := map[string]bool{}
+	for i, path := range c.GetVolumes() {
+		if err := checkMountPoint(fmt.Sprintf("%s.volumes[%d]", field, i), path, seen); err != nil {
+			return err
+		}
 	}
 	return cmp.Or(checkDirAndUser(field, c.GetWorkingDir(), c.GetUser()), checkGuestOptions(field+".guest", c.GetGuest()))
 }
@@ -295,14 +304,29 @@ func ValidateKernel(k *logv1.GuestKernel) *logv1.Error {
 	return ValidateDigest("kernel.agent", k.GetAgent())
 }
 
-// VolumePaths returns the VOLUME paths of an image at which a volume can be mounted. Images with
-// systemd also declare /sys/fs/cgroup, which the guest provides.
-func VolumePaths(c *logv1.ContainerConfig) (paths []string) {
+// VolumePaths returns the VOLUME paths of an image and the other paths, if a volume can be mounted there.
+// Images with systemd also declare /sys/fs/cgroup, which the guest provides.
+func VolumePaths(c *logv1.ContainerConfig, others ...string) (paths []string) {
 	seen := map[string]bool{}
-	for _, p := range c.GetVolumes() {
+	for _, p := range slices.Concat(c.GetVolumes(), others) {
 		if p = path.Clean("/" + p); checkMountPoint("", p, seen) == nil {
 			paths = append(paths, p)
 		}
 	}
 	return paths
+}
+
+// AddImageMount adds a volume of the image to a spec, and reports whether it did. The mounts of the
+// user take precedence. A VM with a volume is never replaced.
+func AddImageMount(spec *logv1.VMSpec, m *logv1.VolumeMount) bool {
+	if slices.ContainsFunc(spec.Volumes, func(o *logv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
+		slices.ContainsFunc(spec.Shares, func(o *logv1.Share) bool { return o.MountPoint == m.MountPoint }) ||
+		bootspec.HasTmpfs(spec.GetImage().GetProgram().GetGuest().GetTmpfs(), m.MountPoint) {
+		return false
+	}
+	spec.Volumes = append(slices.Clip(spec.Volumes), m)
+	if spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_REPLACE {
+		spec.OnHostLoss = logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	}
+	return true
 }

@@ -111,7 +111,7 @@ func TestSpecOverridesConfigOfImage(t *testing.T) {
 		layerMiB           int
 	}{
 		{`terminal: true`, `argv: ["init", "serve"] terminal: true` + defaults, 20480},
-		{`args: "check" await_client: true`, `argv: ["init", "check"] await_client: true` + defaults, 20480},
+		{`args: "check"`, `argv: ["init", "check"]` + defaults, 20480},
 		{`entrypoint: "sh" size_mib: 64`, `argv: "sh"` + defaults, 64},
 		{`entrypoint: "sh" args: "-l"` + overrides, `argv: ["sh", "-l"]` + overrides, 20480},
 	} {

@@ -31,7 +31,7 @@ func checkDevices(s *logv1.VMSpec) *logv1.Error {
 	}
 	for i, d := range list {
 		at := fmt.Sprintf("%s[%d]", field, i)
-		if err := ValidateName(d.GetKind()); err != nil {
+		if err := ValidateDNSLabel(d.GetKind()); err != nil {
 			err.Field = at + ".kind"
 			return err
 		}
@@ -49,7 +49,7 @@ var deviceAddress = regexp.MustCompile(`^[0-9a-f]{4}:[0-9a-f]{2}:[01][0-9a-f]\.[
 
 // ValidateDevice refuses a device that a host must not report.
 func ValidateDevice(d *logv1.Device) *logv1.Error {
-	if err := ValidateName(d.GetKind()); err != nil {
+	if err := ValidateDNSLabel(d.GetKind()); err != nil {
 		err.Field = "device.kind"
 		return err
 	}

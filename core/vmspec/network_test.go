@@ -50,7 +50,7 @@ func TestOnlyGuestsHaveInterfaces(t *testing.T) {
 	f.wantValid(nixos+lan, flake+lan+ports, image+none, flake+none)
 	f.atField("[0]").wantError(image+none+lan, text.NoneIsAlone)
 	f.atField("[0]").wantError(image+`networks {network: "none" aliases: "db"}`, text.NoneIsAlone)
-	f.atField("[0].aliases[0]").wantError(image+`networks {network: "lan" aliases: "d.b"}`, text.NameInvalid, "d.b")
+	f.atField("[0].aliases[0]").wantError(image+`networks {network: "lan" aliases: "d b"}`, text.NameInvalid, "d b")
 	f.wantError(process+ports, text.NetworksOfProcess)
 	f.wantError(ports, text.NetworksNeedImage)
 	f.subForm("", image+"%s").wantAtMost(8, `networks {network: "lan"}`)
@@ -102,7 +102,7 @@ func TestFurtherInterfacesShortenCmdline(t *testing.T) {
 func TestInterfacesHaveUniqueAddresses(t *testing.T) {
 	f := vmForm(t, ".networks[2]", image+`networks: [{}, {network: "lan" address: "10.1.0.5" mac: "02:00:00:00:00:0a"}, {%s}]`)
 	f.wantValid(`network: "dmz" address: "10.1.0.5"`, `network: "lan" address: "10.1.0.6"`)
-	f.atField(".network").wantError(`network: "LAN"`, text.NameInvalid, "LAN")
+	f.atField(".network").wantError(`network: "l/n"`, text.NameInvalid, "l/n")
 
 	f = f.subForm("", `network: "lan" %s`)
 	f.atField(".address").wantError(`address: "web"`, text.AddressInvalid, "web")

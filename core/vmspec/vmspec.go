@@ -45,6 +45,9 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 	if spec == nil {
 		return invalidField("spec", text.SpecMissing)
 	}
+	if err := ValidateDNSLabel(name); err != nil && NixBuilt(spec) {
+		return err
+	}
 	if c := spec.GetContainer(); c != nil {
 		if err := cmp.Or(checkContainer(c), checkProgramMemory(spec), checkTmpfsPoints("spec.container.guest", c.GetGuest(), spec)); err != nil {
 			return err
@@ -62,22 +65,27 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 	return nil
 }
 
-// ValidateName checks the name of a VM, a node or an artifact. Names become file
-// names, host names and keys, so they are DNS labels in lower case.
+// ValidateName checks the name of a VM, a volume, a network or a snapshot. The characters are those of Docker.
 func ValidateName(name string) *logv1.Error {
-	const field = "name"
-	switch {
-	case name == "":
-		return invalidField(field, text.NameInvalid, name)
-	case len(name) > MaxName:
-		return invalidField(field, text.NameInvalid, name)
-	case name[0] == '-' || name[len(name)-1] == '-':
-		return invalidField(field, text.NameInvalid, name)
+	if name == "" || len(name) > MaxName || strings.ContainsAny(name[:1], "-._") || strings.Contains(name, "/") || !consistsOf(name, labelRune) {
+		return invalidField("name", text.NameInvalid, name)
 	}
-	for _, r := range name {
-		if !nameRune(r) {
-			return invalidField(field, text.NameInvalid, name)
-		}
+	// A volume that holds a disk of a VM is named VM.DISK.UID, and requests must not reach it by that name.
+	if parts := strings.Split(name, "."); len(parts) >= 3 && isUID(parts[len(parts)-1]) {
+		return invalidField("name", text.NameReserved, name)
+	}
+	return nil
+}
+
+func isUID(s string) bool {
+	return strings.Contains(s, "-") && consistsOf(s, func(r rune) bool { return r >= '0' && r <= '9' || r == '-' })
+}
+
+// ValidateDNSLabel checks the name of a node, a user, a kind of device or a NixOS VM. These names are
+// also in certificates or Nix expressions, so they are DNS labels in lower case.
+func ValidateDNSLabel(name string) *logv1.Error {
+	if name == "" || len(name) > MaxName || name[0] == '-' || name[len(name)-1] == '-' || !consistsOf(name, nameRune) {
+		return invalidField("name", text.DNSLabelInvalid, name)
 	}
 	return nil
 }
@@ -338,6 +346,9 @@ func checkTimes(s *logv1.VMSpec) *logv1.Error {
 	}
 	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
 		return invalidField("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
+	}
+	if s.GetMaxRestarts() != 0 && s.GetRestart() != logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
+		return invalidField("spec.max_restarts", text.MaxRestartsNeedsPolicy)
 	}
 	if s.GetPrebuild() != 0 && !NixBuilt(s) {
 		return invalidField("spec.prebuild", text.PrebuildNeedsNix)

@@ -26,7 +26,7 @@ func TestVolumesShareNamesAndLimitWithOwnDisks(t *testing.T) {
 	f.wantValid(repeatItem(14, `volumes {volume: "v#"}`))
 	f.wantError(repeatItem(15, `volumes {volume: "v#"}`), text.TooMany, 17, 16)
 	f = f.subForm("[1]", `volumes {volume: "first" disk: "taken"} volumes {%s}`)
-	f.atField(".volume").wantError(`volume: "A"`, text.NameInvalid, "A")
+	f.atField(".volume").wantError(`volume: "_a"`, text.NameInvalid, "_a")
 	f.atField(".volume").wantError(`volume: "first"`, text.Duplicate, "first")
 	f.subForm(".disk", "volume: %q").wantInvalid(text.Duplicate, "taken", "root")
 	f.subForm(".disk", "volume: %q").wantInvalid(text.DiskNameInvalid, textOfSize(21))

@@ -71,6 +71,20 @@ func (s guestService) WriteVMConsole(ctx context.Context, req *blixardv1.WriteVM
 	})
 }
 
+func (s guestService) SignalVM(ctx context.Context, req *blixardv1.SignalVMRequest) (*blixardv1.SignalVMResponse, error) {
+	if agent.ParseSignal(req.Signal) == 0 {
+		return nil, apierr.Invalid("signal", fmt.Sprintf("%.40q is not a signal", req.Signal), "use a name such as SIGHUP")
+	}
+	return &blixardv1.SignalVMResponse{}, s.callGuest(ctx, guestCall{
+		name: req.Name, uid: req.Uid,
+		withAgent: func(ctx context.Context, c *agent.Client) error { return c.SignalMain(ctx, req.Signal) },
+		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) error {
+			_, err := host.SignalVM(ctx, req)
+			return err
+		},
+	})
+}
+
 // checkNotPaused rejects a paused VM, because a call to its agent would only time out. The local
 // state may lag, so a linearizable read confirms the pause.
 func (s guestService) checkNotPaused(ctx context.Context, vm *logv1.VM) error {

@@ -48,7 +48,7 @@ func checkExecStart(start *blixardv1.ExecVMStart) error {
 	switch {
 	case start == nil:
 		return apierr.Invalid("start", "the first message does not have this field", "send start before any input")
-	case start.Attach && len(start.Argv)+len(start.Env)+len(start.WorkingDir)+len(start.User) > 0:
+	case start.Attach && start.Detach, start.Attach && len(start.Argv)+len(start.Env)+len(start.WorkingDir)+len(start.User) > 0:
 		return apierr.Invalid("start.attach", "the main program can't be changed", "set only name, uid and terminal")
 	case !start.Attach && (len(start.Argv) == 0 || start.Argv[0] == ""):
 		return apierr.Invalid("start.argv", "the program is missing", "use a program and its arguments")
@@ -74,14 +74,25 @@ func openSession(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 	if start.Attach {
 		return c.Attach(ctx, terminalSize(start.Terminal))
 	}
+	return c.Exec(ctx, agentCommand(start))
+}
+
+func agentCommand(start *blixardv1.ExecVMStart) agent.Command {
 	command := agent.Command{Argv: start.Argv, Dir: start.WorkingDir, User: start.User, Terminal: terminalSize(start.Terminal)}
 	for _, name := range slices.Sorted(maps.Keys(start.Env)) {
 		command.Env = append(command.Env, name+"="+start.Env[name])
 	}
-	return c.Exec(ctx, command)
+	return command
 }
 
 func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMStart, stream *execStream) error {
+	if start.Detach {
+		exit, err := c.Spawn(ctx, agentCommand(start))
+		if err != nil {
+			return err
+		}
+		return sendExit(stream, exit)
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	session, err := openSession(ctx, c, start)
@@ -107,6 +118,10 @@ func execLocally(ctx context.Context, c *agent.Client, start *blixardv1.ExecVMSt
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
 	}
+	return sendExit(stream, exit)
+}
+
+func sendExit(stream *execStream, exit agent.Exit) error {
 	return stream.Send(&blixardv1.ExecVMResponse{Part: &blixardv1.ExecVMResponse_Exit{Exit: &blixardv1.ExecVMExit{ExitCode: int32(exit.Code),
 		Message: exit.Message}}})
 }

@@ -4,10 +4,12 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
@@ -104,10 +106,38 @@ func (s imageService) NameImage(ctx context.Context, req *blixardv1.NameImageReq
 	if err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}},
-		func(resp *logv1.Response) *blixardv1.Image {
-			return resource.Image(resp.GetArtifact(), nodeNames(ctx, s.store))
-		})
+	cmd := &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: req.Uid, Name: req.Name}}}
+	if req.Reference != "" {
+		if cmd.Op, err = s.addReferenceOp(ctx, req); err != nil {
+			return nil, err
+		}
+	}
+	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Image {
+		return resource.Image(resp.GetArtifact(), nodeNames(ctx, s.store))
+	})
+}
+
+// addReferenceOp returns the operation that gives a container image one more name.
+func (s imageService) addReferenceOp(ctx context.Context, req *blixardv1.NameImageRequest) (*logv1.Command_AddContainer, error) {
+	reference, refusal := vmspec.ImageReference("reference", req.Reference)
+	switch {
+	case refusal != nil:
+		return nil, apierr.From(refusal)
+	case req.Name != "":
+		return nil, apierr.Invalid("reference", "the request also has a name", "set one of them")
+	case strings.Contains(reference, "@") || strings.HasPrefix(reference, "sha256:"):
+		return nil, apierr.Invalid("reference", "a tag can't contain a digest", "use a name such as app:2")
+	}
+	view, err := s.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	config := proto.CloneOf(view.Artifact(req.Uid).GetContainer())
+	if config == nil {
+		return nil, apierr.NotFound("the cluster has no container image sha256:"+req.Uid, "'blixard images' lists them")
+	}
+	config.References = []string{reference}
+	return &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: req.Uid, Container: config}}, nil
 }
 
 func (s imageService) DeleteImage(ctx context.Context, req *blixardv1.DeleteImageRequest) (*blixardv1.Image, error) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"crypto/tls"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -103,13 +104,19 @@ func pullError(name string, err error) error {
 			"if you trust the registry, start this node with 'blixard serve --registry HOST'")
 	case errors.Is(err, oci.ErrInvalid), errors.Is(err, oci.ErrLimit):
 		return apierr.Invalid("", fmt.Sprintf("%s: %v", name, err), "use another image")
+	case errors.Is(err, oci.ErrTemporary):
+		return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be downloaded: %v", name, err), "try again")
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		return apierr.FailedPrecondition(fmt.Sprintf("the registry of the image %s has no valid certificate: %v", name, err),
+			"check the server's clock, and install the registry's CA there")
 	case errors.As(err, new(*net.OpError)):
 		return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be downloaded: %v", name, err),
 			"check the server's network, or use 'blixard image import FILE' with an archive of 'docker save'")
 	case errors.Is(err, unix.ENOSPC):
 		return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_EXHAUSTED, "", "this server has no space for the image "+name, "free some of its disk space")
 	}
-	return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be stored: %v", name, err), "try again")
+	return apierr.FailedPrecondition(fmt.Sprintf("the image %s could not be stored: %v", name, err),
+		"check that this is a complete container image for linux/"+runtime.GOARCH)
 }
 
 func (s imageService) ImportImage(ctx context.Context, stream *connect.ClientStream[blixardv1.ImportImageRequest]) (*blixardv1.Image, error) {
@@ -222,7 +229,7 @@ func (s imageService) storeContainer(ctx context.Context, i *oci.Image, referenc
 	resp, err := s.changes.Submit(ctx, "",
 		&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: root.Digest, Container: &logv1.ContainerConfig{
 			References: references, ManifestDigest: i.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
-			Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes,
+			Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes, ExposedPorts: c.ExposedPorts,
 			Health: vmspec.ImageCheck(h.Argv, h.Interval, h.Timeout, h.StartPeriod, h.StartInterval, h.Retries),
 		}}}})
 	return resp.GetArtifact(), err

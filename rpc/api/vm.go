@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/text"
@@ -62,8 +64,11 @@ func (s vmService) createCommand(ctx context.Context, req *blixardv1.CreateVMReq
 	if t := req.TakeOver; t != nil {
 		takeOver = &logv1.TakeOver{Node: t.Node, Directory: t.Directory}
 	}
-	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{
-		CreateVm: &logv1.CreateVMOp{Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, TakeOver: takeOver}}}, nil
+	if req.Stopped && req.AwaitClient {
+		return nil, apierr.Invalid("await_client", "a stopped VM does not start its program", "set it in StartVM")
+	}
+	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{
+		Name: req.Name, NamePrefix: req.NamePrefix, Spec: spec, TakeOver: takeOver, Stopped: req.Stopped, AwaitClient: req.AwaitClient}}}, nil
 }
 
 func (s vmService) GetVM(ctx context.Context, req *blixardv1.GetVMRequest) (*blixardv1.VM, error) {
@@ -148,20 +153,44 @@ func (s vmService) validateUpdate(ctx context.Context, req *blixardv1.UpdateVMRe
 }
 
 func (s vmService) DeleteVM(ctx context.Context, req *blixardv1.DeleteVMRequest) (*blixardv1.VM, error) {
+	grace, err := stopGraceMs(req.StopGrace)
+	if err != nil {
+		return nil, err
+	}
 	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_DeleteVm{
-		DeleteVm: &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes}}})
+		DeleteVm: &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes, StopGraceMs: grace}}})
+}
+
+// stopGraceMs converts the grace period of a request, which may be nil.
+func stopGraceMs(grace *durationpb.Duration) (*uint32, error) {
+	if grace == nil {
+		return nil, nil
+	}
+	ms := grace.AsDuration().Milliseconds()
+	if ms < 0 || ms > vmspec.MaxGraceMs {
+		return nil, apierr.Invalid("stop_grace", grace.AsDuration().String()+" is out of range", "use at most 10 min")
+	}
+	return new(uint32(ms)), nil
 }
 
 func (s vmService) StartVM(ctx context.Context, req *blixardv1.StartVMRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, NewDisks: req.NewDisks}))
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, NewDisks: req.NewDisks, AwaitClient: req.AwaitClient}))
 }
 
 func (s vmService) StopVM(ctx context.Context, req *blixardv1.StopVMRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name}))
+	grace, err := stopGraceMs(req.StopGrace)
+	if err != nil {
+		return nil, err
+	}
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, StopGraceMs: grace}))
 }
 
 func (s vmService) RestartVM(ctx context.Context, req *blixardv1.RestartVMRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, Restart: true}))
+	grace, err := stopGraceMs(req.StopGrace)
+	if err != nil {
+		return nil, err
+	}
+	return s.changeVM(ctx, req, powerCommand(&logv1.PowerOp{Name: req.Name, Run: true, Restart: true, StopGraceMs: grace, AwaitClient: req.AwaitClient}))
 }
 
 func powerCommand(op *logv1.PowerOp) *logv1.Command {
@@ -255,7 +284,8 @@ func (s vmService) WaitVM(ctx context.Context, req *blixardv1.WaitVMRequest) (*b
 	for ; err == nil; view, err = s.awaitChange(waiting, view) {
 		vm := view.VM(req.Name)
 		if vm == nil || req.Uid != "" && req.Uid != vm.Uid {
-			if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED {
+			if req.Condition == blixardv1.VMCondition_VM_CONDITION_DELETED ||
+				req.Condition == blixardv1.VMCondition_VM_CONDITION_STOPPED && last.GetSpec().GetDeleteAfterEnd() {
 				return last, nil
 			}
 			return nil, apierr.NotFound("the VM "+req.Name+" does not exist, or has another uid", "")

@@ -88,7 +88,7 @@ func (s vmService) openLog(ctx context.Context, req *blixardv1.StreamVMLogsReque
 	if err := checkHasLog(vm, host, req.Build); err != nil {
 		return nil, nil, err
 	}
-	q := &hostv1.ReadLogRequest{VmUid: vm.Uid, Build: req.Build, Follow: req.Follow}
+	q := &hostv1.ReadLogRequest{VmUid: vm.Uid, Build: req.Build, Follow: req.Follow, Timestamps: req.Timestamps}
 	if from.uid == "" {
 		q.TailBytes = req.TailBytes
 	} else if from.node == host.Id {

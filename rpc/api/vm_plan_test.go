@@ -13,7 +13,7 @@ func TestPlanVMsPlacesChangesTogether(t *testing.T) {
 	w := rpctest.StartCluster(t, rpctest.NoTLS, n)
 	w.BootHost(n.ID)
 	host, req := w.State.Node(n.ID), &blixardv1.PlanVMsRequest{}
-	for _, name := range []string{"a", "b", "a", "Bad"} {
+	for _, name := range []string{"a", "b", "a", "b d"} {
 		spec := rpctest.PublicSpec()
 		spec.MemoryBytes = (host.Host.Facts.Capacity.MemoryMib/2 + 1) << 20
 		req.Changes = append(req.Changes, &blixardv1.VMChange{Request: &blixardv1.VMChange_Create{Create: &blixardv1.CreateVMRequest{Name: name, Spec: spec}}})

@@ -68,7 +68,7 @@ func (s volumeService) GetVolume(ctx context.Context, req *blixardv1.GetVolumeRe
 }
 
 // ownVolumeName matches the name of a volume that holds a VM's disk: VM.DISK.UID.
-var ownVolumeName = regexp.MustCompile(`^[a-z0-9-]{1,63}\.[\w.-]{1,64}\.[0-9-]{1,41}$`)
+var ownVolumeName = regexp.MustCompile(`^[\w.-]{1,63}\.[\w.-]{1,64}\.[0-9-]{1,41}$`)
 
 // validateVolumeName checks the name of an existing volume.
 func validateVolumeName(name string) error {

@@ -50,6 +50,7 @@ var purposes = map[string]logv1.Purpose{
 var guestPurposes = map[string]logv1.Purpose{
 	blixardv1connect.GuestServiceExecVMProcedure:         logv1.Purpose_PURPOSE_EXEC,
 	blixardv1connect.GuestServiceCopyToVMProcedure:       logv1.Purpose_PURPOSE_COPY,
+	blixardv1connect.GuestServiceSignalVMProcedure:       logv1.Purpose_PURPOSE_EXEC,
 	blixardv1connect.GuestServiceCopyFromVMProcedure:     logv1.Purpose_PURPOSE_COPY,
 	blixardv1connect.GuestServiceWriteVMConsoleProcedure: logv1.Purpose_PURPOSE_CONSOLE,
 }

@@ -39,7 +39,7 @@ const mergeTimeout = 3 * time.Second
 
 // Ensure returns the host key of a VM. The VM gets a new key if it has none, or the public key replaces.
 func (k *Keys) Ensure(ctx context.Context, vm, replaces string) (*logv1.HostKey, error) {
-	if err := apierr.From(vmspec.ValidateName(vm)); err != nil {
+	if err := apierr.From(vmspec.ValidateDNSLabel(vm)); err != nil {
 		return nil, err
 	}
 	for {

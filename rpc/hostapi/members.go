@@ -29,7 +29,7 @@ func NewMemberService(store backend.Store, changes *gate.Submitter, g *gate.Gate
 }
 
 func (s memberService) AddMember(ctx context.Context, req *logv1.AddMemberRequest) (*logv1.AddMemberResponse, error) {
-	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+	if err := apierr.From(vmspec.ValidateDNSLabel(req.Name)); err != nil {
 		return nil, err
 	}
 	if err := backend.CheckAddress("address", req.Address); err != nil {

@@ -23,6 +23,8 @@ func Fulfils(vm *logv1.VM, condition blixardv1.VMCondition, revision uint64) (bo
 			return w.failWait("was not deleted", "blixard vm delete NAME")
 		}
 		return false, nil
+	case vm.Deleting && vm.Spec.GetDeleteAfterEnd() && condition == blixardv1.VMCondition_VM_CONDITION_STOPPED:
+		return false, nil // the stop ends with the deletion
 	case vm.Deleting:
 		return w.failWait("is being deleted", "")
 	}
@@ -88,7 +90,7 @@ func (w waitedVM) restartsAlways() bool {
 }
 
 func (w waitedVM) hasFailedPermanently() bool {
-	return w.inPhase(logv1.Phase_PHASE_FAILED) && w.Spec.GetRestart() == logv1.RestartPolicy_RESTART_POLICY_NEVER
+	return w.inPhase(logv1.Phase_PHASE_FAILED) && (w.Spec.GetRestart() == logv1.RestartPolicy_RESTART_POLICY_NEVER || cluster.HasFinished(w.VM))
 }
 
 func (w waitedVM) hasStarted() (bool, *logv1.Error) {

@@ -1,6 +1,8 @@
 package resource
 
 import (
+	"strconv"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -94,7 +96,7 @@ func Volume(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Volume {
 	st := v.GetStatus()
 	out := &blixardv1.Volume{
 		Name: v.Name, Uid: v.Uid, Labels: v.GetTags().GetLabels(), Annotations: v.GetTags().GetAnnotations(),
-		Revision: v.Revision, CreateTime: v.CreateTime,
+		Revision: v.Revision, CreateTime: v.CreateTime, Unnamed: isUnnamed(v.Uid),
 		Spec: &blixardv1.VolumeSpec{
 			SizeBytes: v.GetSpec().GetSizeMib() * mib, Format: blixardv1.VolumeFormat(v.GetSpec().GetFormat()), Copies: max(v.GetSpec().GetCopies(), 1),
 		},
@@ -106,6 +108,14 @@ func Volume(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Volume {
 		return true
 	})
 	return out
+}
+
+// isUnnamed reports whether a volume was created for a path of a container image. Only the uid of such a
+// volume is that of its VM with a number.
+func isUnnamed(volumeUID string) bool {
+	_, number, _ := strings.Cut(volumeUID, ".")
+	_, err := strconv.ParseUint(number, 10, 8)
+	return err == nil
 }
 
 // Snapshot converts a snapshot.
@@ -147,7 +157,8 @@ func convertContainer(c *logv1.ContainerConfig) *blixardv1.ContainerConfig {
 	}
 	return &blixardv1.ContainerConfig{
 		References: c.References, ManifestDigest: c.ManifestDigest, Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command,
-		Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes, Health: convertHealth(c.Health),
+		Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal, Volumes: c.Volumes, ExposedPorts: c.ExposedPorts,
+		Health: convertHealth(c.Health),
 	}
 }
 
@@ -168,7 +179,7 @@ func Event(e *logv1.Event) *blixardv1.Event {
 
 // Removal converts a removal. Kinds have the same numbers in records and in the API.
 func Removal(r *logv1.Removed) *blixardv1.Removal {
-	out := &blixardv1.Removal{Kind: blixardv1.Kind(r.Kind), Name: r.Name, Uid: r.Uid}
+	out := &blixardv1.Removal{Kind: blixardv1.Kind(r.Kind), Name: r.Name, Uid: r.Uid, ExitCode: r.ExitCode}
 	if r.Kind == logv1.Kind_KIND_NODE {
 		out.Uid = cluster.UIDOf(&logv1.Node{Id: r.NodeId})
 	}

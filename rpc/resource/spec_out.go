@@ -22,7 +22,7 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 			return &blixardv1.DeviceRequest{Kind: d.Kind, Count: d.Count}
 		}),
 		RestartPolicy: blixardv1.RestartPolicy(s.Restart), OnHostLoss: blixardv1.OnHostLoss(s.OnHostLoss), OnUpdate: blixardv1.OnUpdate(s.OnUpdate),
-		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority, Copies: s.Copies,
+		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority, Copies: s.Copies, MaxRestarts: s.MaxRestarts,
 		Lease: optionalDuration(s.LeaseMs), StopGrace: optionalDuration(s.StopGraceMs), Prebuild: s.Prebuild, DeleteAfterEnd: s.DeleteAfterEnd,
 	}
 	switch src := s.Source.(type) {
@@ -32,7 +32,7 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 		c := src.Container
 		out.Source = &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{
 			Reference: c.Reference, Entrypoint: c.Entrypoint, Args: c.Args, Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, Guest: guestOptions(c.Guest),
-			SizeBytes: c.SizeMib * mib, Terminal: c.Terminal, AwaitClient: c.AwaitClient,
+			SizeBytes: c.SizeMib * mib, Terminal: c.Terminal, Volumes: c.Volumes, StopSignal: c.StopSignal, KeepInput: c.KeepInput,
 		}}
 	case *logv1.VMSpec_Process:
 		out.Source = &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: src.Process.Argv, Env: src.Process.Env}}
@@ -83,7 +83,7 @@ func convertProgram(p *logv1.Program) *blixardv1.Program {
 		return nil
 	}
 	return &blixardv1.Program{
-		Argv: p.Argv, Env: p.Env, WorkingDir: p.WorkingDir, User: p.User, StopSignal: p.StopSignal, Terminal: p.Terminal, AwaitClient: p.AwaitClient,
+		Argv: p.Argv, Env: p.Env, WorkingDir: p.WorkingDir, User: p.User, StopSignal: p.StopSignal, Terminal: p.Terminal, KeepInput: p.KeepInput,
 		Guest: guestOptions(p.Guest),
 	}
 }

@@ -50,7 +50,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
 		ReadyGeneration: max(st.GetBuiltGeneration(),
 			st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: cluster.Memory(vm),
-		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(),
+		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(), Finished: cluster.HasFinished(vm),
 	}
 	if list := vm.PreparedNodes; len(list) > 0 {
 		if out.Build == nil {
@@ -91,7 +91,8 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	}
 	out.PortConflicts = Each(vm.PortConflicts, portConflict)
 	for _, v := range vm.Volumes {
-		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{Volume: v.Volume, Uid: v.Uid, ReadOnly: v.ReadOnly, Detaching: v.Leaving})
+		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{Volume: v.Volume, Uid: v.Uid, ReadOnly: v.ReadOnly,
+			Detaching: v.Leaving, Unnamed: isUnnamed(v.Uid)})
 	}
 	for _, d := range vm.Disks {
 		out.Disks = append(out.Disks, &blixardv1.VMDisk{Name: d.Name, Uid: d.Uid, Node: d.Node, Created: d.Made, Missing: d.Missing})

@@ -153,14 +153,21 @@ type Guests struct {
 	Running []*blixardv1.VMStats
 	// Typed has the uid and the data of each WriteConsole.
 	Typed []string
+	// Program is the main program, which starts again for each client; empty: none.
+	Program []string
 }
 
 func (g *Guests) Stats(context.Context) []*blixardv1.VMStats { return g.Running }
 
 // WithAgent connects to a real agent, which runs programs on this machine.
-func (g *Guests) WithAgent(_ context.Context, uid string, do func(*agent.Client) error) error {
+func (g *Guests) WithAgent(ctx context.Context, uid string, do func(*agent.Client) error) error {
 	host, guest := net.Pipe()
-	go (&agent.Server{Defaults: agent.Command{Env: []string{"GUEST=" + g.node + " " + uid}}}).Serve(guest)
+	server := &agent.Server{Defaults: agent.Command{Env: []string{"GUEST=" + g.node + " " + uid}}}
+	if len(g.Program) > 0 {
+		server.Main = agent.NewMain(io.Discard)
+		go func() { server.Main.Finish(ctx, server.Main.Run(agent.Command{Argv: g.Program}, nil)) }()
+	}
+	go server.Serve(guest)
 	c := agent.NewClient(host)
 	defer c.Close()
 	return do(c)

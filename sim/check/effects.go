@@ -159,7 +159,8 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 	vm, node, volume := resp.GetVm(), resp.GetNode(), resp.GetVolume()
 	switch op := oneofValue(cmd, "op").(type) {
 	case *logv1.CreateVMOp:
-		return vm.Run && vm.SpecGeneration == 1 && proto.Equal(vm.WrittenSpec, op.Spec) && strings.HasPrefix(vm.Name, cmp.Or(op.Name, op.NamePrefix))
+		return vm.Run != op.Stopped && vm.SpecGeneration == 1 && proto.Equal(vm.WrittenSpec, op.Spec) &&
+			strings.HasPrefix(vm.Name, cmp.Or(op.Name, op.NamePrefix))
 	case *logv1.UpdateVMOp:
 		return vm.Name == op.Name && vm.Uid == cmp.Or(op.Uid, vm.Uid) && !vm.Deleting
 	case *logv1.DeleteVMOp:

@@ -4,13 +4,14 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/shim"
 )
 
 // graceChecker checks that a host asks a guest to power off, and waits for the grace period of its
-// spec, before it kills the guest. These guests may be killed at once:
+// spec, before it kills the guest. A request can give another period to a guest that is older than the request. These guests may be killed at once:
 //   - a guest that has not booted, or is no longer assigned to the host
 //   - a guest that is being moved, or that a snapshot replaces
 type graceChecker struct{ shutdowns map[*world.Dir]*shutdown }
@@ -41,6 +42,9 @@ func (ck *graceChecker) onAction(w *env, d *world.Daemon, a vmm.Action) {
 	}
 	if a.Verb == vmm.Stop {
 		s.deadline = now + int64(cmp.Or(as.GetSpec().GetStopGraceMs(), dir.StopGraceMs))*int64(time.Millisecond)
+		if grace, ok := newest.OrderedGrace(as, a.Instance.Index, dir.RunGeneration); ok {
+			s.deadline = now + grace
+		}
 	}
 	if a.Verb != vmm.Kill || s.killed {
 		return

@@ -18,6 +18,7 @@ type policyChecker struct {
 	runs     map[string]uint32         // by uid: requestedRuns at the last start
 	policies map[string][]policyRecord // by uid: all restart policies, oldest first
 	finished map[string]*logv1.VM      // by uid: the record with a final exit
+	restarts map[[4]any]uint32         // by uid, incarnation, run and spec
 }
 
 // policyRecord is a restart policy, and the first spec generation with it.
@@ -28,7 +29,7 @@ type policyRecord struct {
 
 func (ck *policyChecker) subscribe(w *env) {
 	eachGeneration(w, func() {
-		*ck = policyChecker{map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}, map[string]*logv1.VM{}}
+		*ck = policyChecker{map[string]finalExit{}, map[string]uint32{}, map[string][]policyRecord{}, map[string]*logv1.VM{}, map[[4]any]uint32{}}
 	})
 	onEntry(w, ck.onEntry)
 	on(w, func(e world.GuestStarted) { ck.onGuestStart(w, e.Guest) })
@@ -141,6 +142,12 @@ func (ck *policyChecker) onGuestStart(w *env, g *world.Guest) {
 		return
 	}
 	w.checks["policy"]++
+	if limit := vm.GetSpec().GetMaxRestarts(); limit > 0 && vm.SpecGeneration == o.spec && g.Instance.Attempt == o.instance.Attempt+1 {
+		run := [4]any{vm.Uid, g.Instance.Index, o.run, o.spec}
+		if ck.restarts[run]++; ck.restarts[run] > limit {
+			w.FailRun("restarts follow the policy", "%s: %s exceeds the %d restarts of run %d", g.Machine.Name, g.Instance, limit, o.run)
+		}
+	}
 	// The host may not have the newest spec yet, so all three policies must forbid the restart.
 	if newest.ForbidsRestart(g.Dir.Policy, o.exitedCleanly) && newest.ForbidsRestart(o.policy, o.exitedCleanly) &&
 		newest.ForbidsRestart(vm.GetSpec().GetRestart(), o.exitedCleanly) {

@@ -102,20 +102,23 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"tmpfs":                                          {"/run", "/data:size=1m"},
 	"ulimits":                                        {"nofile=64:128"},
 	"sysctls":                                        {"vm.swappiness=1"},
+	"blixard.log.v1.ContainerImage.volumes":          {"/mnt/a", "/cache"},
 	"working_dir":                                    {"/srv", "/tmp"},
 }
 
 // numbers is the vocabulary of numeric fields.
 var numbers = map[protoreflect.FullName][]int64{
-	"blixard.log.v1.HTTPProbe.status": {200, 204},
-	"port":                            {80, 81},
-	"host_port":                       {8000, 8001},
-	"guest_port":                      {80},
-	"vsock_cid":                       {3, 4},
-	"bytes_per_second":                {1 << 20, 1 << 24},
-	"burst_bytes":                     {1 << 20, 1 << 24},
-	"ops_per_second":                  {100, 1000},
-	"blixard.log.v1.AnnounceOp.size":  {int64(File(containerFile).Size)},
+	"blixard.log.v1.HTTPProbe.status":         {200, 204},
+	"blixard.log.v1.PowerOp.stop_grace_ms":    {0, 500, 30_000},
+	"blixard.log.v1.DeleteVMOp.stop_grace_ms": {0, 500, 30_000},
+	"port":                           {80, 81},
+	"host_port":                      {8000, 8001},
+	"guest_port":                     {80},
+	"vsock_cid":                      {3, 4},
+	"bytes_per_second":               {1 << 20, 1 << 24},
+	"burst_bytes":                    {1 << 20, 1 << 24},
+	"ops_per_second":                 {100, 1000},
+	"blixard.log.v1.AnnounceOp.size": {int64(File(containerFile).Size)},
 }
 
 // containerFile is the root file system of a container image. Explorers announce it, and give it
@@ -315,6 +318,9 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 	}
 	if s.GetImage() != nil && name == "web-15" {
 		s = d.drawContainerSpec(s)
+	}
+	if s.Restart == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
+		s.MaxRestarts = uint32(d.IntN(3))
 	}
 	if s.GetNixos() != nil && d.IntN(2) == 0 {
 		s.Hypervisor, s.MemoryMib = logv1.Hypervisor_HYPERVISOR_QEMU, 500

@@ -304,7 +304,7 @@ func (d *Daemon) startVM(a vmm.Action, dir *Dir) {
 	dir.Lease, dir.nextLease, dir.pendingMs = leaseOf(a), nil, 0
 	dir.Exit, dir.state, dir.Reason, dir.RunGeneration = nil, nil, "", a.Assignment.GetRunGeneration()
 	dir.Policy, dir.bootID = a.Assignment.GetSpec().GetRestart(), m.BootID
-	dir.StopGraceMs, dir.shutdown = a.Assignment.GetSpec().GetStopGraceMs(), false
+	dir.StopGraceMs, dir.shutdown, dir.Restarts = a.Assignment.GetSpec().GetStopGraceMs(), false, a.Restarts
 	dir.nets, dir.devices = a.Assignment.GetInterfaces(), a.Assignment.GetDevices()
 	dir.Incoming, dir.incomingState, dir.HandedOver = a.Verb == vmm.Receive, 0, 0
 	dir.mounts, dir.startFailure, dir.lastBoot, dir.WarmStart = a.Assignment.GetVolumes(), nil, nil, WarmStart{}

@@ -93,7 +93,7 @@ func (m *Machine) buildReport(dir *Dir) vmm.Report {
 	} else {
 		r.Instance.UID = dir.UID
 	}
-	r.Restored, r.StopGraceMs, r.Shutdown = dir.Restored, dir.StopGraceMs, dir.shutdown
+	r.Restored, r.StopGraceMs, r.Shutdown, r.Restarts = dir.Restored, dir.StopGraceMs, dir.shutdown, dir.Restarts
 	if now, ok := m.Dirs.Get(dir.UID); !ok || now != dir {
 		r.Liveness = vmm.Absent
 		if ok {

@@ -40,6 +40,7 @@ type Dir struct {
 	pendingMs      uint32 // see vmm.Report.PendingLeaseMs
 	RunGeneration  uint32 // run generation of the order to start
 	SpecGeneration uint32 // spec generation of that order
+	Restarts       uint32 // as vmm.Report.Restarts
 	StopGraceMs    uint32 // grace period of that order
 	shutdown       bool   // see vmm.Report.Shutdown
 	Nix            vmm.Runners

@@ -11,24 +11,25 @@ import (
 
 // Boot holds the validated settings and prepared files of one start.
 type Boot struct {
-	Assignment *logv1.Assignment
-	Name       string
-	Instance   shim.Instance
-	VCPUs      uint32
-	MemoryMiB  uint64
-	Kernel     string
-	Initrd     string       // optional
-	Image      *logv1.Image // options from the spec, such as the user's kernel arguments
-	Disks      []storage.Disk
-	NICs       []network.NIC
-	Devices    []string // PCI addresses of the host
-	Shares     []Share
-	Servers    *shim.Steps // the block servers of the replicated disks, or nil
-	Dir        Dir
-	Q35        bool   // QEMU: a PC with PCI
-	Program    bool   // the guest runs the program of a container image
-	Token      string // of container.Config
-	KeepClock  bool   // a restore must not advance the guest's clock: see ErrNoClock
+	Assignment  *logv1.Assignment
+	Name        string
+	Instance    shim.Instance
+	VCPUs       uint32
+	MemoryMiB   uint64
+	Kernel      string
+	Initrd      string       // optional
+	Image       *logv1.Image // options from the spec, such as the user's kernel arguments
+	Disks       []storage.Disk
+	NICs        []network.NIC
+	Devices     []string // PCI addresses of the host
+	Shares      []Share
+	Servers     *shim.Steps // the block servers of the replicated disks, or nil
+	Dir         Dir
+	Q35         bool   // QEMU: a PC with PCI
+	Program     bool   // the guest runs the program of a container image
+	Token       string // of container.Config
+	AwaitClient bool   // of container.Config
+	KeepClock   bool   // a restore must not advance the guest's clock: see ErrNoClock
 }
 
 // Share is one shared directory of a boot.

@@ -39,7 +39,7 @@ func AddProgram(a *logv1.Assignment, b *Boot) error {
 		return err
 	}
 	config := programOf(a)
-	config.Token = b.Token
+	config.Token, config.AwaitClient = b.Token, b.AwaitClient
 	if err := guest.Write(to, []guest.File{{Path: container.ConfigFile, Data: config.Encode()}}); err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 	spec := a.GetSpec()
 	p := spec.GetImage().GetProgram()
 	c := &container.Config{
-		Hostname: a.Name, Argv: p.Argv, Dir: p.WorkingDir, User: p.User, Terminal: p.Terminal, AwaitClient: p.AwaitClient,
+		Hostname: a.Name, Argv: p.Argv, Dir: p.WorkingDir, User: p.User, Terminal: p.Terminal, KeepInput: p.KeepInput,
 		StopSignal: p.StopSignal, StopGrace: time.Duration(spec.StopGraceMs) * time.Millisecond,
 	}
 	for _, k := range slices.Sorted(maps.Keys(p.Env)) {

@@ -22,7 +22,7 @@ func (t *Table) MemberAt(address netip.Addr) (Member, bool) {
 	return Member{}, false
 }
 
-// MembersNamed returns the VMs of a network that have a name or an alias, sorted by their MAC addresses.
+// MembersNamed returns the VMs of a network that have a name or an alias in lower case, sorted by their MAC addresses.
 // Stopped VMs are included. The caller must not change the list.
 func (t *Table) MembersNamed(network, label string) []Member { return t.byName[name{network, label}] }
 
@@ -39,7 +39,7 @@ func (t *Table) indexInterface(vm *logv1.Endpoint, i *logv1.EndpointInterface, d
 		}
 	}
 	for _, label := range append([]string{vm.Name}, i.Aliases...) {
-		t.byName.update(name{i.Network, label}, Member{vm, i}, d)
+		t.byName.update(name{i.Network, strings.ToLower(label)}, Member{vm, i}, d)
 	}
 }
 

@@ -32,7 +32,7 @@
 //	STATE/vms/<uid>/disks/*.raw     the VM's own disks: see disks.go
 //	STATE/vms/<uid>/vmlinux         the kernel, if it had to be unpacked
 //	STATE/vms/<uid>/initrd          the initrd with a container's configuration
-//	STATE/vms/<uid>/console.log     console output of all attempts
+//	STATE/vms/<uid>/console.log     console output of all attempts; console.log.times has its times
 //	STATE/vms/<uid>/vm/             working directory of a Nix runner or a program
 //	STATE/trash/                    removed files that are not deleted yet
 //	STATE/...                       volumes, snapshots and left-behind disks: see package storage

@@ -91,8 +91,7 @@ type record struct {
 	// Warm is set if the guest starts from its saved boot. Warming is set until that boot is loaded.
 	Warm    bool `json:"warm,omitempty"`
 	Warming bool `json:"warming,omitempty"`
-	// StopGraceMs is the grace period of the spec, for a shutdown without the cluster.
-	StopGraceMs uint32 `json:"stopGraceMs,omitempty"`
+	startValues
 	// Shutdown is set if a shutdown of the host ends the instance.
 	Shutdown bool `json:"shutdown,omitempty"`
 	// Exit is how the instance ended, once that is known.
@@ -180,4 +179,12 @@ func (r *record) String() string {
 		return "nothing"
 	}
 	return r.Instance.String()
+}
+
+// startValues is the part of the record that only reports read.
+type startValues struct {
+	// Restarts is vmm.Action.Restarts.
+	Restarts uint32 `json:"restarts,omitempty"`
+	// StopGraceMs is the grace period of the spec, for a shutdown without the cluster.
+	StopGraceMs uint32 `json:"stopGraceMs,omitempty"`
 }

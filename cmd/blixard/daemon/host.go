@@ -49,6 +49,9 @@ func (l localHost) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hos
 	case req.Position != "":
 		r.Resume(req.Position)
 	}
+	if req.Timestamps {
+		r.AddTimestamps()
+	}
 	return r, nil
 }
 

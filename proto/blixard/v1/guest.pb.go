@@ -175,7 +175,9 @@ type ExecVMStart struct {
 	Terminal *TerminalSize `protobuf:"bytes,7,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// Attach to the main program of a VM that was started from a container image, and run nothing.
 	// The main program continues when the client leaves. Only name, uid and terminal may also be set.
-	Attach        bool `protobuf:"varint,8,opt,name=attach,proto3" json:"attach,omitempty"`
+	Attach bool `protobuf:"varint,8,opt,name=attach,proto3" json:"attach,omitempty"`
+	// Run the program in the background, without input and output. The exit code is 0 once it has started.
+	Detach        bool `protobuf:"varint,41,opt,name=detach,proto3" json:"detach,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -262,6 +264,13 @@ func (x *ExecVMStart) GetTerminal() *TerminalSize {
 func (x *ExecVMStart) GetAttach() bool {
 	if x != nil {
 		return x.Attach
+	}
+	return false
+}
+
+func (x *ExecVMStart) GetDetach() bool {
+	if x != nil {
+		return x.Detach
 	}
 	return false
 }
@@ -491,6 +500,105 @@ func (x *ExecVMExit) GetMessage() string {
 	return ""
 }
 
+type SignalVMRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The uid of the VM; empty: whichever VM has the name.
+	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	// Such as SIGHUP.
+	Signal        string `protobuf:"bytes,3,opt,name=signal,proto3" json:"signal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignalVMRequest) Reset() {
+	*x = SignalVMRequest{}
+	mi := &file_blixard_v1_guest_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignalVMRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignalVMRequest) ProtoMessage() {}
+
+func (x *SignalVMRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_guest_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignalVMRequest.ProtoReflect.Descriptor instead.
+func (*SignalVMRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *SignalVMRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SignalVMRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *SignalVMRequest) GetSignal() string {
+	if x != nil {
+		return x.Signal
+	}
+	return ""
+}
+
+type SignalVMResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignalVMResponse) Reset() {
+	*x = SignalVMResponse{}
+	mi := &file_blixard_v1_guest_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignalVMResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignalVMResponse) ProtoMessage() {}
+
+func (x *SignalVMResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_guest_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignalVMResponse.ProtoReflect.Descriptor instead.
+func (*SignalVMResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{6}
+}
+
 type CopyToVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Part:
@@ -504,7 +612,7 @@ type CopyToVMRequest struct {
 
 func (x *CopyToVMRequest) Reset() {
 	*x = CopyToVMRequest{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[5]
+	mi := &file_blixard_v1_guest_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +624,7 @@ func (x *CopyToVMRequest) String() string {
 func (*CopyToVMRequest) ProtoMessage() {}
 
 func (x *CopyToVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[5]
+	mi := &file_blixard_v1_guest_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +637,7 @@ func (x *CopyToVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyToVMRequest.ProtoReflect.Descriptor instead.
 func (*CopyToVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CopyToVMRequest) GetPart() isCopyToVMRequest_Part {
@@ -594,7 +702,7 @@ type CopyToVMHeader struct {
 
 func (x *CopyToVMHeader) Reset() {
 	*x = CopyToVMHeader{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[6]
+	mi := &file_blixard_v1_guest_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +714,7 @@ func (x *CopyToVMHeader) String() string {
 func (*CopyToVMHeader) ProtoMessage() {}
 
 func (x *CopyToVMHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[6]
+	mi := &file_blixard_v1_guest_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +727,7 @@ func (x *CopyToVMHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyToVMHeader.ProtoReflect.Descriptor instead.
 func (*CopyToVMHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CopyToVMHeader) GetName() string {
@@ -665,7 +773,7 @@ type CopyToVMResponse struct {
 
 func (x *CopyToVMResponse) Reset() {
 	*x = CopyToVMResponse{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[7]
+	mi := &file_blixard_v1_guest_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +785,7 @@ func (x *CopyToVMResponse) String() string {
 func (*CopyToVMResponse) ProtoMessage() {}
 
 func (x *CopyToVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[7]
+	mi := &file_blixard_v1_guest_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +798,7 @@ func (x *CopyToVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyToVMResponse.ProtoReflect.Descriptor instead.
 func (*CopyToVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{9}
 }
 
 type CopyFromVMRequest struct {
@@ -709,7 +817,7 @@ type CopyFromVMRequest struct {
 
 func (x *CopyFromVMRequest) Reset() {
 	*x = CopyFromVMRequest{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[8]
+	mi := &file_blixard_v1_guest_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -721,7 +829,7 @@ func (x *CopyFromVMRequest) String() string {
 func (*CopyFromVMRequest) ProtoMessage() {}
 
 func (x *CopyFromVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[8]
+	mi := &file_blixard_v1_guest_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -734,7 +842,7 @@ func (x *CopyFromVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyFromVMRequest.ProtoReflect.Descriptor instead.
 func (*CopyFromVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CopyFromVMRequest) GetName() string {
@@ -775,7 +883,7 @@ type CopyFromVMResponse struct {
 
 func (x *CopyFromVMResponse) Reset() {
 	*x = CopyFromVMResponse{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[9]
+	mi := &file_blixard_v1_guest_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -787,7 +895,7 @@ func (x *CopyFromVMResponse) String() string {
 func (*CopyFromVMResponse) ProtoMessage() {}
 
 func (x *CopyFromVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[9]
+	mi := &file_blixard_v1_guest_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -800,7 +908,7 @@ func (x *CopyFromVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyFromVMResponse.ProtoReflect.Descriptor instead.
 func (*CopyFromVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CopyFromVMResponse) GetData() []byte {
@@ -822,7 +930,7 @@ type WriteVMConsoleRequest struct {
 
 func (x *WriteVMConsoleRequest) Reset() {
 	*x = WriteVMConsoleRequest{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[10]
+	mi := &file_blixard_v1_guest_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +942,7 @@ func (x *WriteVMConsoleRequest) String() string {
 func (*WriteVMConsoleRequest) ProtoMessage() {}
 
 func (x *WriteVMConsoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[10]
+	mi := &file_blixard_v1_guest_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +955,7 @@ func (x *WriteVMConsoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteVMConsoleRequest.ProtoReflect.Descriptor instead.
 func (*WriteVMConsoleRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *WriteVMConsoleRequest) GetName() string {
@@ -872,7 +980,7 @@ type WriteVMConsoleResponse struct {
 
 func (x *WriteVMConsoleResponse) Reset() {
 	*x = WriteVMConsoleResponse{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[11]
+	mi := &file_blixard_v1_guest_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -884,7 +992,7 @@ func (x *WriteVMConsoleResponse) String() string {
 func (*WriteVMConsoleResponse) ProtoMessage() {}
 
 func (x *WriteVMConsoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[11]
+	mi := &file_blixard_v1_guest_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -897,7 +1005,7 @@ func (x *WriteVMConsoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteVMConsoleResponse.ProtoReflect.Descriptor instead.
 func (*WriteVMConsoleResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{13}
 }
 
 type ListVMStatsRequest struct {
@@ -910,7 +1018,7 @@ type ListVMStatsRequest struct {
 
 func (x *ListVMStatsRequest) Reset() {
 	*x = ListVMStatsRequest{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[12]
+	mi := &file_blixard_v1_guest_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -922,7 +1030,7 @@ func (x *ListVMStatsRequest) String() string {
 func (*ListVMStatsRequest) ProtoMessage() {}
 
 func (x *ListVMStatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[12]
+	mi := &file_blixard_v1_guest_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -935,7 +1043,7 @@ func (x *ListVMStatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMStatsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMStatsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListVMStatsRequest) GetNames() []string {
@@ -956,7 +1064,7 @@ type ListVMStatsResponse struct {
 
 func (x *ListVMStatsResponse) Reset() {
 	*x = ListVMStatsResponse{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[13]
+	mi := &file_blixard_v1_guest_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -968,7 +1076,7 @@ func (x *ListVMStatsResponse) String() string {
 func (*ListVMStatsResponse) ProtoMessage() {}
 
 func (x *ListVMStatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[13]
+	mi := &file_blixard_v1_guest_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -981,7 +1089,7 @@ func (x *ListVMStatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMStatsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMStatsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListVMStatsResponse) GetVms() []*VMStats {
@@ -1027,7 +1135,7 @@ type VMStats struct {
 
 func (x *VMStats) Reset() {
 	*x = VMStats{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[14]
+	mi := &file_blixard_v1_guest_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1147,7 @@ func (x *VMStats) String() string {
 func (*VMStats) ProtoMessage() {}
 
 func (x *VMStats) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[14]
+	mi := &file_blixard_v1_guest_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1160,7 @@ func (x *VMStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStats.ProtoReflect.Descriptor instead.
 func (*VMStats) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *VMStats) GetName() string {
@@ -1172,7 +1280,7 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\tstdin_end\x18\x03 \x01(\bH\x00R\bstdinEnd\x122\n" +
 	"\x06resize\x18\x04 \x01(\v2\x18.blixard.v1.TerminalSizeH\x00R\x06resize\x12\x18\n" +
 	"\x06signal\x18\x05 \x01(\tH\x00R\x06signalB\x06\n" +
-	"\x04part\"\xb6\x02\n" +
+	"\x04part\"\xce\x02\n" +
 	"\vExecVMStart\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
@@ -1182,7 +1290,8 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"workingDir\x12\x12\n" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x124\n" +
 	"\bterminal\x18\a \x01(\v2\x18.blixard.v1.TerminalSizeR\bterminal\x12\x16\n" +
-	"\x06attach\x18\b \x01(\bR\x06attach\x1a6\n" +
+	"\x06attach\x18\b \x01(\bR\x06attach\x12\x16\n" +
+	"\x06detach\x18) \x01(\bR\x06detach\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"<\n" +
@@ -1198,7 +1307,12 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\n" +
 	"ExecVMExit\x12\x1b\n" +
 	"\texit_code\x18\x01 \x01(\x05R\bexitCode\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"e\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"O\n" +
+	"\x0fSignalVMRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x16\n" +
+	"\x06signal\x18\x03 \x01(\tR\x06signal\"\x12\n" +
+	"\x10SignalVMResponse\"e\n" +
 	"\x0fCopyToVMRequest\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1a.blixard.v1.CopyToVMHeaderH\x00R\x06header\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
@@ -1246,9 +1360,10 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x05vcpus\x18\x0e \x01(\rR\x05vcpus\x12!\n" +
 	"\fmemory_bytes\x18\x0f \x01(\x04R\vmemoryBytesB\x12\n" +
 	"\x10_disk_read_bytesB\x15\n" +
-	"\x13_disk_written_bytes2\x99\x03\n" +
+	"\x13_disk_written_bytes2\xe0\x03\n" +
 	"\fGuestService\x12C\n" +
-	"\x06ExecVM\x12\x19.blixard.v1.ExecVMRequest\x1a\x1a.blixard.v1.ExecVMResponse(\x010\x01\x12G\n" +
+	"\x06ExecVM\x12\x19.blixard.v1.ExecVMRequest\x1a\x1a.blixard.v1.ExecVMResponse(\x010\x01\x12E\n" +
+	"\bSignalVM\x12\x1b.blixard.v1.SignalVMRequest\x1a\x1c.blixard.v1.SignalVMResponse\x12G\n" +
 	"\bCopyToVM\x12\x1b.blixard.v1.CopyToVMRequest\x1a\x1c.blixard.v1.CopyToVMResponse(\x01\x12M\n" +
 	"\n" +
 	"CopyFromVM\x12\x1d.blixard.v1.CopyFromVMRequest\x1a\x1e.blixard.v1.CopyFromVMResponse0\x01\x12W\n" +
@@ -1267,48 +1382,52 @@ func file_blixard_v1_guest_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_guest_proto_rawDescData
 }
 
-var file_blixard_v1_guest_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_blixard_v1_guest_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_blixard_v1_guest_proto_goTypes = []any{
 	(*ExecVMRequest)(nil),          // 0: blixard.v1.ExecVMRequest
 	(*ExecVMStart)(nil),            // 1: blixard.v1.ExecVMStart
 	(*TerminalSize)(nil),           // 2: blixard.v1.TerminalSize
 	(*ExecVMResponse)(nil),         // 3: blixard.v1.ExecVMResponse
 	(*ExecVMExit)(nil),             // 4: blixard.v1.ExecVMExit
-	(*CopyToVMRequest)(nil),        // 5: blixard.v1.CopyToVMRequest
-	(*CopyToVMHeader)(nil),         // 6: blixard.v1.CopyToVMHeader
-	(*CopyToVMResponse)(nil),       // 7: blixard.v1.CopyToVMResponse
-	(*CopyFromVMRequest)(nil),      // 8: blixard.v1.CopyFromVMRequest
-	(*CopyFromVMResponse)(nil),     // 9: blixard.v1.CopyFromVMResponse
-	(*WriteVMConsoleRequest)(nil),  // 10: blixard.v1.WriteVMConsoleRequest
-	(*WriteVMConsoleResponse)(nil), // 11: blixard.v1.WriteVMConsoleResponse
-	(*ListVMStatsRequest)(nil),     // 12: blixard.v1.ListVMStatsRequest
-	(*ListVMStatsResponse)(nil),    // 13: blixard.v1.ListVMStatsResponse
-	(*VMStats)(nil),                // 14: blixard.v1.VMStats
-	nil,                            // 15: blixard.v1.ExecVMStart.EnvEntry
-	(*durationpb.Duration)(nil),    // 16: google.protobuf.Duration
+	(*SignalVMRequest)(nil),        // 5: blixard.v1.SignalVMRequest
+	(*SignalVMResponse)(nil),       // 6: blixard.v1.SignalVMResponse
+	(*CopyToVMRequest)(nil),        // 7: blixard.v1.CopyToVMRequest
+	(*CopyToVMHeader)(nil),         // 8: blixard.v1.CopyToVMHeader
+	(*CopyToVMResponse)(nil),       // 9: blixard.v1.CopyToVMResponse
+	(*CopyFromVMRequest)(nil),      // 10: blixard.v1.CopyFromVMRequest
+	(*CopyFromVMResponse)(nil),     // 11: blixard.v1.CopyFromVMResponse
+	(*WriteVMConsoleRequest)(nil),  // 12: blixard.v1.WriteVMConsoleRequest
+	(*WriteVMConsoleResponse)(nil), // 13: blixard.v1.WriteVMConsoleResponse
+	(*ListVMStatsRequest)(nil),     // 14: blixard.v1.ListVMStatsRequest
+	(*ListVMStatsResponse)(nil),    // 15: blixard.v1.ListVMStatsResponse
+	(*VMStats)(nil),                // 16: blixard.v1.VMStats
+	nil,                            // 17: blixard.v1.ExecVMStart.EnvEntry
+	(*durationpb.Duration)(nil),    // 18: google.protobuf.Duration
 }
 var file_blixard_v1_guest_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.ExecVMRequest.start:type_name -> blixard.v1.ExecVMStart
 	2,  // 1: blixard.v1.ExecVMRequest.resize:type_name -> blixard.v1.TerminalSize
-	15, // 2: blixard.v1.ExecVMStart.env:type_name -> blixard.v1.ExecVMStart.EnvEntry
+	17, // 2: blixard.v1.ExecVMStart.env:type_name -> blixard.v1.ExecVMStart.EnvEntry
 	2,  // 3: blixard.v1.ExecVMStart.terminal:type_name -> blixard.v1.TerminalSize
 	4,  // 4: blixard.v1.ExecVMResponse.exit:type_name -> blixard.v1.ExecVMExit
-	6,  // 5: blixard.v1.CopyToVMRequest.header:type_name -> blixard.v1.CopyToVMHeader
-	14, // 6: blixard.v1.ListVMStatsResponse.vms:type_name -> blixard.v1.VMStats
-	16, // 7: blixard.v1.VMStats.clock:type_name -> google.protobuf.Duration
-	16, // 8: blixard.v1.VMStats.cpu_time:type_name -> google.protobuf.Duration
+	8,  // 5: blixard.v1.CopyToVMRequest.header:type_name -> blixard.v1.CopyToVMHeader
+	16, // 6: blixard.v1.ListVMStatsResponse.vms:type_name -> blixard.v1.VMStats
+	18, // 7: blixard.v1.VMStats.clock:type_name -> google.protobuf.Duration
+	18, // 8: blixard.v1.VMStats.cpu_time:type_name -> google.protobuf.Duration
 	0,  // 9: blixard.v1.GuestService.ExecVM:input_type -> blixard.v1.ExecVMRequest
-	5,  // 10: blixard.v1.GuestService.CopyToVM:input_type -> blixard.v1.CopyToVMRequest
-	8,  // 11: blixard.v1.GuestService.CopyFromVM:input_type -> blixard.v1.CopyFromVMRequest
-	10, // 12: blixard.v1.GuestService.WriteVMConsole:input_type -> blixard.v1.WriteVMConsoleRequest
-	12, // 13: blixard.v1.GuestService.ListVMStats:input_type -> blixard.v1.ListVMStatsRequest
-	3,  // 14: blixard.v1.GuestService.ExecVM:output_type -> blixard.v1.ExecVMResponse
-	7,  // 15: blixard.v1.GuestService.CopyToVM:output_type -> blixard.v1.CopyToVMResponse
-	9,  // 16: blixard.v1.GuestService.CopyFromVM:output_type -> blixard.v1.CopyFromVMResponse
-	11, // 17: blixard.v1.GuestService.WriteVMConsole:output_type -> blixard.v1.WriteVMConsoleResponse
-	13, // 18: blixard.v1.GuestService.ListVMStats:output_type -> blixard.v1.ListVMStatsResponse
-	14, // [14:19] is the sub-list for method output_type
-	9,  // [9:14] is the sub-list for method input_type
+	5,  // 10: blixard.v1.GuestService.SignalVM:input_type -> blixard.v1.SignalVMRequest
+	7,  // 11: blixard.v1.GuestService.CopyToVM:input_type -> blixard.v1.CopyToVMRequest
+	10, // 12: blixard.v1.GuestService.CopyFromVM:input_type -> blixard.v1.CopyFromVMRequest
+	12, // 13: blixard.v1.GuestService.WriteVMConsole:input_type -> blixard.v1.WriteVMConsoleRequest
+	14, // 14: blixard.v1.GuestService.ListVMStats:input_type -> blixard.v1.ListVMStatsRequest
+	3,  // 15: blixard.v1.GuestService.ExecVM:output_type -> blixard.v1.ExecVMResponse
+	6,  // 16: blixard.v1.GuestService.SignalVM:output_type -> blixard.v1.SignalVMResponse
+	9,  // 17: blixard.v1.GuestService.CopyToVM:output_type -> blixard.v1.CopyToVMResponse
+	11, // 18: blixard.v1.GuestService.CopyFromVM:output_type -> blixard.v1.CopyFromVMResponse
+	13, // 19: blixard.v1.GuestService.WriteVMConsole:output_type -> blixard.v1.WriteVMConsoleResponse
+	15, // 20: blixard.v1.GuestService.ListVMStats:output_type -> blixard.v1.ListVMStatsResponse
+	15, // [15:21] is the sub-list for method output_type
+	9,  // [9:15] is the sub-list for method input_type
 	9,  // [9:9] is the sub-list for extension type_name
 	9,  // [9:9] is the sub-list for extension extendee
 	0,  // [0:9] is the sub-list for field type_name
@@ -1332,18 +1451,18 @@ func file_blixard_v1_guest_proto_init() {
 		(*ExecVMResponse_Stderr)(nil),
 		(*ExecVMResponse_Exit)(nil),
 	}
-	file_blixard_v1_guest_proto_msgTypes[5].OneofWrappers = []any{
+	file_blixard_v1_guest_proto_msgTypes[7].OneofWrappers = []any{
 		(*CopyToVMRequest_Header)(nil),
 		(*CopyToVMRequest_Data)(nil),
 	}
-	file_blixard_v1_guest_proto_msgTypes[14].OneofWrappers = []any{}
+	file_blixard_v1_guest_proto_msgTypes[16].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_guest_proto_rawDesc), len(file_blixard_v1_guest_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   16,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

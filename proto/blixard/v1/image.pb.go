@@ -263,7 +263,9 @@ type ContainerConfig struct {
 	// The HEALTHCHECK of the image; unset: none.
 	Health *Health `protobuf:"bytes,50,opt,name=health,proto3" json:"health,omitempty"`
 	// Directories with data that other images don't have.
-	Volumes       []string `protobuf:"bytes,10,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Volumes []string `protobuf:"bytes,10,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// The ports that the program listens on, such as 80/tcp.
+	ExposedPorts  []string `protobuf:"bytes,41,rep,name=exposed_ports,json=exposedPorts,proto3" json:"exposed_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -371,6 +373,13 @@ func (x *ContainerConfig) GetHealth() *Health {
 func (x *ContainerConfig) GetVolumes() []string {
 	if x != nil {
 		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ContainerConfig) GetExposedPorts() []string {
+	if x != nil {
+		return x.ExposedPorts
 	}
 	return nil
 }
@@ -778,7 +787,9 @@ type NameImageRequest struct {
 	Uid      string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Empty: remove the name.
-	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	// In place of name: one more name of a container image, such as app:2. Another image loses it.
+	Reference     string `protobuf:"bytes,41,opt,name=reference,proto3" json:"reference,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -837,6 +848,13 @@ func (x *NameImageRequest) GetRevision() uint64 {
 func (x *NameImageRequest) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *NameImageRequest) GetReference() string {
+	if x != nil {
+		return x.Reference
 	}
 	return ""
 }
@@ -1528,7 +1546,7 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x129\n" +
-	"\tcontainer\x18\x03 \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\"\xc4\x03\n" +
+	"\tcontainer\x18\x03 \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\"\xe9\x03\n" +
 	"\x0fContainerConfig\x12\x1e\n" +
 	"\n" +
 	"references\x18\x01 \x03(\tR\n" +
@@ -1547,7 +1565,8 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"stopSignal\x12*\n" +
 	"\x06health\x182 \x01(\v2\x12.blixard.v1.HealthR\x06health\x12\x18\n" +
 	"\avolumes\x18\n" +
-	" \x03(\tR\avolumes\x1a6\n" +
+	" \x03(\tR\avolumes\x12#\n" +
+	"\rexposed_ports\x18) \x03(\tR\fexposedPorts\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
@@ -1579,13 +1598,14 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"s\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\"\x91\x01\n" +
 	"\x10NameImageRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04name\"B\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x1c\n" +
+	"\treference\x18) \x01(\tR\treference\"B\n" +
 	"\x14DownloadImageRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x04R\x06offset\"+\n" +

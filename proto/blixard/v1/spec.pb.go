@@ -401,11 +401,14 @@ type VMSpec struct {
 	// or a flake.
 	Prebuild uint32 `protobuf:"varint,22,opt,name=prebuild,proto3" json:"prebuild,omitempty"`
 	// Delete the VM when it was stopped, or has ended and the restart policy does not start it
-	// again. Volumes are kept.
+	// again. Named volumes are kept.
 	DeleteAfterEnd bool `protobuf:"varint,24,opt,name=delete_after_end,json=deleteAfterEnd,proto3" json:"delete_after_end,omitempty"`
 	// The number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's, if
 	// the VM can have copies). An update without it keeps the number.
-	Copies        uint32 `protobuf:"varint,25,opt,name=copies,proto3" json:"copies,omitempty"`
+	Copies uint32 `protobuf:"varint,25,opt,name=copies,proto3" json:"copies,omitempty"`
+	// With RESTART_POLICY_ON_FAILURE: how often the VM is restarted (default: no limit). The count begins
+	// again when a user starts the VM, and on another host.
+	MaxRestarts   uint32 `protobuf:"varint,41,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -632,6 +635,13 @@ func (x *VMSpec) GetCopies() uint32 {
 	return 0
 }
 
+func (x *VMSpec) GetMaxRestarts() uint32 {
+	if x != nil {
+		return x.MaxRestarts
+	}
+	return 0
+}
+
 type isVMSpec_Source interface {
 	isVMSpec_Source()
 }
@@ -745,8 +755,12 @@ type ContainerImage struct {
 	SizeBytes uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// Start the program on a terminal.
 	Terminal bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
-	// As Program.await_client.
-	AwaitClient   bool `protobuf:"varint,9,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	// Paths that get an unnamed volume, like the VOLUME paths of the image. An update can't change them.
+	Volumes []string `protobuf:"bytes,41,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// As Program.stop_signal (default: that of the image).
+	StopSignal string `protobuf:"bytes,42,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
+	// As Program.keep_input.
+	KeepInput     bool `protobuf:"varint,43,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -844,9 +858,23 @@ func (x *ContainerImage) GetTerminal() bool {
 	return false
 }
 
-func (x *ContainerImage) GetAwaitClient() bool {
+func (x *ContainerImage) GetVolumes() []string {
 	if x != nil {
-		return x.AwaitClient
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ContainerImage) GetStopSignal() string {
+	if x != nil {
+		return x.StopSignal
+	}
+	return ""
+}
+
+func (x *ContainerImage) GetKeepInput() bool {
+	if x != nil {
+		return x.KeepInput
 	}
 	return false
 }
@@ -867,9 +895,9 @@ type Program struct {
 	StopSignal string `protobuf:"bytes,5,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	// Start the program on a terminal.
 	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
-	// At the first start of the VM, start the program when a client attaches to it
-	// (ExecVMStart.attach), or after a minute. So the client misses no output.
-	AwaitClient   bool `protobuf:"varint,7,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	// Keep the input of the program open, so that one client after another can write to it. A terminal
+	// always stays open.
+	KeepInput     bool `protobuf:"varint,43,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -953,9 +981,9 @@ func (x *Program) GetTerminal() bool {
 	return false
 }
 
-func (x *Program) GetAwaitClient() bool {
+func (x *Program) GetKeepInput() bool {
 	if x != nil {
-		return x.AwaitClient
+		return x.KeepInput
 	}
 	return false
 }
@@ -3118,7 +3146,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xaf\t\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xd2\t\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -3151,7 +3179,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"stop_grace\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12\x1a\n" +
 	"\bprebuild\x18\x16 \x01(\rR\bprebuild\x12(\n" +
 	"\x10delete_after_end\x18\x18 \x01(\bR\x0edeleteAfterEnd\x12\x16\n" +
-	"\x06copies\x18\x19 \x01(\rR\x06copies\x1a:\n" +
+	"\x06copies\x18\x19 \x01(\rR\x06copies\x12!\n" +
+	"\fmax_restarts\x18) \x01(\rR\vmaxRestarts\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
@@ -3159,7 +3188,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\bImageRef\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x94\x03\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\xd1\x03\n" +
 	"\x0eContainerImage\x12\x1c\n" +
 	"\treference\x18\x01 \x01(\tR\treference\x12\x1e\n" +
 	"\n" +
@@ -3173,11 +3202,16 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x05guest\x182 \x01(\v2\x18.blixard.v1.GuestOptionsR\x05guest\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x1a\n" +
-	"\bterminal\x18\b \x01(\bR\bterminal\x12!\n" +
-	"\fawait_client\x18\t \x01(\bR\vawaitClient\x1a6\n" +
+	"\bterminal\x18\b \x01(\bR\bterminal\x12\x18\n" +
+	"\avolumes\x18) \x03(\tR\avolumes\x12\x1f\n" +
+	"\vstop_signal\x18* \x01(\tR\n" +
+	"stopSignal\x12\x1d\n" +
+	"\n" +
+	"keep_input\x18+ \x01(\bR\tkeepInput\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xca\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\t\x10\n" +
+	"\"\xcc\x02\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x12.\n" +
 	"\x03env\x18\x02 \x03(\v2\x1c.blixard.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -3187,11 +3221,12 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x05guest\x182 \x01(\v2\x18.blixard.v1.GuestOptionsR\x05guest\x12\x1f\n" +
 	"\vstop_signal\x18\x05 \x01(\tR\n" +
 	"stopSignal\x12\x1a\n" +
-	"\bterminal\x18\x06 \x01(\bR\bterminal\x12!\n" +
-	"\fawait_client\x18\a \x01(\bR\vawaitClient\x1a6\n" +
+	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1d\n" +
+	"\n" +
+	"keep_input\x18+ \x01(\bR\tkeepInput\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd7\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xd7\x03\n" +
 	"\fGuestOptions\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
 	"\vdomain_name\x18\x02 \x01(\tR\n" +

@@ -683,8 +683,10 @@ type VMStatus struct {
 	CopyNodes []string `protobuf:"bytes,29,rep,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
 	// If its host were lost now, the VM would start on one of copy_nodes by itself.
 	SurvivesHostLoss bool `protobuf:"varint,30,opt,name=survives_host_loss,json=survivesHostLoss,proto3" json:"survives_host_loss,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The VM has ended by itself, and its restart policy does not start it again.
+	Finished      bool `protobuf:"varint,41,opt,name=finished,proto3" json:"finished,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VMStatus) Reset() {
@@ -934,6 +936,13 @@ func (x *VMStatus) GetSurvivesHostLoss() bool {
 	return false
 }
 
+func (x *VMStatus) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
+}
+
 // VMFailure is an end that the user did not ask for, or a start that failed.
 type VMFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1163,7 +1172,9 @@ type VMVolume struct {
 	// The newest spec does not have the volume. The VM releases it at its next start.
 	Detaching bool `protobuf:"varint,4,opt,name=detaching,proto3" json:"detaching,omitempty"`
 	// As in VolumeStatus. It can change while VM.revision stays the same.
-	Replication   *Replication `protobuf:"bytes,5,opt,name=replication,proto3" json:"replication,omitempty"`
+	Replication *Replication `protobuf:"bytes,5,opt,name=replication,proto3" json:"replication,omitempty"`
+	// As Volume.unnamed.
+	Unnamed       bool `protobuf:"varint,41,opt,name=unnamed,proto3" json:"unnamed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1231,6 +1242,13 @@ func (x *VMVolume) GetReplication() *Replication {
 		return x.Replication
 	}
 	return nil
+}
+
+func (x *VMVolume) GetUnnamed() bool {
+	if x != nil {
+		return x.Unnamed
+	}
+	return false
 }
 
 // VMDisk is a disk that belongs to one VM.
@@ -1609,7 +1627,7 @@ func (x *VMMigration) GetDowntime() *durationpb.Duration {
 type CreateVMRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// Lowercase letters, digits and hyphens, at most 63.
+	// Letters, digits and the characters _ . -, at most 63. For NixOS, a DNS label in lower case.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// With an empty name: the server appends characters that make the name unique.
 	NamePrefix  string            `protobuf:"bytes,3,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
@@ -1619,7 +1637,11 @@ type CreateVMRequest struct {
 	// Check the request and change nothing.
 	ValidateOnly bool `protobuf:"varint,7,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// Only with a flake.
-	TakeOver      *TakeOver `protobuf:"bytes,20,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	TakeOver *TakeOver `protobuf:"bytes,20,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// The VM gets a host and starts only after StartVM.
+	Stopped bool `protobuf:"varint,41,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	// As in StartVMRequest.
+	AwaitClient   bool `protobuf:"varint,42,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1708,6 +1730,20 @@ func (x *CreateVMRequest) GetTakeOver() *TakeOver {
 		return x.TakeOver
 	}
 	return nil
+}
+
+func (x *CreateVMRequest) GetStopped() bool {
+	if x != nil {
+		return x.Stopped
+	}
+	return false
+}
+
+func (x *CreateVMRequest) GetAwaitClient() bool {
+	if x != nil {
+		return x.AwaitClient
+	}
+	return false
 }
 
 // TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
@@ -2091,6 +2127,8 @@ type DeleteVMRequest struct {
 	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Also delete the volumes that only this VM uses.
 	DeleteVolumes bool `protobuf:"varint,5,opt,name=delete_volumes,json=deleteVolumes,proto3" json:"delete_volumes,omitempty"`
+	// As in StopVMRequest.
+	StopGrace     *durationpb.Duration `protobuf:"bytes,41,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2160,6 +2198,13 @@ func (x *DeleteVMRequest) GetDeleteVolumes() bool {
 	return false
 }
 
+func (x *DeleteVMRequest) GetStopGrace() *durationpb.Duration {
+	if x != nil {
+		return x.StopGrace
+	}
+	return nil
+}
+
 type StartVMRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -2167,7 +2212,10 @@ type StartVMRequest struct {
 	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Names of missing disks that may be replaced by empty ones.
-	NewDisks      []string `protobuf:"bytes,5,rep,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
+	NewDisks []string `protobuf:"bytes,5,rep,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
+	// Start the program of a container image when a client attaches to it (ExecVMStart.attach), or
+	// after a minute. So the client misses no output. Later starts do not wait.
+	AwaitClient   bool `protobuf:"varint,42,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2237,12 +2285,22 @@ func (x *StartVMRequest) GetNewDisks() []string {
 	return nil
 }
 
+func (x *StartVMRequest) GetAwaitClient() bool {
+	if x != nil {
+		return x.AwaitClient
+	}
+	return false
+}
+
 type StopVMRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// How long the guest may take to shut down this time, at most 10 min (default: VMSpec.stop_grace). The
+	// program of a container image is killed then, and its files are still written. With 0, it gets no stop signal.
+	StopGrace     *durationpb.Duration `protobuf:"bytes,41,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2305,12 +2363,23 @@ func (x *StopVMRequest) GetRevision() uint64 {
 	return 0
 }
 
+func (x *StopVMRequest) GetStopGrace() *durationpb.Duration {
+	if x != nil {
+		return x.StopGrace
+	}
+	return nil
+}
+
 type RestartVMRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid       string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision  uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	// As in StopVMRequest.
+	StopGrace *durationpb.Duration `protobuf:"bytes,41,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
+	// As in StartVMRequest.
+	AwaitClient   bool `protobuf:"varint,42,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2371,6 +2440,20 @@ func (x *RestartVMRequest) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *RestartVMRequest) GetStopGrace() *durationpb.Duration {
+	if x != nil {
+		return x.StopGrace
+	}
+	return nil
+}
+
+func (x *RestartVMRequest) GetAwaitClient() bool {
+	if x != nil {
+		return x.AwaitClient
+	}
+	return false
 }
 
 type PauseVMRequest struct {
@@ -3579,7 +3662,10 @@ type StreamVMLogsRequest struct {
 	Build bool `protobuf:"varint,4,opt,name=build,proto3" json:"build,omitempty"`
 	// Continue at the position of an earlier response instead. If the VM is on another host now,
 	// its log there follows from the beginning. If the VM was deleted, the stream ends.
-	Position      string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
+	Position string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
+	// Begin each line of a console with its time in RFC 3339 and a space. Leave out the lines that
+	// mark the starts of the VM.
+	Timestamps    bool `protobuf:"varint,41,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3647,6 +3733,13 @@ func (x *StreamVMLogsRequest) GetPosition() string {
 		return x.Position
 	}
 	return ""
+}
+
+func (x *StreamVMLogsRequest) GetTimestamps() bool {
+	if x != nil {
+		return x.Timestamps
+	}
+	return false
 }
 
 type StreamVMLogsResponse struct {
@@ -3736,7 +3829,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xb3\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xcf\n" +
 	"\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
@@ -3779,7 +3872,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0eport_conflicts\x18\x1c \x03(\v2\x18.blixard.v1.PortConflictR\rportConflicts\x12\x1d\n" +
 	"\n" +
 	"copy_nodes\x18\x1d \x03(\tR\tcopyNodes\x12,\n" +
-	"\x12survives_host_loss\x18\x1e \x01(\bR\x10survivesHostLossB\f\n" +
+	"\x12survives_host_loss\x18\x1e \x01(\bR\x10survivesHostLoss\x12\x1a\n" +
+	"\bfinished\x18) \x01(\bR\bfinishedB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
 	"\r_memory_bytes\"\xb3\x01\n" +
@@ -3800,13 +3894,14 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +
 	"\bprotocol\x18\x03 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x18\n" +
-	"\aprogram\x18\x04 \x01(\tR\aprogram\"\xaa\x01\n" +
+	"\aprogram\x18\x04 \x01(\tR\aprogram\"\xc4\x01\n" +
 	"\bVMVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x1c\n" +
 	"\tdetaching\x18\x04 \x01(\bR\tdetaching\x129\n" +
-	"\vreplication\x18\x05 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\"\xc9\x01\n" +
+	"\vreplication\x18\x05 \x01(\v2\x17.blixard.v1.ReplicationR\vreplication\x12\x18\n" +
+	"\aunnamed\x18) \x01(\bR\aunnamed\"\xc9\x01\n" +
 	"\x06VMDisk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
@@ -3842,7 +3937,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"sent_bytes\x18\t \x01(\x04R\tsentBytes\x12'\n" +
 	"\x0fremaining_bytes\x18\n" +
 	" \x01(\x04R\x0eremainingBytes\x125\n" +
-	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\xf1\x03\n" +
+	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\xae\x04\n" +
 	"\x0fCreateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -3853,7 +3948,9 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\vannotations\x18\x05 \x03(\v2,.blixard.v1.CreateVMRequest.AnnotationsEntryR\vannotations\x12&\n" +
 	"\x04spec\x18\x06 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12#\n" +
 	"\rvalidate_only\x18\a \x01(\bR\fvalidateOnly\x121\n" +
-	"\ttake_over\x18\x14 \x01(\v2\x14.blixard.v1.TakeOverR\btakeOver\x1a9\n" +
+	"\ttake_over\x18\x14 \x01(\v2\x14.blixard.v1.TakeOverR\btakeOver\x12\x18\n" +
+	"\astopped\x18) \x01(\bR\astopped\x12!\n" +
+	"\fawait_client\x18* \x01(\bR\vawaitClient\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -3899,33 +3996,41 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x99\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd3\x01\n" +
 	"\x0fDeleteVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12%\n" +
-	"\x0edelete_volumes\x18\x05 \x01(\bR\rdeleteVolumes\"\x8e\x01\n" +
+	"\x0edelete_volumes\x18\x05 \x01(\bR\rdeleteVolumes\x128\n" +
+	"\n" +
+	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\"\xb1\x01\n" +
 	"\x0eStartVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12\x1b\n" +
-	"\tnew_disks\x18\x05 \x03(\tR\bnewDisks\"p\n" +
+	"\tnew_disks\x18\x05 \x03(\tR\bnewDisks\x12!\n" +
+	"\fawait_client\x18* \x01(\bR\vawaitClient\"\xaa\x01\n" +
 	"\rStopVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"s\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x128\n" +
+	"\n" +
+	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\"\xd0\x01\n" +
 	"\x10RestartVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\x8b\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\x128\n" +
+	"\n" +
+	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12!\n" +
+	"\fawait_client\x18* \x01(\bR\vawaitClient\"\x8b\x01\n" +
 	"\x0ePauseVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4019,14 +4124,17 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\tVMOutcome\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12$\n" +
 	"\x0eno_host_reason\x18\x02 \x01(\tR\fnoHostReason\x12+\n" +
-	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\"\x92\x01\n" +
+	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\"\xb2\x01\n" +
 	"\x13StreamVMLogsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06follow\x18\x02 \x01(\bR\x06follow\x12\x1d\n" +
 	"\n" +
 	"tail_bytes\x18\x03 \x01(\x04R\ttailBytes\x12\x14\n" +
 	"\x05build\x18\x04 \x01(\bR\x05build\x12\x1a\n" +
-	"\bposition\x18\x05 \x01(\tR\bposition\"F\n" +
+	"\bposition\x18\x05 \x01(\tR\bposition\x12\x1e\n" +
+	"\n" +
+	"timestamps\x18) \x01(\bR\n" +
+	"timestamps\"F\n" +
 	"\x14StreamVMLogsResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition*\x98\x01\n" +
@@ -4222,63 +4330,66 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	54, // 35: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
 	51, // 36: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
 	52, // 37: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	58, // 38: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 39: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	58, // 40: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	36, // 41: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	54, // 42: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	53, // 43: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	15, // 44: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	54, // 45: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	39, // 46: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	41, // 47: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	17, // 48: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	22, // 49: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	43, // 50: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	59, // 51: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	17, // 52: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	19, // 53: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	20, // 54: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	22, // 55: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	23, // 56: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	24, // 57: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	25, // 58: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	26, // 59: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	27, // 60: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	28, // 61: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	29, // 62: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	30, // 63: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	31, // 64: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	32, // 65: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	33, // 66: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	34, // 67: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	37, // 68: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	40, // 69: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	44, // 70: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 71: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	6,  // 72: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	21, // 73: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 74: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 75: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 76: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 77: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 78: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 79: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 80: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 81: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 82: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 83: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 84: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 85: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	35, // 86: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	38, // 87: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	42, // 88: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	45, // 89: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	71, // [71:90] is the sub-list for method output_type
-	52, // [52:71] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	58, // 38: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	58, // 39: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	58, // 40: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	58, // 41: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 42: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	58, // 43: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	36, // 44: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	54, // 45: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	53, // 46: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	15, // 47: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	54, // 48: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	39, // 49: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	41, // 50: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	17, // 51: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	22, // 52: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	43, // 53: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	59, // 54: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	17, // 55: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	19, // 56: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	20, // 57: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	22, // 58: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	23, // 59: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	24, // 60: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	25, // 61: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	26, // 62: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	27, // 63: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	28, // 64: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	29, // 65: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	30, // 66: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	31, // 67: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	32, // 68: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	33, // 69: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	34, // 70: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	37, // 71: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	40, // 72: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	44, // 73: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 74: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	6,  // 75: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	21, // 76: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 77: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 78: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 79: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 80: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 81: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 82: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 83: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 84: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 85: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 86: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 87: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 88: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	35, // 89: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	38, // 90: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	42, // 91: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	45, // 92: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	74, // [74:93] is the sub-list for method output_type
+	55, // [55:74] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }

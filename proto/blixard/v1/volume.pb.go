@@ -216,10 +216,12 @@ type Volume struct {
 	Labels      map[string]string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,4,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The revision of the cluster at which the volume last changed.
-	Revision      uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
-	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	Spec          *VolumeSpec            `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
-	Status        *VolumeStatus          `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	Revision   uint64                 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
+	Spec       *VolumeSpec            `protobuf:"bytes,7,opt,name=spec,proto3" json:"spec,omitempty"`
+	Status     *VolumeStatus          `protobuf:"bytes,8,opt,name=status,proto3" json:"status,omitempty"`
+	// The cluster has created and named the volume, for a path of a container image.
+	Unnamed       bool `protobuf:"varint,41,opt,name=unnamed,proto3" json:"unnamed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -308,6 +310,13 @@ func (x *Volume) GetStatus() *VolumeStatus {
 		return x.Status
 	}
 	return nil
+}
+
+func (x *Volume) GetUnnamed() bool {
+	if x != nil {
+		return x.Unnamed
+	}
+	return false
 }
 
 // VolumeSpec describes a volume.
@@ -1300,7 +1309,7 @@ var File_blixard_v1_volume_proto protoreflect.FileDescriptor
 const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/volume.proto\x12\n" +
-	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xdf\x03\n" +
+	"blixard.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf9\x03\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x126\n" +
@@ -1310,7 +1319,8 @@ const file_blixard_v1_volume_proto_rawDesc = "" +
 	"\vcreate_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12*\n" +
 	"\x04spec\x18\a \x01(\v2\x16.blixard.v1.VolumeSpecR\x04spec\x120\n" +
-	"\x06status\x18\b \x01(\v2\x18.blixard.v1.VolumeStatusR\x06status\x1a9\n" +
+	"\x06status\x18\b \x01(\v2\x18.blixard.v1.VolumeStatusR\x06status\x12\x18\n" +
+	"\aunnamed\x18) \x01(\bR\aunnamed\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

@@ -292,10 +292,12 @@ func (x *WatchResponse) GetAddresses() []*Address {
 
 // Removal is a resource that no longer exists, or no longer matches the request.
 type Removal struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          Kind                   `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.v1.Kind" json:"kind,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  Kind                   `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.v1.Kind" json:"kind,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid   string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	// The exit code of a VM that was deleted because of VMSpec.delete_after_end.
+	ExitCode      *int32 `protobuf:"varint,41,opt,name=exit_code,json=exitCode,proto3,oneof" json:"exit_code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -351,6 +353,13 @@ func (x *Removal) GetUid() string {
 	return ""
 }
 
+func (x *Removal) GetExitCode() int32 {
+	if x != nil && x.ExitCode != nil {
+		return *x.ExitCode
+	}
+	return 0
+}
+
 var File_blixard_v1_watch_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_watch_proto_rawDesc = "" +
@@ -377,11 +386,14 @@ const file_blixard_v1_watch_proto_rawDesc = "" +
 	"\x06images\x18\b \x03(\v2\x11.blixard.v1.ImageR\x06images\x12)\n" +
 	"\x06events\x18\t \x03(\v2\x11.blixard.v1.EventR\x06events\x121\n" +
 	"\taddresses\x18\n" +
-	" \x03(\v2\x13.blixard.v1.AddressR\taddresses\"U\n" +
+	" \x03(\v2\x13.blixard.v1.AddressR\taddresses\"\x85\x01\n" +
 	"\aRemoval\x12$\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x10.blixard.v1.KindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
-	"\x03uid\x18\x03 \x01(\tR\x03uid*\xa9\x01\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12 \n" +
+	"\texit_code\x18) \x01(\x05H\x00R\bexitCode\x88\x01\x01B\f\n" +
+	"\n" +
+	"_exit_code*\xa9\x01\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aKIND_VM\x10\x01\x12\r\n" +
@@ -461,6 +473,7 @@ func file_blixard_v1_watch_proto_init() {
 	file_blixard_v1_snapshot_proto_init()
 	file_blixard_v1_vm_proto_init()
 	file_blixard_v1_volume_proto_init()
+	file_blixard_v1_watch_proto_msgTypes[2].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -810,6 +810,8 @@ export interface Volume {
   createTime?: string;
   spec?: VolumeSpec;
   status?: VolumeStatus;
+  /** The cluster has created and named the volume, for a path of a container image. */
+  unnamed?: boolean;
 }
 
 /** VolumeSpec describes a volume. */
@@ -1078,11 +1080,14 @@ export interface VMSpec {
    * or a flake. */
   prebuild?: number;
   /** Delete the VM when it was stopped, or has ended and the restart policy does not start it
-   * again. Volumes are kept. */
+   * again. Named volumes are kept. */
   deleteAfterEnd?: boolean;
   /** The number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's, if
    * the VM can have copies). An update without it keeps the number. */
   copies?: number;
+  /** With RESTART_POLICY_ON_FAILURE: how often the VM is restarted (default: no limit). The count begins
+   * again when a user starts the VM, and on another host. */
+  maxRestarts?: number;
 }
 
 /** ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
@@ -1107,8 +1112,12 @@ export interface ContainerImage {
   sizeBytes?: Int64;
   /** Start the program on a terminal. */
   terminal?: boolean;
-  /** As Program.await_client. */
-  awaitClient?: boolean;
+  /** Paths that get an unnamed volume, like the VOLUME paths of the image. An update can't change them. */
+  volumes?: string[];
+  /** As Program.stop_signal (default: that of the image). */
+  stopSignal?: string;
+  /** As Program.keep_input. */
+  keepInput?: boolean;
 }
 
 /** GuestOptions change what a program finds in its guest. Values have the syntax of Docker's flags.
@@ -1193,9 +1202,9 @@ export interface Program {
   stopSignal?: string;
   /** Start the program on a terminal. */
   terminal?: boolean;
-  /** At the first start of the VM, start the program when a client attaches to it
-   * (ExecVMStart.attach), or after a minute. So the client misses no output. */
-  awaitClient?: boolean;
+  /** Keep the input of the program open, so that one client after another can write to it. A terminal
+   * always stays open. */
+  keepInput?: boolean;
 }
 
 /** Process is a program of the host that runs without isolation. */
@@ -1402,6 +1411,18 @@ export interface HostKey {
   ageRecipient?: string;
 }
 
+export interface SignalVMRequest {
+  /** The name of the VM. */
+  name?: string;
+  /** The uid of the VM; empty: whichever VM has the name. */
+  uid?: string;
+  /** Such as SIGHUP. */
+  signal?: string;
+}
+
+export interface SignalVMResponse {
+}
+
 export interface CopyFromVMRequest {
   /** The name of the VM. */
   name?: string;
@@ -1512,6 +1533,8 @@ export interface ContainerConfig {
   health?: Health;
   /** Directories with data that other images don't have. */
   volumes?: string[];
+  /** The ports that the program listens on, such as 80/tcp. */
+  exposedPorts?: string[];
 }
 
 /** ImageStatus shows where an image is, and whether it is in use. */
@@ -1549,6 +1572,8 @@ export interface NameImageRequest {
   revision?: Int64;
   /** Empty: remove the name. */
   name?: string;
+  /** In place of name: one more name of a container image, such as app:2. Another image loses it. */
+  reference?: string;
 }
 
 export interface DownloadImageRequest {
@@ -2026,6 +2051,8 @@ export interface VMStatus {
   copyNodes?: string[];
   /** If its host were lost now, the VM would start on one of copy_nodes by itself. */
   survivesHostLoss?: boolean;
+  /** The VM has ended by itself, and its restart policy does not start it again. */
+  finished?: boolean;
 }
 
 /** VMFailure is an end that the user did not ask for, or a start that failed. */
@@ -2064,6 +2091,8 @@ export interface VMVolume {
   detaching?: boolean;
   /** As in VolumeStatus. It can change while VM.revision stays the same. */
   replication?: Replication;
+  /** As Volume.unnamed. */
+  unnamed?: boolean;
 }
 
 /** VMMigration is the current migration of a VM, or the last one. */
@@ -2155,7 +2184,7 @@ export interface ReadSnapshotResponse {
 
 export interface CreateVMRequest {
   requestId?: string;
-  /** Lowercase letters, digits and hyphens, at most 63. */
+  /** Letters, digits and the characters _ . -, at most 63. For NixOS, a DNS label in lower case. */
   name?: string;
   /** With an empty name: the server appends characters that make the name unique. */
   namePrefix?: string;
@@ -2166,6 +2195,10 @@ export interface CreateVMRequest {
   validateOnly?: boolean;
   /** Only with a flake. */
   takeOver?: TakeOver;
+  /** The VM gets a host and starts only after StartVM. */
+  stopped?: boolean;
+  /** As in StartVMRequest. */
+  awaitClient?: boolean;
 }
 
 /** TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that
@@ -2229,6 +2262,8 @@ export interface DeleteVMRequest {
   revision?: Int64;
   /** Also delete the volumes that only this VM uses. */
   deleteVolumes?: boolean;
+  /** As in StopVMRequest. */
+  stopGrace?: string;
 }
 
 export interface StartVMRequest {
@@ -2238,6 +2273,9 @@ export interface StartVMRequest {
   revision?: Int64;
   /** Names of missing disks that may be replaced by empty ones. */
   newDisks?: string[];
+  /** Start the program of a container image when a client attaches to it (ExecVMStart.attach), or
+   * after a minute. So the client misses no output. Later starts do not wait. */
+  awaitClient?: boolean;
 }
 
 export interface StopVMRequest {
@@ -2245,6 +2283,9 @@ export interface StopVMRequest {
   name?: string;
   uid?: string;
   revision?: Int64;
+  /** How long the guest may take to shut down this time, at most 10 min (default: VMSpec.stop_grace). The
+   * program of a container image is killed then, and its files are still written. With 0, it gets no stop signal. */
+  stopGrace?: string;
 }
 
 export interface RestartVMRequest {
@@ -2252,6 +2293,10 @@ export interface RestartVMRequest {
   name?: string;
   uid?: string;
   revision?: Int64;
+  /** As in StopVMRequest. */
+  stopGrace?: string;
+  /** As in StartVMRequest. */
+  awaitClient?: boolean;
 }
 
 export interface PauseVMRequest {
@@ -2427,6 +2472,9 @@ export interface StreamVMLogsRequest {
   /** Continue at the position of an earlier response instead. If the VM is on another host now,
    * its log there follows from the beginning. If the VM was deleted, the stream ends. */
   position?: string;
+  /** Begin each line of a console with its time in RFC 3339 and a space. Leave out the lines that
+   * mark the starts of the VM. */
+  timestamps?: boolean;
 }
 
 export interface StreamVMLogsResponse {
@@ -2547,6 +2595,8 @@ export interface Removal {
   kind?: Kind;
   name?: string;
   uid?: string;
+  /** The exit code of a VM that was deleted because of VMSpec.delete_after_end. */
+  exitCode?: number;
 }
 
 export interface Methods {
@@ -2622,6 +2672,8 @@ export interface Methods {
   /** EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
    * necessary. The VM need not exist. The key is deleted with the VM. */
   ensureHostKey(request?: EnsureHostKeyRequest): Promise<HostKey>;
+  /** SignalVM sends a signal to the main program of a VM with a container image. */
+  signalVM(request?: SignalVMRequest): Promise<SignalVMResponse>;
   /** WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows. */
   writeVMConsole(request?: WriteVMConsoleRequest): Promise<WriteVMConsoleResponse>;
   /** ListVMStats returns what running VMs use of their hosts, in the order of their names. */

@@ -30,6 +30,7 @@ export const methods = {
   deleteLeftDisk: { service: "DiskService", method: "DeleteLeftDisk", change: false },
   listEvents: { service: "EventService", method: "ListEvents", change: false },
   ensureHostKey: { service: "FlakeService", method: "EnsureHostKey", change: false },
+  signalVM: { service: "GuestService", method: "SignalVM", change: false },
   writeVMConsole: { service: "GuestService", method: "WriteVMConsole", change: false },
   listVMStats: { service: "GuestService", method: "ListVMStats", change: false },
   getImage: { service: "ImageService", method: "GetImage", change: false },

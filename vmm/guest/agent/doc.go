@@ -57,6 +57,9 @@ const (
 	opUnpack   = "unpack"
 	opRestored = "restored"
 	opFreeze   = "freeze"
+	opSpawn    = "spawn"
+	opSignal   = "signal"
+	opStop     = "stop"
 )
 
 type request struct {
@@ -64,6 +67,8 @@ type request struct {
 	Command  Command  `json:"command,omitzero"`
 	Copy     Copy     `json:"copy,omitzero"`
 	Restored Restored `json:"restored,omitzero"`
+	Signal   string   `json:"signal,omitempty"`
+	GraceMS  int64    `json:"grace_ms,omitempty"`
 }
 
 type result struct {

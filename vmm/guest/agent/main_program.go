@@ -11,6 +11,9 @@ import (
 // Main is the program of a container image. The output goes to a log, and to the client that has
 // attached last.
 type Main struct {
+	// KeepInput keeps the input of the program open without a client. Set it before Run.
+	KeepInput bool
+
 	log                      io.Writer
 	attached, started, ended chan struct{}
 	process                  *process // set before started is closed
@@ -45,7 +48,8 @@ func (m *Main) Run(c Command, start func(*exec.Cmd) error) Exit {
 	if p == nil {
 		return exit
 	}
-	if !p.terminal && (client == nil || client.stream.ctx.Err() != nil) {
+	p.keepInput = p.keepInput || m.KeepInput
+	if !p.keepInput && (client == nil || client.stream.ctx.Err() != nil) {
 		p.stdin.Close()
 	}
 	m.process = p

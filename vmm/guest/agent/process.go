@@ -18,8 +18,9 @@ import (
 
 // process is a program that runs in the guest, with the agent's ends of its standard files.
 type process struct {
-	cmd      *exec.Cmd
-	terminal bool
+	cmd       *exec.Cmd
+	terminal  bool
+	keepInput bool // the end of a stream does not close stdin
 	// With a terminal, stdin and stdout are the same file, and stderr is nil.
 	stdin, stdout, stderr *os.File
 	exited                chan struct{}
@@ -31,7 +32,7 @@ func startProcess(c Command, start func(*exec.Cmd) error) (*process, Exit) {
 	if err != nil {
 		return nil, startFailure(err)
 	}
-	p := &process{cmd: cmd, terminal: c.Terminal != nil, exited: make(chan struct{})}
+	p := &process{cmd: cmd, terminal: c.Terminal != nil, keepInput: c.Terminal != nil, exited: make(chan struct{})}
 	files, err := p.openFiles()
 	for _, f := range files {
 		defer f.Close()
@@ -129,11 +130,11 @@ func (p *process) signal(signal syscall.Signal) {
 	_ = p.cmd.Process.Signal(signal) // fails after the end of the process
 }
 
-// forwardInput copies the input of a stream. A terminal stays open after its end.
+// forwardInput copies the input of a stream.
 func (p *process) forwardInput(st *stream) {
 	r := &streamReader{stream: st}
 	_, _ = io.Copy(p.stdin, r)
-	if !p.terminal {
+	if !p.keepInput {
 		p.stdin.Close()
 	}
 	_, _ = io.Copy(io.Discard, r) // the program has closed its input

@@ -23,6 +23,8 @@ type Server struct {
 	Start func(*exec.Cmd) error
 	// Main is the program that clients attach to.
 	Main *Main
+	// Stop sends the stop signal to the main program, and kills it after a time.
+	Stop func(grace time.Duration)
 	// Restored updates the guest, and returns by how much it moved the clock.
 	Restored func(Restored) (time.Duration, error)
 	// Freezer freezes the file systems for a backup.
@@ -103,10 +105,16 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 	case r.Op == opPing:
 	case r.Op == opExec:
 		res.Exit = s.runCommand(st, r.Command)
-	case r.Op == opAttach && s.Main == nil:
+	case r.Op == opSpawn:
+		res.Exit = s.spawnCommand(r.Command)
+	case (r.Op == opAttach || r.Op == opSignal) && s.Main == nil:
 		err = errors.New("only VMs with a container image have a main program")
 	case r.Op == opAttach:
 		res.Exit, err = s.Main.attach(st, r.Command.Terminal)
+	case r.Op == opSignal:
+		err = s.Main.signal(st.ctx, r.Signal)
+	case r.Op == opStop && s.Stop != nil:
+		s.Stop(time.Duration(r.GraceMS) * time.Millisecond)
 	case r.Op == opPack:
 		w := bufio.NewWriterSize(streamWriter{st, kindData}, maxPayload)
 		if err = archive.Pack(w, r.Copy.Path, r.Copy.FollowLink); err == nil {
@@ -128,10 +136,14 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 	return res, err
 }
 
-func (s *Server) runCommand(st *stream, c Command) Exit {
+func (s *Server) startCommand(c Command) (*process, Exit) {
 	c.Env = slices.Concat(s.Defaults.Env, c.Env)
 	c.Dir, c.User, c.Groups = cmp.Or(c.Dir, s.Defaults.Dir), cmp.Or(c.User, s.Defaults.User), s.Defaults.Groups
-	p, exit := startProcess(c, s.Start)
+	return startProcess(c, s.Start)
+}
+
+func (s *Server) runCommand(st *stream, c Command) Exit {
+	p, exit := s.startCommand(c)
 	if p == nil {
 		return exit
 	}

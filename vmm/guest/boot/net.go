@@ -29,7 +29,7 @@ var Router = netip.MustParseAddr("fe80::1")
 const Domain = "blixard.internal"
 
 // SearchDomain returns the domain with the names of a network's VMs.
-func SearchDomain(network string) string { return network + "." + Domain }
+func SearchDomain(network string) string { return strings.ToLower(network) + "." + Domain }
 
 // MaxNets is the maximum number of interfaces on a command line.
 const MaxNets = 8

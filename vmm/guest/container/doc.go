@@ -48,7 +48,9 @@ type Config struct {
 	StopGrace time.Duration `json:"stop_grace,omitempty"`
 	// Terminal gives the program a terminal.
 	Terminal bool `json:"terminal,omitempty"`
-	// AwaitClient delays the first start of the program until a client attaches, at most a minute.
+	// KeepInput keeps the input of the program open without a client.
+	KeepInput bool `json:"keep_input,omitempty"`
+	// AwaitClient delays the start of the program until a client attaches, at most a minute.
 	AwaitClient bool    `json:"await_client,omitempty"`
 	Mounts      []Mount `json:"mounts,omitempty"`
 	// Token begins each vsock connection of LogPort and ExitPort. The program can't read this file.

@@ -43,7 +43,7 @@ func testTable() *netplan.Table {
 			{Name: "vault", Spec: &logv1.NetworkSpec{Cidr: "127.2.0.0/24", Cidr6: "fd00:2::/64", Gateway: "127.2.0.1", Internal: true}},
 		},
 		Endpoints: []*logv1.Endpoint{
-			vm("web", on("shop", 1, 2, "www")), vm("db", on("shop", 1, 3)), vm("both", on("shop", 1, 4, "www"), on("vault", 2, 4)),
+			vm("web", on("shop", 1, 2, "www")), vm("db", on("shop", 1, 3, "My_db.1", "safe.vault.blixard.internal")), vm("both", on("shop", 1, 4, "www"), on("vault", 2, 4)),
 			vm("old", on("shop", 1, 5, "www")), vm("safe", on("vault", 2, 2)),
 		},
 	})
@@ -121,6 +121,8 @@ func TestNames(t *testing.T) {
 	}{
 		{web, "db", dns.TypeA, "127.1.0.3"},
 		{web, "DB.Shop.blixard.internal", dns.TypeAAAA, "fd00:1::3"},
+		{web, "my_DB.1", dns.TypeA, "127.1.0.3"},
+		{both, "safe.vault.blixard.internal", dns.TypeA, "127.2.0.2"}, // not the alias of db
 		{web, "db", dns.TypeMX, "NOERROR"},
 		{web, "shop.blixard.internal", dns.TypeA, "NOERROR"},
 		{web, "www", dns.TypeA, "127.1.0.2 127.1.0.4"},

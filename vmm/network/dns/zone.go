@@ -61,7 +61,11 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 	for _, own := range z.client.Interfaces {
 		domain := boot.SearchDomain(own.Network)
 		exists = exists || name == domain || name == boot.Domain
-		for _, m := range preferRunning(z.table.MembersNamed(own.Network, strings.TrimSuffix(name, "."+domain))) {
+		label := strings.TrimSuffix(name, "."+domain)
+		if strings.HasSuffix(label, "."+boot.Domain) { // a name with dots must not replace the full name of a VM of another network
+			continue
+		}
+		for _, m := range preferRunning(z.table.MembersNamed(own.Network, label)) {
 			if a, err := netip.ParseAddr(m.Interface.Address); err == nil {
 				records = append(records, &dns.A{Hdr: header(dns.TypeA), A: a.AsSlice()})
 			}

@@ -128,7 +128,7 @@ func (c *DeployCmd) checkFleet(e draft.EvaluatedFlake) error {
 	switch c.Fleet = cmp.Or(c.Fleet, e.Fleet); {
 	case e.Fleet != "" && e.Fleet != c.Fleet:
 		return failure.Usagef("--fleet is %s, and blixard.fleet of the flake is %q: leave out --fleet", c.Fleet, e.Fleet)
-	case c.Fleet != "" && vmspec.ValidateName(c.Fleet) != nil:
+	case c.Fleet != "" && vmspec.ValidateDNSLabel(c.Fleet) != nil:
 		return failure.Usagef("the name of the fleet is %q: use lowercase letters, digits and hyphens", c.Fleet)
 	case c.Prune && c.Fleet == "":
 		return &failure.Failure{Code: failure.ExitUsage, What: "--prune needs a name for the fleet",

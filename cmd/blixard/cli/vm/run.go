@@ -145,7 +145,7 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 func (c *RunCmd) containerImage() (image *blixardv1.ContainerImage, err error) {
 	// In the background, only a terminal keeps the input of a program open.
 	image = &blixardv1.ContainerImage{WorkingDir: c.Workdir, User: c.User, SizeBytes: uint64(c.Size),
-		Terminal: c.TTY || c.Detach && c.Interactive, AwaitClient: !c.Detach}
+		Terminal: c.TTY || c.Detach && c.Interactive}
 	image.Reference, image.Args = splitCommand(c.Words)
 	switch {
 	case c.Entrypoint == nil:

@@ -88,7 +88,9 @@ type ReadLogRequest struct {
 	TailBytes uint64 `protobuf:"varint,4,opt,name=tail_bytes,json=tailBytes,proto3" json:"tail_bytes,omitempty"`
 	// Resumes an earlier stream of this host. If the VM has a new log by now, that log is read from its
 	// beginning.
-	Position      string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
+	Position string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
+	// As StreamVMLogsRequest.timestamps.
+	Timestamps    bool `protobuf:"varint,6,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -156,6 +158,13 @@ func (x *ReadLogRequest) GetPosition() string {
 		return x.Position
 	}
 	return ""
+}
+
+func (x *ReadLogRequest) GetTimestamps() bool {
+	if x != nil {
+		return x.Timestamps
+	}
+	return false
 }
 
 // Disk names a snapshot, a volume, or a disk of a VM. The first uid that is set counts.
@@ -1403,14 +1412,17 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x1ablixard/host/v1/host.proto\x12\x0fblixard.host.v1\x1a\x19blixard/log/v1/disk.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x15blixard/v1/disk.proto\x1a\x16blixard/v1/flake.proto\"7\n" +
 	"\x05Chunk\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\tR\bposition\"\x90\x01\n" +
+	"\bposition\x18\x02 \x01(\tR\bposition\"\xb0\x01\n" +
 	"\x0eReadLogRequest\x12\x15\n" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x14\n" +
 	"\x05build\x18\x02 \x01(\bR\x05build\x12\x16\n" +
 	"\x06follow\x18\x03 \x01(\bR\x06follow\x12\x1d\n" +
 	"\n" +
 	"tail_bytes\x18\x04 \x01(\x04R\ttailBytes\x12\x1a\n" +
-	"\bposition\x18\x05 \x01(\tR\bposition\"s\n" +
+	"\bposition\x18\x05 \x01(\tR\bposition\x12\x1e\n" +
+	"\n" +
+	"timestamps\x18\x06 \x01(\bR\n" +
+	"timestamps\"s\n" +
 	"\x04Disk\x12!\n" +
 	"\fsnapshot_uid\x18\x01 \x01(\tR\vsnapshotUid\x12\x1d\n" +
 	"\n" +

@@ -181,7 +181,9 @@ type ContainerConfig struct {
 	// The HEALTHCHECK of the image, always with a command.
 	Health *Health `protobuf:"bytes,500,opt,name=health,proto3" json:"health,omitempty"`
 	// Paths that hold data, in order.
-	Volumes       []string `protobuf:"bytes,10,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Volumes []string `protobuf:"bytes,10,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// Such as 80/tcp, in order.
+	ExposedPorts  []string `protobuf:"bytes,410,rep,name=exposed_ports,json=exposedPorts,proto3" json:"exposed_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -289,6 +291,13 @@ func (x *ContainerConfig) GetHealth() *Health {
 func (x *ContainerConfig) GetVolumes() []string {
 	if x != nil {
 		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ContainerConfig) GetExposedPorts() []string {
+	if x != nil {
+		return x.ExposedPorts
 	}
 	return nil
 }
@@ -457,7 +466,7 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x1e\n" +
 	"\n" +
 	"disk_bytes\x18\xdc\x01 \x01(\x04R\tdiskBytes\x12>\n" +
-	"\tcontainer\x18\xfa\x01 \x01(\v2\x1f.blixard.log.v1.ContainerConfigR\tcontainer\"\xcd\x03\n" +
+	"\tcontainer\x18\xfa\x01 \x01(\v2\x1f.blixard.log.v1.ContainerConfigR\tcontainer\"\xf3\x03\n" +
 	"\x0fContainerConfig\x12\x1e\n" +
 	"\n" +
 	"references\x18\x01 \x03(\tR\n" +
@@ -476,7 +485,8 @@ const file_blixard_log_v1_artifact_proto_rawDesc = "" +
 	"stopSignal\x12/\n" +
 	"\x06health\x18\xf4\x03 \x01(\v2\x16.blixard.log.v1.HealthR\x06health\x12\x18\n" +
 	"\avolumes\x18\n" +
-	" \x03(\tR\avolumes\x1a6\n" +
+	" \x03(\tR\avolumes\x12$\n" +
+	"\rexposed_ports\x18\x9a\x03 \x03(\tR\fexposedPorts\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xab\x02\n" +

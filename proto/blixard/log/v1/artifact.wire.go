@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-1449) + uint(1449-len(file_blixard_log_v1_artifact_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_artifact_proto_rawDesc)-1487) + uint(1487-len(file_blixard_log_v1_artifact_proto_rawDesc))
 
 func (x *ArtifactRecord) sizeWire() (n int) {
 	if x == nil {
@@ -164,6 +164,9 @@ func (x *ContainerConfig) sizeWire() (n int) {
 	for _, v := range x.Volumes {
 		n += 1 + protowire.SizeBytes(len(v))
 	}
+	for _, v := range x.ExposedPorts {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if x.Health != nil {
 		n += 2 + protowire.SizeBytes(x.Health.sizeWire())
 	}
@@ -183,6 +186,10 @@ func (x *ContainerConfig) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 4002)
+	}
+	for k := len(x.ExposedPorts) - 1; k >= 0; k-- {
+		i = putString(b, i, x.ExposedPorts[k])
+		i = putVarint(b, i, 3282)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		i = putString(b, i, x.Volumes[k])

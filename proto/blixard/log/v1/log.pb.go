@@ -1736,8 +1736,12 @@ type CreateVMOp struct {
 	Spec         *VMSpec                `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	ValidateOnly bool                   `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// With an empty name: the name is this and the index of the entry.
-	NamePrefix    string    `protobuf:"bytes,230,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
-	TakeOver      *TakeOver `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	NamePrefix string    `protobuf:"bytes,230,opt,name=name_prefix,json=namePrefix,proto3" json:"name_prefix,omitempty"`
+	TakeOver   *TakeOver `protobuf:"bytes,300,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// The VM gets a host and starts only after a PowerOp.
+	Stopped bool `protobuf:"varint,410,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	// See PowerOrder.
+	AwaitClient   bool `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1805,6 +1809,20 @@ func (x *CreateVMOp) GetTakeOver() *TakeOver {
 		return x.TakeOver
 	}
 	return nil
+}
+
+func (x *CreateVMOp) GetStopped() bool {
+	if x != nil {
+		return x.Stopped
+	}
+	return false
+}
+
+func (x *CreateVMOp) GetAwaitClient() bool {
+	if x != nil {
+		return x.AwaitClient
+	}
+	return false
 }
 
 type UpdateVMOp struct {
@@ -2471,10 +2489,12 @@ func (x *SetSettingsOp) GetSettings() *Settings {
 }
 
 type DeleteVMOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Uid           string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
-	Volumes       bool                   `protobuf:"varint,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Uid     string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	Volumes bool                   `protobuf:"varint,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
+	// See PowerOrder.
+	StopGraceMs   *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2530,13 +2550,23 @@ func (x *DeleteVMOp) GetVolumes() bool {
 	return false
 }
 
+func (x *DeleteVMOp) GetStopGraceMs() uint32 {
+	if x != nil && x.StopGraceMs != nil {
+		return *x.StopGraceMs
+	}
+	return 0
+}
+
 type PowerOp struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Run     bool                   `protobuf:"varint,2,opt,name=run,proto3" json:"run,omitempty"`
 	Restart bool                   `protobuf:"varint,3,opt,name=restart,proto3" json:"restart,omitempty"`
 	// With run: VMDisk.name of the disks that the user gives up. The VM gets new, empty ones.
-	NewDisks      []string `protobuf:"bytes,200,rep,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
+	NewDisks []string `protobuf:"bytes,200,rep,name=new_disks,json=newDisks,proto3" json:"new_disks,omitempty"`
+	// See PowerOrder.
+	StopGraceMs   *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
+	AwaitClient   bool    `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2597,6 +2627,20 @@ func (x *PowerOp) GetNewDisks() []string {
 		return x.NewDisks
 	}
 	return nil
+}
+
+func (x *PowerOp) GetStopGraceMs() uint32 {
+	if x != nil && x.StopGraceMs != nil {
+		return *x.StopGraceMs
+	}
+	return 0
+}
+
+func (x *PowerOp) GetAwaitClient() bool {
+	if x != nil {
+		return x.AwaitClient
+	}
+	return false
 }
 
 type PauseOp struct {
@@ -6900,7 +6944,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
 	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x128\n" +
 	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\x12!\n" +
-	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xcb\x01\n" +
+	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\x8a\x02\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
@@ -6908,7 +6952,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\x12 \n" +
 	"\vname_prefix\x18\xe6\x01 \x01(\tR\n" +
 	"namePrefix\x126\n" +
-	"\ttake_over\x18\xac\x02 \x01(\v2\x18.blixard.log.v1.TakeOverR\btakeOver\"\xf6\x01\n" +
+	"\ttake_over\x18\xac\x02 \x01(\v2\x18.blixard.log.v1.TakeOverR\btakeOver\x12\x19\n" +
+	"\astopped\x18\x9a\x03 \x01(\bR\astopped\x12\"\n" +
+	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\"\xf6\x01\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
@@ -6958,17 +7004,22 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"generation\x12-\n" +
 	"\x04node\x18\x03 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\"E\n" +
 	"\rSetSettingsOp\x124\n" +
-	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"L\n" +
+	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"\x88\x01\n" +
 	"\n" +
 	"DeleteVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x18\n" +
-	"\avolumes\x18x \x01(\bR\avolumes\"g\n" +
+	"\avolumes\x18x \x01(\bR\avolumes\x12(\n" +
+	"\rstop_grace_ms\x18\x9a\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01B\x10\n" +
+	"\x0e_stop_grace_ms\"\xc7\x01\n" +
 	"\aPowerOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\bR\x03run\x12\x18\n" +
 	"\arestart\x18\x03 \x01(\bR\arestart\x12\x1c\n" +
-	"\tnew_disks\x18\xc8\x01 \x03(\tR\bnewDisks\"5\n" +
+	"\tnew_disks\x18\xc8\x01 \x03(\tR\bnewDisks\x12(\n" +
+	"\rstop_grace_ms\x18\x9a\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12\"\n" +
+	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClientB\x10\n" +
+	"\x0e_stop_grace_ms\"5\n" +
 	"\aPauseOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06paused\x18\x02 \x01(\bR\x06paused\"\x8f\x01\n" +
@@ -7690,6 +7741,8 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetKernel)(nil),
 	}
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
+	file_blixard_log_v1_log_proto_msgTypes[17].OneofWrappers = []any{}
+	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[63].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),

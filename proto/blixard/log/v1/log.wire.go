@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-16416) + uint(16416-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-16637) + uint(16637-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -925,6 +925,12 @@ func (x *CreateVMOp) sizeWire() (n int) {
 	if x.TakeOver != nil {
 		n += 2 + protowire.SizeBytes(x.TakeOver.sizeWire())
 	}
+	if x.Stopped {
+		n += 2 + 1
+	}
+	if x.AwaitClient {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -934,6 +940,14 @@ func (x *CreateVMOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.AwaitClient {
+		i = putBool(b, i, x.AwaitClient)
+		i = putVarint(b, i, 3288)
+	}
+	if x.Stopped {
+		i = putBool(b, i, x.Stopped)
+		i = putVarint(b, i, 3280)
+	}
 	if x.TakeOver != nil {
 		{
 			end := i
@@ -1415,6 +1429,9 @@ func (x *DeleteVMOp) sizeWire() (n int) {
 	if x.Volumes {
 		n += 2 + 1
 	}
+	if x.StopGraceMs != nil {
+		n += 2 + protowire.SizeVarint(uint64(*x.StopGraceMs))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1424,6 +1441,10 @@ func (x *DeleteVMOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.StopGraceMs != nil {
+		i = putVarint(b, i, uint64(*x.StopGraceMs))
+		i = putVarint(b, i, 3280)
+	}
 	if x.Volumes {
 		i = putBool(b, i, x.Volumes)
 		i = putVarint(b, i, 960)
@@ -1455,6 +1476,12 @@ func (x *PowerOp) sizeWire() (n int) {
 	for _, v := range x.NewDisks {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
+	if x.StopGraceMs != nil {
+		n += 2 + protowire.SizeVarint(uint64(*x.StopGraceMs))
+	}
+	if x.AwaitClient {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1464,6 +1491,14 @@ func (x *PowerOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.AwaitClient {
+		i = putBool(b, i, x.AwaitClient)
+		i = putVarint(b, i, 3288)
+	}
+	if x.StopGraceMs != nil {
+		i = putVarint(b, i, uint64(*x.StopGraceMs))
+		i = putVarint(b, i, 3280)
+	}
 	for k := len(x.NewDisks) - 1; k >= 0; k-- {
 		i = putString(b, i, x.NewDisks[k])
 		i = putVarint(b, i, 1602)

@@ -1288,7 +1288,8 @@ type Assignment struct {
 	// An earlier incarnation whose files this one continues to use; unset: none.
 	Continues *Incarnation `protobuf:"bytes,202,opt,name=continues,proto3" json:"continues,omitempty"`
 	// With remove: only if the VM has never run on the host; otherwise it continues.
-	UnlessRun     bool `protobuf:"varint,240,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
+	UnlessRun     bool        `protobuf:"varint,240,opt,name=unless_run,json=unlessRun,proto3" json:"unless_run,omitempty"`
+	PowerOrder    *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1538,6 +1539,13 @@ func (x *Assignment) GetUnlessRun() bool {
 		return x.UnlessRun
 	}
 	return false
+}
+
+func (x *Assignment) GetPowerOrder() *PowerOrder {
+	if x != nil {
+		return x.PowerOrder
+	}
+	return nil
 }
 
 // MigrationOrder is what a host has to do for a live migration.
@@ -1997,8 +2005,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xf4\n" +
-	"\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xb2\v\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2037,7 +2044,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\bdisposal\x18\xc9\x01 \x01(\v2\x18.blixard.log.v1.DisposalR\bdisposal\x12:\n" +
 	"\tcontinues\x18\xca\x01 \x01(\v2\x1b.blixard.log.v1.IncarnationR\tcontinues\x12\x1e\n" +
 	"\n" +
-	"unless_run\x18\xf0\x01 \x01(\bR\tunlessRun\"\xe1\x01\n" +
+	"unless_run\x18\xf0\x01 \x01(\bR\tunlessRun\x12<\n" +
+	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
+	"powerOrder\"\xe1\x01\n" +
 	"\x0eMigrationOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationRoleR\x04role\x12 \n" +
@@ -2126,8 +2135,9 @@ var file_blixard_log_v1_peer_proto_goTypes = []any{
 	(*Device)(nil),          // 37: blixard.log.v1.Device
 	(*SnapshotOrder)(nil),   // 38: blixard.log.v1.SnapshotOrder
 	(*RestoreFrom)(nil),     // 39: blixard.log.v1.RestoreFrom
-	(*DiskLimit)(nil),       // 40: blixard.log.v1.DiskLimit
-	(*Command)(nil),         // 41: blixard.log.v1.Command
+	(*PowerOrder)(nil),      // 40: blixard.log.v1.PowerOrder
+	(*DiskLimit)(nil),       // 41: blixard.log.v1.DiskLimit
+	(*Command)(nil),         // 42: blixard.log.v1.Command
 }
 var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	4,  // 0: blixard.log.v1.Envelope.sync:type_name -> blixard.log.v1.Sync
@@ -2175,16 +2185,17 @@ var file_blixard_log_v1_peer_proto_depIdxs = []int32{
 	7,  // 42: blixard.log.v1.Assignment.disks:type_name -> blixard.log.v1.DiskOrder
 	6,  // 43: blixard.log.v1.Assignment.disposal:type_name -> blixard.log.v1.Disposal
 	24, // 44: blixard.log.v1.Assignment.continues:type_name -> blixard.log.v1.Incarnation
-	0,  // 45: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
-	26, // 46: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
-	7,  // 47: blixard.log.v1.VolumeConfig.from:type_name -> blixard.log.v1.DiskOrder
-	40, // 48: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
-	41, // 49: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
-	50, // [50:50] is the sub-list for method output_type
-	50, // [50:50] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	40, // 45: blixard.log.v1.Assignment.power_order:type_name -> blixard.log.v1.PowerOrder
+	0,  // 46: blixard.log.v1.MigrationOrder.role:type_name -> blixard.log.v1.MigrationRole
+	26, // 47: blixard.log.v1.VolumeConfig.volume:type_name -> blixard.log.v1.VolumeOrder
+	7,  // 48: blixard.log.v1.VolumeConfig.from:type_name -> blixard.log.v1.DiskOrder
+	41, // 49: blixard.log.v1.VolumeConfig.limit:type_name -> blixard.log.v1.DiskLimit
+	42, // 50: blixard.log.v1.Forward.commands:type_name -> blixard.log.v1.Command
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_peer_proto_init() }

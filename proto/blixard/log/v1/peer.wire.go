@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5861) + uint(5861-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5923) + uint(5923-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -969,6 +969,9 @@ func (x *Assignment) sizeWire() (n int) {
 	if x.UnlessRun {
 		n += 2 + 1
 	}
+	if x.PowerOrder != nil {
+		n += 2 + protowire.SizeBytes(x.PowerOrder.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -978,6 +981,14 @@ func (x *Assignment) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.PowerOrder != nil {
+		{
+			end := i
+			i = x.PowerOrder.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3282)
+	}
 	if x.UnlessRun {
 		i = putBool(b, i, x.UnlessRun)
 		i = putVarint(b, i, 1920)

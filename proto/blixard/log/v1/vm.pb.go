@@ -953,8 +953,8 @@ type Program struct {
 	StopSignal string `protobuf:"bytes,5,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	// The program gets a terminal.
 	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
-	// At the first start of its VM, it waits up to a minute for a client.
-	AwaitClient   bool `protobuf:"varint,7,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	// The input of the program stays open without a client.
+	KeepInput     bool `protobuf:"varint,412,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1038,9 +1038,9 @@ func (x *Program) GetTerminal() bool {
 	return false
 }
 
-func (x *Program) GetAwaitClient() bool {
+func (x *Program) GetKeepInput() bool {
 	if x != nil {
-		return x.AwaitClient
+		return x.KeepInput
 	}
 	return false
 }
@@ -1065,8 +1065,13 @@ type ContainerImage struct {
 	// MiB that the VM can write besides the image; 0 means 20480.
 	SizeMib uint64 `protobuf:"varint,7,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
 	// See Program.
-	Terminal      bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
-	AwaitClient   bool `protobuf:"varint,9,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	Terminal bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
+	// Paths that get an unnamed volume, besides the image's. An update can't change them.
+	Volumes []string `protobuf:"bytes,410,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// As Program.stop_signal; empty: the image's.
+	StopSignal string `protobuf:"bytes,411,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
+	// See Program.
+	KeepInput     bool `protobuf:"varint,412,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1164,9 +1169,23 @@ func (x *ContainerImage) GetTerminal() bool {
 	return false
 }
 
-func (x *ContainerImage) GetAwaitClient() bool {
+func (x *ContainerImage) GetVolumes() []string {
 	if x != nil {
-		return x.AwaitClient
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *ContainerImage) GetStopSignal() string {
+	if x != nil {
+		return x.StopSignal
+	}
+	return ""
+}
+
+func (x *ContainerImage) GetKeepInput() bool {
+	if x != nil {
+		return x.KeepInput
 	}
 	return false
 }
@@ -2622,7 +2641,9 @@ type VMSpec struct {
 	DeleteAfterEnd bool `protobuf:"varint,260,opt,name=delete_after_end,json=deleteAfterEnd,proto3" json:"delete_after_end,omitempty"`
 	// The number of hosts that keep each writable disk and volume, 1 to 3. In a new VM, 0 means the
 	// cluster's default if the VM can have copies. In an update, 0 keeps the number.
-	Copies        uint32 `protobuf:"varint,380,opt,name=copies,proto3" json:"copies,omitempty"`
+	Copies uint32 `protobuf:"varint,380,opt,name=copies,proto3" json:"copies,omitempty"`
+	// With RESTART_POLICY_ON_FAILURE: how often one host restarts a requested run after a failure. 0: no limit.
+	MaxRestarts   uint32 `protobuf:"varint,410,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2852,6 +2873,13 @@ func (x *VMSpec) GetDeleteAfterEnd() bool {
 func (x *VMSpec) GetCopies() uint32 {
 	if x != nil {
 		return x.Copies
+	}
+	return 0
+}
+
+func (x *VMSpec) GetMaxRestarts() uint32 {
+	if x != nil {
+		return x.MaxRestarts
 	}
 	return 0
 }
@@ -5113,7 +5141,7 @@ func (x *Failure) GetTime() *timestamppb.Timestamp {
 // VM is the record of a virtual machine: its desired state, placement and status.
 type VM struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// [a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?
+	// See vmspec.ValidateName.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Never used twice: "GENERATION-INDEX" of the entry that created it.
 	Uid  string  `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
@@ -5195,7 +5223,9 @@ type VM struct {
 	// Never stored: State.Shown copies at most 16 from the hosts' reports.
 	PortConflicts []*PortConflict `protobuf:"bytes,82,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
 	// The hosts other than its own that have a current copy of all its data, ascending.
-	CopyNodes     []uint64 `protobuf:"varint,380,rep,packed,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
+	CopyNodes []uint64 `protobuf:"varint,380,rep,packed,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
+	// Unset if the newest start, stop or deletion had no options.
+	PowerOrder    *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5531,6 +5561,87 @@ func (x *VM) GetCopyNodes() []uint64 {
 	return nil
 }
 
+func (x *VM) GetPowerOrder() *PowerOrder {
+	if x != nil {
+		return x.PowerOrder
+	}
+	return nil
+}
+
+// PowerOrder has the options of one request to start, stop, restart or delete a VM. They affect only
+// the instance that the request ends, and the one that it starts.
+type PowerOrder struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Log index of the request.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Assignment.run_generation before the request.
+	RunGeneration uint32 `protobuf:"varint,2,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
+	// Replaces VMSpec.stop_grace_ms. The agent kills a Program after this time.
+	StopGraceMs *uint32 `protobuf:"varint,3,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
+	// A Program waits up to a minute for a client before it starts.
+	AwaitClient   bool `protobuf:"varint,4,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PowerOrder) Reset() {
+	*x = PowerOrder{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PowerOrder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PowerOrder) ProtoMessage() {}
+
+func (x *PowerOrder) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PowerOrder.ProtoReflect.Descriptor instead.
+func (*PowerOrder) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *PowerOrder) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *PowerOrder) GetRunGeneration() uint32 {
+	if x != nil {
+		return x.RunGeneration
+	}
+	return 0
+}
+
+func (x *PowerOrder) GetStopGraceMs() uint32 {
+	if x != nil && x.StopGraceMs != nil {
+		return *x.StopGraceMs
+	}
+	return 0
+}
+
+func (x *PowerOrder) GetAwaitClient() bool {
+	if x != nil {
+		return x.AwaitClient
+	}
+	return false
+}
+
 // HostLoss is the loss of a VM's host.
 type HostLoss struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5543,7 +5654,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5555,7 +5666,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5568,7 +5679,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -5599,7 +5710,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5611,7 +5722,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5624,7 +5735,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -5668,7 +5779,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5680,7 +5791,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5693,7 +5804,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -5730,7 +5841,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5742,7 +5853,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5755,7 +5866,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -5810,7 +5921,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5822,7 +5933,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5835,7 +5946,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *VMDisk) GetName() string {
@@ -5954,7 +6065,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5966,7 +6077,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5979,7 +6090,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -6136,7 +6247,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6148,7 +6259,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6161,7 +6272,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -6202,7 +6313,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6214,7 +6325,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6227,7 +6338,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -6286,7 +6397,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6298,7 +6409,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6311,7 +6422,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -6355,7 +6466,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06initrd\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12*\n" +
 	"\x05disks\x18\x04 \x03(\v2\x14.blixard.log.v1.DiskR\x05disks\x122\n" +
-	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xd3\x02\n" +
+	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xd6\x02\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
 	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -6365,11 +6476,12 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05guest\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.GuestOptionsR\x05guest\x12\x1f\n" +
 	"\vstop_signal\x18\x05 \x01(\tR\n" +
 	"stopSignal\x12\x1a\n" +
-	"\bterminal\x18\x06 \x01(\bR\bterminal\x12!\n" +
-	"\fawait_client\x18\a \x01(\bR\vawaitClient\x1a6\n" +
+	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1e\n" +
+	"\n" +
+	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x99\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xd9\x03\n" +
 	"\x0eContainerImage\x12\x1c\n" +
 	"\treference\x18\x01 \x01(\tR\treference\x12\x1e\n" +
 	"\n" +
@@ -6382,11 +6494,16 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x123\n" +
 	"\x05guest\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.GuestOptionsR\x05guest\x12\x19\n" +
 	"\bsize_mib\x18\a \x01(\x04R\asizeMib\x12\x1a\n" +
-	"\bterminal\x18\b \x01(\bR\bterminal\x12!\n" +
-	"\fawait_client\x18\t \x01(\bR\vawaitClient\x1a6\n" +
+	"\bterminal\x18\b \x01(\bR\bterminal\x12\x19\n" +
+	"\avolumes\x18\x9a\x03 \x03(\tR\avolumes\x12 \n" +
+	"\vstop_signal\x18\x9b\x03 \x01(\tR\n" +
+	"stopSignal\x12\x1e\n" +
+	"\n" +
+	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd7\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\t\x10\n" +
+	"\"\xd7\x03\n" +
 	"\fGuestOptions\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
 	"\vdomain_name\x18\x02 \x01(\tR\n" +
@@ -6503,7 +6620,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"@\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xb1\n" +
+	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xd5\n" +
 	"\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
@@ -6536,7 +6653,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x04warm\x18\xb4\x01 \x01(\bR\x04warm\x12.\n" +
 	"\x06shares\x18\xbe\x01 \x03(\v2\x15.blixard.log.v1.ShareR\x06shares\x12)\n" +
 	"\x10delete_after_end\x18\x84\x02 \x01(\bR\x0edeleteAfterEnd\x12\x17\n" +
-	"\x06copies\x18\xfc\x02 \x01(\rR\x06copies\x1a9\n" +
+	"\x06copies\x18\xfc\x02 \x01(\rR\x06copies\x12\"\n" +
+	"\fmax_restarts\x18\x9a\x03 \x01(\rR\vmaxRestarts\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
@@ -6735,7 +6853,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xd9\x0e\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x97\x0f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -6783,7 +6901,16 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x11endpoint_revision\x18Q \x01(\x04R\x10endpointRevision\x12C\n" +
 	"\x0eport_conflicts\x18R \x03(\v2\x1c.blixard.log.v1.PortConflictR\rportConflicts\x12\x1e\n" +
 	"\n" +
-	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodesJ\x04\b\x0f\x10\x10\"N\n" +
+	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodes\x12<\n" +
+	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
+	"powerOrderJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
+	"\n" +
+	"PowerOrder\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +
+	"\x0erun_generation\x18\x02 \x01(\rR\rrunGeneration\x12'\n" +
+	"\rstop_grace_ms\x18\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12!\n" +
+	"\fawait_client\x18\x04 \x01(\bR\vawaitClientB\x10\n" +
+	"\x0e_stop_grace_ms\"N\n" +
 	"\bHostLoss\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"v\n" +
@@ -6968,7 +7095,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -7030,36 +7157,37 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*VMStatus)(nil),              // 57: blixard.log.v1.VMStatus
 	(*Failure)(nil),               // 58: blixard.log.v1.Failure
 	(*VM)(nil),                    // 59: blixard.log.v1.VM
-	(*HostLoss)(nil),              // 60: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 61: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 62: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 63: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 64: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 65: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 66: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 67: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 68: blixard.log.v1.Explanation
-	nil,                           // 69: blixard.log.v1.Program.EnvEntry
-	nil,                           // 70: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 71: blixard.log.v1.Process.EnvEntry
-	nil,                           // 72: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 73: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 74: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 75: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 76: google.protobuf.Timestamp
+	(*PowerOrder)(nil),            // 60: blixard.log.v1.PowerOrder
+	(*HostLoss)(nil),              // 61: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 62: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 63: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 64: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 65: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 66: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 67: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 68: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 69: blixard.log.v1.Explanation
+	nil,                           // 70: blixard.log.v1.Program.EnvEntry
+	nil,                           // 71: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 72: blixard.log.v1.Process.EnvEntry
+	nil,                           // 73: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 74: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 75: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 76: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 77: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
 	12,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
 	17,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
 	14,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	69,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	70,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
 	16,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
-	70,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	71,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
 	16,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
 	12,  // 8: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
 	46,  // 9: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	71,  // 10: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	72,  // 10: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
 	20,  // 11: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
 	23,  // 12: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
 	26,  // 13: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
@@ -7084,8 +7212,8 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	15,  // 32: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
 	3,   // 33: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
 	4,   // 34: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	72,  // 35: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	73,  // 36: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	73,  // 35: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	74,  // 36: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
 	5,   // 37: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
 	37,  // 38: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
 	44,  // 39: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
@@ -7111,7 +7239,7 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	32,  // 59: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
 	51,  // 60: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
 	52,  // 61: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	76,  // 62: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	77,  // 62: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
 	32,  // 63: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
 	55,  // 64: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
 	6,   // 65: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
@@ -7121,45 +7249,46 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	34,  // 69: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
 	43,  // 70: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
 	7,   // 71: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	76,  // 72: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	77,  // 72: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
 	8,   // 73: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
 	43,  // 74: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
 	58,  // 75: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	76,  // 76: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	77,  // 76: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
 	32,  // 77: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
 	56,  // 78: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
 	57,  // 79: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	76,  // 80: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	77,  // 80: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
 	51,  // 81: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
 	52,  // 82: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
 	50,  // 83: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
 	36,  // 84: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
 	54,  // 85: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	65,  // 86: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	64,  // 87: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	66,  // 86: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	65,  // 87: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
 	55,  // 88: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	62,  // 89: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	63,  // 89: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
 	32,  // 90: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	63,  // 91: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	60,  // 92: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	61,  // 93: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	64,  // 91: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	61,  // 92: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	62,  // 93: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
 	48,  // 94: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	76,  // 95: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	74,  // 96: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	75,  // 97: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	55,  // 98: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	11,  // 99: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	56,  // 100: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	66,  // 101: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	76,  // 102: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	76,  // 103: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	59,  // 104: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	67,  // 105: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	106, // [106:106] is the sub-list for method output_type
-	106, // [106:106] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	60,  // 95: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	77,  // 96: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	75,  // 97: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	76,  // 98: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	55,  // 99: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	11,  // 100: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	56,  // 101: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	67,  // 102: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	77,  // 103: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	77,  // 104: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	59,  // 105: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	68,  // 106: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	107, // [107:107] is the sub-list for method output_type
+	107, // [107:107] is the sub-list for method input_type
+	107, // [107:107] is the sub-list for extension type_name
+	107, // [107:107] is the sub-list for extension extendee
+	0,   // [0:107] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -7199,13 +7328,14 @@ func file_blixard_log_v1_vm_proto_init() {
 		(*Health_Http)(nil),
 		(*Health_Command)(nil),
 	}
+	file_blixard_log_v1_vm_proto_msgTypes[48].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   64,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-16386) + uint(16386-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-16727) + uint(16727-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -129,8 +129,8 @@ func (x *Program) sizeWire() (n int) {
 	if x.Terminal {
 		n += 1 + 1
 	}
-	if x.AwaitClient {
-		n += 1 + 1
+	if x.KeepInput {
+		n += 2 + 1
 	}
 	if x.Guest != nil {
 		n += 2 + protowire.SizeBytes(x.Guest.sizeWire())
@@ -152,9 +152,9 @@ func (x *Program) writeWire(b []byte, i int) int {
 		}
 		i = putVarint(b, i, 4002)
 	}
-	if x.AwaitClient {
-		i = putBool(b, i, x.AwaitClient)
-		i = putVarint(b, i, 56)
+	if x.KeepInput {
+		i = putBool(b, i, x.KeepInput)
+		i = putVarint(b, i, 3296)
 	}
 	if x.Terminal {
 		i = putBool(b, i, x.Terminal)
@@ -220,8 +220,14 @@ func (x *ContainerImage) sizeWire() (n int) {
 	if x.Terminal {
 		n += 1 + 1
 	}
-	if x.AwaitClient {
-		n += 1 + 1
+	for _, v := range x.Volumes {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
+	if len(x.StopSignal) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.StopSignal))
+	}
+	if x.KeepInput {
+		n += 2 + 1
 	}
 	if x.Guest != nil {
 		n += 2 + protowire.SizeBytes(x.Guest.sizeWire())
@@ -243,9 +249,17 @@ func (x *ContainerImage) writeWire(b []byte, i int) int {
 		}
 		i = putVarint(b, i, 4002)
 	}
-	if x.AwaitClient {
-		i = putBool(b, i, x.AwaitClient)
-		i = putVarint(b, i, 72)
+	if x.KeepInput {
+		i = putBool(b, i, x.KeepInput)
+		i = putVarint(b, i, 3296)
+	}
+	if len(x.StopSignal) > 0 {
+		i = putString(b, i, x.StopSignal)
+		i = putVarint(b, i, 3290)
+	}
+	for k := len(x.Volumes) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Volumes[k])
+		i = putVarint(b, i, 3282)
 	}
 	if x.Terminal {
 		i = putBool(b, i, x.Terminal)
@@ -1220,6 +1234,9 @@ func (x *VMSpec) sizeWire() (n int) {
 	if x.Copies != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Copies))
 	}
+	if x.MaxRestarts != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.MaxRestarts))
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 1 + protowire.SizeBytes(o.Image.sizeWire())
@@ -1277,6 +1294,10 @@ func (x *VMSpec) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2002)
+	}
+	if x.MaxRestarts != 0 {
+		i = putVarint(b, i, uint64(x.MaxRestarts))
+		i = putVarint(b, i, 3280)
 	}
 	if x.Copies != 0 {
 		i = putVarint(b, i, uint64(x.Copies))
@@ -3011,6 +3032,9 @@ func (x *VM) sizeWire() (n int) {
 	if len(x.DeletedBy) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.DeletedBy))
 	}
+	if x.PowerOrder != nil {
+		n += 2 + protowire.SizeBytes(x.PowerOrder.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3020,6 +3044,14 @@ func (x *VM) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.PowerOrder != nil {
+		{
+			end := i
+			i = x.PowerOrder.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3282)
+	}
 	if len(x.DeletedBy) > 0 {
 		i = putString(b, i, x.DeletedBy)
 		i = putVarint(b, i, 3202)
@@ -3271,6 +3303,50 @@ func (x *VM) writeWire(b []byte, i int) int {
 	if len(x.Name) > 0 {
 		i = putString(b, i, x.Name)
 		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *PowerOrder) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Revision != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Revision))
+	}
+	if x.RunGeneration != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.RunGeneration))
+	}
+	if x.StopGraceMs != nil {
+		n += 1 + protowire.SizeVarint(uint64(*x.StopGraceMs))
+	}
+	if x.AwaitClient {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *PowerOrder) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.AwaitClient {
+		i = putBool(b, i, x.AwaitClient)
+		i = putVarint(b, i, 32)
+	}
+	if x.StopGraceMs != nil {
+		i = putVarint(b, i, uint64(*x.StopGraceMs))
+		i = putVarint(b, i, 24)
+	}
+	if x.RunGeneration != 0 {
+		i = putVarint(b, i, uint64(x.RunGeneration))
+		i = putVarint(b, i, 16)
+	}
+	if x.Revision != 0 {
+		i = putVarint(b, i, uint64(x.Revision))
+		i = putVarint(b, i, 8)
 	}
 	return i
 }

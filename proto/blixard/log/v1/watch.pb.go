@@ -29,9 +29,11 @@ type Removed struct {
 	// Empty for a node.
 	Uid string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	// Set only for a node.
-	NodeId        uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	Kind          Kind   `protobuf:"varint,230,opt,name=kind,proto3,enum=blixard.log.v1.Kind" json:"kind,omitempty"`
+	NodeId uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Name   string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Kind   Kind   `protobuf:"varint,230,opt,name=kind,proto3,enum=blixard.log.v1.Kind" json:"kind,omitempty"`
+	// Of a VM that was deleted because it had ended.
+	ExitCode      *int32 `protobuf:"varint,410,opt,name=exit_code,json=exitCode,proto3,oneof" json:"exit_code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -101,17 +103,27 @@ func (x *Removed) GetKind() Kind {
 	return Kind_KIND_UNSPECIFIED
 }
 
+func (x *Removed) GetExitCode() int32 {
+	if x != nil && x.ExitCode != nil {
+		return *x.ExitCode
+	}
+	return 0
+}
+
 var File_blixard_log_v1_watch_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_watch_proto_rawDesc = "" +
 	"\n" +
-	"\x1ablixard/log/v1/watch.proto\x12\x0eblixard.log.v1\x1a\x18blixard/log/v1/log.proto\"\x8f\x01\n" +
+	"\x1ablixard/log/v1/watch.proto\x12\x0eblixard.log.v1\x1a\x18blixard/log/v1/log.proto\"\xc0\x01\n" +
 	"\aRemoved\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
 	"\anode_id\x18\x03 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12)\n" +
-	"\x04kind\x18\xe6\x01 \x01(\x0e2\x14.blixard.log.v1.KindR\x04kindB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x04kind\x18\xe6\x01 \x01(\x0e2\x14.blixard.log.v1.KindR\x04kind\x12!\n" +
+	"\texit_code\x18\x9a\x03 \x01(\x05H\x00R\bexitCode\x88\x01\x01B\f\n" +
+	"\n" +
+	"_exit_codeB7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_watch_proto_rawDescOnce sync.Once
@@ -145,6 +157,7 @@ func file_blixard_log_v1_watch_proto_init() {
 		return
 	}
 	file_blixard_log_v1_log_proto_init()
+	file_blixard_log_v1_watch_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_watch_proto_rawDesc)-281) + uint(281-len(file_blixard_log_v1_watch_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_watch_proto_rawDesc)-330) + uint(330-len(file_blixard_log_v1_watch_proto_rawDesc))
 
 func (x *Removed) sizeWire() (n int) {
 	if x == nil {
@@ -28,6 +28,9 @@ func (x *Removed) sizeWire() (n int) {
 	if x.Kind != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Kind))
 	}
+	if x.ExitCode != nil {
+		n += 2 + protowire.SizeVarint(uint64(*x.ExitCode))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -37,6 +40,10 @@ func (x *Removed) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.ExitCode != nil {
+		i = putVarint(b, i, uint64(*x.ExitCode))
+		i = putVarint(b, i, 3280)
+	}
 	if x.Kind != 0 {
 		i = putVarint(b, i, uint64(x.Kind))
 		i = putVarint(b, i, 1840)

@@ -35,6 +35,8 @@ const (
 const (
 	// GuestServiceExecVMProcedure is the fully-qualified name of the GuestService's ExecVM RPC.
 	GuestServiceExecVMProcedure = "/blixard.v1.GuestService/ExecVM"
+	// GuestServiceSignalVMProcedure is the fully-qualified name of the GuestService's SignalVM RPC.
+	GuestServiceSignalVMProcedure = "/blixard.v1.GuestService/SignalVM"
 	// GuestServiceCopyToVMProcedure is the fully-qualified name of the GuestService's CopyToVM RPC.
 	GuestServiceCopyToVMProcedure = "/blixard.v1.GuestService/CopyToVM"
 	// GuestServiceCopyFromVMProcedure is the fully-qualified name of the GuestService's CopyFromVM RPC.
@@ -54,6 +56,8 @@ type GuestServiceClient interface {
 	//
 	// Both sides send at the same time, which requires HTTP/2.
 	ExecVM(context.Context) (*connect.BidiStreamForClientSimple[v1.ExecVMRequest, v1.ExecVMResponse], error)
+	// SignalVM sends a signal to the main program of a VM with a container image.
+	SignalVM(context.Context, *v1.SignalVMRequest) (*v1.SignalVMResponse, error)
 	// CopyToVM unpacks a tar archive in a VM. The first message has the header, the others the
 	// archive.
 	CopyToVM(context.Context) (*connect.ClientStreamForClientSimple[v1.CopyToVMRequest, v1.CopyToVMResponse], error)
@@ -80,6 +84,12 @@ func NewGuestServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			httpClient,
 			baseURL+GuestServiceExecVMProcedure,
 			connect.WithSchema(guestServiceMethods.ByName("ExecVM")),
+			connect.WithClientOptions(opts...),
+		),
+		signalVM: connect.NewClient[v1.SignalVMRequest, v1.SignalVMResponse](
+			httpClient,
+			baseURL+GuestServiceSignalVMProcedure,
+			connect.WithSchema(guestServiceMethods.ByName("SignalVM")),
 			connect.WithClientOptions(opts...),
 		),
 		copyToVM: connect.NewClient[v1.CopyToVMRequest, v1.CopyToVMResponse](
@@ -113,6 +123,7 @@ func NewGuestServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 // guestServiceClient implements GuestServiceClient.
 type guestServiceClient struct {
 	execVM         *connect.Client[v1.ExecVMRequest, v1.ExecVMResponse]
+	signalVM       *connect.Client[v1.SignalVMRequest, v1.SignalVMResponse]
 	copyToVM       *connect.Client[v1.CopyToVMRequest, v1.CopyToVMResponse]
 	copyFromVM     *connect.Client[v1.CopyFromVMRequest, v1.CopyFromVMResponse]
 	writeVMConsole *connect.Client[v1.WriteVMConsoleRequest, v1.WriteVMConsoleResponse]
@@ -122,6 +133,15 @@ type guestServiceClient struct {
 // ExecVM calls blixard.v1.GuestService.ExecVM.
 func (c *guestServiceClient) ExecVM(ctx context.Context) (*connect.BidiStreamForClientSimple[v1.ExecVMRequest, v1.ExecVMResponse], error) {
 	return c.execVM.CallBidiStreamSimple(ctx)
+}
+
+// SignalVM calls blixard.v1.GuestService.SignalVM.
+func (c *guestServiceClient) SignalVM(ctx context.Context, req *v1.SignalVMRequest) (*v1.SignalVMResponse, error) {
+	response, err := c.signalVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // CopyToVM calls blixard.v1.GuestService.CopyToVM.
@@ -159,6 +179,8 @@ type GuestServiceHandler interface {
 	//
 	// Both sides send at the same time, which requires HTTP/2.
 	ExecVM(context.Context, *connect.BidiStream[v1.ExecVMRequest, v1.ExecVMResponse]) error
+	// SignalVM sends a signal to the main program of a VM with a container image.
+	SignalVM(context.Context, *v1.SignalVMRequest) (*v1.SignalVMResponse, error)
 	// CopyToVM unpacks a tar archive in a VM. The first message has the header, the others the
 	// archive.
 	CopyToVM(context.Context, *connect.ClientStream[v1.CopyToVMRequest]) (*v1.CopyToVMResponse, error)
@@ -181,6 +203,12 @@ func NewGuestServiceHandler(svc GuestServiceHandler, opts ...connect.HandlerOpti
 		GuestServiceExecVMProcedure,
 		svc.ExecVM,
 		connect.WithSchema(guestServiceMethods.ByName("ExecVM")),
+		connect.WithHandlerOptions(opts...),
+	)
+	guestServiceSignalVMHandler := connect.NewUnaryHandlerSimple(
+		GuestServiceSignalVMProcedure,
+		svc.SignalVM,
+		connect.WithSchema(guestServiceMethods.ByName("SignalVM")),
 		connect.WithHandlerOptions(opts...),
 	)
 	guestServiceCopyToVMHandler := connect.NewClientStreamHandlerSimple(
@@ -212,6 +240,8 @@ func NewGuestServiceHandler(svc GuestServiceHandler, opts ...connect.HandlerOpti
 		switch r.URL.Path {
 		case GuestServiceExecVMProcedure:
 			guestServiceExecVMHandler.ServeHTTP(w, r)
+		case GuestServiceSignalVMProcedure:
+			guestServiceSignalVMHandler.ServeHTTP(w, r)
 		case GuestServiceCopyToVMProcedure:
 			guestServiceCopyToVMHandler.ServeHTTP(w, r)
 		case GuestServiceCopyFromVMProcedure:
@@ -231,6 +261,10 @@ type UnimplementedGuestServiceHandler struct{}
 
 func (UnimplementedGuestServiceHandler) ExecVM(context.Context, *connect.BidiStream[v1.ExecVMRequest, v1.ExecVMResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.ExecVM is not implemented"))
+}
+
+func (UnimplementedGuestServiceHandler) SignalVM(context.Context, *v1.SignalVMRequest) (*v1.SignalVMResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.SignalVM is not implemented"))
 }
 
 func (UnimplementedGuestServiceHandler) CopyToVM(context.Context, *connect.ClientStream[v1.CopyToVMRequest]) (*v1.CopyToVMResponse, error) {

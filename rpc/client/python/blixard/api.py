@@ -848,6 +848,8 @@ class Volume(TypedDict, total=False):
     createTime: str
     spec: VolumeSpec
     status: VolumeStatus
+    # The cluster has created and named the volume, for a path of a container image.
+    unnamed: bool
 
 
 class VolumeSpec(TypedDict, total=False):
@@ -1116,11 +1118,14 @@ class VMSpec(TypedDict, total=False):
     # or a flake.
     prebuild: int
     # Delete the VM when it was stopped, or has ended and the restart policy does not start it
-    # again. Volumes are kept.
+    # again. Named volumes are kept.
     deleteAfterEnd: bool
     # The number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's, if
     # the VM can have copies). An update without it keeps the number.
     copies: int
+    # With RESTART_POLICY_ON_FAILURE: how often the VM is restarted (default: no limit). The count begins
+    # again when a user starts the VM, and on another host.
+    maxRestarts: int
 
 
 class ContainerImage(TypedDict, total=False):
@@ -1145,8 +1150,12 @@ class ContainerImage(TypedDict, total=False):
     sizeBytes: Int64
     # Start the program on a terminal.
     terminal: bool
-    # As Program.await_client.
-    awaitClient: bool
+    # Paths that get an unnamed volume, like the VOLUME paths of the image. An update can't change them.
+    volumes: list[str]
+    # As Program.stop_signal (default: that of the image).
+    stopSignal: str
+    # As Program.keep_input.
+    keepInput: bool
 
 
 class GuestOptions(TypedDict, total=False):
@@ -1231,9 +1240,9 @@ class Program(TypedDict, total=False):
     stopSignal: str
     # Start the program on a terminal.
     terminal: bool
-    # At the first start of the VM, start the program when a client attaches to it
-    # (ExecVMStart.attach), or after a minute. So the client misses no output.
-    awaitClient: bool
+    # Keep the input of the program open, so that one client after another can write to it. A terminal
+    # always stays open.
+    keepInput: bool
 
 
 class Process(TypedDict, total=False):
@@ -1440,6 +1449,19 @@ class HostKey(TypedDict, total=False):
     ageRecipient: str
 
 
+class SignalVMRequest(TypedDict, total=False):
+    # The name of the VM.
+    name: str
+    # The uid of the VM; empty: whichever VM has the name.
+    uid: str
+    # Such as SIGHUP.
+    signal: str
+
+
+class SignalVMResponse(TypedDict, total=False):
+    pass
+
+
 class CopyFromVMRequest(TypedDict, total=False):
     # The name of the VM.
     name: str
@@ -1551,6 +1573,8 @@ class ContainerConfig(TypedDict, total=False):
     health: Health
     # Directories with data that other images don't have.
     volumes: list[str]
+    # The ports that the program listens on, such as 80/tcp.
+    exposedPorts: list[str]
 
 
 class ImageStatus(TypedDict, total=False):
@@ -1588,6 +1612,8 @@ class NameImageRequest(TypedDict, total=False):
     revision: Int64
     # Empty: remove the name.
     name: str
+    # In place of name: one more name of a container image, such as app:2. Another image loses it.
+    reference: str
 
 
 class DownloadImageRequest(TypedDict, total=False):
@@ -2065,6 +2091,8 @@ class VMStatus(TypedDict, total=False):
     copyNodes: list[str]
     # If its host were lost now, the VM would start on one of copy_nodes by itself.
     survivesHostLoss: bool
+    # The VM has ended by itself, and its restart policy does not start it again.
+    finished: bool
 
 
 class VMFailure(TypedDict, total=False):
@@ -2103,6 +2131,8 @@ class VMVolume(TypedDict, total=False):
     detaching: bool
     # As in VolumeStatus. It can change while VM.revision stays the same.
     replication: Replication
+    # As Volume.unnamed.
+    unnamed: bool
 
 
 # VMMigration is the current migration of a VM, or the last one.
@@ -2192,7 +2222,7 @@ class ReadSnapshotResponse(TypedDict, total=False):
 
 class CreateVMRequest(TypedDict, total=False):
     requestId: str
-    # Lowercase letters, digits and hyphens, at most 63.
+    # Letters, digits and the characters _ . -, at most 63. For NixOS, a DNS label in lower case.
     name: str
     # With an empty name: the server appends characters that make the name unique.
     namePrefix: str
@@ -2203,6 +2233,10 @@ class CreateVMRequest(TypedDict, total=False):
     validateOnly: bool
     # Only with a flake.
     takeOver: TakeOver
+    # The VM gets a host and starts only after StartVM.
+    stopped: bool
+    # As in StartVMRequest.
+    awaitClient: bool
 
 
 class TakeOver(TypedDict, total=False):
@@ -2266,6 +2300,8 @@ class DeleteVMRequest(TypedDict, total=False):
     revision: Int64
     # Also delete the volumes that only this VM uses.
     deleteVolumes: bool
+    # As in StopVMRequest.
+    stopGrace: str
 
 
 class StartVMRequest(TypedDict, total=False):
@@ -2275,6 +2311,9 @@ class StartVMRequest(TypedDict, total=False):
     revision: Int64
     # Names of missing disks that may be replaced by empty ones.
     newDisks: list[str]
+    # Start the program of a container image when a client attaches to it (ExecVMStart.attach), or
+    # after a minute. So the client misses no output. Later starts do not wait.
+    awaitClient: bool
 
 
 class StopVMRequest(TypedDict, total=False):
@@ -2282,6 +2321,9 @@ class StopVMRequest(TypedDict, total=False):
     name: str
     uid: str
     revision: Int64
+    # How long the guest may take to shut down this time, at most 10 min (default: VMSpec.stop_grace). The
+    # program of a container image is killed then, and its files are still written. With 0, it gets no stop signal.
+    stopGrace: str
 
 
 class RestartVMRequest(TypedDict, total=False):
@@ -2289,6 +2331,10 @@ class RestartVMRequest(TypedDict, total=False):
     name: str
     uid: str
     revision: Int64
+    # As in StopVMRequest.
+    stopGrace: str
+    # As in StartVMRequest.
+    awaitClient: bool
 
 
 class PauseVMRequest(TypedDict, total=False):
@@ -2464,6 +2510,9 @@ class StreamVMLogsRequest(TypedDict, total=False):
     # Continue at the position of an earlier response instead. If the VM is on another host now,
     # its log there follows from the beginning. If the VM was deleted, the stream ends.
     position: str
+    # Begin each line of a console with its time in RFC 3339 and a space. Leave out the lines that
+    # mark the starts of the VM.
+    timestamps: bool
 
 
 class StreamVMLogsResponse(TypedDict, total=False):
@@ -2584,6 +2633,8 @@ class Removal(TypedDict, total=False):
     kind: Kind
     name: str
     uid: str
+    # The exit code of a VM that was deleted because of VMSpec.delete_after_end.
+    exitCode: int
 
 
 class Methods:
@@ -2721,6 +2772,10 @@ class Methods:
         """EnsureHostKey returns the public SSH host key for the name of a VM, and creates the key if
         necessary. The VM need not exist. The key is deleted with the VM."""
         return self.call("FlakeService", "EnsureHostKey", request, False)
+
+    def signal_vm(self, **request: Unpack[SignalVMRequest]) -> SignalVMResponse:
+        """SignalVM sends a signal to the main program of a VM with a container image."""
+        return self.call("GuestService", "SignalVM", request, False)
 
     def write_vm_console(self, **request: Unpack[WriteVMConsoleRequest]) -> WriteVMConsoleResponse:
         """WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows."""

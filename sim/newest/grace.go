@@ -1,0 +1,20 @@
+package newest
+
+import (
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// OrderedGrace returns the grace period in nanoseconds that a request has given to the guest of an incarnation and a run.
+func OrderedGrace(a *logv1.Assignment, incarnation uint64, run uint32) (grace int64, ok bool) {
+	o := a.GetPowerOrder()
+	if o == nil || o.StopGraceMs == nil || incarnation > o.Revision || run > o.RunGeneration {
+		return 0, false
+	}
+	period := time.Duration(*o.StopGraceMs) * time.Millisecond
+	if a.Spec.GetImage().GetProgram() != nil {
+		period += 10 * time.Second // to write its files
+	}
+	return int64(period), true
+}

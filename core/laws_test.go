@@ -22,7 +22,7 @@ var layers = []string{
 	"cmd/blixard cmd/blixard-guest cmd/blixard-shim cmd/blixard-sim cmd/blixard-testguest cmd/blixard-testguest/pack",
 	"cmd/blixard/cli cmd/blixard/cli/clitest",
 	"cmd/blixard/cli/vm cmd/blixard/cli/storage cmd/blixard/cli/cluster cmd/blixard/cli/fleet",
-	"cmd/blixard/cli/draft cmd/blixard/cli/backupfile",
+	"cmd/blixard/cli/draft cmd/blixard/cli/backupfile cmd/blixard/cli/docker",
 	"cmd/blixard/cli/session cmd/blixard/doctor",
 	"cmd/blixard/cli/vmview cmd/blixard/cli/contexts cmd/blixard/local",
 	"cmd/blixard/cli/output cmd/blixard/daemon",

@@ -43,9 +43,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if runCompletion(parser) {
 		return 0
 	}
-	if len(args) == 0 {
-		args = []string{"--help"}
-	}
+	args = prepareHelp(parser, shortenCommand(args))
 	t := &output.Terminal{In: stdin, Out: stdout, Err: stderr}
 	k, err := parser.Parse(args)
 	if exitCode >= 0 { // --help
@@ -56,11 +54,14 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		if p := (*kong.ParseError)(nil); errors.As(err, &p) && p.Context != nil {
 			command = p.Context.Selected()
 		}
-		return printError(t, command, usageError(args, err), "")
+		return printUsageError(t, command, usageError(args, command, err))
 	}
 	t.Format, t.Yes = output.Format(root.Output), root.Yes
 	if _, writesDir := k.Selected().Target.Addr().Interface().(dirWriter); !writesDir && !t.Format.IsValid() {
 		return t.PrintError(failure.Usagef("--output must be one of table, wide, json, yaml, name, not %q", root.Output), "")
+	}
+	if t.Format == output.FormatTable && k.Selected().Tag.Has("names") {
+		t.Format = output.FormatName
 	}
 	err = runCommand(ctx, k, &root.Flags, t)
 	if ctx.Err() != nil && failure.IsUnanswered(err) {

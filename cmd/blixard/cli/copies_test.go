@@ -39,6 +39,7 @@ func newCopyCluster(t *testing.T, hosts int) *copyCluster {
 	c.World = rpctest.StartCluster(t, rpctest.NoTLS, c.nodes...)
 	for _, n := range c.nodes {
 		c.BootHost(n.ID)
+		n.Guests.Program = []string{"/bin/true"}
 	}
 	c.percent.Store(100)
 	var reporter sync.WaitGroup
@@ -121,7 +122,7 @@ func (c *copyCluster) silence(node int) {
 
 func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
 	c := newCopyCluster(t, 3)
-	c.want("volume create data --size 16 --host n1", `^data +16Mi +n1 +- +ready`)
+	c.want("volume create data --size 16 --host n1 -o wide", `^data +16Mi +n1 +- +ready`)
 	c.wantProgress(c.createVM("--volume data --copies 2"), "volume data on n1 (writer), n2 (42%)",
 		`^Copies of disk root: n1 \(writer\), n2$`, "db starts on n2 with all its data$", "!Warning", `!Volume db\.root`)
 	c.want("volume list", `^data +16Mi +n1 \(writer\), n2 +db +ready`, "!root")
@@ -141,19 +142,24 @@ func TestCreateVMWaitsForCopiesAndShowsThem(t *testing.T) {
 	c.want("vm get db -o json", `!"survives_host_loss": +true`)
 }
 
-func TestRunGivesCopiesToNewVolumes(t *testing.T) {
-	c := newCopyCluster(t, 3)
+// addImage stores a kernel and the image postgres:17.
+func (c *copyCluster) addImage(volumes ...string) {
 	ref := c.AnnounceKernel()
 	file := &logv1.Artifact{Digest: ref.Digest, Size: ref.SizeBytes}
-	image := &logv1.ContainerConfig{References: []string{"postgres:17"}, Architecture: runtime.GOARCH, Command: []string{"postgres"}}
+	image := &logv1.ContainerConfig{References: []string{"postgres:17"}, Architecture: runtime.GOARCH, Command: []string{"postgres"}, Volumes: volumes}
 	for _, cmd := range []*logv1.Command{
 		{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Agent: ref.Digest, Kernel: file, Initrd: file}}}},
 		{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{Digest: ref.Digest, Container: image}}},
 	} {
-		if resp, _ := c.nodes[0].Do(t.Context(), cmd); resp.GetError() != nil {
-			t.Fatal(resp.Error)
+		if resp, _ := c.nodes[0].Do(c.t.Context(), cmd); resp.GetError() != nil {
+			c.t.Fatal(resp.Error)
 		}
 	}
+}
+
+func TestRunGivesCopiesToNewVolumes(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	c.addImage()
 	c.wantProgress("run -d --name db --network none --size 64m --copies 2 -v pgdata:/data postgres:17", "n2 (42%)", "db starts on n2 with all its data.\ndb$")
 	c.want("volume list", `\ANAME +SIZE +COPIES +USED BY.*\npgdata +4096Mi +n1 \(writer\), n2 +db .*\n\z`)
 	c.want("disk list", `^db +layer +n1 \(writer\), n2 +ready`)

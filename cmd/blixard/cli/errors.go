@@ -2,12 +2,13 @@ package cli
 
 import (
 	"errors"
-	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
@@ -15,10 +16,29 @@ import (
 // printError prints the error of a command, which may be nil, and returns the exit code.
 func printError(t *output.Terminal, command *kong.Node, err error, requestID string) int {
 	code := t.PrintError(err, requestID)
-	if command != nil && err != nil && !errors.As(err, new(failure.ProgramExit)) {
-		if _, ok := command.Target.Addr().Interface().(programRunner); ok {
-			return failure.ExitNotRun
-		}
+	if command == nil || err == nil || errors.As(err, new(failure.ProgramExit)) {
+		return code
+	}
+	_, runsProgram := command.Target.Addr().Interface().(programRunner)
+	isDocker := command.Tag.Has("docker")
+	switch {
+	case runsProgram && code > failure.ExitNotRun && code != failure.ExitInterrupted: // of a program that did not start
+		return code
+	case isDocker && slices.Contains([]int{failure.ExitNotFound, failure.ExitConflict, failure.ExitPartial}, code):
+		return failure.ExitError
+	case runsProgram:
+		return failure.ExitNotRun
+	case isDocker && (code == failure.ExitUsage || code >= failure.ExitNotRun && code != failure.ExitInterrupted):
+		return failure.ExitError
+	}
+	return code
+}
+
+// printUsageError prints an error of the parser, and returns the exit code.
+func printUsageError(t *output.Terminal, command *kong.Node, f *failure.Failure) int {
+	code := printError(t, command, f, "")
+	if command != nil && command.Tag.Has("docker") && strings.Contains(f.What, "--") {
+		return failure.ExitNotRun // for a wrong flag
 	}
 	return code
 }
@@ -38,7 +58,15 @@ func adviseStale(command *kong.Node, err error) error {
 
 // usageError converts a parse error of kong to a failure, with a pointer to --help instead of the
 // full usage.
-func usageError(args []string, err error) *failure.Failure {
+func usageError(args []string, command *kong.Node, err error) *failure.Failure {
+	if m := unknownFlag.FindStringSubmatch(err.Error()); m != nil && command != nil {
+		if f := docker.ExplainFlag(command.Name, m[1]); f != nil {
+			return f
+		}
+	}
+	if f := docker.ExplainCommand(args[0]); f != nil {
+		return f
+	}
 	f := failure.Usagef("%s", err.Error())
 	path := []string{"blixard"}
 	var p *kong.ParseError
@@ -50,15 +78,7 @@ func usageError(args []string, err error) *failure.Failure {
 		}
 	}
 	f.Next = strings.Join(path, " ") + " --help"
-	if len(args) > 0 && dockerCommands[args[0]] != "" {
-		f.What, f.Next = fmt.Sprintf("there is no command %q", args[0]), dockerCommands[args[0]]
-	}
 	return f
 }
 
-// dockerCommands are the replacements of Docker's commands that have another name here.
-var dockerCommands = map[string]string{
-	"pull": "blixard image pull IMAGE", "images": "blixard image list", "load": "blixard image import FILE", "rmi": "blixard image delete IMAGE",
-	"restart": "blixard vm restart NAME", "kill": "blixard stop NAME", "pause": "blixard vm pause NAME", "unpause": "blixard vm resume NAME",
-	"inspect": "blixard vm get NAME -o json", "stats": "blixard vm top",
-}
+var unknownFlag = regexp.MustCompile(`^unknown flag (-[\w-]+)`)

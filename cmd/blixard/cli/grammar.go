@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"strings"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/cluster"
 	"github.com/blixard/blixard/cmd/blixard/cli/fleet"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -8,21 +10,44 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/vm"
 )
 
-// rootCmd is the grammar of the command line, for kong.
+// DailyCmd has Docker's commands for containers.
+type DailyCmd struct {
+	Run     vm.RunCmd     `cmd:"" group:"Daily work:" help:"Run a container image in a new VM."`
+	Create  vm.CreateCmd  `cmd:"" docker:"" names:"" group:"Daily work:" help:"Create a VM for a container image, without starting it."`
+	Exec    vm.ExecCmd    `cmd:"" docker:"" group:"Daily work:" help:"Run a command in a VM."`
+	Attach  vm.AttachCmd  `cmd:"" docker:"" group:"Daily work:" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
+	Cp      vm.CopyCmd    `cmd:"" docker:"" group:"Daily work:" help:"Copy files to or from a VM."`
+	Ps      vm.PsCmd      `cmd:"" docker:"" group:"Daily work:" help:"List running VMs."`
+	Logs    vm.LogsCmd    `cmd:"" docker:"" group:"Daily work:" help:"Show the output of a VM."`
+	Inspect vm.InspectCmd `cmd:"" docker:"" group:"Daily work:" help:"Show VMs, images or volumes with Docker's fields."`
+	Port    vm.PortCmd    `cmd:"" docker:"" group:"Daily work:" help:"List the published ports of a VM."`
+	Stop    vm.StopCmd    `cmd:"" docker:"" names:"" group:"Daily work:" help:"Shut down VMs. Their files are kept."`
+	Start   vm.StartCmd   `cmd:"" docker:"" names:"" group:"Daily work:" help:"Start stopped VMs."`
+	Restart vm.RestartCmd `cmd:"" docker:"" names:"" group:"Daily work:" help:"Restart VMs."`
+	Kill    vm.KillCmd    `cmd:"" docker:"" names:"" group:"Daily work:" help:"End VMs at once, or send a signal to their programs."`
+	Pause   vm.PauseCmd   `cmd:"" docker:"" names:"" group:"Daily work:" help:"Pause VMs."`
+	Unpause vm.ResumeCmd  `cmd:"" docker:"" names:"" group:"Daily work:" help:"Resume paused VMs."`
+	Wait    vm.WaitCmd    `cmd:"" docker:"" group:"Daily work:" help:"Wait until VMs end, and print their exit codes."`
+	Rm      vm.RmCmd      `cmd:"" docker:"" names:"" group:"Daily work:" help:"Delete VMs and their files. Volumes are kept."`
+}
+
+type containerCmd struct {
+	Prune vm.PruneCmd `cmd:"" docker:"" names:"" help:"Delete the VMs of container images that have ended. Asks first."`
+}
+
+// rootCmd is the grammar of the command line, for kong. A command with the tag docker has Docker's exit
+// codes. A command with the tag names prints names by default.
 type rootCmd struct {
 	session.Flags
 
-	Run    vm.RunCmd       `cmd:"" group:"Daily work:" help:"Run a container image in a new VM."`
-	Exec   vm.ExecCmd      `cmd:"" group:"Daily work:" help:"Run a command in a VM."`
-	Cp     vm.CopyCmd      `cmd:"" group:"Daily work:" help:"Copy files to or from a VM."`
-	Ps     vm.PsCmd        `cmd:"" group:"Daily work:" help:"List running VMs."`
-	Logs   vm.LogsCmd      `cmd:"" group:"Daily work:" help:"Show the output of a VM."`
-	Stop   vm.StopCmd      `cmd:"" group:"Daily work:" help:"Shut down VMs. Their files are kept."`
-	Start  vm.StartCmd     `cmd:"" group:"Daily work:" help:"Start stopped VMs."`
-	Rm     vm.RmCmd        `cmd:"" group:"Daily work:" help:"Delete VMs and their files. Volumes are kept."`
-	Deploy fleet.DeployCmd `cmd:"" group:"Daily work:" help:"Create and update all NixOS VMs of a flake."`
-	Attach vm.AttachCmd    `cmd:"" hidden:"" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
+	DailyCmd
+	Images storage.ImagesCmd `cmd:"" docker:"" group:"Images:" help:"List container images."`
+	Pull   storage.PullCmd   `cmd:"" docker:"" group:"Images:" help:"Get a container image from a registry."`
+	Load   storage.LoadCmd   `cmd:"" docker:"" group:"Images:" help:"Store a container image from an archive of 'docker save'."`
+	Tag    storage.TagCmd    `cmd:"" docker:"" group:"Images:" help:"Give a container image one more name."`
+	Rmi    storage.RmiCmd    `cmd:"" docker:"" group:"Images:" help:"Delete images that no VM uses."`
 
+	Deploy   fleet.DeployCmd     `cmd:"" group:"Resources:" help:"Create and update all NixOS VMs of a flake."`
 	VM       vm.Cmd              `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, move, console, ..."`
 	Node     cluster.NodeCmd     `cmd:"" group:"Resources:" help:"Show nodes, and prepare them for maintenance."`
 	Events   cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`
@@ -50,6 +75,19 @@ type rootCmd struct {
 	Schema     schemaCmd     `cmd:"" group:"This program:" help:"Print the JSON schema of spec files, for editors."`
 	Version    versionCmd    `cmd:"" group:"This program:" help:"Show the version."`
 
-	Modules fleet.ModulesCmd `cmd:"" hidden:"" group:"This program:" help:"Write Blixard's NixOS and flake-parts modules to a directory (-o DIR)."`
-	Sim     simCmd           `cmd:"" hidden:"" group:"This program:" help:"Run simulated clusters (executes blixard-sim)."`
+	Container containerCmd     `cmd:"" hidden:"" group:"Daily work:" help:"Delete ended VMs. Docker's other commands in this group are the daily ones."`
+	Modules   fleet.ModulesCmd `cmd:"" hidden:"" group:"This program:" help:"Write Blixard's NixOS and flake-parts modules to a directory (-o DIR)."`
+	Sim       simCmd           `cmd:"" hidden:"" group:"This program:" help:"Run simulated clusters (executes blixard-sim)."`
+}
+
+// shortenCommand replaces Docker's longer names, such as 'container ls'. A second copy of these commands in
+// the grammar would slow down each start of the program.
+func shortenCommand(args []string) []string {
+	if len(args) < 2 || args[0] != "container" || args[1] == "prune" || strings.HasPrefix(args[1], "-") {
+		return args
+	}
+	if args[1] == "ls" || args[1] == "list" {
+		return append([]string{"ps"}, args[2:]...)
+	}
+	return args[1:]
 }

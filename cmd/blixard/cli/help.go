@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/alecthomas/kong"
 
@@ -18,8 +19,42 @@ Examples:
 
 ` + failure.ExitCodes
 
+// commonHelp has the commands and flags that 'blixard --help' lists.
+var commonHelp = []string{
+	"run", "exec", "cp", "ps", "logs", "stop", "start", "rm", "images", "pull", "deploy", "vm", "node", "volume", "network",
+	"up", "serve", "doctor", "cluster", "login", "version", "--help", "--server", "--output", "--timeout", "--wait", "--yes",
+}
+
+// prepareHelp translates 'help COMMAND' to --help. For --help without a command, it hides the rarer commands and flags.
+func prepareHelp(parser *kong.Kong, args []string) []string {
+	model := parser.Model
+	switch i := slices.Index(args, "-h"); {
+	case i > 0 && i+1 < len(args) && asksForHelpOfRun(parser, args[:i+1]):
+		return slices.Concat(args[:i], []string{"--hostname"}, args[i+1:]) // as in Docker
+	case len(args) > 0 && args[0] == "help":
+		return append(slices.Clone(args[1:]), "--help")
+	case len(args) > 0 && args[0] != "--help" && args[0] != "-h":
+		return args
+	}
+	for _, c := range model.Children {
+		c.Hidden = !slices.Contains(commonHelp, c.Name)
+	}
+	for _, f := range model.Flags {
+		f.Hidden = !slices.Contains(commonHelp, "--"+f.Name)
+	}
+	model.Help = strings.Replace(model.Help, failure.ExitCodes, "'blixard help' lists all commands, flags and exit codes.", 1)
+	return []string{"--help"}
+}
+
+// asksForHelpOfRun reports whether a command line has the flag for help, and its command has --hostname.
+func asksForHelpOfRun(parser *kong.Kong, args []string) bool {
+	k, err := kong.Trace(parser, args)
+	return err == nil && slices.ContainsFunc(k.Path, func(p *kong.Path) bool { return p.Flag == parser.Model.HelpFlag }) &&
+		slices.ContainsFunc(k.Flags(), func(f *kong.Flag) bool { return f.Name == "hostname" })
+}
+
 // printHelp prints the help of a command. The flags of every command are listed only by
-// 'blixard --help'.
+// 'blixard help'.
 func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	if !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Command != nil }) {
 		return kong.DefaultHelpPrinter(options, ctx)
@@ -30,6 +65,6 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	if err := kong.DefaultHelpPrinter(options, ctx); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintln(ctx.Stdout, "\nFlags of every command: blixard --help")
+	_, err := fmt.Fprintln(ctx.Stdout, "\nFlags of every command: blixard help")
 	return err
 }

@@ -51,6 +51,8 @@ var printed = map[string]proto.Message{
 	"vm resize": &blixardv1.VM{}, "vm clone": &blixardv1.VM{}, "vm backup": &blixardv1.VMBackup{}, "vm restore": &blixardv1.VM{},
 	"vm history": &blixardv1.ListVMGenerationsResponse{}, "vm top": &blixardv1.ListVMStatsResponse{}, "node top": &blixardv1.ListVMStatsResponse{},
 	"run": &blixardv1.VM{}, "vm run": &blixardv1.VM{}, "stop": &blixardv1.VM{}, "start": &blixardv1.VM{}, "rm": &blixardv1.VM{}, "ps": &blixardv1.ListVMsResponse{},
+	"create": &blixardv1.VM{}, "restart": &blixardv1.VM{}, "kill": &blixardv1.VM{}, "pause": &blixardv1.VM{}, "unpause": &blixardv1.VM{}, "port": &blixardv1.VM{},
+	"images": &blixardv1.ListImagesResponse{}, "pull": &blixardv1.Image{}, "tag": &blixardv1.Image{}, "rmi": &blixardv1.Image{}, "volume prune": &blixardv1.Volume{},
 	"volume get": &blixardv1.Volume{}, "volume create": &blixardv1.Volume{}, "volume grow": &blixardv1.Volume{},
 	"volume list": &blixardv1.ListVolumesResponse{}, "volume update": &blixardv1.Volume{}, "volume recover": &blixardv1.Volume{},
 }

@@ -52,7 +52,7 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 	c.Must("deploy", good)
 	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --restart'"}, "deploy", bad)
 	c.mustPrint([]string{"db n1 BootFailed", "failed units: data.mount"}, "vm", "get", "db")
-	c.mustPrint([]string{"db - - BootFailed", "web - - Running"}, "ps")
+	c.mustPrint([]string{"ago BootFailed - db", "ago Up - web"}, "ps")
 	c.mustPrint([]string{"but the guest is in emergency mode"}, "vm", "explain", "db")
 
 	c.Node(1).Kill()

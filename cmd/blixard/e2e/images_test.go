@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -117,8 +118,14 @@ func checkImports(t *testing.T, c *Cluster) {
 func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 	const token = "token-for-one-repository"
 	r.Add("private", tinyImage("/private"))
+	var basic atomic.Bool // the registry issues no tokens
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		switch _, password, _ := req.BasicAuth(); {
+		case basic.Load() && password == "right":
+			r.ServeHTTP(w, req)
+		case basic.Load():
+			w.Header().Set("WWW-Authenticate", `Basic realm="test"`)
+			w.WriteHeader(http.StatusUnauthorized)
 		case req.URL.Path == "/token" && password == "right" && req.FormValue("scope") == "repository:private:pull":
 			fmt.Fprintf(w, `{"token":%q}`, token)
 		case req.Header.Get("Authorization") == "Bearer "+token:
@@ -142,6 +149,12 @@ func checkPrivatePull(t *testing.T, c *Cluster, r *Registry) {
 	c.Fails(failure.ExitError, []string{"cannot log in"}, "image", "pull", host+"/private")
 	logIn("right")
 	c.Must("image", "pull", host+"/private")
+	basic.Store(true)
+	r.Add("private:basic", tinyImage("/basic"))
+	c.Must("image", "pull", host+"/private:basic")
+	c.expectOutput("/basic", "image", "inspect", host+"/private:basic")
+	logIn("wrong")
+	c.Fails(failure.ExitNotFound, []string{"docker login"}, "image", "pull", host+"/private:basic")
 	filepath.WalkDir(c.dir, func(path string, _ fs.DirEntry, _ error) error {
 		if data, _ := os.ReadFile(path); bytes.Contains(data, []byte(token)) {
 			t.Errorf("%s contains the token", path)

@@ -127,8 +127,8 @@ func checkShell(c *Cluster, image string) {
 	s = c.openScreen("attach", name)
 	s.expect("echo code $?\r", `code 130`)
 	s.expectExit("exit 4\r", 4)
-	c.expectOutput(`^--- attempt 1 ---\n(?s:.*)code 130`, "logs", "-f", name)
-	c.expectOutput(name+` .*debian:12 +bash +Exited \(4\)`, "ps", "-a")
+	c.expectOutput(`code 130`, "logs", "-f", name)
+	c.expectOutput(name+` .*debian:12 +"bash" .* Exited \(4\)`, "ps", "-a")
 	c.Must("rm", name)
 }
 
@@ -165,8 +165,8 @@ func checkWebServer(c *Cluster, image string) {
 	if got := orPanic(os.ReadFile(site + "-again/index.html")); string(got) != "copied" {
 		t.Errorf("copied back: %q", got)
 	}
-	c.expectOutput(`web .* Running +0.0.0.0:`+port+`->80/tcp`, "ps")
-	c.Fails(failure.ExitConflict, []string{"blixard stop web"}, "rm", "web")
+	c.expectOutput(`web .* Up +0.0.0.0:`+port+`->80/tcp`, "ps")
+	c.Fails(failure.ExitError, []string{"blixard stop web"}, "rm", "web")
 	c.Fails(failure.ExitNotRun, []string{"a VM named web exists"}, "run", "--name", "web", image)
 	c.Fails(failure.ExitNotRun, []string{port}, "run", "--rm", "-p", port+":80", image)
 	taken := orPanic(net.Listen("tcp4", "127.0.0.1:0"))
@@ -188,7 +188,7 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 	t.Parallel()
 	l := newLocal(t)
 	for args, want := range map[string]string{
-		"--privileged x":            "unknown flag --privileged",
+		"--pid host x":              "its own kernel",
 		"-it x":                     "not a terminal",
 		"-m lots x":                 "not a size",
 		"-v ./site:/site x":         "blixard cp",
@@ -234,6 +234,22 @@ func TestRunKeepsFilesOfKilledProgram(t *testing.T) {
 	c.expectOutput(`^layer\n$`, "exec", "a", "cat", "/file")
 	c.Must("rm", "-f", "a")
 	c.expectOutput(`^volume\n.*bashrc`, "run", "--rm", "-v", "data:/data:ro", image, "cat", "/data/file", "/data/.bashrc")
+}
+
+func TestKillWritesFilesAndWaitReportsEndWithRm(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c, registry := newMachine(t)
+	image := registry.Image("debian:12")
+	c.Must("run", "-d", "--name", "a", "--stop-grace", "10m", "-v", "data:/data", image, "sleep", "1000")
+	c.Must("exec", "a", "sh", "-c", "echo unsynced >/data/file")
+	c.Must("rm", "-f", "a")
+	c.Must("run", "-d", "--rm", "--name", "b", "-v", "data:/data", image, "sh", "-c", "until test -e /end; do sleep 0.1; done; exit 42")
+	wait := c.openScreen("wait", "b")
+	c.expectOutput(`^unsynced\n$`, "exec", "b", "cat", "/data/file")
+	c.Must("exec", "-d", "b", "sh", "-c", "sleep 1; touch /end")
+	wait.expect("", `^42\r`)
+	wait.expectExit("", 0)
 }
 
 func TestRunSystemd(t *testing.T) {

@@ -46,6 +46,9 @@ var (
 	trailingPunctuation = regexp.MustCompile(`[,;:.)'"]+$`)
 )
 
+// ordinaryWords name a command only after "blixard".
+var ordinaryWords = []string{"run", "start", "stop", "create", "restart", "port"}
+
 // WrongAdvice lists the commands and flags in a text that don't exist. A flag without a command
 // before it must belong to ran, or to any command if ran is nil.
 func WrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
@@ -65,8 +68,7 @@ func WrongAdvice(root, ran *kong.Node, text string) (wrong []string) {
 				word = strings.TrimLeft(word, `'"(`)
 			}
 			c := FindSubcommand(n, trailingPunctuation.ReplaceAllString(word, ""))
-			// These names are also ordinary verbs.
-			if c == nil || n == root && slices.Contains([]string{"run", "start", "stop"}, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) {
+			if c == nil || n == root && slices.Contains(ordinaryWords, c.Name) && (i == 0 || !strings.HasSuffix(words[i-1], "blixard")) {
 				break
 			}
 			n = c

@@ -18,12 +18,14 @@ type NetworkCmd struct {
 	Get    networkGetCmd    `cmd:"" help:"Show a network and the addresses of its VMs."`
 	List   networkListCmd   `cmd:"" aliases:"ls" help:"List networks."`
 	Allow  networkAllowCmd  `cmd:"" help:"Let the VMs of a network connect to ports of the hosts."`
-	Delete networkDeleteCmd `cmd:"" aliases:"rm" help:"Delete networks that no VM uses."`
+	Delete networkDeleteCmd `cmd:"" help:"Delete networks that no VM uses."`
+	Rm     networkDeleteCmd `cmd:"" hidden:"" docker:"" names:"" help:"Delete networks that no VM uses."`
 }
 
 type networkCreateCmd struct {
 	Name     string   `arg:"" help:"Name of the network."`
 	CIDR     string   `arg:"" name:"cidr" optional:"" help:"IPv4 range, such as 10.1.0.0/24 (default: a free /22; with --bridge, none)."`
+	Subnet   string   `hidden:"" help:"The range, as in Docker."`
 	Internal bool     `help:"Give the VMs no way out, and no outside names."`
 	Gateway  string   `placeholder:"ADDRESS" help:"Address of the guests' router (default: the first)."`
 	Bridge   string   `placeholder:"NAME" help:"Bridge on each host to attach the VMs to. Without a range, guests use its DHCP server."`
@@ -31,10 +33,13 @@ type networkCreateCmd struct {
 }
 
 func (c *networkCreateCmd) Run(s *session.Session) error {
+	if c.CIDR != "" && c.Subnet != "" {
+		return failure.Usagef("--subnet can't be combined with another range")
+	}
 	return s.RunChange(func(id string) error {
 		r, err := s.API.Network.CreateNetwork(s.Context(), &blixardv1.CreateNetworkRequest{
 			RequestId: id, Name: c.Name,
-			Spec: &blixardv1.NetworkSpec{Cidr: c.CIDR, Internal: c.Internal, Gateway: c.Gateway, Bridge: c.Bridge, Dns: c.DNS},
+			Spec: &blixardv1.NetworkSpec{Cidr: cmp.Or(c.CIDR, c.Subnet), Internal: c.Internal, Gateway: c.Gateway, Bridge: c.Bridge, Dns: c.DNS},
 		})
 		if err != nil {
 			return err

@@ -19,13 +19,17 @@ import (
 // VM is a VM as its user described it.
 type VM struct {
 	specfile.VM
-	TakeOver *blixardv1.TakeOver
+	Annotations map[string]string
+	TakeOver    *blixardv1.TakeOver
 	// Existing is the VM that the draft updates, or nil.
 	Existing *blixardv1.VM
 
 	dir         string // the base of relative paths; empty for the working directory
 	hasNewFlake bool   // a flag has named the flake, so it must be evaluated
 }
+
+// NewVolumeBytes is the default size of a volume. The size is small, because a host reserves all of it.
+const NewVolumeBytes = 4 << 30
 
 // New returns a draft with an empty spec.
 func New(name string) *VM {

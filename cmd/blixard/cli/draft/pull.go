@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -31,16 +33,84 @@ func PullImage(s *session.Session, name string, policy blixardv1.PullPolicy) (*b
 	var err error
 	switch request.Token, err = oci.FetchToken(ctx, name); {
 	case request.Token != "":
-		return sendPull(s, request)
+		if image, err := sendPull(s, request); connect.CodeOf(err) != connect.CodeNotFound {
+			return image, err
+		}
+		return pullHere(s, name) // the token may have expired during the pull
+	case errors.Is(err, oci.ErrNoTokens):
+		return pullHere(s, name)
 	case err == nil || code != connect.CodeNotFound:
 		return nil, refused
 	}
-	f := &failure.Failure{Code: failure.ExitError, What: "cannot log in to the registry of " + name, Why: err.Error(),
+	return nil, &failure.Failure{Code: failure.ExitError, What: "cannot log in to the registry of " + name, Why: err.Error(),
 		Next: "run 'docker login' or 'podman login' again"}
-	if errors.Is(err, oci.ErrNoTokens) {
-		f.Next = "pull the image with another program, then use 'blixard image import FILE'"
+}
+
+// guestArchitecture is the only architecture of guests.
+const guestArchitecture = "amd64"
+
+// CheckPlatform rejects a value of --platform that guests can't run.
+func CheckPlatform(flag string) error {
+	if platform := strings.TrimPrefix(flag, "linux/"); flag != "" && flag != "linux" && platform != guestArchitecture && platform != "x86_64" {
+		return &failure.Failure{Code: failure.ExitUsage, What: "--platform " + flag + " is not supported", Why: "all guests are linux/" + guestArchitecture}
 	}
-	return nil, f
+	return nil
+}
+
+// pullHere downloads an image on this machine and imports it, so that the cluster gets no password.
+func pullHere(s *session.Session, name string) (*blixardv1.Image, error) {
+	ctx, cancel := context.WithCancel(s.Context())
+	defer cancel()
+	r, w := io.Pipe()
+	defer r.Close()
+	go func() {
+		err := oci.Download(ctx, name, guestArchitecture, w)
+		if err != nil {
+			err = downloadFailure(name, err)
+		}
+		w.CloseWithError(err)
+	}()
+	return ImportImage(s, name, r, 0)
+}
+
+func downloadFailure(name string, err error) error {
+	f := &failure.Failure{Code: failure.ExitError, What: "cannot download " + name, Why: output.OneLine(err.Error())}
+	if errors.Is(err, oci.ErrNotFound) {
+		f.Code, f.Next = failure.ExitNotFound, "check the name, or run 'docker login' or 'podman login' again"
+	} else if errors.Is(err, oci.ErrTemporary) {
+		f.Next = "try again"
+	}
+	return f
+}
+
+// ImportImage sends an archive to the cluster, and shows the progress. The name may be empty, and the size may be 0.
+func ImportImage(s *session.Session, name string, r io.Reader, size int64) (*blixardv1.Image, error) {
+	p := s.NewProgress()
+	defer p.Clear()
+	ctx, cancel := context.WithCancel(s.Context())
+	defer cancel()
+	stream, err := s.API.Image.ImportImage(ctx)
+	if err != nil {
+		return nil, err
+	}
+	next := &blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Header{Header: &blixardv1.ImportImageHeader{Reference: name}}}
+	buf := make([]byte, 1<<20)
+	for done := int64(0); stream.Send(next) == nil; { // CloseAndReceive reports why Send failed
+		n, err := io.ReadFull(r, buf)
+		if err == io.EOF {
+			break
+		} else if err != nil && err != io.ErrUnexpectedEOF {
+			return nil, fmt.Errorf("cannot read the archive: %w", err)
+		}
+		next.Part = &blixardv1.ImportImageRequest_Data{Data: buf[:n]}
+		if done += int64(n); size > 0 {
+			p.Set("uploading: %d%% of %s", min(100, 100*done/size), output.Bytes(uint64(size)))
+		} else {
+			p.Set("uploading: %s", output.Bytes(uint64(done)))
+		}
+	}
+	p.Set("converting the image")
+	return stream.CloseAndReceive()
 }
 
 // PullMissingImage pulls the container image of a valid draft, unless the cluster has it.

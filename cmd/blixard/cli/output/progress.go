@@ -26,7 +26,7 @@ type Progress struct {
 
 // NewProgress returns a status line on standard error.
 func (t *Terminal) NewProgress() *Progress {
-	if !IsTerminal(t.Err) {
+	if t.Quiet || !IsTerminal(t.Err) {
 		return &Progress{}
 	}
 	return &Progress{w: t.Err}

@@ -18,6 +18,7 @@ type Terminal struct {
 	Out, Err io.Writer
 	Format   Format
 	Yes      bool // -y answers all questions
+	Quiet    bool // no progress is shown
 	// OnAnswer is called when the user has answered a question; it may be nil.
 	OnAnswer func()
 }
@@ -49,4 +50,16 @@ func (t *Terminal) Confirm(what string) error {
 		return nil
 	}
 	return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Next: "-y skips the question"}
+}
+
+// RequireConsent lists some names and asks a question about them. Unlike Confirm, it fails if the user can't answer.
+func (t *Terminal) RequireConsent(question string, names []string) error {
+	if t.Yes {
+		return nil
+	}
+	fmt.Fprintln(t.Err, strings.Join(names, "\n"))
+	if !t.IsInteractive() {
+		return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Why: "a question requires a terminal", Next: "-y skips the question"}
+	}
+	return t.Confirm(question)
 }

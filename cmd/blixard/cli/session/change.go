@@ -15,6 +15,8 @@ type Change struct {
 	requestID string
 	wait      *poller // nil if nothing is left to wait for
 	show      func() output.Result
+	// Finish is an optional last step after the wait. An error fails the change.
+	Finish func() error
 }
 
 // Completed returns a change that needs no wait.
@@ -53,6 +55,9 @@ func (s *Session) ChangeAll(names []string, prepare func(name string) error, req
 	var results []output.Result
 	failed := map[string]error{}
 	for _, c := range accepted {
+		if c.Finish != nil && c.wait.ended && c.wait.err == nil {
+			c.wait.err = c.Finish()
+		}
 		if c.wait != nil && c.wait.err != nil {
 			failed[c.name] = &failure.RequestError{ID: c.requestID, Err: c.wait.err}
 			continue

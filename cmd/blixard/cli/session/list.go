@@ -1,6 +1,11 @@
 package session
 
 import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -96,4 +101,23 @@ func Names[T interface{ GetName() string }](list []T) (names []string) {
 		}
 	}
 	return names
+}
+
+// GetImage returns the image with a name, a digest, or an id as 'blixard images' shows it.
+func (s *Session) GetImage(name string) (*blixardv1.Image, error) {
+	image, err := s.API.Image.GetImage(s.ctx, &blixardv1.GetImageRequest{Name: name})
+	if connect.CodeOf(err) != connect.CodeNotFound || !IsImageID(name) {
+		return image, err
+	}
+	all, listErr := s.ListImages(false)
+	found := slices.DeleteFunc(all.GetImages(), func(i *blixardv1.Image) bool { return !strings.HasPrefix(i.Uid, name) })
+	if len(found) != 1 {
+		return nil, cmp.Or(listErr, err)
+	}
+	return found[0], nil
+}
+
+// IsImageID reports whether a name can be the beginning of a digest.
+func IsImageID(name string) bool {
+	return len(name) >= 12 && strings.Trim(name, "0123456789abcdef") == ""
 }

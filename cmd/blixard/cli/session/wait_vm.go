@@ -43,9 +43,14 @@ func (s *Session) ChangeVMs(what string, names []string, prepare func(name strin
 		if err != nil {
 			return nil, err
 		}
-		w := s.VMWait(what, r, goal(r)...)
-		return w.Change(func(bool) output.Result { return vmview.Result(w.last, len(names) > 1) }), nil
+		return s.NewVMChange(what, r, len(names) > 1, goal(r)...), nil
 	})
+}
+
+// NewVMChange returns a change for ChangeAll that waits for some conditions. vm is the answer to the request.
+func (s *Session) NewVMChange(what string, vm *blixardv1.VM, several bool, conditions ...blixardv1.VMCondition) *Change {
+	w := s.VMWait(what, vm, conditions...)
+	return w.Change(func(bool) output.Result { return vmview.Result(w.last, several) })
 }
 
 // VMWait returns a wait for some conditions, one after the other. vm is the answer to the change.
@@ -98,6 +103,9 @@ func (s *Session) CheckCondition(vm *blixardv1.VM, condition blixardv1.VMConditi
 		now, _ = s.GetVM(vm.GetName()) // only for the progress: the next WaitVM reports an error
 		return now, false, nil
 	case "NotFound":
+		if condition == VMStopped && vm.GetSpec().GetDeleteAfterEnd() {
+			return nil, true, nil
+		}
 		err = &failure.Failure{Code: failure.ExitConflict, What: "VM " + vm.GetName() + " is gone", Why: GoneReason}
 	case "FailedPrecondition":
 		now, _ = s.GetVM(vm.GetName())

@@ -8,31 +8,51 @@ import (
 	"os"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
-	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
-type imagePullCmd struct {
-	Name    string `arg:"" help:"Name of the image, such as nginx:1.29."`
-	Missing bool   `help:"Do not ask the registry if the cluster has the image."`
+// PullCmd is 'blixard pull'.
+type PullCmd struct {
+	Name     string `arg:"" help:"Name of the image, such as nginx:1.29."`
+	Missing  bool   `help:"Do not ask the registry if the cluster has the image."`
+	Quiet    bool   `short:"q" help:"Print only the name."`
+	Platform string `hidden:"" help:"Guests are always linux/amd64."`
 }
 
-func (*imagePullCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+func (*PullCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
 
-func (c *imagePullCmd) Run(s *session.Session) error {
+func (c *PullCmd) Run(s *session.Session) error {
+	if err := draft.CheckPlatform(c.Platform); err != nil {
+		return err
+	}
 	policy := blixardv1.PullPolicy_PULL_POLICY_ALWAYS
 	if c.Missing {
 		policy = blixardv1.PullPolicy_PULL_POLICY_MISSING
 	}
+	s.Quiet = c.Quiet
 	image, err := draft.PullImage(s, c.Name, policy)
 	if err != nil {
 		return err
 	}
+	if c.Quiet {
+		reference, _ := vmspec.ImageReference("", c.Name)
+		return s.PrintText(image, reference, reference+"\n")
+	}
 	return s.Print(image, imageTable(image))
 }
+
+// LoadCmd is 'blixard load'.
+type LoadCmd struct {
+	Input string `short:"i" default:"-" placeholder:"FILE" help:"Archive of 'docker save' (default: standard input)." predictor:"file"`
+}
+
+func (*LoadCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+
+func (c *LoadCmd) Run(s *session.Session) error { return (&imageImportCmd{File: c.Input}).Run(s) }
 
 type imageImportCmd struct {
 	File string `arg:"" help:"Archive of 'docker save', directory of an OCI image layout, or - for standard input." predictor:"file"`
@@ -53,40 +73,10 @@ func (c *imageImportCmd) Run(s *session.Session) error {
 	}
 	defer r.Close()
 	defer s.SuspendTimeout()()
-	p := s.NewProgress()
-	defer p.Clear()
-	stream, err := s.API.Image.ImportImage(s.Context())
+	image, err := draft.ImportImage(s, c.Name, r, size)
 	if err != nil {
 		return err
 	}
-	err = stream.Send(&blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Header{Header: &blixardv1.ImportImageHeader{Reference: c.Name}}})
-	buf, done := make([]byte, 1<<20), int64(0)
-	for err == nil {
-		n, rerr := io.ReadFull(r, buf)
-		if n > 0 {
-			err = stream.Send(&blixardv1.ImportImageRequest{Part: &blixardv1.ImportImageRequest_Data{Data: buf[:n]}})
-		}
-		if done += int64(n); size > 0 {
-			p.Set("uploading %s: %d%% of %s", c.File, min(100, 100*done/size), output.Bytes(uint64(size)))
-		} else {
-			p.Set("uploading: %s", output.Bytes(uint64(done)))
-		}
-		if rerr == io.EOF || rerr == io.ErrUnexpectedEOF {
-			break
-		}
-		if rerr != nil {
-			return fmt.Errorf("cannot read %s: %w", c.File, rerr)
-		}
-	}
-	if err != nil && !errors.Is(err, io.EOF) { // after io.EOF, CloseAndReceive returns the cause
-		return err
-	}
-	p.Set("converting the image")
-	image, err := stream.CloseAndReceive()
-	if err != nil {
-		return err
-	}
-	p.Clear()
 	return s.Print(image, imageTable(image))
 }
 

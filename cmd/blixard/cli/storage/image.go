@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -18,12 +20,15 @@ import (
 
 // ImageCmd is 'blixard image'.
 type ImageCmd struct {
-	Pull    imagePullCmd    `cmd:"" help:"Get a container image from a registry."`
+	Pull    PullCmd         `cmd:"" help:"Get a container image from a registry."`
 	Import  imageImportCmd  `cmd:"" help:"Store a container image from an archive or a directory."`
 	Push    imagePushCmd    `cmd:"" help:"Upload a kernel, an initrd or a disk image."`
-	List    imageListCmd    `cmd:"" aliases:"ls" help:"List images."`
+	List    imageListCmd    `cmd:"" help:"List images, and the other files that VMs boot from."`
+	Ls      ImagesCmd       `cmd:"" hidden:"" docker:"" help:"List container images."`
+	Tag     TagCmd          `cmd:"" docker:"" help:"Give a container image one more name."`
 	Inspect imageInspectCmd `cmd:"" help:"Show an image and the VMs that use it."`
-	Delete  imageDeleteCmd  `cmd:"" aliases:"rm" help:"Delete images that no VM uses."`
+	Delete  imageDeleteCmd  `cmd:"" help:"Delete images that no VM uses."`
+	Rm      RmiCmd          `cmd:"" hidden:"" docker:"" help:"Delete images that no VM uses."`
 	Prune   imagePruneCmd   `cmd:"" help:"Delete all container images that no VM uses."`
 }
 
@@ -85,6 +90,15 @@ func (c *imageListCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+	kernels, err := s.API.Image.ListKernels(s.Context(), &blixardv1.ListKernelsRequest{Stale: c.Stale})
+	if err != nil {
+		return err
+	}
+	for _, k := range kernels.Kernels { // 'blixard kernel list' shows their files
+		all.Images = slices.DeleteFunc(all.Images, func(i *blixardv1.Image) bool {
+			return i.Name == "" && slices.Contains([]string{k.Kernel.GetDigest(), k.Initrd.GetDigest(), k.Modules.GetDigest()}, i.Uid)
+		})
+	}
 	return s.Print(all, imageTable(all.GetImages()...))
 }
 
@@ -112,11 +126,15 @@ func imageUsersText(status *blixardv1.ImageStatus) string {
 }
 
 type imageInspectCmd struct {
-	Name string `arg:"" help:"Name of the image, or sha256:DIGEST." predictor:"image"`
+	Name   string `arg:"" help:"Name of the image, or sha256:DIGEST." predictor:"image"`
+	Format string `short:"f" placeholder:"TEMPLATE" help:"Go template with Docker's fields, or json."`
 }
 
 func (c *imageInspectCmd) Run(s *session.Session) error {
-	image, err := getImage(s, c.Name)
+	if c.Format != "" {
+		return docker.Inspect(s, []string{c.Name}, c.Format, func(name string) (any, error) { return docker.InspectImage(s, name) })
+	}
+	image, err := s.GetImage(c.Name)
 	if err != nil {
 		return err
 	}
@@ -142,10 +160,6 @@ func (c *imageInspectCmd) Run(s *session.Session) error {
 	return s.Print(image, t)
 }
 
-func getImage(s *session.Session, name string) (*blixardv1.Image, error) {
-	return s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name})
-}
-
 type imageDeleteCmd struct {
 	Name []string `arg:"" help:"Names of images, or sha256:DIGEST." predictor:"image"`
 }
@@ -168,7 +182,8 @@ func (c *imageDeleteCmd) Run(s *session.Session) error {
 }
 
 type imagePruneCmd struct {
-	All bool `help:"Also delete kernels, initrds and disk images."`
+	Force bool `short:"f" hidden:"" help:"The command never asks."`
+	All   bool `help:"Also delete kernels, initrds and disk images."`
 }
 
 func (c *imagePruneCmd) Run(s *session.Session) error {

@@ -6,6 +6,9 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -18,25 +21,29 @@ import (
 
 // VolumeCmd is 'blixard volume'.
 type VolumeCmd struct {
-	Create  volumeCreateCmd  `cmd:"" help:"Create a volume."`
+	Create  volumeCreateCmd  `cmd:"" names:"" help:"Create a volume."`
 	Get     volumeGetCmd     `cmd:"" help:"Show a volume, its copies, and the VMs that use it."`
 	List    volumeListCmd    `cmd:"" aliases:"ls" help:"List volumes, including unknown volumes found on hosts."`
 	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
 	Update  volumeUpdateCmd  `cmd:"" help:"Change the number of copies of a volume."`
 	Recover volumeRecoverCmd `cmd:"" help:"Continue with an outdated copy of a volume. The writes that it lacks are lost."`
-	Delete  volumeDeleteCmd  `cmd:"" aliases:"rm" help:"Delete volumes that no VM uses, and their content."`
+	Delete  volumeDeleteCmd  `cmd:"" help:"Delete volumes that no VM uses, and their content."`
+	Prune   volumePruneCmd   `cmd:"" docker:"" help:"Delete the unnamed volumes that no VM uses."`
+	Rm      volumeDeleteCmd  `cmd:"" hidden:"" docker:"" names:"" help:"Delete volumes that no VM uses, and their content."`
+	Inspect volumeInspectCmd `cmd:"" hidden:"" docker:"" help:"Show volumes with Docker's fields."`
 }
 
 type volumeCreateCmd struct {
-	Name   string        `arg:"" help:"Name of the volume."`
-	Size   specfile.Size `required:"" placeholder:"SIZE" help:"Size, such as 10GiB."`
-	Format string        `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
-	Host   string        `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
-	Copies *uint32       `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3 (default 1)."`
+	Name   string         `arg:"" help:"Name of the volume."`
+	Size   *specfile.Size `placeholder:"SIZE" help:"Size, such as 10GiB (default: that of the volumes of 'blixard run')."`
+	Format string         `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
+	Host   string         `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
+	Copies *uint32        `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3 (default 1)."`
 }
 
 func (c *volumeCreateCmd) Run(s *session.Session) error {
-	spec := &blixardv1.VolumeSpec{SizeBytes: uint64(c.Size)}
+	spec := &blixardv1.VolumeSpec{SizeBytes: draft.NewVolumeBytes}
+	draft.SetIfGiven(&spec.SizeBytes, (*uint64)(c.Size))
 	if err := cmp.Or(draft.EnumFlag(&spec.Format, "--format", c.Format), draft.CopiesFlag(&spec.Copies, "--copies", c.Copies)); err != nil {
 		return err
 	}
@@ -134,6 +141,7 @@ func (c *volumeGrowCmd) Run(s *session.Session) error {
 
 type volumeDeleteCmd struct {
 	Names []string `arg:"" name:"name" help:"Names of volumes." predictor:"volume"`
+	Force bool     `short:"f" help:"Ignore missing volumes."`
 }
 
 func (c *volumeDeleteCmd) Run(s *session.Session) error {
@@ -144,9 +152,16 @@ func (c *volumeDeleteCmd) Run(s *session.Session) error {
 	if err := s.Confirm(what); err != nil {
 		return err
 	}
-	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
-		r, err := s.API.Volume.DeleteVolume(s.Context(), &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name})
-		if err != nil {
+	return deleteVolumes(s, c.Names, nil, c.Force)
+}
+
+// deleteVolumes deletes volumes. A name that is in uids must have that uid.
+func deleteVolumes(s *session.Session, names []string, uids map[string]string, mayBeMissing bool) error {
+	return s.ChangeAll(names, nil, func(id, name string) (*session.Change, error) {
+		r, err := s.API.Volume.DeleteVolume(s.Context(), &blixardv1.DeleteVolumeRequest{RequestId: id, Name: name, Uid: uids[name]})
+		if mayBeMissing && connect.CodeOf(err) == connect.CodeNotFound {
+			return session.Completed(output.Result{Message: &blixardv1.Volume{Name: name}, Text: "Volume " + name + " does not exist\n"}), nil
+		} else if err != nil {
 			return nil, err
 		}
 		w := volumeWait(s, "delete", r, func(v *blixardv1.Volume) (bool, error) { return v == nil, nil })
@@ -173,13 +188,21 @@ func (c *volumeGetCmd) Run(s *session.Session) error {
 }
 
 type volumeListCmd struct {
-	Stale bool `help:"Read the local copy of the server, which may lag behind."`
+	Quiet  bool     `short:"q" help:"Print only the names."`
+	Filter []string `short:"f" sep:"none" placeholder:"KEY=VALUE" help:"Only volumes with this name or label, or dangling=true. Repeatable."`
+	Stale  bool     `help:"Read the local copy of the server, which may lag behind."`
 }
 
 func (c *volumeListCmd) Run(s *session.Session) error {
 	all, err := s.ListVolumes(c.Stale)
 	if err != nil {
 		return err
+	}
+	if all.Volumes, err = docker.VolumeFilters.Filter(all.Volumes, c.Filter); err != nil {
+		return err
+	}
+	if c.Quiet {
+		s.Format = output.FormatName
 	}
 	tab := volumeTable(all.GetVolumes()...)
 	for _, v := range all.GetUnknownVolumes() {

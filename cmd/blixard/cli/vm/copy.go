@@ -25,6 +25,7 @@ type CopyCmd struct {
 
 	Archive    bool `short:"a" help:"Keep the owners of the files."`
 	FollowLink bool `short:"L" help:"Copy the target of a source that is a symbolic link."`
+	Quiet      bool `short:"q" help:"Show no progress."`
 }
 
 func (c *CopyCmd) Run(s *session.Session) error {
@@ -33,6 +34,7 @@ func (c *CopyCmd) Run(s *session.Session) error {
 	if (fromVM == "") == (toVM == "") || from == "" || to == "" {
 		return failure.Usagef("want one local file and one file in a VM, such as ./site.conf web:/etc/site.conf")
 	}
+	s.Quiet = c.Quiet
 	ctx := s.CommandContext() // the size of the files is not limited, so the time is not either
 	if s.Flags.Timeout != nil {
 		ctx = s.Context()
@@ -48,7 +50,7 @@ func (c *CopyCmd) Run(s *session.Session) error {
 // splitGuestPath splits VM:PATH. The VM of a local path is empty.
 func splitGuestPath(word string) (vm, path string) {
 	name, path, found := strings.Cut(word, ":")
-	if !found || name == "" || strings.ContainsAny(name, "/.") {
+	if !found || name == "" || name[0] == '.' || strings.Contains(name, "/") {
 		return "", word
 	}
 	return name, "/" + strings.TrimPrefix(path, "/")

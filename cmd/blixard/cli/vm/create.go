@@ -22,7 +22,7 @@ type createCmd struct {
 	TakeOver     string   `placeholder:"NODE[:DIR]" help:"With --flake: start on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
 
 	SpecFlags
-	Restart string `aliases:"restart-policy" placeholder:"POLICY" help:"Restart policy: always, on-failure or never (default always)."`
+	Restart string `aliases:"restart-policy" placeholder:"POLICY" help:"Restart policy: always, on-failure[:COUNT] or never (default always)."`
 }
 
 func (*createCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
@@ -66,9 +66,14 @@ func create(s *session.Session, requestID string, d *draft.VM, validateOnly bool
 	if err := d.Validate(); err != nil {
 		return nil, err
 	}
-	vm, err := s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
-		RequestId: requestID, Name: d.Name, Labels: d.Labels, Spec: d.Spec, TakeOver: d.TakeOver, ValidateOnly: validateOnly})
+	request := createRequest(requestID, d)
+	request.ValidateOnly = validateOnly
+	vm, err := s.API.VM.CreateVM(s.Context(), request)
 	return vm, d.LocateRefusal(err)
+}
+
+func createRequest(requestID string, d *draft.VM) *blixardv1.CreateVMRequest {
+	return &blixardv1.CreateVMRequest{RequestId: requestID, Name: d.Name, Labels: d.Labels, Annotations: d.Annotations, Spec: d.Spec, TakeOver: d.TakeOver}
 }
 
 func (c *createCmd) readDrafts(t *output.Terminal) ([]*draft.VM, error) {

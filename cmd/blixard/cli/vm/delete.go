@@ -6,6 +6,10 @@ import (
 	"slices"
 	"strings"
 
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
@@ -95,25 +99,59 @@ func deletedVMVolumesText(vm *blixardv1.VM, deleted bool) (text string) {
 
 // RmCmd is 'blixard rm'.
 type RmCmd struct {
-	Names []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
-	Force bool     `short:"f" help:"Also delete VMs that are running."`
+	Names   []string `arg:"" name:"name" help:"Names of VMs." predictor:"vm"`
+	Force   bool     `short:"f" help:"Kill VMs that are running, and ignore missing ones."`
+	Volumes bool     `short:"v" help:"Also delete their unnamed volumes."`
 }
 
 func (c *RmCmd) Run(s *session.Session) error {
-	if s.Format == output.FormatTable {
-		s.Format = output.FormatName
+	if c.Volumes && !s.Flags.Wait {
+		return failure.Usagef("--volumes can't be combined with --no-wait")
 	}
-	found := map[string]*blixardv1.VM{}
-	return s.ChangeVMs("delete", c.Names, func(name string) (err error) {
-		if found[name], err = s.GetVM(name); err == nil && !c.Force && !hasEnded(found[name]) {
-			return &failure.Failure{
+	return s.ChangeAll(c.Names, nil, func(id, name string) (*session.Change, error) {
+		vm, err := s.GetVM(name)
+		if err == nil && !c.Force && !docker.HasEnded(vm) && vm.DesiredState != blixardv1.DesiredState_DESIRED_STATE_DELETED {
+			return nil, &failure.Failure{
 				Code: failure.ExitConflict,
 				What: "the VM " + name + " has not ended",
 				Next: fmt.Sprintf("run 'blixard stop %s' first, or 'blixard rm -f %[1]s'", name),
 			}
 		}
+		if err == nil {
+			vm, err = s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: vm.Uid, StopGrace: durationpb.New(0)})
+		}
+		if c.Force && connect.CodeOf(err) == connect.CodeNotFound {
+			return session.Completed(output.Result{Message: &blixardv1.VM{Name: name}}), nil
+		} else if err != nil {
+			return nil, err
+		}
+		change := s.NewVMChange("delete", vm, len(c.Names) > 1, session.VMDeleted)
+		if c.Volumes {
+			change.Finish = func() error { return deleteUnusedVolumes(s.Context(), s, unnamedVolumes(vm)) }
+		}
+		return change, nil
+	})
+}
+
+// PruneCmd is 'blixard container prune'.
+type PruneCmd struct {
+	Force  bool     `short:"f" help:"Do not ask."`
+	Filter []string `sep:"none" placeholder:"KEY=VALUE" help:"Only VMs that match, as in 'blixard ps'. Repeatable."`
+}
+
+func (c *PruneCmd) Run(s *session.Session) error {
+	all, err := s.ListVMs(nil, false)
+	if err != nil {
 		return err
-	}, func(id, name string) (*blixardv1.VM, error) {
-		return s.API.VM.DeleteVM(s.Context(), &blixardv1.DeleteVMRequest{RequestId: id, Name: name, Uid: found[name].GetUid()})
-	}, session.Until(session.VMDeleted))
+	}
+	isKept := func(vm *blixardv1.VM) bool { return !docker.HasEnded(vm) || vm.Spec.GetImage() == nil }
+	ended, err := docker.VMFilters.Filter(slices.DeleteFunc(all.Vms, isKept), c.Filter)
+	if err != nil || len(ended) == 0 {
+		return err
+	}
+	s.Yes = s.Yes || c.Force
+	if err := s.RequireConsent("Delete these VMs and their files?", session.Names(ended)); err != nil {
+		return err
+	}
+	return (&RmCmd{Names: session.Names(ended)}).Run(s)
 }

@@ -28,6 +28,7 @@ import (
 type ExecCmd struct {
 	Words []string `arg:"" name:"vm" passthrough:"partial" help:"The name of the VM, the command and its arguments." predictor:"vm"`
 	ProgramFlags
+	Detach bool `short:"d" help:"Run the command in the background."`
 }
 
 func (*ExecCmd) RunsProgram() {}
@@ -40,15 +41,21 @@ func (c *ExecCmd) Run(s *session.Session) error {
 		return &failure.Failure{What: "a command must follow the name of the VM", Next: "put flags first, as in 'blixard exec -it " + name + " sh'"}
 	}
 	env, err := c.readEnv()
-	if err := cmp.Or(err, c.checkInput(s.Terminal)); err != nil {
+	if err == nil && !c.Detach {
+		err = c.checkInput(s.Terminal)
+	}
+	if err != nil {
 		return err
 	}
-	return runProgram(s, &blixardv1.ExecVMStart{Name: name, Argv: argv, Env: env, WorkingDir: c.Workdir, User: c.User}, c.Interactive, c.TTY)
+	start := &blixardv1.ExecVMStart{Name: name, Argv: argv, Env: env, WorkingDir: c.Workdir, User: c.User, Detach: c.Detach}
+	return runProgram(s, start, streams{input: c.Interactive, tty: c.TTY})
 }
 
 // AttachCmd is 'blixard attach'.
 type AttachCmd struct {
-	Name string `arg:"" help:"Name of the VM." predictor:"vm"`
+	Name     string `arg:"" help:"Name of the VM." predictor:"vm"`
+	NoStdin  bool   `help:"Do not send standard input to the program."`
+	SigProxy bool   `default:"true" help:"Send signals to the program (default true)."`
 }
 
 func (*AttachCmd) RunsProgram() {}
@@ -58,13 +65,26 @@ func (c *AttachCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	return attachToVM(s, vm, true)
+	return attachToVM(s, vm, streams{input: !c.NoStdin, keepSignals: !c.SigProxy})
 }
 
-func attachToVM(s *session.Session, vm *blixardv1.VM, input bool) error {
-	tty := vm.GetEffectiveSpec().GetBoot().GetProgram().GetTerminal()
-	return runProgram(s, &blixardv1.ExecVMStart{Name: vm.GetName(), Uid: vm.GetUid(), Attach: true}, input, tty)
+func attachToVM(s *session.Session, vm *blixardv1.VM, o streams) error {
+	o.tty = vm.GetEffectiveSpec().GetBoot().GetProgram().GetTerminal() && !o.onlyStart
+	return runProgram(s, &blixardv1.ExecVMStart{Name: vm.GetName(), Uid: vm.GetUid(), Attach: true}, o)
 }
+
+// streams selects what connects this process and a program.
+type streams struct {
+	input, tty         bool
+	noStdout, noStderr bool
+	keepSignals        bool // a signal disconnects, and the program continues
+	onlyStart          bool // disconnect as soon as the program has started
+}
+
+// startFailure is the failure of a program that did not start. The code is the exit code of the program.
+type startFailure struct{ *failure.Failure }
+
+func (f startFailure) Unwrap() error { return f.Failure }
 
 // splitCommand splits "NAME [--] COMMAND...".
 func splitCommand(words []string) (name string, argv []string) {
@@ -85,21 +105,14 @@ type ProgramFlags struct {
 	EnvFile     []string `sep:"none" placeholder:"FILE" help:"File with one environment variable per line. Repeatable." predictor:"file"`
 	Workdir     string   `short:"w" placeholder:"DIR" help:"Working directory (default: that of the image)."`
 	User        string   `short:"u" placeholder:"USER[:GROUP]" help:"User, by name or number (default: that of the image)."`
+	Privileged  bool     `hidden:"" help:"Root always has all rights in a VM."`
 }
 
 // readEnv returns the variables of --env-file and --env.
 func (f *ProgramFlags) readEnv() (map[string]string, error) {
-	var words []string
-	for _, file := range f.EnvFile {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			return nil, failure.Usagef("--env-file: %v", err)
-		}
-		for line := range strings.Lines(string(text)) {
-			if line = strings.TrimLeft(strings.TrimRight(line, "\r\n"), " \t"); line != "" && line[0] != '#' {
-				words = append(words, line)
-			}
-		}
+	words, err := readLines("--env-file", f.EnvFile)
+	if err != nil {
+		return nil, err
 	}
 	env := map[string]string{}
 	for _, word := range append(words, f.Env...) {
@@ -112,6 +125,22 @@ func (f *ProgramFlags) readEnv() (map[string]string, error) {
 		}
 	}
 	return env, nil
+}
+
+// readLines returns the lines of the files of a flag, except for empty lines and comments.
+func readLines(flag string, files []string) (lines []string, _ error) {
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return nil, failure.Usagef("%s: %v", flag, err)
+		}
+		for line := range strings.Lines(string(text)) {
+			if line = strings.TrimLeft(strings.TrimRight(line, "\r\n"), " \t"); line != "" && line[0] != '#' {
+				lines = append(lines, line)
+			}
+		}
+	}
+	return lines, nil
 }
 
 // checkInput rejects a pipe as the input of a terminal, where the program would never see its end.
@@ -142,17 +171,17 @@ type remoteProgram struct {
 
 // runProgram runs a program to its end, which it returns as nil or a failure.ProgramExit. Only an
 // explicit --timeout limits the time, and only without a terminal.
-func runProgram(s *session.Session, start *blixardv1.ExecVMStart, input, tty bool) error {
+func runProgram(s *session.Session, start *blixardv1.ExecVMStart, o streams) error {
 	p := &remoteProgram{Terminal: s.Terminal}
 	p.ctx, p.cancel = context.WithCancelCause(context.WithoutCancel(s.CommandContext()))
 	defer p.cancel(nil)
-	if s.Flags.Timeout != nil && !tty {
+	if s.Flags.Timeout != nil && !o.tty {
 		var cancel context.CancelFunc
 		p.ctx, cancel = context.WithDeadlineCause(p.ctx, s.Deadline(), &failure.Failure{
 			What: fmt.Sprintf("the program did not end within %s", s.TimeLimit()), Next: "allow more with --timeout"})
 		defer cancel()
 	}
-	if tty {
+	if o.tty {
 		start.Terminal = windowSize(p.Terminal)
 	}
 	// The server gets no deadline, so that the client always reports the timeout itself.
@@ -175,20 +204,23 @@ func runProgram(s *session.Session, start *blixardv1.ExecVMStart, input, tty boo
 	}
 	m, err := p.stream.Receive()
 	progress.Clear()
-	if m.GetStarted() {
+	switch {
+	case !m.GetStarted():
+	case o.onlyStart:
+		return nil
+	default:
 		signals := make(chan os.Signal, 4)
 		signal.Notify(signals, append(session.EndSignals(nil), syscall.SIGWINCH)...)
 		defer signal.Stop(signals)
 		keepRunning()
-		go p.forwardSignals(signals)
-		m, err = p.exchangeData(input, tty, start.Attach)
+		go p.forwardSignals(signals, o.keepSignals)
+		m, err = p.exchangeData(o, start.Attach)
 	}
 	switch exit := m.GetExit(); {
 	case err != nil:
 		return cmp.Or(context.Cause(p.ctx), err)
 	case exit.GetMessage() != "":
-		fmt.Fprintf(s.Err, "blixard: the program did not start in %s\n  why:     %s\n", start.Name, output.OneLine(exit.Message))
-		return failure.ProgramExit(exit.ExitCode)
+		return startFailure{&failure.Failure{Code: int(exit.ExitCode), What: "the program did not start in " + start.Name, Why: output.OneLine(exit.Message)}}
 	case exit.GetExitCode() != 0:
 		return failure.ProgramExit(exit.ExitCode)
 	}
@@ -203,28 +235,28 @@ func (p *remoteProgram) sendMessage(m *blixardv1.ExecVMRequest) {
 }
 
 // exchangeData copies input and output, and returns the message with the program's end.
-func (p *remoteProgram) exchangeData(input, tty, detachable bool) (*blixardv1.ExecVMResponse, error) {
+func (p *remoteProgram) exchangeData(o streams, detachable bool) (*blixardv1.ExecVMResponse, error) {
 	in, allowed := p.In, output.ColorEscapes
-	if !input {
+	if !o.input {
 		in = strings.NewReader("")
 	}
-	if tty {
+	if o.tty {
 		allowed = output.ScreenEscapes
 	}
-	if f, ok := in.(*os.File); ok && tty && output.IsTerminal(f) {
+	if f, ok := in.(*os.File); ok && o.tty && output.IsTerminal(f) {
 		old, err := term.MakeRaw(int(f.Fd()))
 		if err != nil {
 			return nil, err
 		}
 		defer term.Restore(int(f.Fd()), old)
 	}
-	go p.forwardInput(in, tty && detachable)
+	go p.forwardInput(in, o.tty && detachable)
 	stdout, stderr := output.FilterEscapes(p.Out, allowed), output.FilterEscapes(p.Err, allowed)
 	for {
 		m, err := p.stream.Receive()
-		if b := m.GetStdout(); len(b) > 0 {
+		if b := m.GetStdout(); len(b) > 0 && !o.noStdout {
 			_, err = stdout.Write(b)
-		} else if b := m.GetStderr(); len(b) > 0 {
+		} else if b := m.GetStderr(); len(b) > 0 && !o.noStderr {
 			_, err = stderr.Write(b)
 		}
 		if errors.Is(err, syscall.EPIPE) {
@@ -259,7 +291,7 @@ func (p *remoteProgram) forwardInput(in io.Reader, detachable bool) {
 
 // forwardSignals passes on the size of the window and the first signal. A second signal or a closed
 // terminal ends the wait, because the program may ignore signals.
-func (p *remoteProgram) forwardSignals(signals <-chan os.Signal) {
+func (p *remoteProgram) forwardSignals(signals <-chan os.Signal, disconnect bool) {
 	for signaled := false; ; {
 		select {
 		case <-p.ctx.Done():
@@ -268,6 +300,8 @@ func (p *remoteProgram) forwardSignals(signals <-chan os.Signal) {
 			switch { // sending blocks while the program does not read its input
 			case sig == syscall.SIGWINCH:
 				go p.sendWindowSize()
+			case disconnect:
+				p.cancel(errDetached)
 			case signaled || sig == syscall.SIGHUP:
 				p.cancel(errAbandoned)
 			default:

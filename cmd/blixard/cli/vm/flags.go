@@ -156,13 +156,26 @@ func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err erro
 	if err := draft.EnumFlag(&s.Machine, "--machine", c.Machine); err != nil {
 		return err
 	}
-	if err := draft.EnumFlag(&s.RestartPolicy, policyFlag, policy); err != nil {
+	if err := applyRestartPolicy(s, policyFlag, policy); err != nil {
 		return err
 	}
 	if err := draft.EnumFlag(&s.OnUpdate, "--on-update", c.OnUpdate); err != nil {
 		return err
 	}
 	return draft.EnumFlag(&s.OnHostLoss, "--on-host-loss", c.OnHostLoss)
+}
+
+// applyRestartPolicy applies POLICY or on-failure:COUNT, unless text is empty.
+func applyRestartPolicy(s *blixardv1.VMSpec, flag, text string) error {
+	policy, count, hasCount := strings.Cut(text, ":")
+	n, err := strconv.ParseUint(count, 10, 32)
+	if hasCount && (err != nil || policy != "on-failure") {
+		return failure.Usagef("%s %s: only on-failure has a count, as in on-failure:3", flag, text)
+	}
+	if text != "" {
+		s.MaxRestarts = uint32(n)
+	}
+	return draft.EnumFlag(&s.RestartPolicy, flag, policy)
 }
 
 // healthFlag parses --health, and keeps the timing fields of old.

@@ -6,39 +6,59 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"slices"
+	"strconv"
 	"time"
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // LogsCmd is 'blixard logs'.
 type LogsCmd struct {
-	Name   string `arg:"" help:"Name of the VM." predictor:"vm"`
-	Follow bool   `short:"f" help:"Show new output until the VM ends."`
-	Tail   *uint  `short:"n" placeholder:"LINES" help:"Number of lines to show from the end (default: all)."`
+	Name       string `arg:"" help:"Name of the VM." predictor:"vm"`
+	Follow     bool   `short:"f" help:"Show new output until the VM ends."`
+	Tail       string `short:"n" default:"all" placeholder:"LINES" help:"Number of lines to show from the end (default: all)."`
+	Timestamps bool   `short:"t" help:"Begin each line with its time."`
+	Since      string `placeholder:"TIME" help:"Only lines since a time such as 2026-01-02T13:23:37Z, or of the last 42m."`
+	Until      string `placeholder:"TIME" help:"Only lines before a time, or older than 42m."`
 }
 
 func (c *LogsCmd) Run(s *session.Session) error {
+	tail, err := strconv.Atoi(c.Tail)
+	if c.Tail == "all" || tail < 0 {
+		tail = math.MaxInt
+	} else if err != nil {
+		return failure.Usagef("--tail %s: want a number or all", c.Tail)
+	}
+	out := &docker.LogWriter{To: output.FilterEscapes(s.Out, output.ColorEscapes), Timestamps: c.Timestamps}
+	if err := cmp.Or(docker.ParseTime(&out.Since, "--since", c.Since), docker.ParseTime(&out.Until, "--until", c.Until)); err != nil {
+		return err
+	}
 	var log bytes.Buffer // a host keeps only some MiB of a log
-	req, out := &blixardv1.StreamVMLogsRequest{Name: c.Name}, output.FilterEscapes(s.Out, output.ColorEscapes)
-	if err := copyLog(s.Context(), s, &log, req); err != nil {
+	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Timestamps: true}
+	if err := copyLog(s.Context(), s, &log, req); connect.CodeOf(err) == connect.CodeFailedPrecondition && wasNeverStarted(s, c.Name) {
+		return nil
+	} else if err != nil {
 		return err
 	}
 	lines := slices.Collect(bytes.Lines(log.Bytes()))
-	if c.Tail != nil && *c.Tail < uint(len(lines)) {
-		lines = lines[len(lines)-int(*c.Tail):]
-	}
-	if _, err := out.Write(bytes.Join(lines, nil)); err != nil || !c.Follow {
+	out.Skip(bytes.Join(lines[:max(len(lines)-tail, 0)], nil))
+	if _, err := out.Write(bytes.Join(lines[max(len(lines)-tail, 0):], nil)); err != nil || !c.Follow {
 		return err
 	}
 	running, ended := context.WithCancel(s.CommandContext())
 	defer ended()
+	if !out.Until.IsZero() {
+		defer time.AfterFunc(time.Until(out.Until), ended).Stop()
+	}
 	go func() {
 		for ; running.Err() == nil; time.Sleep(time.Second) { // WaitVM fails at once for a VM that always restarts
 			if _, err := s.WaitVM(running, &blixardv1.WaitVMRequest{Name: c.Name, Condition: session.VMStopped}); err == nil {
@@ -46,7 +66,7 @@ func (c *LogsCmd) Run(s *session.Session) error {
 			}
 		}
 	}()
-	err := s.FollowLogs(running, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
+	err = s.FollowLogs(running, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
 	if running.Err() == nil || s.CommandContext().Err() != nil {
 		return cmp.Or(s.CommandContext().Err(), err)
 	}
@@ -54,6 +74,11 @@ func (c *LogsCmd) Run(s *session.Session) error {
 		return err
 	}
 	return nil
+}
+
+func wasNeverStarted(s *session.Session, name string) bool {
+	vm, err := s.GetVM(name)
+	return err == nil && docker.HasEnded(vm) && vm.Status.StartCount == 0
 }
 
 // copyLog writes the existing part of a log, and moves the position of the request to its end.

@@ -1,43 +1,53 @@
 package vm
 
 import (
-	"fmt"
+	"cmp"
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/specfile"
 )
 
 // PsCmd is 'blixard ps'.
 type PsCmd struct {
-	All   bool `short:"a" help:"Also list VMs that have ended."`
-	Quiet bool `short:"q" help:"Print only the names."`
+	All     bool     `short:"a" help:"Also list VMs that have ended."`
+	Quiet   bool     `short:"q" help:"Print only the names."`
+	Filter  []string `short:"f" sep:"none" placeholder:"KEY=VALUE" help:"Only VMs with this name, label, status, exit code (exited), ... Repeatable."`
+	Format  string   `placeholder:"TEMPLATE" help:"Go template with Docker's fields, such as '{{.Names}} {{.Status}}', or json."`
+	Last    uint     `short:"n" placeholder:"N" help:"List the newest N VMs, in any state."`
+	Latest  bool     `short:"l" help:"List the newest VM, in any state."`
+	NoTrunc bool     `help:"Do not shorten commands."`
 }
 
 func (c *PsCmd) Run(s *session.Session) error {
+	template, err := docker.ParseTemplate(c.Format)
+	if err != nil {
+		return err
+	}
 	list, err := s.ListVMs(nil, false)
 	if err != nil {
 		return err
 	}
-	if !c.All {
-		list.Vms = slices.DeleteFunc(list.Vms, hasEnded)
+	if list.Vms, err = c.selectVMs(list.Vms); err != nil {
+		return err
+	}
+	var rows []docker.VMRow
+	for _, vm := range list.Vms {
+		rows = append(rows, docker.NewVMRow(vm, c.NoTrunc || s.Format == output.FormatWide))
 	}
 	if c.Quiet {
 		s.Format = output.FormatName
+	} else if c.Format != "" && c.Format != "table" {
+		return docker.Print(s.Out, template, docker.VMHead, rows)
 	}
-	t := output.Table{Head: []string{"NAME", "IMAGE", "COMMAND", "STATUS", "PORTS", "NODE", "AGE"}}
-	for _, vm := range list.Vms {
-		spec := vm.GetEffectiveSpec()
-		command := strings.Join(slices.Concat(spec.GetBoot().GetProgram().GetArgv(), spec.GetProcess().GetArgv()), " ")
-		if s.Format != output.FormatWide {
-			command = output.Shorten(command, 24)
-		}
-		t.AddRow(vm.GetName(), vm.GetName(), vm.GetSpec().GetImage().GetReference(), output.OneLine(command),
-			programStatus(vm)+vmview.ProgramNote(vm), publishedPorts(spec), vm.GetStatus().GetNode(), output.Age(vm.GetCreateTime()))
+	t := output.Table{Head: []string{"CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES"}, Wide: []string{"NODE"}}
+	for i, vm := range list.Vms {
+		r := rows[i]
+		t.AddRow(r.ID, r.ID, r.Image, r.Command, r.RunningFor, r.Status, r.Ports, r.Names, r.Node)
 		for _, note := range vmview.PortConflicts(vm) {
 			t.Notes = append(t.Notes, vm.GetName()+": "+note)
 		}
@@ -45,35 +55,18 @@ func (c *PsCmd) Run(s *session.Session) error {
 	return s.Print(list, t)
 }
 
-// hasEnded reports whether a VM does not run, and does not start without a command.
-func hasEnded(vm *blixardv1.VM) bool {
-	policy := vm.GetEffectiveSpec().GetRestartPolicy()
-	switch vm.GetStatus().GetPhase() {
-	case blixardv1.VMPhase_VM_PHASE_STOPPED:
-		return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED || policy != blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
-	case blixardv1.VMPhase_VM_PHASE_FAILED:
-		return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER
+// selectVMs returns the VMs that the flags select, the newest first.
+func (c *PsCmd) selectVMs(vms []*blixardv1.VM) ([]*blixardv1.VM, error) {
+	if c.Latest {
+		c.Last = cmp.Or(c.Last, 1)
 	}
-	return false
-}
-
-func programStatus(vm *blixardv1.VM) string {
-	if st := vm.GetStatus(); hasEnded(vm) && st.ExitCode != nil {
-		return fmt.Sprintf("Exited (%d)", st.GetExitCode())
+	if !c.All && c.Last == 0 && !slices.ContainsFunc(c.Filter, func(f string) bool { return strings.HasPrefix(f, "status=") }) {
+		vms = slices.DeleteFunc(vms, docker.HasEnded)
 	}
-	return vmview.Phase(vm)
-}
-
-func publishedPorts(spec *blixardv1.VMSpec) string {
-	var ports []string
-	for _, i := range spec.GetInterfaces() {
-		for _, p := range i.GetPorts() {
-			host := specfile.FormatHostPorts(p)
-			if p.Address == "" {
-				host = "0.0.0.0:" + host
-			}
-			ports = append(ports, fmt.Sprintf("%s->%s/%s", host, specfile.FormatPorts(p.GuestPort, p.Count), specfile.ProtocolName(p.Protocol)))
-		}
+	vms, err := docker.VMFilters.Filter(vms, c.Filter)
+	slices.SortStableFunc(vms, func(a, b *blixardv1.VM) int { return b.CreateTime.AsTime().Compare(a.CreateTime.AsTime()) })
+	if c.Last > 0 {
+		vms = vms[:min(c.Last, uint(len(vms)))]
 	}
-	return strings.Join(ports, ", ")
+	return vms, err
 }

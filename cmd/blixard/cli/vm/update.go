@@ -27,7 +27,7 @@ type updateCmd struct {
 	Restart      bool     `help:"Restart the VM when the new spec is built."`
 
 	SpecFlags
-	RestartPolicy string   `placeholder:"POLICY" help:"Restart policy: always, on-failure or never."`
+	RestartPolicy string   `placeholder:"POLICY" help:"Restart policy: always, on-failure[:COUNT] or never."`
 	Detach        []string `sep:"none" placeholder:"VOLUME" help:"Volume to detach. Repeatable." predictor:"volume"`
 }
 

@@ -11,9 +11,9 @@ type Cmd struct {
 	List     listCmd       `cmd:"" aliases:"ls" help:"List VMs."`
 	Start    StartCmd      `cmd:"" help:"Start stopped VMs."`
 	Stop     StopCmd       `cmd:"" help:"Shut down VMs. A VM that does not shut down is killed after its grace period."`
-	Restart  restartCmd    `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
-	Pause    pauseCmd      `cmd:"" help:"Pause VMs."`
-	Resume   resumeCmd     `cmd:"" help:"Resume paused VMs."`
+	Restart  RestartCmd    `cmd:"" help:"Restart VMs on their hosts, with their newest spec."`
+	Pause    PauseCmd      `cmd:"" help:"Pause VMs."`
+	Resume   ResumeCmd     `cmd:"" help:"Resume paused VMs."`
 	Resize   resizeCmd     `cmd:"" help:"Change a VM's memory or CPUs."`
 	Migrate  migrateCmd    `cmd:"" aliases:"move" help:"Move VMs to another host."`
 	Update   updateCmd     `cmd:"" help:"Change a VM's spec. The change takes effect at the next start."`
@@ -46,6 +46,6 @@ var LongHelp = kong.Vars{
 	"spec_share_help":       "Host directory to share with the guest (mount -t virtiofs TAG DIR); none removes all. Repeatable.",
 	"spec_set_help":         "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
 	"run_pull_help":         "When to pull the image: missing, always or never (default missing).",
-	"run_restart_help":      "Restart the program after its end: no, on-failure or always (default no).",
+	"run_restart_help":      "Restart the program after its end: no, on-failure[:COUNT] or always (default no).",
 	"run_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm; see --copies).",
 }

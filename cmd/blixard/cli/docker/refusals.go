@@ -1,0 +1,87 @@
+// Package docker has what users and scripts expect from Docker's command line: the fields of its templates,
+// its filters, and the reasons why Blixard refuses some of its flags and commands.
+package docker
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+// refusal is the reason why some flags or commands don't exist, with the remedy.
+type refusal struct{ names, why, next string }
+
+// refusedFlags has the flags of Docker that Blixard lacks, by command.
+var refusedFlags = map[string][]refusal{
+	"run": {
+		{"ipc pid uts userns cgroupns", "a VM has its own kernel, and shares no namespace with its host or other VMs", "remove the flag"},
+		{"cgroup-parent oom-score-adj oom-kill-disable", "Blixard manages the processes and the cgroup of a VM on its host", "remove the flag"},
+		{"c cpu-shares cpu-period cpu-quota cpu-rt-period cpu-rt-runtime cpuset-cpus cpuset-mems cpu-count cpu-percent",
+			"a VM has whole vCPUs, which its own kernel schedules", "use --cpus"},
+		{"kernel-memory memory-reservation memory-swappiness", "a VM has a fixed amount of memory and no swap space", "use --memory"},
+		{"pids-limit", "the processes of a VM use no process ids of its host", "use --memory to limit the VM"},
+		{"blkio-weight blkio-weight-device device-read-bps device-read-iops device-write-bps device-write-iops io-maxbandwidth io-maxiops",
+			"a VM does not use the block devices of its host", "a spec file can limit each disk: see 'blixard schema'"},
+		{"device device-cgroup-rule gpus", "a VM has its own kernel, and can't open the device files of its host",
+			"the VM has its own /dev/fuse and /dev/net/tun; 'blixard vm create --device' passes a PCI device"},
+		{"runtime isolation", "each image runs in a VM", "use --hypervisor"},
+		{"log-driver log-opt", "the host stores the newest 16 MiB of the output of each VM", "use 'blixard logs'"},
+		{"volume-driver", "Blixard has one kind of volume", "use --copies for a volume that survives its host"},
+		{"storage-opt", "the writable layer of a VM is a disk", "use --size"},
+		{"link", "VMs of one network find each other by name", "use --network-alias for another name"},
+		{"ip6 link-local-ip", "the IPv6 addresses of a VM are derived from its MAC address", "use --mac-address"},
+		{"annotation use-api-socket", "the flag configures Docker's engine", "remove the flag"},
+		{"disable-content-trust", "Blixard does not verify the signatures of images", "name the image by its digest"},
+		fixedKeys,
+	},
+	"exec":    {fixedKeys},
+	"attach":  {fixedKeys},
+	"start":   {fixedKeys, {"checkpoint checkpoint-dir", "Blixard saves whole VMs as snapshots", "use 'blixard snapshot restore'"}},
+	"stop":    {fixedSignal},
+	"restart": {fixedSignal},
+	"ps":      {{"s size", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec NAME df /'"}},
+	"inspect": {{"s size", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec NAME df /'"}},
+	"logs":    {{"details", "Blixard has no log drivers that add attributes to a line", "remove the flag"}},
+	"rm":      {{"l link", "VMs have no links, and find each other by name", "remove the flag"}},
+	"pull":    {{"a all-tags", "Blixard converts and stores each image as a whole", "pull the tags that you need"}},
+}
+
+var (
+	fixedKeys   = refusal{"detach-keys", "the keys that disconnect are always Ctrl-P Ctrl-Q", "remove the flag"}
+	fixedSignal = refusal{"s signal", "a VM keeps the stop signal that it was created with", "use 'blixard kill --signal' for another signal"}
+)
+
+var refusedCommands = []refusal{
+	{"build buildx builder commit", "Blixard does not build images", "build the image with another program, then use 'blixard image import FILE'"},
+	{"push save export", "Blixard stores images as file systems, without their layers", "use 'blixard cp' or 'blixard vm backup' for the files of a VM"},
+	{"diff", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec' or 'blixard cp'"},
+	{"top", "only the guest of a VM has the list of its processes", "blixard exec NAME ps ax"},
+	{"rename", "the name of a VM is also its host name and the name of its disks", "create another VM, and keep data in volumes"},
+	{"stats", "the command has another name", "blixard vm top"},
+	{"update", "the command has another name", "blixard vm update NAME"},
+	{"info system", "the command has another name", "blixard cluster status"},
+}
+
+// ExplainFlag returns why a command lacks a flag of Docker, or nil if Docker has no such flag.
+func ExplainFlag(command, flag string) *failure.Failure {
+	if command == "create" {
+		command = "run"
+	}
+	return explain(refusedFlags[command], strings.TrimLeft(flag, "-"), flag+" is not supported")
+}
+
+// ExplainCommand returns why Blixard lacks a command of Docker, or nil if Docker has no such command.
+func ExplainCommand(command string) *failure.Failure {
+	return explain(refusedCommands, command, fmt.Sprintf("there is no command %q", command))
+}
+
+func explain(refusals []refusal, name, what string) *failure.Failure {
+	for _, r := range refusals {
+		if slices.Contains(strings.Fields(r.names), name) {
+			return &failure.Failure{Code: failure.ExitUsage, What: what, Why: r.why, Next: r.next}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,31 @@
+package vm
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/text"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func TestMissingHostPortsGetFreeOnes(t *testing.T) {
+	taken := &blixardv1.PortForward{HostPort: firstFreePort + 500, GuestPort: 1, Count: lastFreePort - firstFreePort - 499}
+	vms := []*blixardv1.VM{{EffectiveSpec: &blixardv1.VMSpec{Interfaces: []*blixardv1.Interface{{Ports: []*blixardv1.PortForward{taken}}}}}}
+	got := strings.Join(withHostPorts(strings.Fields("80 53/udp :81 0:82 127.0.0.1::83 [::1]::84 90-91 8080:80 [::1]:8080:80"), vms), " ")
+	if want := "P:80 P:53/udp P:81 P:82 127.0.0.1:P:83 [::1]:P:84 P-P:90-91 8080:80 [::1]:8080:80"; regexp.MustCompile(`61[0-4]\d\d`).ReplaceAllString(got, "P") != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestAdviceFitsReasonOfHost(t *testing.T) {
+	for reason, want := range map[*text.Template]string{
+		text.HostMemory: "--memory, or", text.HostMemoryOnly: "--memory", text.HostCPUs: "--cpus, or", text.HostCPUsOnly: "--cpus",
+		text.HostDisk: "volume prune", text.HostDiskOnly: "--size", text.HostDiskNearlyFull: "image prune", text.HostPortTaken: "another port",
+		text.HostLacksLabel: "--require", text.HostCordoned: "uncordon", text.HostHasNoKVM: "qemu", text.HostNotHeard: "state of the hosts",
+	} {
+		if why := text.Sentence(reason.With("1", "2")); !strings.Contains(adviseOnRejections(why), want) {
+			t.Errorf("%s: got %q, want %s", why, adviseOnRejections(why), want)
+		}
+	}
+}

@@ -90,7 +90,7 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 }
 
 // canAwaitProgram reports whether the command waits for the program of a VM, and not only for its boot.
-// That wait requires the right to attach.
+// The wait requires the right to attach.
 func canAwaitProgram(s *session.Session, vm *blixardv1.VM) bool {
 	if !s.Flags.Wait || vm.EffectiveSpec.GetBoot().GetProgram() == nil {
 		return false

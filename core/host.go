@@ -314,7 +314,7 @@ func (h *host) maybeSync() {
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})
 }
 
-// isLastChance reports whether this server knows a new leader, and a lease would end before the renewal at next is answered.
+// isLastChance reports whether the leader of this server has changed, and a lease would end before the renewal at next is answered.
 func (h *host) isLastChance(next int64) bool {
 	if h.server == nil || h.server.leaderID() == 0 || h.server.leaderID() == h.lastRenewalTo {
 		return false

@@ -153,7 +153,7 @@ func restoreReserve(device string, layer *os.File) {
 	for i := range spareInodes {
 		_ = unix.Mknodat(fd, fmt.Sprint(spareDir, "/", i), unix.S_IFREG, 0)
 	}
-	// The kernel's own number depends on the size at the time of the mount. That number would grow at the second start, and hide the
+	// The kernel's own number depends on the size at the time of the mount. The number would grow at the second start, and hide the
 	// space that a user has freed.
 	setReservedBlocks(device, 256)
 }

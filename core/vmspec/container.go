@@ -119,6 +119,7 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 		Kernel: kernel.GetKernel(), Initrd: kernel.GetInitrd(), Program: p,
 		Disks: []*logv1.Disk{{Name: bootspec.RootDisk, Source: root, ReadOnly: true}, {Name: bootspec.LayerDisk, SizeMib: size}},
 	}}
+	addFiles(out.GetImage(), c.GetFiles())
 	if modules := kernel.GetModules(); modules != nil {
 		out.GetImage().Disks = append(out.GetImage().Disks, &logv1.Disk{Name: bootspec.ModulesDisk, Source: modules, ReadOnly: true})
 	}
@@ -321,6 +322,7 @@ func VolumePaths(c *logv1.ContainerConfig, others ...string) (paths []string) {
 func AddImageMount(spec *logv1.VMSpec, m *logv1.VolumeMount) bool {
 	if slices.ContainsFunc(spec.Volumes, func(o *logv1.VolumeMount) bool { return o.MountPoint == m.MountPoint || o.Volume == m.Volume }) ||
 		slices.ContainsFunc(spec.Shares, func(o *logv1.Share) bool { return o.MountPoint == m.MountPoint }) ||
+		slices.Contains(spec.GetImage().GetProgram().GetFilePaths(), m.MountPoint) ||
 		bootspec.HasTmpfs(spec.GetImage().GetProgram().GetGuest().GetTmpfs(), m.MountPoint) {
 		return false
 	}

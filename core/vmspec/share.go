@@ -2,7 +2,10 @@ package vmspec
 
 import (
 	"fmt"
+	"path"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -42,7 +45,22 @@ func checkShare(at string, sh *logv1.Share, tags map[string]bool) *logv1.Error {
 		return invalidField(at+".tag", text.Duplicate, tag)
 	}
 	tags[tag] = true
+	if sh.GetUser() != "" {
+		return checkUserShare(at, sh)
+	}
 	return checkPath(at+".source", sh.GetSource())
+}
+
+// checkUserShare checks a share with the rights of a user. The source may have any characters, because only the shim reads it.
+func checkUserShare(at string, sh *logv1.Share) *logv1.Error {
+	id, err := strconv.ParseUint(sh.User, 10, 32)
+	if err != nil || strconv.FormatUint(id, 10) != sh.User || sh.MountPoint == "" || strings.Contains(at, "nixos") {
+		return invalidField(at+".user", text.ShareUserInvalid, sh.User)
+	}
+	if p := sh.Source; !path.IsAbs(p) || path.Clean(p) != p || len(p) > maxHostPath || !consistsOf(p, func(r rune) bool { return r >= ' ' }) {
+		return invalidField(at+".source", text.PathInvalid, p)
+	}
+	return nil
 }
 
 // WritesShares reports whether a guest can write to a directory of its host. Such a VM can't

@@ -55,7 +55,7 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 		spec = withPlaceholderImage(spec)
 	}
 	for _, check := range []func(*logv1.VMSpec) *logv1.Error{
-		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkWarm,
+		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkWarm,
 		checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkLabels, checkTimes, checkHealth,
 	} {
 		if err := check(spec); err != nil {

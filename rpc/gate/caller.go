@@ -32,6 +32,8 @@ type Caller struct {
 	Certificate *x509.Certificate
 	// Local reports whether the caller is at this node's Unix socket.
 	Local bool
+	// Peer is the process of a local caller.
+	Peer socket.Peer
 	// Owner reports whether the local caller is root or the daemon's user, who can read the node's key.
 	Owner bool
 	// use, ticket and address are what another node requests, shows and has called.
@@ -49,7 +51,7 @@ func ConnContext(ctx context.Context, conn net.Conn) context.Context {
 	}
 	return WithCaller(ctx, Caller{
 		Credential: &logv1.Credential{LocalUser: strconv.FormatUint(uint64(c.Peer.UID), 10)},
-		Local:      true, Owner: c.Peer.UID == 0 || int(c.Peer.UID) == os.Geteuid(),
+		Local:      true, Peer: c.Peer, Owner: c.Peer.UID == 0 || int(c.Peer.UID) == os.Geteuid(),
 	})
 }
 

@@ -32,6 +32,9 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 		c := src.Container
 		out.Source = &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{
 			Reference: c.Reference, Entrypoint: c.Entrypoint, Args: c.Args, Env: c.Env, WorkingDir: c.WorkingDir, User: c.User, Guest: guestOptions(c.Guest),
+			Files: Each(c.Files, func(f *logv1.MountedFiles) *blixardv1.MountedFiles {
+				return &blixardv1.MountedFiles{Source: imageRef(f.Source), MountPoint: f.MountPoint}
+			}),
 			SizeBytes: c.SizeMib * mib, Terminal: c.Terminal, Volumes: c.Volumes, StopSignal: c.StopSignal, KeepInput: c.KeepInput,
 		}}
 	case *logv1.VMSpec_Process:
@@ -84,7 +87,7 @@ func convertProgram(p *logv1.Program) *blixardv1.Program {
 	}
 	return &blixardv1.Program{
 		Argv: p.Argv, Env: p.Env, WorkingDir: p.WorkingDir, User: p.User, StopSignal: p.StopSignal, Terminal: p.Terminal, KeepInput: p.KeepInput,
-		Guest: guestOptions(p.Guest),
+		Guest: guestOptions(p.Guest), FilePaths: p.FilePaths,
 	}
 }
 
@@ -146,7 +149,7 @@ func convertMounts(list []*logv1.VolumeMount) (out []*blixardv1.VolumeMount) {
 }
 
 func convertShare(s *logv1.Share) *blixardv1.Share {
-	return &blixardv1.Share{Tag: s.Tag, Source: s.Source, MountPoint: s.MountPoint, ReadOnly: s.ReadOnly}
+	return &blixardv1.Share{Tag: s.Tag, Source: s.Source, MountPoint: s.MountPoint, ReadOnly: s.ReadOnly, User: s.User}
 }
 
 func networkInterface(n *logv1.Interface) *blixardv1.Interface {

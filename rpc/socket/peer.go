@@ -11,8 +11,8 @@ import (
 
 // Peer is the process at the other end of a connection, as it was when it connected.
 type Peer struct {
-	PID int
-	UID uint32
+	PID      int
+	UID, GID uint32
 }
 
 // PeerOf returns the process at the other end of a Unix socket.
@@ -25,7 +25,7 @@ func PeerOf(c syscall.Conn) (Peer, error) {
 	if err != nil {
 		return Peer{}, err
 	}
-	return Peer{PID: int(cred.Pid), UID: cred.Uid}, nil
+	return Peer{PID: int(cred.Pid), UID: cred.Uid, GID: cred.Gid}, nil
 }
 
 func withFD(c syscall.Conn, do func(fd int) error) error {

@@ -362,6 +362,12 @@ func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
 		s.Health, c.Guest = drawCommandCheck(d.Rand), &logv1.GuestOptions{}
 		d.fillMessage(c.Guest.ProtoReflect())
 	}
+	if d.IntN(2) == 0 {
+		c.Files = []*logv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/data", "/etc/app")}}
+	}
+	for _, sh := range s.Shares {
+		sh.MountPoint, sh.User = "/work", chance.Pick(d.Rand, "", "1000")
+	}
 	for i := range s.Volumes {
 		s.Volumes[i].MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))
 	}

@@ -27,7 +27,7 @@ import (
 // CanServeShares reports whether the machine can run a VM with these shares.
 func (m *Machine) CanServeShares(shares []*logv1.Share) bool {
 	return m != nil && m.HasVirtiofsd() && m.QemuShares() && !slices.ContainsFunc(shares, func(s *logv1.Share) bool {
-		return !slices.Contains(m.AllowedPaths(), path.Dir(s.Source)) && !slices.Contains(m.AllowedPaths(), s.Source)
+		return s.User == "" && !slices.Contains(m.AllowedPaths(), path.Dir(s.Source)) && !slices.Contains(m.AllowedPaths(), s.Source)
 	})
 }
 

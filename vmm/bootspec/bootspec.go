@@ -97,3 +97,6 @@ func NixArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
 	}
 	return list
 }
+
+// FilesDisk returns the name of the disk with the i-th of a container's mounted files.
+func FilesDisk(i int) string { return "files-" + strconv.Itoa(i) }

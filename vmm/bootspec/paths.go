@@ -20,7 +20,7 @@ func Within(name string, dirs []string) bool {
 // HostPaths returns the paths that a spec uses on its host, which the host must allow.
 func HostPaths(spec *logv1.VMSpec) (list []string) {
 	for _, s := range slices.Concat(spec.GetShares(), spec.GetNixos().GetShares()) {
-		if !SharesStore(s) {
+		if !SharesStore(s) && s.User == "" {
 			list = append(list, s.Source)
 		}
 	}

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"cmp"
+	"os"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/network"
@@ -85,7 +86,8 @@ func (b Boot) AddSteps(c Command) Command {
 	if c.Steps = b.Servers; len(b.Shares) == 0 {
 		return c
 	}
-	c.PIDNamespace, c.Shape, c.Steps = true, "", cmp.Or(c.Steps, new(shim.Steps)) // no shape: open files in a share cannot migrate
+	c.PIDNamespace = os.Geteuid() == 0
+	c.Shape, c.Steps = "", cmp.Or(c.Steps, new(shim.Steps)) // no shape: open files in a share cannot migrate
 	for _, s := range b.Shares {
 		c.Steps.Beside = append(c.Steps.Beside, s.Step)
 		c.Steps.Sockets = append(c.Steps.Sockets, s.Socket)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/guest"
 	"github.com/blixard/blixard/vmm/guest/container"
@@ -58,6 +59,9 @@ func programOf(a *logv1.Assignment) *container.Config {
 	for _, k := range slices.Sorted(maps.Keys(p.Env)) {
 		c.Env = append(c.Env, k+"="+p.Env[k])
 	}
+	for i, path := range p.FilePaths { // before a volume at the same path, which is filled with them
+		c.Mounts = append(c.Mounts, container.Mount{Disk: bootspec.FilesDisk(i), Path: path, ReadOnly: true, Content: true})
+	}
 	for _, v := range spec.Volumes {
 		if v.MountPoint != "" {
 			c.Mounts = append(c.Mounts, container.Mount{Disk: v.Disk, Path: v.MountPoint, ReadOnly: v.ReadOnly})
@@ -65,7 +69,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 	}
 	for _, s := range spec.Shares {
 		if s.MountPoint != "" {
-			c.Mounts = append(c.Mounts, container.Mount{Share: s.Tag, Path: s.MountPoint, ReadOnly: s.ReadOnly})
+			c.Mounts = append(c.Mounts, container.Mount{Share: s.Tag, Path: s.MountPoint, ReadOnly: s.ReadOnly, Content: s.User != ""})
 		}
 	}
 	applyGuestOptions(c, p.Guest)

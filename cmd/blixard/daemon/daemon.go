@@ -191,9 +191,7 @@ func (d *daemon) newServer() *rpc.Server {
 		Version:    d.cfg.Version,
 		Log:        d.log,
 	}
-	if p := FindParser(d.cfg.Nix.Path, d.log); p != nil {
-		cfg.CheckVM = p.Check
-	}
+	cfg.CheckVM = host.specCheck(FindParser(d.cfg.Nix.Path, d.log))
 	return rpc.NewServer(cfg)
 }
 

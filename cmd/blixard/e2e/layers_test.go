@@ -124,7 +124,7 @@ func openDir(t *testing.T, dir string) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can become another user")
 	}
-	for ; dir != os.TempDir(); dir = filepath.Dir(dir) {
+	for ; strings.HasPrefix(dir, os.TempDir()+"/"); dir = filepath.Dir(dir) {
 		if err := os.Chmod(dir, 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -179,6 +179,8 @@ func TestRunWithoutRoot(t *testing.T) {
 		}
 		return nil
 	})
+	dir := newWorkDir(t)
+	checkRights(t, dir, must("run", "--rm", "-v", dir+":/work", "-w", "/work", image, "bash", "-c", tryRights), user)
 }
 
 // The machine of this local cluster is a guest with systemd.

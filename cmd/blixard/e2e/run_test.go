@@ -191,7 +191,7 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 		"--pid host x":              "its own kernel",
 		"-it x":                     "not a terminal",
 		"-m lots x":                 "not a size",
-		"-v ./site:/site x":         "blixard cp",
+		"-v /dev/null:/site x":      "has its own kernel",
 		"-v data x":                 "NAME:/PATH",
 		"--rm --restart always x":   "--rm can't be combined",
 		"--network none -p 80:80 x": "--network none can't be combined",

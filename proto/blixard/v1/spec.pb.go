@@ -753,6 +753,8 @@ type ContainerImage struct {
 	// How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
 	// as the VM writes.
 	SizeBytes uint64 `protobuf:"varint,7,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// Copies of local files and directories, at most 8.
+	Files []*MountedFiles `protobuf:"bytes,60,rep,name=files,proto3" json:"files,omitempty"`
 	// Start the program on a terminal.
 	Terminal bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// Paths that get an unnamed volume, like the VOLUME paths of the image. An update can't change them.
@@ -851,6 +853,13 @@ func (x *ContainerImage) GetSizeBytes() uint64 {
 	return 0
 }
 
+func (x *ContainerImage) GetFiles() []*MountedFiles {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
 func (x *ContainerImage) GetTerminal() bool {
 	if x != nil {
 		return x.Terminal
@@ -879,6 +888,61 @@ func (x *ContainerImage) GetKeepInput() bool {
 	return false
 }
 
+// MountedFiles is a read-only copy of a local file or directory.
+type MountedFiles struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An EROFS file system, in which the copy has the name content. A spec file has the local path here.
+	Source *ImageRef `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// An absolute path in the guest. A new volume with the same mount point is filled with the files.
+	MountPoint    string `protobuf:"bytes,2,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MountedFiles) Reset() {
+	*x = MountedFiles{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountedFiles) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountedFiles) ProtoMessage() {}
+
+func (x *MountedFiles) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountedFiles.ProtoReflect.Descriptor instead.
+func (*MountedFiles) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MountedFiles) GetSource() *ImageRef {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *MountedFiles) GetMountPoint() string {
+	if x != nil {
+		return x.MountPoint
+	}
+	return ""
+}
+
 // Program is what Blixard's agent starts in the guest. The disk named root is its root file
 // system, and the disk named layer stores all changes to it.
 type Program struct {
@@ -893,6 +957,8 @@ type Program struct {
 	Guest *GuestOptions `protobuf:"bytes,50,opt,name=guest,proto3" json:"guest,omitempty"`
 	// The signal that asks the program to end, such as SIGQUIT (default: SIGTERM).
 	StopSignal string `protobuf:"bytes,5,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
+	// The mount points of ContainerImage.files. Their disks are named files-0, files-1 and so on.
+	FilePaths []string `protobuf:"bytes,60,rep,name=file_paths,json=filePaths,proto3" json:"file_paths,omitempty"`
 	// Start the program on a terminal.
 	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// Keep the input of the program open, so that one client after another can write to it. A terminal
@@ -904,7 +970,7 @@ type Program struct {
 
 func (x *Program) Reset() {
 	*x = Program{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -916,7 +982,7 @@ func (x *Program) String() string {
 func (*Program) ProtoMessage() {}
 
 func (x *Program) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -929,7 +995,7 @@ func (x *Program) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Program.ProtoReflect.Descriptor instead.
 func (*Program) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Program) GetArgv() []string {
@@ -972,6 +1038,13 @@ func (x *Program) GetStopSignal() string {
 		return x.StopSignal
 	}
 	return ""
+}
+
+func (x *Program) GetFilePaths() []string {
+	if x != nil {
+		return x.FilePaths
+	}
+	return nil
 }
 
 func (x *Program) GetTerminal() bool {
@@ -1030,7 +1103,7 @@ type GuestOptions struct {
 
 func (x *GuestOptions) Reset() {
 	*x = GuestOptions{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1042,7 +1115,7 @@ func (x *GuestOptions) String() string {
 func (*GuestOptions) ProtoMessage() {}
 
 func (x *GuestOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1055,7 +1128,7 @@ func (x *GuestOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestOptions.ProtoReflect.Descriptor instead.
 func (*GuestOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GuestOptions) GetHostname() string {
@@ -1186,7 +1259,7 @@ type BootImage struct {
 
 func (x *BootImage) Reset() {
 	*x = BootImage{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1271,7 @@ func (x *BootImage) String() string {
 func (*BootImage) ProtoMessage() {}
 
 func (x *BootImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1284,7 @@ func (x *BootImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootImage.ProtoReflect.Descriptor instead.
 func (*BootImage) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *BootImage) GetKernel() *ImageRef {
@@ -1266,7 +1339,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1351,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1364,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Disk) GetName() string {
@@ -1341,7 +1414,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1353,7 +1426,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1366,7 +1439,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -1395,7 +1468,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1480,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1493,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Process) GetArgv() []string {
@@ -1458,7 +1531,7 @@ type Nixos struct {
 
 func (x *Nixos) Reset() {
 	*x = Nixos{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1470,7 +1543,7 @@ func (x *Nixos) String() string {
 func (*Nixos) ProtoMessage() {}
 
 func (x *Nixos) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1483,7 +1556,7 @@ func (x *Nixos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Nixos.ProtoReflect.Descriptor instead.
 func (*Nixos) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Nixos) GetDisks() []*NixosDisk {
@@ -1545,7 +1618,7 @@ type NixosDisk struct {
 
 func (x *NixosDisk) Reset() {
 	*x = NixosDisk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1630,7 @@ func (x *NixosDisk) String() string {
 func (*NixosDisk) ProtoMessage() {}
 
 func (x *NixosDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1643,7 @@ func (x *NixosDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosDisk.ProtoReflect.Descriptor instead.
 func (*NixosDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NixosDisk) GetPath() string {
@@ -1616,7 +1689,7 @@ type NixosModule struct {
 
 func (x *NixosModule) Reset() {
 	*x = NixosModule{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +1701,7 @@ func (x *NixosModule) String() string {
 func (*NixosModule) ProtoMessage() {}
 
 func (x *NixosModule) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +1714,7 @@ func (x *NixosModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosModule.ProtoReflect.Descriptor instead.
 func (*NixosModule) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *NixosModule) GetSource() isNixosModule_Source {
@@ -1716,7 +1789,7 @@ type Kernel struct {
 
 func (x *Kernel) Reset() {
 	*x = Kernel{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1801,7 @@ func (x *Kernel) String() string {
 func (*Kernel) ProtoMessage() {}
 
 func (x *Kernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1814,7 @@ func (x *Kernel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Kernel.ProtoReflect.Descriptor instead.
 func (*Kernel) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Kernel) GetPackage() string {
@@ -1780,7 +1853,7 @@ type Flake struct {
 
 func (x *Flake) Reset() {
 	*x = Flake{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +1865,7 @@ func (x *Flake) String() string {
 func (*Flake) ProtoMessage() {}
 
 func (x *Flake) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +1878,7 @@ func (x *Flake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flake.ProtoReflect.Descriptor instead.
 func (*Flake) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Flake) GetFrom() isFlake_From {
@@ -1925,7 +1998,7 @@ type MicrovmConfig struct {
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1937,7 +2010,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1950,7 +2023,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -2070,7 +2143,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2155,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2168,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -2139,7 +2212,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2151,7 +2224,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2164,7 +2237,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -2278,7 +2351,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2363,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2376,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 // TapInterface is an interface of the host.
@@ -2319,7 +2392,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2331,7 +2404,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2344,7 +2417,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TapInterface) GetName() string {
@@ -2374,7 +2447,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2459,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2472,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -2433,7 +2506,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2445,7 +2518,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2458,7 +2531,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -2515,7 +2588,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2527,7 +2600,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2540,7 +2613,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2585,16 +2658,19 @@ type Share struct {
 	Tag string `protobuf:"bytes,1,opt,name=tag,proto3" json:"tag,omitempty"`
 	// An absolute path on the host.
 	Source string `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
-	// An absolute path in the guest. Only with NixOS: other guests mount the tag themselves.
-	MountPoint    string `protobuf:"bytes,3,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
-	ReadOnly      bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// An absolute path in the guest. Only with NixOS or a container image: other guests mount the tag themselves.
+	MountPoint string `protobuf:"bytes,3,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	ReadOnly   bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// The user id of the caller, who must use the Unix socket of the VM's host. The share then has only that
+	// user's rights, and source can be any file or directory. Only with a container image and a mount point.
+	User          string `protobuf:"bytes,60,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +2682,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +2695,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Share) GetTag() string {
@@ -2650,6 +2726,13 @@ func (x *Share) GetReadOnly() bool {
 	return false
 }
 
+func (x *Share) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
 // DeviceRequest reserves PCI devices of the host.
 type DeviceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2663,7 +2746,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2675,7 +2758,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2688,7 +2771,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2735,7 +2818,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2747,7 +2830,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2760,7 +2843,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -2901,7 +2984,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +2996,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +3009,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -2938,7 +3021,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2950,7 +3033,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2963,7 +3046,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 // CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
@@ -2980,7 +3063,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2992,7 +3075,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3005,7 +3088,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -3027,7 +3110,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3039,7 +3122,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3052,7 +3135,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -3085,7 +3168,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3097,7 +3180,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3110,7 +3193,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3188,7 +3271,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\bImageRef\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\xd1\x03\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\"\x81\x04\n" +
 	"\x0eContainerImage\x12\x1c\n" +
 	"\treference\x18\x01 \x01(\tR\treference\x12\x1e\n" +
 	"\n" +
@@ -3201,7 +3284,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x12.\n" +
 	"\x05guest\x182 \x01(\v2\x18.blixard.v1.GuestOptionsR\x05guest\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12\x1a\n" +
+	"size_bytes\x18\a \x01(\x04R\tsizeBytes\x12.\n" +
+	"\x05files\x18< \x03(\v2\x18.blixard.v1.MountedFilesR\x05files\x12\x1a\n" +
 	"\bterminal\x18\b \x01(\bR\bterminal\x12\x18\n" +
 	"\avolumes\x18) \x03(\tR\avolumes\x12\x1f\n" +
 	"\vstop_signal\x18* \x01(\tR\n" +
@@ -3211,7 +3295,11 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\t\x10\n" +
-	"\"\xcc\x02\n" +
+	"\"]\n" +
+	"\fMountedFiles\x12,\n" +
+	"\x06source\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\x06source\x12\x1f\n" +
+	"\vmount_point\x18\x02 \x01(\tR\n" +
+	"mountPoint\"\xeb\x02\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x12.\n" +
 	"\x03env\x18\x02 \x03(\v2\x1c.blixard.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -3220,7 +3308,9 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x04user\x18\x04 \x01(\tR\x04user\x12.\n" +
 	"\x05guest\x182 \x01(\v2\x18.blixard.v1.GuestOptionsR\x05guest\x12\x1f\n" +
 	"\vstop_signal\x18\x05 \x01(\tR\n" +
-	"stopSignal\x12\x1a\n" +
+	"stopSignal\x12\x1d\n" +
+	"\n" +
+	"file_paths\x18< \x03(\tR\tfilePaths\x12\x1a\n" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1d\n" +
 	"\n" +
 	"keep_input\x18+ \x01(\bR\tkeepInput\x1a6\n" +
@@ -3362,13 +3452,14 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x04disk\x18\x03 \x01(\tR\x04disk\x12+\n" +
 	"\x05limit\x18\x04 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\x12\x1f\n" +
 	"\vmount_point\x18\x05 \x01(\tR\n" +
-	"mountPoint\"o\n" +
+	"mountPoint\"\x83\x01\n" +
 	"\x05Share\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1f\n" +
 	"\vmount_point\x18\x03 \x01(\tR\n" +
 	"mountPoint\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\"9\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x12\n" +
+	"\x04user\x18< \x01(\tR\x04user\"9\n" +
 	"\rDeviceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\"\xce\x04\n" +
@@ -3441,7 +3532,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(Hypervisor)(0),             // 0: blixard.v1.Hypervisor
 	(Machine)(0),                // 1: blixard.v1.Machine
@@ -3452,100 +3543,103 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(*VMSpec)(nil),              // 6: blixard.v1.VMSpec
 	(*ImageRef)(nil),            // 7: blixard.v1.ImageRef
 	(*ContainerImage)(nil),      // 8: blixard.v1.ContainerImage
-	(*Program)(nil),             // 9: blixard.v1.Program
-	(*GuestOptions)(nil),        // 10: blixard.v1.GuestOptions
-	(*BootImage)(nil),           // 11: blixard.v1.BootImage
-	(*Disk)(nil),                // 12: blixard.v1.Disk
-	(*DiskLimit)(nil),           // 13: blixard.v1.DiskLimit
-	(*Process)(nil),             // 14: blixard.v1.Process
-	(*Nixos)(nil),               // 15: blixard.v1.Nixos
-	(*NixosDisk)(nil),           // 16: blixard.v1.NixosDisk
-	(*NixosModule)(nil),         // 17: blixard.v1.NixosModule
-	(*Kernel)(nil),              // 18: blixard.v1.Kernel
-	(*Flake)(nil),               // 19: blixard.v1.Flake
-	(*MicrovmConfig)(nil),       // 20: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 21: blixard.v1.MicrovmVolume
-	(*Interface)(nil),           // 22: blixard.v1.Interface
-	(*UserInterface)(nil),       // 23: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 24: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 25: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 26: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 27: blixard.v1.VolumeMount
-	(*Share)(nil),               // 28: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 29: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 30: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 31: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 32: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 33: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 34: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 35: blixard.v1.HTTPProbe
-	nil,                         // 36: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 37: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 38: blixard.v1.Program.EnvEntry
-	nil,                         // 39: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 40: google.protobuf.Duration
+	(*MountedFiles)(nil),        // 9: blixard.v1.MountedFiles
+	(*Program)(nil),             // 10: blixard.v1.Program
+	(*GuestOptions)(nil),        // 11: blixard.v1.GuestOptions
+	(*BootImage)(nil),           // 12: blixard.v1.BootImage
+	(*Disk)(nil),                // 13: blixard.v1.Disk
+	(*DiskLimit)(nil),           // 14: blixard.v1.DiskLimit
+	(*Process)(nil),             // 15: blixard.v1.Process
+	(*Nixos)(nil),               // 16: blixard.v1.Nixos
+	(*NixosDisk)(nil),           // 17: blixard.v1.NixosDisk
+	(*NixosModule)(nil),         // 18: blixard.v1.NixosModule
+	(*Kernel)(nil),              // 19: blixard.v1.Kernel
+	(*Flake)(nil),               // 20: blixard.v1.Flake
+	(*MicrovmConfig)(nil),       // 21: blixard.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),       // 22: blixard.v1.MicrovmVolume
+	(*Interface)(nil),           // 23: blixard.v1.Interface
+	(*UserInterface)(nil),       // 24: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 25: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 26: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 27: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 28: blixard.v1.VolumeMount
+	(*Share)(nil),               // 29: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 30: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 31: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 32: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 33: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 34: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 35: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 36: blixard.v1.HTTPProbe
+	nil,                         // 37: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 38: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 39: blixard.v1.Program.EnvEntry
+	nil,                         // 40: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 41: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
 	8,  // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
-	11, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
-	14, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
-	15, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
-	19, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	22, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	27, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	28, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	29, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	12, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
+	15, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
+	16, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
+	20, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
+	23, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	28, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	29, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	30, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	1,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	2,  // 11: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	3,  // 12: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
 	4,  // 13: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	30, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	36, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	40, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	40, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	37, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	10, // 19: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
-	38, // 20: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
-	10, // 21: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
-	7,  // 22: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
-	7,  // 23: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
-	12, // 24: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
-	9,  // 25: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
-	7,  // 26: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
-	13, // 27: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	39, // 28: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
-	16, // 29: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
-	17, // 30: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
-	18, // 31: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
-	7,  // 32: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	7,  // 33: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	7,  // 34: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
-	20, // 35: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	0,  // 36: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	26, // 37: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	21, // 38: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	23, // 39: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	24, // 40: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	26, // 41: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	25, // 42: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	25, // 43: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	5,  // 44: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	13, // 45: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	31, // 46: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	32, // 47: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	34, // 48: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	35, // 49: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	33, // 50: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	40, // 51: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	40, // 52: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	40, // 53: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	40, // 54: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	55, // [55:55] is the sub-list for method output_type
-	55, // [55:55] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	31, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	37, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	41, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	41, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	38, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	11, // 19: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
+	9,  // 20: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
+	7,  // 21: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
+	39, // 22: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	11, // 23: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
+	7,  // 24: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
+	7,  // 25: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
+	13, // 26: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
+	10, // 27: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
+	7,  // 28: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
+	14, // 29: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
+	40, // 30: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	17, // 31: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
+	18, // 32: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
+	19, // 33: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
+	7,  // 34: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
+	7,  // 35: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
+	7,  // 36: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
+	21, // 37: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	0,  // 38: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	27, // 39: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	22, // 40: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	24, // 41: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	25, // 42: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	27, // 43: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	26, // 44: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	26, // 45: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	5,  // 46: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	14, // 47: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	32, // 48: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	33, // 49: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	35, // 50: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	36, // 51: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	34, // 52: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	41, // 53: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	41, // 54: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	41, // 55: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	41, // 56: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	57, // [57:57] is the sub-list for method output_type
+	57, // [57:57] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -3560,22 +3654,22 @@ func file_blixard_v1_spec_proto_init() {
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[11].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[12].OneofWrappers = []any{
 		(*NixosModule_Inline)(nil),
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[13].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[14].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[16].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[17].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[24].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[25].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -3588,7 +3682,7 @@ func file_blixard_v1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   34,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

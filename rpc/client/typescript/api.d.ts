@@ -1110,6 +1110,8 @@ export interface ContainerImage {
   /** How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
    * as the VM writes. */
   sizeBytes?: Int64;
+  /** Copies of local files and directories, at most 8. */
+  files?: MountedFiles[];
   /** Start the program on a terminal. */
   terminal?: boolean;
   /** Paths that get an unnamed volume, like the VOLUME paths of the image. An update can't change them. */
@@ -1157,6 +1159,14 @@ export interface GuestOptions {
   noNewPrivileges?: boolean;
 }
 
+/** MountedFiles is a read-only copy of a local file or directory. */
+export interface MountedFiles {
+  /** An EROFS file system, in which the copy has the name content. A spec file has the local path here. */
+  source?: ImageRef;
+  /** An absolute path in the guest. A new volume with the same mount point is filled with the files. */
+  mountPoint?: string;
+}
+
 /** BootImage boots a kernel. */
 export interface BootImage {
   kernel?: ImageRef;
@@ -1200,6 +1210,8 @@ export interface Program {
   guest?: GuestOptions;
   /** The signal that asks the program to end, such as SIGQUIT (default: SIGTERM). */
   stopSignal?: string;
+  /** The mount points of ContainerImage.files. Their disks are named files-0, files-1 and so on. */
+  filePaths?: string[];
   /** Start the program on a terminal. */
   terminal?: boolean;
   /** Keep the input of the program open, so that one client after another can write to it. A terminal
@@ -1323,9 +1335,12 @@ export interface Share {
   tag?: string;
   /** An absolute path on the host. */
   source?: string;
-  /** An absolute path in the guest. Only with NixOS: other guests mount the tag themselves. */
+  /** An absolute path in the guest. Only with NixOS or a container image: other guests mount the tag themselves. */
   mountPoint?: string;
   readOnly?: boolean;
+  /** The user id of the caller, who must use the Unix socket of the VM's host. The share then has only that
+   * user's rights, and source can be any file or directory. Only with a container image and a mount point. */
+  user?: string;
 }
 
 /** DeviceRequest reserves PCI devices of the host. */

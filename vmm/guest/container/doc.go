@@ -107,6 +107,8 @@ type Mount struct {
 	Share    string `json:"share,omitempty"`
 	Path     string `json:"path"` // absolute, in the program's root
 	ReadOnly bool   `json:"read_only,omitempty"`
+	// Content mounts only the file or directory ContentName. The disk then has EROFS.
+	Content bool `json:"content,omitempty"`
 }
 
 // Read reads the configuration below a root directory. The error is os.ErrNotExist in a guest that

@@ -132,6 +132,9 @@ func (m Mount) mountInRoot(p boot.Params, firstStart bool) error {
 	if m.Tmpfs != nil {
 		return m.Tmpfs.mount(m.Path)
 	}
+	if m.Content {
+		return m.mountContent(p)
+	}
 	if m.Share != "" {
 		var flags uintptr
 		if m.ReadOnly {

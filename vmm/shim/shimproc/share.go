@@ -1,6 +1,7 @@
 package shimproc
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -23,65 +24,76 @@ const shareFD = 3
 //
 // The listening socket is descriptor 3 of the server. Only the hypervisor's user can connect.
 func shareMain(args []string) int {
-	var s shareMount
-	for len(args) > 1 && args[0] != "--" {
-		switch args[0] {
-		case "-source":
-			s.source = args[1]
-		case "-at":
-			s.at = args[1]
-		case "-socket":
-			s.socket = args[1]
-		case "-user":
-			if s.user = parseUser(args[1]); s.user == nil {
-				return printFailure(shim.CodeUsage, usage)
-			}
-		case "-access":
-			s.readOnly = args[1] != "rw"
-		default:
-			return printFailure(shim.CodeUsage, usage)
-		}
-		args = args[2:]
-	}
-	if len(args) < 2 || args[0] != "--" {
+	var s ShareMount
+	if len(args) < 3 || json.Unmarshal([]byte(args[0]), &s) != nil || args[1] != "--" {
 		return printFailure(shim.CodeUsage, usage)
 	}
-	if err := errors.Join(s.mount(), s.listen()); err != nil {
-		return printFailure(shim.CodeTrouble, fmt.Sprintf("blixard: share %s: %v\n", s.source, err))
+	server := args[2:]
+	var err error
+	switch {
+	case s.Owner == nil:
+		if err = unshareMounts(); err == nil {
+			err = errors.Join(s.mount(), s.listen())
+		}
+	case s.Socket != "":
+		if err = s.listen(); err == nil {
+			err = s.runAsOwner(server)
+		}
+		if err == nil {
+			return 0
+		}
+	default:
+		err = s.mountAsOwner()
 	}
-	err := unix.Exec(args[1], args[1:], os.Environ())
-	return printFailure(shim.CodeExec, fmt.Sprintf("blixard: share %s: %s: %v\n", s.source, args[1], err))
+	if err != nil {
+		return printFailure(shim.CodeTrouble, fmt.Sprintf("blixard: share %s: %v\n", s.Source, err))
+	}
+	err = unix.Exec(server[0], server, os.Environ())
+	return printFailure(shim.CodeExec, fmt.Sprintf("blixard: share %s: %s: %v\n", s.Source, server[0], err))
 }
 
-type shareMount struct {
-	source, at, socket string
-	user               *shim.User // nil: ours
-	readOnly           bool
+// ShareMount describes a directory that a server, such as virtiofsd, shares with a hypervisor.
+type ShareMount struct {
+	// Source is mounted at At, where only the server sees it.
+	Source, At string
+	Socket     string
+	ReadOnly   bool
+	// Client is the user of the hypervisor; nil: the daemon's.
+	Client *shim.User `json:",omitempty"`
+	// Owner is the user whose rights the server has; nil: root's, without limits. With an owner, At is
+	// UserShareDir or a name in it, and Source may be a file.
+	Owner *shim.User `json:",omitempty"`
 }
 
-func (s shareMount) mount() error {
-	if err := unshareMounts(); err != nil {
-		return err
-	}
-	dir, err := unix.Openat2(unix.AT_FDCWD, s.source, &unix.OpenHow{
-		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS,
-	})
+// Step returns the step that runs the server.
+func (s ShareMount) Step(server ...string) []string {
+	text, _ := json.Marshal(s) // strings and numbers
+	return append([]string{shim.Self, shareFlag, string(text), "--"}, server...)
+}
+
+func (s ShareMount) mount() error {
+	source, err := unix.Openat2(unix.AT_FDCWD, s.Source, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
 	if err != nil {
 		return os.NewSyscallError("open it without following symbolic links", err)
 	}
-	defer unix.Close(dir)
+	defer unix.Close(source)
+	if s.Owner != nil {
+		if err := createMountPoint(source, s.At); err != nil {
+			return err
+		}
+	}
 	attr := uint64(unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID)
-	if s.readOnly {
+	if s.ReadOnly {
 		attr |= unix.MOUNT_ATTR_RDONLY
 	}
-	return bindMount(dir, s.at, attr, unix.AT_RECURSIVE)
+	return bindMount(source, s.At, attr, unix.AT_RECURSIVE)
 }
 
-func (s shareMount) listen() error {
-	if len(s.socket)+1 >= len(unix.RawSockaddrUnix{}.Path) {
-		return fmt.Errorf("%s is too long for a socket", s.socket)
+func (s ShareMount) listen() error {
+	if len(s.Socket)+1 >= len(unix.RawSockaddrUnix{}.Path) {
+		return fmt.Errorf("%s is too long for a socket", s.Socket)
 	}
-	if err := unix.Unlink(s.socket); err != nil && !errors.Is(err, unix.ENOENT) {
+	if err := unix.Unlink(s.Socket); err != nil && !errors.Is(err, unix.ENOENT) {
 		return err
 	}
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM, 0)
@@ -89,40 +101,27 @@ func (s shareMount) listen() error {
 		return err
 	}
 	// The socket gets its final name only when it accepts connections.
-	fresh := s.socket + "~"
+	fresh := s.Socket + "~"
 	if err := unix.Unlink(fresh); err != nil && !errors.Is(err, unix.ENOENT) {
 		return err
 	}
 	mask := unix.Umask(0o177)
 	err = unix.Bind(fd, &unix.SockaddrUnix{Name: fresh})
 	unix.Umask(mask)
-	if err == nil && s.user != nil {
-		err = unix.Lchown(fresh, int(s.user.UID), int(s.user.GID))
+	if err == nil && s.Client != nil {
+		err = unix.Lchown(fresh, int(s.Client.UID), int(s.Client.GID))
 	}
 	if err == nil {
 		err = unix.Listen(fd, 1)
 	}
 	if err == nil {
-		err = unix.Rename(fresh, s.socket)
+		err = unix.Rename(fresh, s.Socket)
 	}
 	if err != nil {
-		return os.NewSyscallError("listen on "+s.socket, err)
+		return os.NewSyscallError("listen on "+s.Socket, err)
 	}
 	if fd == shareFD {
 		return nil
 	}
 	return os.NewSyscallError("dup3", unix.Dup3(fd, shareFD, 0))
-}
-
-// ShareStep returns the step that serves a directory to a hypervisor that runs as user.
-func ShareStep(source, at, socket string, readOnly bool, user *shim.User, server ...string) []string {
-	access := "rw"
-	if readOnly {
-		access = "ro"
-	}
-	argv := []string{shim.Self, shareFlag, "-source", source, "-at", at, "-socket", socket, "-access", access}
-	if user != nil {
-		argv = append(argv, "-user", userArg(user))
-	}
-	return append(append(argv, "--"), server...)
 }

@@ -148,6 +148,11 @@ func mountsOf(vm *blixardv1.VM) []mount {
 	for _, s := range vm.GetEffectiveSpec().GetShares() {
 		mounts = append(mounts, mount{Type: "bind", Source: s.Source, Destination: s.MountPoint, RW: !s.ReadOnly})
 	}
+	for _, path := range vm.GetEffectiveSpec().GetBoot().GetProgram().GetFilePaths() {
+		if !slices.ContainsFunc(mounts, func(m mount) bool { return m.Destination == path }) {
+			mounts = append(mounts, mount{Type: "bind", Destination: path})
+		}
+	}
 	return mounts
 }
 

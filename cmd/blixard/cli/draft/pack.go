@@ -24,6 +24,9 @@ import (
 // summarizes it for the user.
 func (r ref) openLocal() (f *os.File, packed string, err error) {
 	path := r.localPath()
+	if r.Field == Files {
+		return packFiles(path)
+	}
 	if r.Field == packedFlake && filepath.Base(path) == "flake.nix" {
 		path = filepath.Dir(path)
 	}

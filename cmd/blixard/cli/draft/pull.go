@@ -119,7 +119,10 @@ func PullMissingImage(s *session.Session, d *VM) error {
 	if image == nil {
 		return nil
 	}
-	err := d.Validate()
+	var err error
+	if len(d.References) == 0 { // otherwise the draft is complete only after the upload of its files
+		err = d.Validate()
+	}
 	if err == nil {
 		_, err = PullImage(s, image.Reference, blixardv1.PullPolicy_PULL_POLICY_MISSING)
 	}

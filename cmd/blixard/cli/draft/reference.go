@@ -18,6 +18,7 @@ const (
 	Initrd      protoreflect.FullName = "blixard.v1.BootImage.initrd"
 	DiskSource  protoreflect.FullName = "blixard.v1.Disk.source"
 	Lock        protoreflect.FullName = "blixard.v1.Pins.lock"
+	Files       protoreflect.FullName = "blixard.v1.MountedFiles.source" // a file or a directory
 	moduleFile  protoreflect.FullName = "blixard.v1.NixosModule.file"
 	packedFlake protoreflect.FullName = "blixard.v1.Flake.packed" // may be a directory
 )

@@ -167,6 +167,9 @@ func (c *RunCmd) completeDraft(s *session.Session, d *draft.VM) error {
 	if err := c.addVolumesOfVMs(s, d); err != nil {
 		return err
 	}
+	if err := addLocalMounts(s, d, c.localMounts); err != nil {
+		return err
+	}
 	ports := c.Publish
 	if c.PublishAll {
 		for _, exposed := range slices.Concat(image.GetSpec().GetContainer().GetExposedPorts(), c.Expose) {
@@ -217,6 +220,7 @@ func (c *RunCmd) addVolumesOfVMs(s *session.Session, d *draft.VM) error {
 				d.Spec.Volumes = append(d.Spec.Volumes, m)
 			}
 		}
+		c.addLocalMountsOf(other, d, readOnly)
 	}
 	return nil
 }

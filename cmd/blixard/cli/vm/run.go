@@ -40,7 +40,7 @@ type RunCmd struct {
 	GuestFlags
 	Entrypoint *string           `placeholder:"PROGRAM" help:"Program that replaces the entry point and the command of the image."`
 	Publish    []string          `short:"p" sep:"none" placeholder:"[[ADDRESS:]HOST:]GUEST[/udp]" help:"Port or range to publish. Repeatable."`
-	Volume     []string          `short:"v" sep:"none" placeholder:"[NAME:]/PATH[:ro]" help:"Mount a volume, which is created if necessary. Repeatable."`
+	Volume     []string          `short:"v" sep:"none" placeholder:"[NAME:]/PATH[:ro]" help:"Mount a volume, or a local file or directory. Repeatable."`
 	Memory     specfile.Size     `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2g (default 512m)."`
 	Cpus       float64           `placeholder:"N" help:"Number of vCPUs, rounded up (default 1)."`
 	Size       specfile.Size     `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
@@ -56,6 +56,8 @@ type RunCmd struct {
 	StopGrace  time.Duration     `default:"10s" placeholder:"TIME" help:"Time to shut down before the VM is killed (default 10s)."`
 	Hypervisor string            `placeholder:"NAME" help:"Hypervisor: qemu, cloud-hypervisor or firecracker (default: any suitable one)."`
 	DockerFlags
+
+	localMounts []localMount
 }
 
 func (*RunCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
@@ -194,6 +196,14 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 			image.Volumes = append(image.Volumes, mount.MountPoint)
 			continue
 		}
+		if isLocalPath(mount.Volume) {
+			local, err := newLocalMount(mount.Volume, mount.MountPoint, mount.ReadOnly)
+			if err != nil {
+				return nil, err
+			}
+			c.localMounts = append(c.localMounts, local)
+			continue
+		}
 		mount.Disk = fmt.Sprintf("mount-%d", i) // the name of a volume may be too long for a serial
 		d.Spec.Volumes = append(d.Spec.Volumes, mount)
 	}
@@ -233,9 +243,6 @@ func parseVolumeFlag(text string) (*blixardv1.VolumeMount, error) {
 		return nil, err
 	case !strings.HasPrefix(target, "/") || named && name == "":
 		return nil, failure.Usagef("--volume %s: want /PATH, NAME:/PATH or NAME:/PATH:ro", text)
-	case strings.Contains(name, "/") || strings.HasPrefix(name, "."):
-		return nil, &failure.Failure{What: "--volume " + text + ": local directories can't be mounted", Why: "the VM may run on another machine",
-			Next: "use the name of a volume, and copy the files with 'blixard cp'"}
 	}
 	return &blixardv1.VolumeMount{Volume: name, MountPoint: path.Clean(target), ReadOnly: readOnly}, nil
 }

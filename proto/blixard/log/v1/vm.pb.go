@@ -951,6 +951,8 @@ type Program struct {
 	Guest *GuestOptions `protobuf:"bytes,500,opt,name=guest,proto3" json:"guest,omitempty"`
 	// Such as SIGQUIT; empty: SIGTERM.
 	StopSignal string `protobuf:"bytes,5,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
+	// The mount points of ContainerImage.files. Their disks are named files-0, files-1 and so on.
+	FilePaths []string `protobuf:"bytes,60,rep,name=file_paths,json=filePaths,proto3" json:"file_paths,omitempty"`
 	// The program gets a terminal.
 	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// The input of the program stays open without a client.
@@ -1031,6 +1033,13 @@ func (x *Program) GetStopSignal() string {
 	return ""
 }
 
+func (x *Program) GetFilePaths() []string {
+	if x != nil {
+		return x.FilePaths
+	}
+	return nil
+}
+
 func (x *Program) GetTerminal() bool {
 	if x != nil {
 		return x.Terminal
@@ -1064,6 +1073,8 @@ type ContainerImage struct {
 	Guest *GuestOptions `protobuf:"bytes,500,opt,name=guest,proto3" json:"guest,omitempty"`
 	// MiB that the VM can write besides the image; 0 means 20480.
 	SizeMib uint64 `protobuf:"varint,7,opt,name=size_mib,json=sizeMib,proto3" json:"size_mib,omitempty"`
+	// At most 8.
+	Files []*MountedFiles `protobuf:"bytes,60,rep,name=files,proto3" json:"files,omitempty"`
 	// See Program.
 	Terminal bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// Paths that get an unnamed volume, besides the image's. An update can't change them.
@@ -1160,6 +1171,13 @@ func (x *ContainerImage) GetSizeMib() uint64 {
 		return x.SizeMib
 	}
 	return 0
+}
+
+func (x *ContainerImage) GetFiles() []*MountedFiles {
+	if x != nil {
+		return x.Files
+	}
+	return nil
 }
 
 func (x *ContainerImage) GetTerminal() bool {
@@ -1356,6 +1374,61 @@ func (x *GuestOptions) GetNoNewPrivileges() bool {
 	return false
 }
 
+// MountedFiles is a read-only copy of a file or a directory of the user.
+type MountedFiles struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An EROFS file system, in which the copy has the name content.
+	Source *Artifact `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// Absolute path in the guest. A new volume with the same mount point is filled with the files.
+	MountPoint    string `protobuf:"bytes,2,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MountedFiles) Reset() {
+	*x = MountedFiles{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountedFiles) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountedFiles) ProtoMessage() {}
+
+func (x *MountedFiles) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountedFiles.ProtoReflect.Descriptor instead.
+func (*MountedFiles) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *MountedFiles) GetSource() *Artifact {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *MountedFiles) GetMountPoint() string {
+	if x != nil {
+		return x.MountPoint
+	}
+	return ""
+}
+
 // Disk is a copy of an artifact that one VM owns, or an empty one.
 type Disk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1375,7 +1448,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1387,7 +1460,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1400,7 +1473,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Disk) GetName() string {
@@ -1450,7 +1523,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1535,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,7 +1548,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Process) GetArgv() []string {
@@ -1519,7 +1592,7 @@ type Nixos struct {
 
 func (x *Nixos) Reset() {
 	*x = Nixos{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1531,7 +1604,7 @@ func (x *Nixos) String() string {
 func (*Nixos) ProtoMessage() {}
 
 func (x *Nixos) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1544,7 +1617,7 @@ func (x *Nixos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Nixos.ProtoReflect.Descriptor instead.
 func (*Nixos) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Nixos) GetNetworks() []*Network {
@@ -1618,7 +1691,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1703,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1716,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Network) GetKind() isNetwork_Kind {
@@ -1702,7 +1775,7 @@ type Tap struct {
 
 func (x *Tap) Reset() {
 	*x = Tap{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1714,7 +1787,7 @@ func (x *Tap) String() string {
 func (*Tap) ProtoMessage() {}
 
 func (x *Tap) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1727,7 +1800,7 @@ func (x *Tap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tap.ProtoReflect.Descriptor instead.
 func (*Tap) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Tap) GetId() string {
@@ -1762,7 +1835,7 @@ type UserNetwork struct {
 
 func (x *UserNetwork) Reset() {
 	*x = UserNetwork{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1847,7 @@ func (x *UserNetwork) String() string {
 func (*UserNetwork) ProtoMessage() {}
 
 func (x *UserNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1860,7 @@ func (x *UserNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserNetwork.ProtoReflect.Descriptor instead.
 func (*UserNetwork) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *UserNetwork) GetMac() string {
@@ -1811,7 +1884,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +1896,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +1909,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Volume) GetKind() isVolume_Kind {
@@ -1891,7 +1964,7 @@ type RootVolume struct {
 
 func (x *RootVolume) Reset() {
 	*x = RootVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1903,7 +1976,7 @@ func (x *RootVolume) String() string {
 func (*RootVolume) ProtoMessage() {}
 
 func (x *RootVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[12]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1916,7 +1989,7 @@ func (x *RootVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RootVolume.ProtoReflect.Descriptor instead.
 func (*RootVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RootVolume) GetSizeMib() uint64 {
@@ -1944,7 +2017,7 @@ type DataVolume struct {
 
 func (x *DataVolume) Reset() {
 	*x = DataVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +2029,7 @@ func (x *DataVolume) String() string {
 func (*DataVolume) ProtoMessage() {}
 
 func (x *DataVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[13]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +2042,7 @@ func (x *DataVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataVolume.ProtoReflect.Descriptor instead.
 func (*DataVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{13}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DataVolume) GetPath() string {
@@ -2008,15 +2081,18 @@ type Share struct {
 	// Absolute path on the host, [A-Za-z0-9._/+@-].
 	Source string `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
 	// Absolute path in the guest, unique in the VM.
-	MountPoint    string `protobuf:"bytes,3,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
-	ReadOnly      bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	MountPoint string `protobuf:"bytes,3,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	ReadOnly   bool   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// The id of the host's user who has granted the share, and with whose rights it is served. The source
+	// can then be any file or directory. Only with a mount point and a program.
+	User          string `protobuf:"bytes,60,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2028,7 +2104,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[14]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2041,7 +2117,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{14}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Share) GetTag() string {
@@ -2072,6 +2148,13 @@ func (x *Share) GetReadOnly() bool {
 	return false
 }
 
+func (x *Share) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
 // NixosModule adds to the guest's configuration.
 type NixosModule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2087,7 +2170,7 @@ type NixosModule struct {
 
 func (x *NixosModule) Reset() {
 	*x = NixosModule{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2099,7 +2182,7 @@ func (x *NixosModule) String() string {
 func (*NixosModule) ProtoMessage() {}
 
 func (x *NixosModule) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[15]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2112,7 +2195,7 @@ func (x *NixosModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosModule.ProtoReflect.Descriptor instead.
 func (*NixosModule) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{15}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NixosModule) GetSource() isNixosModule_Source {
@@ -2189,7 +2272,7 @@ type Kernel struct {
 
 func (x *Kernel) Reset() {
 	*x = Kernel{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2284,7 @@ func (x *Kernel) String() string {
 func (*Kernel) ProtoMessage() {}
 
 func (x *Kernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[16]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2297,7 @@ func (x *Kernel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Kernel.ProtoReflect.Descriptor instead.
 func (*Kernel) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{16}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Kernel) GetPackage() string {
@@ -2254,7 +2337,7 @@ type Flake struct {
 
 func (x *Flake) Reset() {
 	*x = Flake{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2266,7 +2349,7 @@ func (x *Flake) String() string {
 func (*Flake) ProtoMessage() {}
 
 func (x *Flake) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[17]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2279,7 +2362,7 @@ func (x *Flake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flake.ProtoReflect.Descriptor instead.
 func (*Flake) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{17}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Flake) GetFrom() isFlake_From {
@@ -2399,7 +2482,7 @@ type MicrovmConfig struct {
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2494,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[18]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2507,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{18}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -2544,7 +2627,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2556,7 +2639,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[19]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2569,7 +2652,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{19}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -2650,7 +2733,7 @@ type VMSpec struct {
 
 func (x *VMSpec) Reset() {
 	*x = VMSpec{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2662,7 +2745,7 @@ func (x *VMSpec) String() string {
 func (*VMSpec) ProtoMessage() {}
 
 func (x *VMSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[20]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2675,7 +2758,7 @@ func (x *VMSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMSpec.ProtoReflect.Descriptor instead.
 func (*VMSpec) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{20}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *VMSpec) GetHypervisor() Hypervisor {
@@ -2932,7 +3015,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3027,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[21]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3040,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{21}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2986,7 +3069,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3081,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3094,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Device) GetAddress() string {
@@ -3049,7 +3132,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3144,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3157,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -3134,7 +3217,7 @@ type VolumeHold struct {
 
 func (x *VolumeHold) Reset() {
 	*x = VolumeHold{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3146,7 +3229,7 @@ func (x *VolumeHold) String() string {
 func (*VolumeHold) ProtoMessage() {}
 
 func (x *VolumeHold) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3159,7 +3242,7 @@ func (x *VolumeHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHold.ProtoReflect.Descriptor instead.
 func (*VolumeHold) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *VolumeHold) GetVolume() string {
@@ -3222,7 +3305,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3234,7 +3317,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3247,7 +3330,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -3387,7 +3470,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3399,7 +3482,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3412,7 +3495,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 // AgentProbe asks the agent in the guest. Only under QEMU.
@@ -3424,7 +3507,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3519,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3532,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 // CommandProbe runs a command in the guest. The public API describes its limits and defaults, which are Docker's.
@@ -3462,7 +3545,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3474,7 +3557,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3487,7 +3570,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -3510,7 +3593,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3522,7 +3605,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3535,7 +3618,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -3568,7 +3651,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3580,7 +3663,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3593,7 +3676,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3636,7 +3719,7 @@ type BootReport struct {
 
 func (x *BootReport) Reset() {
 	*x = BootReport{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +3731,7 @@ func (x *BootReport) String() string {
 func (*BootReport) ProtoMessage() {}
 
 func (x *BootReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +3744,7 @@ func (x *BootReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootReport.ProtoReflect.Descriptor instead.
 func (*BootReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *BootReport) GetState() BootState {
@@ -3702,7 +3785,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +3797,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3727,7 +3810,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Interface) GetNetwork() string {
@@ -3793,7 +3876,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3805,7 +3888,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3818,7 +3901,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3847,7 +3930,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3859,7 +3942,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3872,7 +3955,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -3906,7 +3989,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +4001,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +4014,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -3986,7 +4069,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3998,7 +4081,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4011,7 +4094,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PortConflict) GetVmUid() string {
@@ -4060,7 +4143,7 @@ type HostPort struct {
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4155,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4168,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -4119,7 +4202,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4131,7 +4214,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4144,7 +4227,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -4207,7 +4290,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4219,7 +4302,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4232,7 +4315,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -4297,7 +4380,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4392,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4405,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -4404,7 +4487,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4416,7 +4499,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4429,7 +4512,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -4494,7 +4577,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4506,7 +4589,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4519,7 +4602,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -4577,7 +4660,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4672,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4685,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -4668,7 +4751,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4680,7 +4763,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4693,7 +4776,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -4889,7 +4972,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4901,7 +4984,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4914,7 +4997,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -5075,7 +5158,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5087,7 +5170,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5100,7 +5183,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -5232,7 +5315,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5244,7 +5327,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5257,7 +5340,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *VM) GetName() string {
@@ -5586,7 +5669,7 @@ type PowerOrder struct {
 
 func (x *PowerOrder) Reset() {
 	*x = PowerOrder{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5598,7 +5681,7 @@ func (x *PowerOrder) String() string {
 func (*PowerOrder) ProtoMessage() {}
 
 func (x *PowerOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5611,7 +5694,7 @@ func (x *PowerOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerOrder.ProtoReflect.Descriptor instead.
 func (*PowerOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PowerOrder) GetRevision() uint64 {
@@ -5654,7 +5737,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5666,7 +5749,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5679,7 +5762,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -5710,7 +5793,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5722,7 +5805,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5735,7 +5818,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -5779,7 +5862,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5791,7 +5874,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5804,7 +5887,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -5841,7 +5924,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5853,7 +5936,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5866,7 +5949,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -5921,7 +6004,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5933,7 +6016,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5946,7 +6029,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *VMDisk) GetName() string {
@@ -6065,7 +6148,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6077,7 +6160,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6090,7 +6173,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -6247,7 +6330,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6259,7 +6342,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6272,7 +6355,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -6313,7 +6396,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6325,7 +6408,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6338,7 +6421,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -6397,7 +6480,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6409,7 +6492,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6422,7 +6505,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -6466,7 +6549,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06initrd\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12*\n" +
 	"\x05disks\x18\x04 \x03(\v2\x14.blixard.log.v1.DiskR\x05disks\x122\n" +
-	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xd6\x02\n" +
+	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xf5\x02\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
 	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -6475,13 +6558,15 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x04user\x18\x04 \x01(\tR\x04user\x123\n" +
 	"\x05guest\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.GuestOptionsR\x05guest\x12\x1f\n" +
 	"\vstop_signal\x18\x05 \x01(\tR\n" +
-	"stopSignal\x12\x1a\n" +
+	"stopSignal\x12\x1d\n" +
+	"\n" +
+	"file_paths\x18< \x03(\tR\tfilePaths\x12\x1a\n" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1e\n" +
 	"\n" +
 	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xd9\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\x8d\x04\n" +
 	"\x0eContainerImage\x12\x1c\n" +
 	"\treference\x18\x01 \x01(\tR\treference\x12\x1e\n" +
 	"\n" +
@@ -6493,7 +6578,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"workingDir\x12\x12\n" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x123\n" +
 	"\x05guest\x18\xf4\x03 \x01(\v2\x1c.blixard.log.v1.GuestOptionsR\x05guest\x12\x19\n" +
-	"\bsize_mib\x18\a \x01(\x04R\asizeMib\x12\x1a\n" +
+	"\bsize_mib\x18\a \x01(\x04R\asizeMib\x122\n" +
+	"\x05files\x18< \x03(\v2\x1c.blixard.log.v1.MountedFilesR\x05files\x12\x1a\n" +
 	"\bterminal\x18\b \x01(\bR\bterminal\x12\x19\n" +
 	"\avolumes\x18\x9a\x03 \x03(\tR\avolumes\x12 \n" +
 	"\vstop_signal\x18\x9b\x03 \x01(\tR\n" +
@@ -6525,7 +6611,11 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\asysctls\x18\r \x03(\tR\asysctls\x12\x19\n" +
 	"\bcap_drop\x18\x0e \x03(\tR\acapDrop\x12\x17\n" +
 	"\acap_add\x18\x0f \x03(\tR\x06capAdd\x12*\n" +
-	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\"\xb6\x01\n" +
+	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\"a\n" +
+	"\fMountedFiles\x120\n" +
+	"\x06source\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06source\x12\x1f\n" +
+	"\vmount_point\x18\x02 \x01(\tR\n" +
+	"mountPoint\"\xb6\x01\n" +
 	"\x04Disk\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x120\n" +
 	"\x06source\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06source\x12\x19\n" +
@@ -6570,13 +6660,14 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x1f\n" +
 	"\vmount_point\x18\x04 \x01(\tR\n" +
-	"mountPoint\"o\n" +
+	"mountPoint\"\x83\x01\n" +
 	"\x05Share\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1f\n" +
 	"\vmount_point\x18\x03 \x01(\tR\n" +
 	"mountPoint\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\"\x82\x01\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x12\n" +
+	"\x04user\x18< \x01(\tR\x04user\"\x82\x01\n" +
 	"\vNixosModule\x12\x18\n" +
 	"\x06inline\x18\x01 \x01(\tH\x00R\x06inline\x12.\n" +
 	"\x04file\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactH\x00R\x04file\x12\x1f\n" +
@@ -7095,7 +7186,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -7114,181 +7205,184 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*Program)(nil),               // 14: blixard.log.v1.Program
 	(*ContainerImage)(nil),        // 15: blixard.log.v1.ContainerImage
 	(*GuestOptions)(nil),          // 16: blixard.log.v1.GuestOptions
-	(*Disk)(nil),                  // 17: blixard.log.v1.Disk
-	(*Process)(nil),               // 18: blixard.log.v1.Process
-	(*Nixos)(nil),                 // 19: blixard.log.v1.Nixos
-	(*Network)(nil),               // 20: blixard.log.v1.Network
-	(*Tap)(nil),                   // 21: blixard.log.v1.Tap
-	(*UserNetwork)(nil),           // 22: blixard.log.v1.UserNetwork
-	(*Volume)(nil),                // 23: blixard.log.v1.Volume
-	(*RootVolume)(nil),            // 24: blixard.log.v1.RootVolume
-	(*DataVolume)(nil),            // 25: blixard.log.v1.DataVolume
-	(*Share)(nil),                 // 26: blixard.log.v1.Share
-	(*NixosModule)(nil),           // 27: blixard.log.v1.NixosModule
-	(*Kernel)(nil),                // 28: blixard.log.v1.Kernel
-	(*Flake)(nil),                 // 29: blixard.log.v1.Flake
-	(*MicrovmConfig)(nil),         // 30: blixard.log.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),         // 31: blixard.log.v1.MicrovmVolume
-	(*VMSpec)(nil),                // 32: blixard.log.v1.VMSpec
-	(*DeviceRequest)(nil),         // 33: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 34: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 35: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 36: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 37: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 38: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 39: blixard.log.v1.AgentProbe
-	(*CommandProbe)(nil),          // 40: blixard.log.v1.CommandProbe
-	(*TCPProbe)(nil),              // 41: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 42: blixard.log.v1.HTTPProbe
-	(*BootReport)(nil),            // 43: blixard.log.v1.BootReport
-	(*Interface)(nil),             // 44: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 45: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 46: blixard.log.v1.DiskLimit
-	(*PortForward)(nil),           // 47: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 48: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 49: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 50: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 51: blixard.log.v1.Pins
-	(*Runner)(nil),                // 52: blixard.log.v1.Runner
-	(*Generation)(nil),            // 53: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 54: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 55: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 56: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 57: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 58: blixard.log.v1.Failure
-	(*VM)(nil),                    // 59: blixard.log.v1.VM
-	(*PowerOrder)(nil),            // 60: blixard.log.v1.PowerOrder
-	(*HostLoss)(nil),              // 61: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 62: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 63: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 64: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 65: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 66: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 67: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 68: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 69: blixard.log.v1.Explanation
-	nil,                           // 70: blixard.log.v1.Program.EnvEntry
-	nil,                           // 71: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 72: blixard.log.v1.Process.EnvEntry
-	nil,                           // 73: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 74: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 75: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 76: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 77: google.protobuf.Timestamp
+	(*MountedFiles)(nil),          // 17: blixard.log.v1.MountedFiles
+	(*Disk)(nil),                  // 18: blixard.log.v1.Disk
+	(*Process)(nil),               // 19: blixard.log.v1.Process
+	(*Nixos)(nil),                 // 20: blixard.log.v1.Nixos
+	(*Network)(nil),               // 21: blixard.log.v1.Network
+	(*Tap)(nil),                   // 22: blixard.log.v1.Tap
+	(*UserNetwork)(nil),           // 23: blixard.log.v1.UserNetwork
+	(*Volume)(nil),                // 24: blixard.log.v1.Volume
+	(*RootVolume)(nil),            // 25: blixard.log.v1.RootVolume
+	(*DataVolume)(nil),            // 26: blixard.log.v1.DataVolume
+	(*Share)(nil),                 // 27: blixard.log.v1.Share
+	(*NixosModule)(nil),           // 28: blixard.log.v1.NixosModule
+	(*Kernel)(nil),                // 29: blixard.log.v1.Kernel
+	(*Flake)(nil),                 // 30: blixard.log.v1.Flake
+	(*MicrovmConfig)(nil),         // 31: blixard.log.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),         // 32: blixard.log.v1.MicrovmVolume
+	(*VMSpec)(nil),                // 33: blixard.log.v1.VMSpec
+	(*DeviceRequest)(nil),         // 34: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 35: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 36: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 37: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 38: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 39: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 40: blixard.log.v1.AgentProbe
+	(*CommandProbe)(nil),          // 41: blixard.log.v1.CommandProbe
+	(*TCPProbe)(nil),              // 42: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 43: blixard.log.v1.HTTPProbe
+	(*BootReport)(nil),            // 44: blixard.log.v1.BootReport
+	(*Interface)(nil),             // 45: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 46: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 47: blixard.log.v1.DiskLimit
+	(*PortForward)(nil),           // 48: blixard.log.v1.PortForward
+	(*PortConflict)(nil),          // 49: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 50: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 51: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 52: blixard.log.v1.Pins
+	(*Runner)(nil),                // 53: blixard.log.v1.Runner
+	(*Generation)(nil),            // 54: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 55: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 56: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 57: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 58: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 59: blixard.log.v1.Failure
+	(*VM)(nil),                    // 60: blixard.log.v1.VM
+	(*PowerOrder)(nil),            // 61: blixard.log.v1.PowerOrder
+	(*HostLoss)(nil),              // 62: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 63: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 64: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 65: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 66: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 67: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 68: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 69: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 70: blixard.log.v1.Explanation
+	nil,                           // 71: blixard.log.v1.Program.EnvEntry
+	nil,                           // 72: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 73: blixard.log.v1.Process.EnvEntry
+	nil,                           // 74: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 75: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 76: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 77: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 78: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
 	12,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
-	17,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
+	18,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
 	14,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	70,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	71,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
 	16,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
-	71,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	72,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
 	16,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
-	12,  // 8: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	46,  // 9: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	72,  // 10: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
-	20,  // 11: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
-	23,  // 12: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
-	26,  // 13: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
-	27,  // 14: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
-	28,  // 15: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
-	21,  // 16: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
-	22,  // 17: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
-	24,  // 18: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
-	25,  // 19: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
-	12,  // 20: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
-	12,  // 21: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	12,  // 22: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
-	30,  // 23: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
-	0,   // 24: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	47,  // 25: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
-	31,  // 26: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
-	0,   // 27: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	13,  // 28: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	18,  // 29: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	19,  // 30: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	29,  // 31: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	15,  // 32: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
-	3,   // 33: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
-	4,   // 34: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	73,  // 35: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	74,  // 36: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
-	5,   // 37: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	37,  // 38: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	44,  // 39: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	33,  // 40: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	35,  // 41: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
-	2,   // 42: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	26,  // 43: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	46,  // 44: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	38,  // 45: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	39,  // 46: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	41,  // 47: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	42,  // 48: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	40,  // 49: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
-	9,   // 50: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	47,  // 51: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	45,  // 52: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	45,  // 53: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	10,  // 54: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 55: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 56: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	12,  // 57: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 58: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	32,  // 59: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	51,  // 60: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	52,  // 61: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	77,  // 62: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	32,  // 63: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	55,  // 64: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,   // 65: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,   // 66: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 67: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	49,  // 68: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	34,  // 69: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	43,  // 70: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
-	7,   // 71: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	77,  // 72: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 73: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	43,  // 74: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	58,  // 75: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	77,  // 76: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	32,  // 77: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	56,  // 78: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	57,  // 79: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	77,  // 80: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	51,  // 81: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	52,  // 82: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	50,  // 83: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	36,  // 84: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	54,  // 85: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	66,  // 86: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	65,  // 87: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	55,  // 88: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	63,  // 89: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	32,  // 90: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	64,  // 91: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	61,  // 92: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	62,  // 93: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	48,  // 94: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	60,  // 95: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
-	77,  // 96: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	75,  // 97: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	76,  // 98: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	55,  // 99: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	11,  // 100: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	56,  // 101: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	67,  // 102: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	77,  // 103: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	77,  // 104: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	59,  // 105: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	68,  // 106: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	107, // [107:107] is the sub-list for method output_type
-	107, // [107:107] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	17,  // 8: blixard.log.v1.ContainerImage.files:type_name -> blixard.log.v1.MountedFiles
+	12,  // 9: blixard.log.v1.MountedFiles.source:type_name -> blixard.log.v1.Artifact
+	12,  // 10: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
+	47,  // 11: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	73,  // 12: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	21,  // 13: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
+	24,  // 14: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
+	27,  // 15: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
+	28,  // 16: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
+	29,  // 17: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
+	22,  // 18: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
+	23,  // 19: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
+	25,  // 20: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
+	26,  // 21: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
+	12,  // 22: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
+	12,  // 23: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
+	12,  // 24: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
+	31,  // 25: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
+	0,   // 26: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	48,  // 27: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	32,  // 28: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
+	0,   // 29: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	13,  // 30: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	19,  // 31: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	20,  // 32: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	30,  // 33: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	15,  // 34: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	3,   // 35: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
+	4,   // 36: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
+	74,  // 37: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	75,  // 38: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	5,   // 39: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
+	38,  // 40: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	45,  // 41: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	34,  // 42: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	36,  // 43: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	2,   // 44: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
+	27,  // 45: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	47,  // 46: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	39,  // 47: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	40,  // 48: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	42,  // 49: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	43,  // 50: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	41,  // 51: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
+	9,   // 52: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
+	48,  // 53: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	46,  // 54: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	46,  // 55: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	10,  // 56: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 57: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 58: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	12,  // 59: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,   // 60: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	33,  // 61: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	52,  // 62: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	53,  // 63: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	78,  // 64: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	33,  // 65: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	56,  // 66: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,   // 67: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,   // 68: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,   // 69: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	50,  // 70: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	35,  // 71: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	44,  // 72: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	7,   // 73: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	78,  // 74: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,   // 75: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	44,  // 76: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	59,  // 77: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	78,  // 78: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	33,  // 79: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	57,  // 80: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	58,  // 81: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	78,  // 82: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	52,  // 83: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	53,  // 84: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	51,  // 85: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	37,  // 86: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	55,  // 87: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	67,  // 88: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	66,  // 89: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	56,  // 90: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	64,  // 91: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	33,  // 92: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	65,  // 93: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	62,  // 94: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	63,  // 95: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	49,  // 96: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	61,  // 97: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	78,  // 98: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	76,  // 99: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	77,  // 100: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	56,  // 101: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	11,  // 102: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	57,  // 103: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	68,  // 104: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	78,  // 105: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	78,  // 106: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	60,  // 107: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	69,  // 108: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	109, // [109:109] is the sub-list for method output_type
+	109, // [109:109] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -7296,46 +7390,46 @@ func file_blixard_log_v1_vm_proto_init() {
 	if File_blixard_log_v1_vm_proto != nil {
 		return
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[8].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[9].OneofWrappers = []any{
 		(*Network_Tap)(nil),
 		(*Network_User)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[11].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[12].OneofWrappers = []any{
 		(*Volume_Root)(nil),
 		(*Volume_Data)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[15].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[16].OneofWrappers = []any{
 		(*NixosModule_Inline)(nil),
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[17].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[18].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[20].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[21].OneofWrappers = []any{
 		(*VMSpec_Image)(nil),
 		(*VMSpec_Process)(nil),
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 		(*VMSpec_Container)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[25].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[26].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
 		(*Health_Http)(nil),
 		(*Health_Command)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[48].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[49].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   65,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-16727) + uint(16727-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-16930) + uint(16930-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -129,6 +129,9 @@ func (x *Program) sizeWire() (n int) {
 	if x.Terminal {
 		n += 1 + 1
 	}
+	for _, v := range x.FilePaths {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if x.KeepInput {
 		n += 2 + 1
 	}
@@ -155,6 +158,10 @@ func (x *Program) writeWire(b []byte, i int) int {
 	if x.KeepInput {
 		i = putBool(b, i, x.KeepInput)
 		i = putVarint(b, i, 3296)
+	}
+	for k := len(x.FilePaths) - 1; k >= 0; k-- {
+		i = putString(b, i, x.FilePaths[k])
+		i = putVarint(b, i, 482)
 	}
 	if x.Terminal {
 		i = putBool(b, i, x.Terminal)
@@ -220,6 +227,9 @@ func (x *ContainerImage) sizeWire() (n int) {
 	if x.Terminal {
 		n += 1 + 1
 	}
+	for _, v := range x.Files {
+		n += 2 + protowire.SizeBytes(v.sizeWire())
+	}
 	for _, v := range x.Volumes {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
@@ -260,6 +270,14 @@ func (x *ContainerImage) writeWire(b []byte, i int) int {
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		i = putString(b, i, x.Volumes[k])
 		i = putVarint(b, i, 3282)
+	}
+	for k := len(x.Files) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Files[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 482)
 	}
 	if x.Terminal {
 		i = putBool(b, i, x.Terminal)
@@ -427,6 +445,40 @@ func (x *GuestOptions) writeWire(b []byte, i int) int {
 	}
 	if len(x.Hostname) > 0 {
 		i = putString(b, i, x.Hostname)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *MountedFiles) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.Source != nil {
+		n += 1 + protowire.SizeBytes(x.Source.sizeWire())
+	}
+	if len(x.MountPoint) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.MountPoint))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *MountedFiles) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.MountPoint) > 0 {
+		i = putString(b, i, x.MountPoint)
+		i = putVarint(b, i, 18)
+	}
+	if x.Source != nil {
+		{
+			end := i
+			i = x.Source.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
 		i = putVarint(b, i, 10)
 	}
 	return i
@@ -841,6 +893,9 @@ func (x *Share) sizeWire() (n int) {
 	if x.ReadOnly {
 		n += 1 + 1
 	}
+	if len(x.User) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.User))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -850,6 +905,10 @@ func (x *Share) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.User) > 0 {
+		i = putString(b, i, x.User)
+		i = putVarint(b, i, 482)
+	}
 	if x.ReadOnly {
 		i = putBool(b, i, x.ReadOnly)
 		i = putVarint(b, i, 32)

@@ -1148,6 +1148,8 @@ class ContainerImage(TypedDict, total=False):
     # How much the VM can write, a multiple of 1 MiB (default 20 GiB). The host's disk fills only
     # as the VM writes.
     sizeBytes: Int64
+    # Copies of local files and directories, at most 8.
+    files: list[MountedFiles]
     # Start the program on a terminal.
     terminal: bool
     # Paths that get an unnamed volume, like the VOLUME paths of the image. An update can't change them.
@@ -1195,6 +1197,14 @@ class GuestOptions(TypedDict, total=False):
     noNewPrivileges: bool
 
 
+class MountedFiles(TypedDict, total=False):
+    """MountedFiles is a read-only copy of a local file or directory."""
+    # An EROFS file system, in which the copy has the name content. A spec file has the local path here.
+    source: ImageRef
+    # An absolute path in the guest. A new volume with the same mount point is filled with the files.
+    mountPoint: str
+
+
 class BootImage(TypedDict, total=False):
     """BootImage boots a kernel."""
     kernel: ImageRef
@@ -1238,6 +1248,8 @@ class Program(TypedDict, total=False):
     guest: GuestOptions
     # The signal that asks the program to end, such as SIGQUIT (default: SIGTERM).
     stopSignal: str
+    # The mount points of ContainerImage.files. Their disks are named files-0, files-1 and so on.
+    filePaths: list[str]
     # Start the program on a terminal.
     terminal: bool
     # Keep the input of the program open, so that one client after another can write to it. A terminal
@@ -1361,9 +1373,12 @@ class Share(TypedDict, total=False):
     tag: str
     # An absolute path on the host.
     source: str
-    # An absolute path in the guest. Only with NixOS: other guests mount the tag themselves.
+    # An absolute path in the guest. Only with NixOS or a container image: other guests mount the tag themselves.
     mountPoint: str
     readOnly: bool
+    # The user id of the caller, who must use the Unix socket of the VM's host. The share then has only that
+    # user's rights, and source can be any file or directory. Only with a container image and a mount point.
+    user: str
 
 
 class DeviceRequest(TypedDict, total=False):

@@ -1,0 +1,151 @@
+package vm
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// localMount is a file or a directory of this machine that a VM mounts.
+type localMount struct {
+	source, target  string // absolute, and source has no symbolic links
+	readOnly, isDir bool
+}
+
+// isLocalPath reports whether the source of a mount is a path, and not the name of a volume.
+func isLocalPath(source string) bool {
+	return strings.HasPrefix(source, "/") || strings.HasPrefix(source, ".")
+}
+
+// newLocalMount checks the source of a mount. As in Docker, a missing one becomes a directory.
+func newLocalMount(source, target string, readOnly bool) (localMount, error) {
+	refuse := func(why, next string) (localMount, error) {
+		return localMount{}, &failure.Failure{Code: failure.ExitUsage, What: "cannot mount " + source, Why: why, Next: next}
+	}
+	info, err := os.Stat(source)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = os.MkdirAll(source, 0o777); err == nil {
+			info, err = os.Stat(source)
+		}
+	}
+	var path string
+	if err == nil {
+		path, err = filepath.Abs(source)
+	}
+	if err == nil {
+		path, err = filepath.EvalSymlinks(path)
+	}
+	switch {
+	case err != nil:
+		return refuse(err.Error(), "")
+	case !info.IsDir() && !info.Mode().IsRegular():
+		return refuse("a VM has its own kernel, and can't use the sockets, FIFOs and devices of this machine", "connect over the network instead")
+	case path == "/" || bootspec.Within(path, []string{"/proc", "/sys", "/dev"}) && !bootspec.Within(path, []string{"/dev/shm"}):
+		return refuse("a VM has its own kernel, and can't use /proc, /sys and /dev of this machine", "mount a directory with regular files")
+	}
+	return localMount{source: path, target: target, readOnly: readOnly, isDir: info.IsDir()}, nil
+}
+
+// addLocalMounts adds local files to a draft. Read-only ones are uploaded. The others are shared if possible, and
+// otherwise become volumes.
+func addLocalMounts(s *session.Session, d *draft.VM, mounts []localMount) error {
+	var files []*blixardv1.MountedFiles
+	for i, m := range mounts {
+		if !m.readOnly {
+			share := &blixardv1.Share{Tag: fmt.Sprint("local-", i), Source: m.source, MountPoint: m.target, User: strconv.Itoa(os.Geteuid())}
+			why, err := whyNotShared(s, d, share)
+			if err == nil && why == "" {
+				d.Spec.Shares = append(d.Spec.Shares, share)
+				continue
+			}
+			if err == nil {
+				err = m.addVolume(s, d, share.Tag, why)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		// An existing volume needs the files, too: its first VM may have failed before it was filled.
+		files = append(files, &blixardv1.MountedFiles{Source: d.Refer("--volume", m.source, draft.Files), MountPoint: m.target})
+	}
+	d.Spec.GetImage().Files = append(d.Spec.GetImage().Files, files...)
+	return d.ResolveImages(s)
+}
+
+// addLocalMountsOf adds the shares and mounted files of another VM, at the paths where a draft has no mount.
+func (c *RunCmd) addLocalMountsOf(other *blixardv1.VM, d *draft.VM, readOnly bool) {
+	isFree := func(path string) bool {
+		return path != "" && !slices.ContainsFunc(d.Spec.Volumes, func(m *blixardv1.VolumeMount) bool { return m.MountPoint == path }) &&
+			!slices.ContainsFunc(c.localMounts, func(m localMount) bool { return m.target == path })
+	}
+	for _, share := range other.Spec.Shares {
+		if isFree(share.MountPoint) {
+			share.Tag, share.ReadOnly = fmt.Sprint("other-", len(d.Spec.Shares)), share.ReadOnly || readOnly
+			d.Spec.Shares = append(d.Spec.Shares, share)
+		}
+	}
+	for _, files := range other.Spec.GetImage().GetFiles() {
+		if isFree(files.MountPoint) {
+			d.Spec.GetImage().Files = append(d.Spec.GetImage().Files, files)
+		}
+	}
+}
+
+// whyNotShared returns why a VM can't have a live share, or "".
+func whyNotShared(s *session.Session, d *draft.VM, share *blixardv1.Share) (why string, err error) {
+	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
+		return "the command does not use the socket of a node on this machine", nil
+	}
+	cluster, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
+	switch {
+	case err != nil:
+		return "", err
+	case len(cluster.GetStatus().GetNodes()) > 1:
+		return "the cluster has several machines", nil
+	case d.Spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
+		return "Firecracker does not support shares", nil
+	}
+	trial := &blixardv1.VMSpec{Source: d.Spec.Source, Shares: []*blixardv1.Share{share}}
+	_, err = s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{NamePrefix: "trial-", Spec: trial, ValidateOnly: true})
+	if code := connect.CodeOf(err); code == connect.CodePermissionDenied || code == connect.CodeFailedPrecondition {
+		return failure.AsFailure(err).What, nil
+	}
+	return "", d.LocateRefusal(err)
+}
+
+// addVolume gives a draft the volume for a directory that can't be shared, and tells the user. Each run with the
+// same directory on the same machine gets the same volume.
+func (m localMount) addVolume(s *session.Session, d *draft.VM, disk, why string) error {
+	if !m.isDir {
+		return &failure.Failure{Code: failure.ExitConflict, What: "cannot share the file " + m.source, Why: why,
+			Next: "add :ro to upload a copy, or mount its directory"}
+	}
+	machine, _ := os.Hostname()
+	base := regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(filepath.Base(m.source)), "")
+	name := fmt.Sprintf("local-%.30s-%.6x", base, sha256.Sum256([]byte(machine+":"+m.source)))
+	outcome := "The volume %s has its copy from an earlier run; 'blixard volume delete %[1]s' discards that."
+	if _, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name}); connect.CodeOf(err) == connect.CodeNotFound {
+		outcome = "The directory is copied into the volume %s once. Later changes are not copied in either direction."
+	} else if err != nil {
+		return err
+	}
+	fmt.Fprintf(s.Err, "%s can't be shared: %s.\n%s\n", m.source, why, fmt.Sprintf(outcome, name))
+	d.Spec.Volumes = append(d.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: m.target})
+	return nil
+}

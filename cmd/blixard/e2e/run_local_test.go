@@ -1,0 +1,144 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+const nobody = 65534
+
+// newWorkDir returns a directory of the user 65534 with a file of that user, and with files of root that others can't use.
+func newWorkDir(t *testing.T) string {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can create the files of other users")
+	}
+	if installed, _ := filepath.Glob("/usr/lib*/*/virtiofsd"); len(installed) == 0 && !fileExists("/usr/libexec/virtiofsd") {
+		t.Skip("there is no virtiofsd")
+	}
+	dir := t.TempDir()
+	openDir(t, dir)
+	orPanic(0, os.WriteFile(dir+"/own", []byte("own\n"), 0o600))
+	orPanic(0, os.WriteFile(dir+"/secret", []byte("secret\n"), 0o660))
+	orPanic(0, os.Mkdir(dir+"/closed", 0o700))
+	orPanic(0, os.WriteFile(dir+"/program", nil, 0o755))
+	orPanic(0, syscall.Chmod(dir+"/program", 0o4755))
+	orPanic(0, os.Chown(dir+"/own", nobody, nobody))
+	orPanic(0, os.Chown(dir, nobody, nobody))
+	return dir
+}
+
+// tryRights is a script for a guest with newWorkDir as its directory. The script prints what has succeeded.
+const tryRights = `try() { name=$1; shift; "$@" >/dev/null 2>&1 && echo $name; }
+try read-own cat own; try create touch new; try mkdir mkdir -m 777 sub; try fifo mkfifo fifo
+try create-as-user setpriv --reuid 7 --regid 7 --clear-groups sh -c ': >sub/new'
+try read-secret cat secret; try enter-closed touch closed/new; try give-away chown 5 own; try change-program sh -c 'echo >>program'
+try set-uid chmod u+s new; try set-gid chmod g+s new; try device mknod disk b 8 0; try character-device mknod null c 1 3
+try create-set-uid perl -e 'sysopen F, "created", 0101, 04755 or exit 1'; true`
+
+// checkRights checks the output of tryRights, and its effects on the host.
+func checkRights(t *testing.T, dir, output string, caller uint32) {
+	t.Helper()
+	want := "read-own create mkdir fifo create-as-user"
+	if caller == 0 {
+		want += " read-secret enter-closed give-away change-program"
+	}
+	if got := strings.Join(strings.Fields(output), " "); got != want {
+		t.Errorf("the guest of user %d can: %s\nwant: %s", caller, got, want)
+	}
+	if owner := orPanic(os.Stat(dir + "/new")).Sys().(*syscall.Stat_t).Uid; owner != caller {
+		t.Errorf("a new file belongs to %d, want %d", owner, caller)
+	}
+	for _, entry := range orPanic(os.ReadDir(dir)) {
+		info := orPanic(entry.Info())
+		if unchanged := entry.Name() == "program" && info.Size() == 0; !unchanged && info.Mode()&(os.ModeSetuid|os.ModeSetgid|os.ModeDevice) != 0 {
+			t.Errorf("the guest has left %s with the mode %s", entry.Name(), info.Mode())
+		}
+	}
+}
+
+func TestRunSharesWithRightsOfCaller(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	ofRoot, dir := newWorkDir(t), newWorkDir(t)
+	c, image := upForImages(t, 1, longLease), startRegistry(t).Image("debian")
+	socket := c.Node(1).Socket()
+	c.Must("image", "pull", image)
+	as := func(user uint32, args ...string) result {
+		cmd := c.Command(t.Context(), args...)
+		cmd.Dir, cmd.Env = dir, []string{"BLIXARD_SERVER=" + socket, "BLIXARD_TIMEOUT=" + bootTimeout.String(), "HOME=" + dir}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}}
+		return runAndCapture(t, cmd, "")
+	}
+	must := func(r result) string {
+		t.Helper()
+		if r.code != 0 {
+			t.Fatal(r)
+		}
+		return r.out
+	}
+	openDir(t, bin)
+	orPanic(0, os.Chmod(c.Node(1).RunDir, 0o755))
+	orPanic(0, os.Chmod(strings.TrimPrefix(socket, "unix://"), 0o666)) // as for a member of the group blixard
+	checkRights(t, ofRoot, must(as(0, "run", "--rm", "-v", ofRoot+":/work", "-w", "/work", image, "bash", "-c", tryRights)), 0)
+	checkRights(t, dir, must(as(nobody, "run", "--rm", "-v", ".:/work", "-w", "/work", image, "bash", "-c", tryRights)), nobody)
+
+	// Only the user can name itself in a share, and the host follows no link that a guest may have created.
+	spec := fmt.Sprintf("name: a\nimage: {reference: %q}\nshares: [{tag: a, source: %s, mount_point: /a, user: '0'}]\n", image, dir)
+	putFile(t, dir+"/spec.yaml", spec)
+	for caller, r := range map[string]result{"another user": as(nobody, "vm", "create", "-f", "spec.yaml"), "a remote admin": c.RunInput(spec, "vm", "create", "-f", "-")} {
+		if r.code != failure.ExitDenied || !strings.Contains(r.err, "has the rights of the user 0") {
+			t.Errorf("%s shares with root's rights: %v", caller, r)
+		}
+	}
+	must(as(nobody, "run", "--name", "link", "-v", "./sub:/sub", image, "true"))
+	orPanic(0, os.RemoveAll(dir+"/sub"))
+	orPanic(0, os.Symlink(dir, dir+"/sub"))
+	if r := as(nobody, "start", "link"); r.code == 0 || !strings.Contains(r.err, "symbolic links") {
+		t.Errorf("a link has replaced the source: %v", r)
+	}
+
+	c.Must("user", "set-role", fmt.Sprint("local/n1/", nobody), "editor")
+	r := as(nobody, "run", "--rm", "-v", "./fresh:/work", image, "touch", "/work/file")
+	if must(r); !strings.Contains(r.err, "is copied into the volume") || fileExists(dir+"/fresh/file") {
+		t.Errorf("a user without the right reach-host: %v", r)
+	}
+}
+
+func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c, image, dir := upForImages(t, 1, longLease), startRegistry(t).Image("debian"), t.TempDir()
+	c.Add("--role", "host", "--label", "zone=b", "--disk", "102400").Start().Join(c.Node(1))
+	c.AwaitReady()
+	orPanic(0, os.Mkdir(dir+"/data", 0o755))
+	putFile(t, dir+"/data/log", "local\n")
+	putFile(t, dir+"/app.conf", "setting\n")
+	run := []string{"run", "--rm", "--require", "zone=b", "-v", dir + "/app.conf:/etc/app.conf:ro", "-v", dir + "/data:/etc/skel", image,
+		"sh", "-c", "echo guest >>/etc/skel/log; cat /etc/app.conf /etc/skel/log; ls -A /etc/skel"}
+	if r := c.Run(run...); r.out != "setting\nlocal\nguest\nlog\n" || !strings.Contains(r.err, "is copied into the volume local-data-") {
+		t.Errorf("the first run: %v", r)
+	}
+	if log := string(orPanic(os.ReadFile(dir + "/data/log"))); log != "local\n" {
+		t.Errorf("the local file has changed to %q", log)
+	}
+	putFile(t, dir+"/data/log", "later\n")
+	putFile(t, dir+"/app.conf", "changed\n")
+	if r := c.Run(run...); r.out != "changed\nlocal\nguest\nguest\nlog\n" || !strings.Contains(r.err, "from an earlier run") {
+		t.Errorf("the second run: %v", r)
+	}
+	c.Fails(failure.ExitNotRun, []string{"cannot share the file", "add :ro"}, "run", "-v", dir+"/app.conf:/etc/app.conf", image)
+
+	// A spec file has such copies, too, and a backup contains them.
+	putFile(t, dir+"/vm.yaml", fmt.Sprintf("name: a\nimage: {reference: %q, args: [sleep, '1000'], files: [{source: ./data, mount_point: /srv}]}\n", image))
+	c.Must("vm", "create", "-f", dir+"/vm.yaml")
+	c.Must("vm", "backup", "a", dir+"/a.backup")
+	c.Must("vm", "restore", dir+"/a.backup", "--name", "b")
+	c.expectOutput(`^later\n$`, "exec", "b", "cat", "/srv/log")
+}

@@ -1,0 +1,50 @@
+package vmspec
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+const maxFiles = 8
+
+// addFiles gives an image with a program a read-only disk for each of the mounted files.
+func addFiles(image *logv1.Image, files []*logv1.MountedFiles) {
+	for i, f := range files {
+		image.Disks = append(image.Disks, &logv1.Disk{Name: bootspec.FilesDisk(i), Source: f.GetSource(), ReadOnly: true})
+		image.Program.FilePaths = append(image.Program.FilePaths, f.GetMountPoint())
+	}
+}
+
+// checkFiles checks the mount points of files. A writable volume may have the same one, and is then filled with the files.
+func checkFiles(s *logv1.VMSpec) *logv1.Error {
+	const field = "spec.container.files"
+	paths := s.GetImage().GetProgram().GetFilePaths()
+	if len(paths) == 0 {
+		return nil
+	}
+	if len(paths) > maxFiles {
+		return invalidField(field, text.TooMany, len(paths), maxFiles)
+	}
+	seen := map[string]bool{}
+	for _, v := range s.Volumes {
+		seen[v.GetMountPoint()] = v.GetReadOnly()
+	}
+	for _, sh := range s.Shares {
+		seen[sh.GetMountPoint()] = true
+	}
+	for i, path := range paths {
+		name := bootspec.FilesDisk(i)
+		if !slices.ContainsFunc(s.GetImage().Disks, func(d *logv1.Disk) bool { return d.GetName() == name && d.Source != nil }) {
+			return invalidField(fmt.Sprintf("%s[%d].source", field, i), text.ProgramNeedsDisk, name)
+		}
+		seen[path] = seen[path] || bootspec.HasTmpfs(s.GetImage().Program.GetGuest().GetTmpfs(), path)
+		if err := checkMountPoint(fmt.Sprintf("%s[%d].mount_point", field, i), path, seen); err != nil {
+			return err
+		}
+	}
+	return nil
+}

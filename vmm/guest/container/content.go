@@ -1,0 +1,52 @@
+package container
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/guest/boot"
+)
+
+// ContentName is the name of a user's file or directory in its disk or share. The root of a file system can't be a file.
+const ContentName = "content"
+
+// mountContent mounts the file or directory ContentName, and creates a mount point of the same kind if necessary.
+func (m Mount) mountContent(p boot.Params) (err error) {
+	source, kind, flags := m.Share, "virtiofs", uintptr(0)
+	if m.Share == "" {
+		kind = "erofs"
+		if source, err = findDisk(p, m.Disk); err != nil {
+			return err
+		}
+	}
+	if m.ReadOnly {
+		flags = unix.MS_RDONLY
+	}
+	defer os.Remove(stagingDir)
+	if err := mountAt(source, stagingDir, kind, flags, ""); err != nil {
+		return err
+	}
+	defer unix.Unmount(stagingDir, unix.MNT_DETACH)
+	source = filepath.Join(stagingDir, ContentName)
+	content, err := os.Stat(source)
+	if err != nil {
+		return err
+	}
+	switch target, missing := os.Stat(m.Path); {
+	case errors.Is(missing, fs.ErrNotExist) && content.IsDir():
+		err = os.MkdirAll(m.Path, 0o755)
+	case errors.Is(missing, fs.ErrNotExist):
+		err = cmp.Or(os.MkdirAll(filepath.Dir(m.Path), 0o755), os.WriteFile(m.Path, nil, 0o644))
+	case missing == nil && target.IsDir() != content.IsDir():
+		err = errors.New("only one of the local path and the path in the image is a directory")
+	}
+	if err != nil {
+		return err
+	}
+	return unix.Mount(source, m.Path, "", unix.MS_BIND, "")
+}

@@ -1,0 +1,149 @@
+package shimproc
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/shim"
+)
+
+// A share with an owner gives a guest only that user's rights. The kernel enforces them:
+//
+//   - The server runs as the owner. Unless that is root, its capabilities count only in a user namespace with the owner's ids.
+//   - The mount is nodev and nosuid, and a seccomp filter rejects new devices and the set-user-ID and set-group-ID bits.
+
+// UserShareDir is the directory that the server of such a share serves. The directory is on a tmpfs of its own, because the
+// owner can't enter the directories of the VM.
+const UserShareDir = "/dev/shm/share"
+
+// ownerAttributes returns the attributes of a process that has the rights of a user, and can mount.
+func ownerAttributes(u *shim.User) *syscall.SysProcAttr {
+	attr := &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	if u.UID == 0 {
+		return attr
+	}
+	groups := []uint32{u.GID}
+	if os.Geteuid() == 0 { // another user can't change its groups
+		groups = slices.Compact(slices.Sorted(slices.Values(append(groups, u.Groups...))))
+		attr.Credential, attr.GidMappingsEnableSetgroups = &syscall.Credential{Uid: u.UID, Gid: u.GID, Groups: groups}, true
+	}
+	attr.Cloneflags, attr.UidMappings = unix.CLONE_NEWUSER, []syscall.SysProcIDMap{{ContainerID: int(u.UID), HostID: int(u.UID), Size: 1}}
+	for _, id := range groups {
+		attr.GidMappings = append(attr.GidMappings, syscall.SysProcIDMap{ContainerID: int(id), HostID: int(id), Size: 1})
+	}
+	for capability := range uintptr(unix.CAP_SETFCAP + 1) { // virtiofsd builds its sandbox with them
+		attr.AmbientCaps = append(attr.AmbientCaps, capability)
+	}
+	return attr
+}
+
+// CheckUserNamespace returns why a user other than root can't serve shares.
+func CheckUserNamespace() error {
+	cmd := exec.Command("/proc/self/nothing")
+	cmd.SysProcAttr = ownerAttributes(&shim.User{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())})
+	if err := cmd.Run(); !errors.Is(err, unix.ENOENT) { // that error comes from the exec, so all earlier steps have succeeded
+		return errors.Unwrap(err)
+	}
+	return nil
+}
+
+// runAsOwner repeats this step as the owner, and waits for its end. A process with threads can't enter a user namespace itself.
+func (s ShareMount) runAsOwner(server []string) error {
+	if os.Geteuid() == 0 { // the maps of the child are in /proc, which must belong to this PID namespace
+		if err := unshareMounts(); err != nil {
+			return err
+		}
+		if err := unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+			return os.NewSyscallError("mount /proc", err)
+		}
+	}
+	s.Socket = ""
+	cmd := &exec.Cmd{Path: shim.Self, Args: append([]string{Name}, s.Step(server...)[1:]...), Env: []string{}, Dir: "/", Stdout: os.Stdout, Stderr: os.Stderr,
+		ExtraFiles: []*os.File{os.NewFile(shareFD, "socket")}, SysProcAttr: ownerAttributes(s.Owner)}
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%s as the user %d: %w", filepath.Base(server[0]), s.Owner.UID, err)
+	}
+	return nil
+}
+
+func (s ShareMount) mountAsOwner() error {
+	if err := s.mount(); err != nil {
+		return err
+	}
+	return filterShareCalls(s.Owner.UID != 0)
+}
+
+// createMountPoint creates at on a new, read-only tmpfs, as a file or a directory like source.
+func createMountPoint(source int, at string) error {
+	var st unix.Stat_t
+	if err := unix.Fstat(source, &st); err != nil {
+		return err
+	}
+	tmpfs, kind := filepath.Dir(UserShareDir), st.Mode&unix.S_IFMT
+	if kind != unix.S_IFDIR && kind != unix.S_IFREG {
+		return errors.New("it is not a regular file or a directory")
+	}
+	if err := unix.Mount("share", tmpfs, "tmpfs", 0, ""); err != nil {
+		return os.NewSyscallError("mount "+tmpfs, err)
+	}
+	err := os.MkdirAll(filepath.Dir(at), 0o755)
+	if err == nil && kind == unix.S_IFDIR {
+		err = os.Mkdir(at, 0o755)
+	} else if err == nil {
+		err = unix.Mknod(at, unix.S_IFREG|0o644, 0)
+	}
+	return errors.Join(err, unix.Mount("", tmpfs, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
+}
+
+// modeArguments lists the system calls that set the mode of a file, with the position of that argument.
+var modeArguments = [][2]uint32{{unix.SYS_FCHMOD, 1}, {unix.SYS_FCHMODAT, 2}, {unix.SYS_FCHMODAT2, 2}, {unix.SYS_OPENAT, 3}, {unix.SYS_MKNODAT, 2}}
+
+// olderModeArguments has those that only amd64 has: open, creat, chmod and mknod.
+var olderModeArguments = map[string][][2]uint32{"amd64": {{2, 2}, {85, 1}, {90, 1}, {133, 1}}}
+
+// filterShareCalls keeps the program that this thread executes from creating devices and set-ID files. With keepIDs, a
+// change of its user or group succeeds without effect. So all users of the guest create files of the owner.
+func filterShareCalls(keepIDs bool) error {
+	const (
+		load, ifEqual, result   = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
+		ifSet                   = unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K
+		number, arch, arguments = 0, 4, 16 // offsets in struct seccomp_data
+		x32                     = 1 << 30
+		forbidden               = unix.S_ISUID | unix.S_ISGID | unix.S_IFCHR // S_IFBLK includes the last bit
+	)
+	native := map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
+	if native == 0 {
+		return fmt.Errorf("shares of users are not supported on %s", runtime.GOARCH)
+	}
+	answer := func(errno unix.Errno) unix.SockFilter {
+		return unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ERRNO | uint32(errno)}
+	}
+	allow := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ALLOW}
+	filter := []unix.SockFilter{{Code: load, K: arch}, {Code: ifEqual, K: native, Jt: 1}, answer(unix.ENOSYS),
+		{Code: load, K: number}, {Code: ifSet, K: x32, Jf: 1}, answer(unix.ENOSYS),
+		{Code: ifEqual, K: unix.SYS_OPENAT2, Jf: 1}, answer(unix.ENOSYS), // a filter can't read the modes of these two
+		{Code: ifEqual, K: unix.SYS_IO_URING_SETUP, Jf: 1}, answer(unix.ENOSYS)}
+	if keepIDs {
+		filter = append(filter, unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESUID, Jt: 1},
+			unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESGID, Jf: 1}, answer(0))
+	}
+	for _, call := range append(olderModeArguments[runtime.GOARCH], modeArguments...) {
+		filter = append(filter, unix.SockFilter{Code: ifEqual, K: call[0], Jf: 4}, unix.SockFilter{Code: load, K: arguments + 8*call[1]},
+			unix.SockFilter{Code: ifSet, K: forbidden, Jf: 1}, answer(unix.EPERM), allow)
+	}
+	filter = append(filter, allow)
+	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program))); errno != 0 {
+		return os.NewSyscallError("seccomp", errno)
+	}
+	return nil
+}

@@ -76,6 +76,9 @@ func (p packer) packFile(file, name string, info fs.FileInfo) (err error) {
 		return err
 	}
 	h.Name, h.Format, h.AccessTime, h.ChangeTime = name, tar.FormatPAX, time.Time{}, time.Time{} // only PAX has fractions of a second
+	if info.IsDir() {
+		h.Name += "/"
+	}
 	if st := info.Sys().(*syscall.Stat_t); st.Nlink > 1 && !info.IsDir() {
 		id := fileID{st.Dev, st.Ino}
 		if first, seen := p.linked[id]; seen {

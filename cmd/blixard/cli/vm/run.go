@@ -344,6 +344,9 @@ func finishVM(ctx context.Context, s *session.Session, vm *blixardv1.VM, stop bo
 		condition = session.VMDeleted
 	}
 	_, err := s.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: vm.GetName(), Uid: vm.GetUid(), Condition: condition})
+	if gone := err == nil || connect.CodeOf(err) == connect.CodeNotFound; gone && condition == session.VMDeleted {
+		return deleteUnusedVolumes(ctx, s, unnamedVolumes(vm))
+	}
 	return err
 }
 

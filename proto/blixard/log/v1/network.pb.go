@@ -353,7 +353,7 @@ type FloatingAddress struct {
 	NodeId uint64 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// A host has probed the address, and no machine has answered. Until then, the holder only probes.
 	Verified bool `protobuf:"varint,4,opt,name=verified,proto3" json:"verified,omitempty"`
-	// The MAC address of the machine that has answered that probe. No host takes the address.
+	// The MAC address of the machine that has answered that probe, or the host that owns the address. No host takes it.
 	UsedBy     string                 `protobuf:"bytes,5,opt,name=used_by,json=usedBy,proto3" json:"used_by,omitempty"`
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// When node_id last changed.

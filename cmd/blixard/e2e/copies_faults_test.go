@@ -233,6 +233,14 @@ func copiesOf(s *blixardv1.VMStatus) (all []*blixardv1.VolumeCopy) {
 func (d *database) awaitRest() {
 	d.t.Helper()
 	d.AwaitReady()
+	for _, n := range d.nodes { // a host whose lease has ended in a short partition is shown as ready until its fence
+		d.poll("the lease of "+n.Name, func() error {
+			if has, _ := metricValue(n.scrapeMetrics(), "blixard_host_lease_granted"); has != 1 {
+				return errors.New("the host has none")
+			}
+			return nil
+		})
+	}
 	d.awaitCommits()
 	status := d.awaitStatus("two current copies", func(s *blixardv1.VMStatus) bool {
 		return s.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING && s.SurvivesHostLoss && len(copiesOf(s)) == 4 &&

@@ -38,7 +38,7 @@ func TestPlainHTTPRequestsGetMatchingStatus(t *testing.T) {
 		{blixardv1connect.VMServiceGetVMProcedure, `{"name":"a"}`, 200, `"name":"a"`},
 		{blixardv1connect.VMServiceGetVMProcedure, `{"name":"b"}`, 404, `"not_found"`},
 		{blixardv1connect.VMServiceGetVMProcedure, `{"nome":"b"}`, 400, `nome`},
-		{blixardv1connect.VMServiceGetVMProcedure, `{"name":"../etc"}`, 400, `lower-case`},
+		{blixardv1connect.VMServiceGetVMProcedure, `{"name":"../etc"}`, 400, `not a valid name`},
 		{blixardv1connect.VMServiceGetVMProcedure, `{"name":`, 400, ``},
 		{blixardv1connect.VMServiceGetVMProcedure, ``, 400, `empty`},
 		{blixardv1connect.VMServiceCreateVMProcedure, `{"name":"c","spec":{"vcpu":1}}`, 400, `vcpu`},

@@ -157,7 +157,7 @@ var (
 		"a VM that writes to the disk %[1]q can't start from a saved boot, because its memory would not match the disk",
 		"make the disk read-only, or remove warm")
 	ShareUserInvalid = define("ShareUserInvalid",
-		"the share can't have the user %.20q", "use the number of your user id, with a container image and a mount point")
+		"the share can't have the user %[1]q", "use the number of your user id, with a container image and a mount point")
 	WarmWithShares = define("WarmWithShares",
 		"a VM with shares can't start from a saved boot, because its memory would not match the files",
 		"remove it")

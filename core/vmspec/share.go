@@ -55,7 +55,7 @@ func checkShare(at string, sh *logv1.Share, tags map[string]bool) *logv1.Error {
 func checkUserShare(at string, sh *logv1.Share) *logv1.Error {
 	id, err := strconv.ParseUint(sh.User, 10, 32)
 	if err != nil || strconv.FormatUint(id, 10) != sh.User || sh.MountPoint == "" || strings.Contains(at, "nixos") {
-		return invalidField(at+".user", text.ShareUserInvalid, sh.User)
+		return invalidField(at+".user", text.ShareUserInvalid, sh.User[:min(len(sh.User), 20)])
 	}
 	if p := sh.Source; !path.IsAbs(p) || path.Clean(p) != p || len(p) > maxHostPath || !consistsOf(p, func(r rune) bool { return r >= ' ' }) {
 		return invalidField(at+".source", text.PathInvalid, p)

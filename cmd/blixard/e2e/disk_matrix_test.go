@@ -424,11 +424,11 @@ func (m *matrix) checkCell(s storage, cell byte) error {
 	return nil
 }
 
-// recordMarks records the current marks of all disks.
-func (m *matrix) recordMarks(t *testing.T) {
+// recordMarks records the current marks of the disks of some VMs, or else of all.
+func (m *matrix) recordMarks(t *testing.T, vms ...string) {
 	t.Helper()
 	for _, s := range storages {
-		if s.vm == "" || m.isSkipped(s) {
+		if s.vm == "" || m.isSkipped(s) || len(vms) > 0 && !slices.Contains(vms, s.vm) {
 			continue
 		}
 		got, err := m.marksOn(s.vm, s.disk)
@@ -587,7 +587,7 @@ func (m *matrix) revertToSnapshot() {
 		}
 		m.Must("snapshot", "create", vm, "moment")
 		m.Must("vm", "restart", vm)
-		m.recordMarks(m.t.(*testing.T))
+		m.recordMarks(m.t.(*testing.T), vm)
 		m.Must("-y", "--timeout", "120s", "snapshot", "restore", "moment")
 		m.Must("-y", "--timeout", "60s", "snapshot", "delete", "moment")
 	}

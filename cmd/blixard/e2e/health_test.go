@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -69,10 +70,12 @@ health:
 		t.Errorf("events:\n%s", out)
 	}
 	// The reason for the restart stays visible while the VM runs again.
-	c.Await("web", 60*time.Second, "runs again", phaseIs(logv1.Phase_PHASE_RUNNING))
-	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Restarted ") || !strings.Contains(out, "Unhealthy: the health check failed") {
-		t.Errorf("vm get:\n%s", out)
-	}
+	c.Eventually(60*time.Second, "web runs again", func() error { // only until its next two probes
+		if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Restarted ") || !strings.Contains(out, "Unhealthy: the health check failed") {
+			return errors.New(out)
+		}
+		return nil
+	})
 
 	// With the policy never, an unhealthy VM is reported but not restarted.
 	if r := c.RunInput(spec("never"), "vm", "update", "-f", "-", "--no-wait"); r.code != 0 {

@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -13,13 +15,17 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 	c := startCluster(t, 2)
 	for _, name := range []string{"a", "b"} {
 		c.Must("vm", "create", name, "--on-host-loss", "replace", "--process", "--", "/bin/sleep", "1000")
+	}
+	for i, name := range []string{"a", "b", "c", "d"} {
 		c.Must("volume", "create", name, "--size", "1")
-		c.Must("image", "push", map[string]string{"a": "doc.go", "b": "main_test.go"}[name], name)
-		c.Must("network", "create", name, map[string]string{"a": "10.1.0.0/24", "b": "10.2.0.0/24"}[name])
+		file := filepath.Join(t.TempDir(), name)
+		putFile(t, file, name)
+		c.Must("image", "push", file, name)
+		c.Must("network", "create", name, fmt.Sprintf("10.%d.0.0/24", i+1))
 	}
 	tested := map[string]bool{
 		// These commands only read, or need other kinds of VMs.
-		"vm top": true, "node top": true, "vm build": true, "snapshot delete": true, "disk delete": true,
+		"vm top": true, "node top": true, "vm build": true, "snapshot delete": true, "disk delete": true, "volume inspect": true,
 		"node label": true, "network allow": true, // take one name, and several labels or ports
 		"address add": true, "address delete": true, // need hosts with a LAN
 		"vm run": true, "vm exec": true, // the words of a command
@@ -28,6 +34,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},
 		{"node cordon", "n1 n2"}, {"node uncordon", "n1 n2"}, {"node drain --no-wait", "n1 n2"}, {"node restore", "n1 n2"},
 		{"vm delete", "a b"}, {"volume delete", "a b"}, {"network delete", "a b"}, {"image delete", "a b"},
+		{"volume rm", "c d"}, {"network rm", "c d"}, {"image rm", "c d"},
 	} {
 		words := strings.Fields(step.command)
 		tested[strings.Join(words[:2], " ")] = true

@@ -363,7 +363,7 @@ func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
 		d.fillMessage(c.Guest.ProtoReflect())
 	}
 	if d.IntN(2) == 0 {
-		c.Files = []*logv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/data", "/etc/app")}}
+		c.Files = []*logv1.MountedFiles{{Source: File(FileName(0)), MountPoint: chance.Pick(d.Rand, "/site", "/etc/app")}}
 	}
 	for _, sh := range s.Shares {
 		sh.MountPoint, sh.User = "/work", chance.Pick(d.Rand, "", "1000")

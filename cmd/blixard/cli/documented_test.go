@@ -82,7 +82,7 @@ func TestDocumentedCommandsParse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	root, parsed := Grammar().Node, 0
+	root, parsed, k := Grammar().Node, 0, newParser(new(rootCmd), kong.Writers(io.Discard, io.Discard))
 	for _, page := range append(pages, "../../../README.md", "../../../CONTRIBUTING.md") {
 		b, err := os.ReadFile(page)
 		if err != nil {
@@ -101,7 +101,6 @@ func TestDocumentedCommandsParse(t *testing.T) {
 					if len(args) == 0 || args[0] != "blixard" {
 						continue
 					}
-					k := newParser(new(rootCmd), kong.Writers(io.Discard, io.Discard))
 					if _, err := k.Parse(args[1:]); err != nil {
 						t.Errorf("%s: %s: %v", page, line, err)
 					}

@@ -51,11 +51,11 @@ func (p *filePacker) pack(path string) (i *erofs.Inode, err error) {
 		return nil, err
 	}
 	st := info.Sys().(*syscall.Stat_t)
-	id := [2]uint64{uint64(st.Dev), st.Ino}
+	id := [2]uint64{st.Dev, st.Ino}
 	if p.seen[id] != nil {
 		return p.seen[id], nil
 	}
-	i = &erofs.Inode{Mode: uint32(st.Mode), UID: st.Uid, GID: st.Gid, MtimeSec: max(info.ModTime().Unix(), 0), MtimeNs: uint32(info.ModTime().Nanosecond())}
+	i = &erofs.Inode{Mode: st.Mode, UID: st.Uid, GID: st.Gid, MtimeSec: max(info.ModTime().Unix(), 0), MtimeNs: uint32(info.ModTime().Nanosecond())}
 	switch info.Mode().Type() {
 	case 0:
 		f, err := os.Open(path)

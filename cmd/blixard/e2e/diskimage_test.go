@@ -6,11 +6,13 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A qcow2 source gives a disk its virtual size, as a local file or as an uploaded image. Formats
 // that would be mistaken for raw disks are rejected.
 func TestDiskSourceFormatIsDetected(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startCluster(t, 1)
 	dir := t.TempDir()

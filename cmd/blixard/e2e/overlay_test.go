@@ -28,6 +28,7 @@ func withPorts(ports ...string) (flags []string) {
 }
 
 func TestOverlayNamesAndPublishedPorts(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o := startOverlay(t, patientLease(), threeHosts...)
 	o.run(o.Node(1), "db", withPorts("80:7", "80:7/udp")...)

@@ -29,12 +29,13 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		"node label": true, "network allow": true, // take one name, and several labels or ports
 		"address add": true, "address delete": true, // need hosts with a LAN
 		"vm run": true, "vm exec": true, // the words of a command
+		"image rm": true, // prints the lines of Docker
 	}
 	for _, step := range []struct{ command, names string }{
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},
 		{"node cordon", "n1 n2"}, {"node uncordon", "n1 n2"}, {"node drain --no-wait", "n1 n2"}, {"node restore", "n1 n2"},
 		{"vm delete", "a b"}, {"volume delete", "a b"}, {"network delete", "a b"}, {"image delete", "a b"},
-		{"volume rm", "c d"}, {"network rm", "c d"}, {"image rm", "c d"},
+		{"volume rm", "c d"}, {"network rm", "c d"},
 	} {
 		words := strings.Fields(step.command)
 		tested[strings.Join(words[:2], " ")] = true

@@ -7,11 +7,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // Data on raw and qcow2 volumes survive a grow, a killed daemon and the deletion of their VM.
 // Volumes are deleted only on request.
 func TestVolumesOutliveVMs(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 3)

@@ -9,11 +9,13 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A real microVM boots once, and then starts from its saved boot, which 'vm get' shows. The saved
 // boot is deleted with the VM.
 func TestWarmVMRestartsFromSavedBoot(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -105,7 +105,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	}
 
 	c.Must("user", "set-role", fmt.Sprint("local/n1/", nobody), "editor")
-	r := as(nobody, "run", "--rm", "-v", "./fresh:/work", image, "touch", "/work/file")
+	r := as(nobody, "run", "--rm", "-v", "./fresh:/site", image, "touch", "/site/file")
 	if must(r); !strings.Contains(r.err, "is copied into the volume") || fileExists(dir+"/fresh/file") {
 		t.Errorf("a user without the right reach-host: %v", r)
 	}

@@ -87,7 +87,7 @@ func TestForgedSourcesAreDropped(t *testing.T) {
 	w.talk(forger, far)
 	to4, to6 := []string{at(near.Address, 7), at(far.Address, 7), at(internet, 7)}, []string{at(near.Address6, 7), at(far.Address6, 7), at(internet6, 7)}
 
-	forger.Run("ip addr add %s dev lo; ip addr add %s dev lo; ip addr add %s dev lo", victim.Address, victim.Address6, h2.tunnelAddress())
+	forger.Run("ip addr add %s dev lo; ip addr add %s dev lo nodad; ip addr add %s dev lo", victim.Address, victim.Address6, h2.tunnelAddress())
 	w.reachesNone(forger.Namespace, victim.Address, to4...)
 	w.reachesNone(forger.Namespace, victim.Address6, to6...)
 	w.reachesNone(forger.Namespace, h2.tunnelAddress(), to4...)
@@ -100,7 +100,7 @@ func TestForgedSourcesAreDropped(t *testing.T) {
 
 	w.reaches(w.outside, at(h1.address(), 80), "near")
 	w.reaches(w.outside, at(h1.address6(), 80), "near")
-	w.outside.Run("ip addr add %s dev lo; ip addr add %s dev lo", far.Address, far.Address6)
+	w.outside.Run("ip addr add %s dev lo; ip addr add %s dev lo nodad", far.Address, far.Address6)
 	w.reachesNone(w.outside, far.Address, at(h1.address(), 80), at(h1.address(), 22))
 	w.reachesNone(w.outside, far.Address6, at(h1.address6(), 80), at(h1.address6(), 22))
 }
@@ -164,7 +164,7 @@ func TestGuestCannotFillTablesOfItsHost(t *testing.T) {
 	w.push()
 	w.talk(greedy, modest)
 	for i := 100; i < 105; i++ {
-		greedy.Run("ip neigh flush all; ip addr add 10.210.0.%d/16 dev eth0; ip addr add fe80::%d/64 dev eth0", i, i)
+		greedy.Run("ip neigh flush all; ip addr add 10.210.0.%d/16 dev eth0; ip addr add fe80::%d/64 dev eth0 nodad", i, i)
 		for from, to := range map[string]string{fmt.Sprint("10.210.0.", i): modest.Address, fmt.Sprintf("fe80::%d", i): "fe80::1"} {
 			conn, err := greedy.Dial("udp", &net.UDPAddr{IP: net.ParseIP(from), Zone: "2"}, at(strings.Replace(to, "::1", "::1%2", 1), 7), patience)
 			w.must(err)

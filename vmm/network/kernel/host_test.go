@@ -19,8 +19,8 @@ import (
 // addBehind gives a host a second interface with a machine, which the outside tries to reach through the host.
 func (h *host) addBehind() (destinations []string) {
 	behind := netnstest.New(h.w.t)
-	h.Run("ip link add eth1 up type veth peer name eth0 netns %s; ip addr add 198.51.100.1/24 dev eth1; ip addr add 2001:db8:1::1/64 dev eth1", behind.Path())
-	behind.Run("ip link set eth0 up; ip addr add 198.51.100.2/24 dev eth0; ip addr add 2001:db8:1::2/64 dev eth0;" +
+	h.Run("ip link add eth1 up type veth peer name eth0 netns %s; ip addr add 198.51.100.1/24 dev eth1; ip addr add 2001:db8:1::1/64 dev eth1 nodad", behind.Path())
+	behind.Run("ip link set eth0 up; ip addr add 198.51.100.2/24 dev eth0; ip addr add 2001:db8:1::2/64 dev eth0 nodad;" +
 		"ip route add default via 198.51.100.1; ip route add default via 2001:db8:1::1")
 	h.w.outside.Run("ip route add 198.51.100.0/24 via %s; ip route add 2001:db8:1::/64 via %s", h.address(), h.address6())
 	h.w.serveEcho(behind, "behind", ":7")

@@ -87,7 +87,8 @@ func newWorld(t testing.TB, hosts int) *world {
 	}
 	w := &world{t: t, lan: netnstest.NewLAN(t), table: &logv1.NetworkTable{Full: true, Config: &logv1.NetworkConfig{}}}
 	w.outside = w.lan.Add(outsideNumber)
-	w.outside.Run("for a in %s %s %s %s; do ip addr add $a dev lo; done", internet, internet6, metadata, metadata6)
+	w.outside.Run("for a in %s %s; do ip addr add $a dev lo; done; for a in %s %s; do ip addr add $a dev lo nodad; done",
+		internet, metadata, internet6, metadata6)
 	for name, i := range networkNumbers {
 		w.table.Networks = append(w.table.Networks, &logv1.ClusterNetwork{Name: name, Spec: &logv1.NetworkSpec{
 			Cidr: fmt.Sprintf("10.21%d.0.0/16", i), Gateway: fmt.Sprintf("10.21%d.0.1", i), Cidr6: fmt.Sprintf("fd0b:0:0:%d::/64", i), Internal: name == "vault",
@@ -216,7 +217,8 @@ func (h *host) addGuest(name, network string, ports ...*logv1.PortForward) *gues
 func (h *host) startInstance(row *logv1.Endpoint) *guest {
 	g := &guest{Namespace: netnstest.New(h.w.t), EndpointInterface: row.Interfaces[0], row: row, host: h, tap: "blx" + row.Name}
 	h.Run("ip link add %s type veth peer name eth0 address %s mtu 1420 netns %s", g.tap, g.Mac, g.Path())
-	g.Run("ip link set eth0 up; ip addr add %s/16 dev eth0; ip addr add %s dev eth0; ip route add default via %s; ip route add default via fe80::1 dev eth0",
+	g.Run("ip link set eth0 up; ip addr add %s/16 dev eth0; ip addr add %s dev eth0 nodad; ip route add default via %s;"+
+		" ip route add default via fe80::1 dev eth0",
 		g.Address, g.Address6, h.w.network(g.Network).Gateway)
 	h.w.serveEcho(g.Namespace, row.Name, ":7")
 	h.w.must(h.client.Attach(row.Uid, []router.Attachment{{UID: row.Uid, MAC: g.Mac, Tap: g.tap}}))

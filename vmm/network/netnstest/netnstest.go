@@ -140,7 +140,7 @@ func (l LAN) Add(number int) *Namespace {
 	l.t.Helper()
 	n := New(l.t)
 	l.Run("ip link add port%d up master switch type veth peer name eth0 netns %s", number, n.Path())
-	n.Run("ip addr add %s/24 dev eth0; ip addr add %s/64 dev eth0; ip link set eth0 up", Address(number), Address6(number))
+	n.Run("ip addr add %s/24 dev eth0; ip addr add %s/64 dev eth0 nodad; ip link set eth0 up", Address(number), Address6(number))
 	return n
 }
 

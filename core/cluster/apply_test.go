@@ -36,9 +36,8 @@ type driver struct {
 
 func newDriver() *driver {
 	d := &driver{State: New(), term: 1, alive: map[string]string{}}
-	settings, _ := policy.Complete(nil)
 	d.applyNext(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{
-		ClusterId: "c", Generation: 1, Settings: settings,
+		ClusterId: "c", Generation: 1, Settings: fixtureSettings(),
 		Node: &logv1.AddNodeOp{Name: "n1", Address: "a", Server: true, Host: true, Level: 1},
 	}}})
 	return d

@@ -27,8 +27,8 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	p := placementOn(vm, node)
 	a := &logv1.Assignment{
 		Uid: vm.Uid, Name: vm.Name, Incarnation: p.Incarnation, Revision: vm.AssignmentRevision,
-		Spec: vm.Spec, Run: vm.Run && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts, Remove: isBeingRemoved(vm),
-		Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
+		Spec: vm.Spec, Run: vm.Run && !HasFinished(vm) && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts,
+		Remove: isBeingRemoved(vm), Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
 		Hypervisor: p.Hypervisor, PowerOrder: vm.PowerOrder,
 	}
 	if isStandbyOn(vm, node) {

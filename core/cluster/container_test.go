@@ -221,6 +221,7 @@ func TestVolumePathsOfImageBecomeVolumes(t *testing.T) {
 // newContainerSite returns a site with the kernel 6.1, and the image web:latest in the file 1.
 func newContainerSite(t *testing.T, volumePaths ...string) site {
 	s := newSite(t)
+	s.accept(settingsOp(fields{"LayerOvercommitMilli": 10_000}))
 	s.accept(&logv1.SetKernelOp{Kernel: &logv1.GuestKernel{Version: "6.1", Kernel: s.addFile("b"), Initrd: s.addFile("c")}})
 	s.addImage("1", &logv1.ContainerConfig{References: []string{"web:latest"}, Command: []string{"/web"}, Volumes: volumePaths})
 	return s

@@ -13,10 +13,6 @@ import (
 // Each path that a container image declares as VOLUME gets a volume when a VM is created, unless the
 // user mounts something there. These volumes are in VM.spec, and not in VM.written_spec.
 
-// imageVolumeMiB is the size of such a volume, unless the layer of the VM is smaller. A host reserves
-// the whole size of a volume.
-const imageVolumeMiB = 4 << 10
-
 // addImageVolumes attaches the volumes of its image to a new VM, and returns them. They are not
 // stored yet.
 func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *logv1.Response) {
@@ -32,7 +28,7 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 		if tx.Volume(name) != nil {
 			return nil, refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.VolumeExists, name)
 		}
-		v := tx.newVolume(name, fmt.Sprintf("%s.%d", vm.Uid, i), &logv1.VolumeSpec{SizeMib: min(imageVolumeMiB, bootspec.LayerMiB(image))})
+		v := tx.newVolume(name, fmt.Sprintf("%s.%d", vm.Uid, i), &logv1.VolumeSpec{SizeMib: min(vmspec.DefaultSparseMiB, bootspec.LayerMiB(image))})
 		vm.Volumes = append(vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: v.Uid})
 		volumes = append(volumes, v)
 	}

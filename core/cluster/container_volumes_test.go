@@ -5,11 +5,12 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
-	for layer, mib := range map[uint64]int{700: 700, 9000: imageVolumeMiB} {
+	for layer, mib := range map[uint64]int{700: 700, 30_000: vmspec.DefaultSparseMiB} {
 		s := newContainerSite(t, "/cache", "/data")
 		spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: layer})
 		spec.Shares = []*logv1.Share{{Tag: "cache", Source: "/srv", MountPoint: "/cache"}}
@@ -46,7 +47,7 @@ func TestImageVolumeBehavesLikeAnyOther(t *testing.T) {
 	name := vm.Volumes[0].Volume
 	why, _ := s.whyVolumesStay(vm)
 	wantEqual(t, why, text.ItsVolumeNotReady.With(name, text.VolumeNotMade.With("ant")))
-	wantEqual(t, s.volumesSize(vm), 200)
+	wantEqual(t, s.volumesSize(vm), 20)
 	s.executeOrders(s.ant)
 	wantFields(t, s.wantAssigned("app"), fields{"Volumes.0.Volume.Name": name})
 	s.refuse(&logv1.CreateSnapshotOp{Name: "snap", Vm: "app"}, codePrecondition, text.CannotSnapshot, "app", text.VolumeSnapshots.With(), "")

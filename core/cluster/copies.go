@@ -1,12 +1,12 @@
 package cluster
 
 import (
-	"cmp"
 	"iter"
 	"maps"
 	"slices"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -30,41 +30,19 @@ func copySite(s *State) copies.Site {
 	}
 }
 
-// usersOf returns the VM that writes a volume or nil, and reports whether an instance of any VM may have it open.
+// usersOf returns the result of copies.Writer for a volume, and reports whether an instance of any VM may have it open.
 func usersOf(s *State, v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool) {
-	s.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
-		if isInUse = isInUse || vm.Placement != nil; !readOnly {
-			writer = vm
-		}
-		return true
-	})
-	return writer, isInUse
+	return copies.Writer(s.VolumeUses(v.GetUid())), isOpenByOther(s, v, nil)
 }
 
 // groupOf returns the volumes whose copies belong beside those of v, and the VM that writes them or nil.
 func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
-	var users []*logv1.VM
-	s.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
-		users = append(users, vm)
-		return true
-	})
 	vm, _ := usersOf(s, v)
-	g := copies.NewGroup(users)
-	g.Host = cmp.Or(vm.GetPlacement().GetNodeId(), g.Host)
+	g := copySite(s).NewGroup(v, vm, s.VolumeUses)
 	if isMigrating(vm) {
 		g.Target = vm.Migration.Other.NodeId
 	}
 	g.IsRestoring = copies.IsRestoring(vm, s.Snapshot(vm.GetRestore().GetName()))
-	for _, h := range vm.GetVolumes() {
-		if o := s.VolumeByUID(h.Uid); o.GetReplication() != nil && !h.ReadOnly && !slices.Contains(g.Volumes, o) {
-			g.Volumes = append(g.Volumes, o)
-		} else if g.Host == 0 {
-			g.Host = o.GetNodeId()
-		}
-	}
-	if vm == nil {
-		g.Volumes = append(g.Volumes, v)
-	}
 	g.Candidates = func(mib uint64) iter.Seq[*logv1.Node] { return hostsForCopy(s, vm, mib) }
 	return g, vm
 }
@@ -146,10 +124,9 @@ func repairCopies(tx *tx) {
 						tx.notifyVolumeUsers(e.Volume)
 					}
 				}
-				tx.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
+				for vm := range tx.VolumeUses(v.Uid) {
 					vms = append(vms, vm.Name)
-					return true
-				})
+				}
 			}
 		}
 		slices.Sort(vms)
@@ -173,7 +150,7 @@ func storeEdit(tx *tx, e *copies.Edit) {
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		if n := tx.Node(id); n.GetHost() != nil && was[id] != is[id] {
 			n = copyNode(n)
-			if tx.accountDisk(n, is[id]-was[id]); is[id] == 0 { // the host must get its orders without this one
+			if reserve.AddDisk(n, is[id]-was[id]); is[id] == 0 { // the host must get its orders without this one
 				n.Host.Revision, n.Host.WithdrawnRevision = tx.index, tx.index
 			}
 			tx.putRecord(nodeKey(id), n)

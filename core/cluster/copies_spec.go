@@ -7,10 +7,12 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Only volumes are replicated. So each writable disk of a VM with copies is kept in a volume that the VM owns.
@@ -35,6 +37,14 @@ func ownHolds(s *State, vm *logv1.VM) (holds []*logv1.VolumeHold) {
 // ownVolumeUID returns the uid of an own volume that the current entry creates.
 func ownVolumeUID(s *State, disk string) string {
 	return fmt.Sprintf("%d-%d.disk-%s", s.meta.Generation, s.meta.Applied, disk)
+}
+
+// ownOvercommit returns the overcommit of a new own volume. The layer is the only own disk that is overcommitted.
+func ownOvercommit(s *State, spec *logv1.VMSpec, m *logv1.VolumeMount) uint32 {
+	if m.Disk == bootspec.LayerDisk && bootspec.LayerMiB(spec.GetImage()) > 0 {
+		return s.layerOvercommit()
+	}
+	return 0
 }
 
 // checkCopyCount refuses more copies than the cluster has hosts.
@@ -75,7 +85,7 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 			return nil, nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, v.Name)
 		case m.Own && v == nil:
 			v = tx.newVolume(m.Volume, ownVolumeUID(tx.State, m.Disk), &logv1.VolumeSpec{SizeMib: size, Copies: count})
-			v.Owner, v.Written = vm.Uid, old == nil || !vmspec.IsAddedBlank(vm.Spec, old, m)
+			v.Owner, v.Written, v.OvercommitMilli = vm.Uid, old == nil || !vmspec.IsAddedBlank(vm.Spec, old, m), ownOvercommit(tx.State, vm.Spec, m)
 			created = append(created, v)
 		case v != nil && !m.ReadOnly:
 			e := copySite(tx.State).Edit(v)
@@ -131,7 +141,7 @@ func growCopies(s *State, e *copies.Edit, mib uint64) *logv1.Response {
 	}
 	for _, id := range e.Grow(mib) {
 		if n := s.Node(id); n.GetHost() != nil {
-			if resp := s.checkDiskSpace(n, mib-s.Volume(v.Name).Spec.SizeMib); resp != nil {
+			if resp := s.checkDiskSpace(n, reserve.VolumeMiB(v)-reserve.VolumeMiB(s.Volume(v.Name))); resp != nil {
 				return resp
 			}
 		}

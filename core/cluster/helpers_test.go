@@ -31,6 +31,11 @@ type fixture struct {
 	t *testing.T
 }
 
+// fixtureSettings lets each volume reserve its whole size, so that tests can use round numbers.
+func fixtureSettings() *logv1.Settings {
+	return edited(policy.Defaults(), fields{"VcpuOvercommitMilli": 4000, "LayerOvercommitMilli": 1000})
+}
+
 // newFixture returns a cluster of generation 7 in term 9. The node "server" is its only voter and
 // has aKernel. The hosts are added by addHost.
 func newFixture(t *testing.T, hosts ...string) fixture {
@@ -38,7 +43,7 @@ func newFixture(t *testing.T, hosts ...string) fixture {
 	f.Reconfigure(f.index, f.term, []uint64{FirstID}, nil)
 	f.known.tampered = true // every test has the same first entries
 	f.apply(&logv1.InitOp{
-		ClusterId: "c", Generation: 7, Settings: policy.Defaults(),
+		ClusterId: "c", Generation: 7, Settings: fixtureSettings(),
 		Node: &logv1.AddNodeOp{Name: "server", Address: "server:1", Server: true, Level: Level},
 	})
 	f.apply(&logv1.AnnounceOp{Digest: aKernel.Digest, Size: aKernel.Size, NodeId: FirstID})

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text/texttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -168,7 +169,7 @@ func (d *driver) checkResponse(cmd *logv1.Command, resp *logv1.Response) string 
 			return fmt.Sprintf("the node was to be drained: %v", n)
 		}
 	case *logv1.Command_CreateVm:
-		if vm := resp.GetVm(); !vm.Run || vm.SpecGeneration != 1 || !proto.Equal(vm.WrittenSpec, op.CreateVm.Spec) {
+		if vm := resp.GetVm(); vm.Run == op.CreateVm.Stopped || vm.SpecGeneration != 1 || !proto.Equal(vm.WrittenSpec, op.CreateVm.Spec) {
 			return fmt.Sprintf("the VM was to be created as %v: %v", op.CreateVm.Spec, vm)
 		}
 	case *logv1.Command_AddNode:
@@ -243,9 +244,9 @@ func (d *driver) checkHostTotals() string {
 		return true
 	})
 	d.Volumes(func(v *logv1.ClusterVolume) bool {
-		of(v.NodeId).Allocated.DiskMib += v.Spec.SizeMib
+		of(v.NodeId).Allocated.DiskMib += reserve.VolumeMiB(v)
 		for _, c := range v.Copies {
-			of(c.NodeId).Allocated.DiskMib += c.SizeMib
+			of(c.NodeId).Allocated.DiskMib += reserve.CopyMiB(v, c.SizeMib)
 		}
 		return true
 	})

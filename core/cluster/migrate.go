@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -305,7 +306,7 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) (*schedule.Hos
 	if volumes := copySite(s).VolumesOf(vm); len(volumes) > 0 { // a host with copies needs no space for them
 		less := need
 		for _, v := range volumes {
-			less.DiskMiB -= v.Spec.SizeMib
+			less.DiskMiB -= reserve.VolumeMiB(v)
 		}
 		if h, ok := r.claimMatching(vm, less, func(h *schedule.Host) bool { return copySite(s).HasCopiesOn(vm, h.ID) && fits(h) }); ok {
 			return h, true
@@ -376,7 +377,7 @@ func (tx *tx) startLiveMigration(old *logv1.VM, to *logv1.Node, op *logv1.Migrat
 	if op.ValidateOnly {
 		return vm
 	}
-	accountPlacement(target, o, +1)
+	reserve.Add(target, o)
 	tx.sendVolumes(vm, target)
 	target.Host.Revision = tx.index
 	tx.putRecord(nodeKey(to.Id), target)
@@ -467,7 +468,7 @@ func (tx *tx) abortMigration(vm *logv1.VM, own *logv1.Node, why string) {
 // node are modified, and the caller must store node.
 func (tx *tx) releaseStandby(vm *logv1.VM, node *logv1.Node, why string) {
 	m := clone(vm.Migration)
-	accountPlacement(node, m.Other, -1)
+	reserve.Remove(node, m.Other)
 	m.Other, m.EndTime = nil, tx.wallTime()
 	if m.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED {
 		m.State, m.Message = logv1.MigrationState_MIGRATION_STATE_DONE, ""

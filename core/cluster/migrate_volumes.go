@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -48,7 +49,7 @@ func (s *State) copiesOf(node uint64) (list []*logv1.ClusterVolume) {
 func copyOrder(s *State, v *logv1.ClusterVolume, c *logv1.VolumeCopy) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
 		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: copies.OrderedMiB(v, c), Remove: c.Removing, Copy: c.Copy, Arriving: c.Arriving,
-		Made: c.Mirror.GetMade(), Replication: replicationOrder(s, v, c.NodeId),
+		Made: c.Mirror.GetMade(), OvercommitMilli: v.OvercommitMilli, Replication: replicationOrder(s, v, c.NodeId),
 	}
 }
 
@@ -77,7 +78,7 @@ func (tx *tx) removeCopies(v *logv1.ClusterVolume) {
 func (tx *tx) dropCopy(v *logv1.ClusterVolume, host *logv1.Node, id uint64) {
 	v = clone(v)
 	if host != nil {
-		tx.accountDisk(host, -int64(copies.On(v, id).SizeMib))
+		reserve.AddDisk(host, -int64(reserve.CopyMiB(v, copies.On(v, id).SizeMib)))
 	}
 	v.Copies = slices.DeleteFunc(v.Copies, func(c *logv1.VolumeCopy) bool { return c.NodeId == id })
 	tx.retryPending()
@@ -147,8 +148,8 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 			return text.VolumeGone.With(m.Volume), ""
 		case m.ReadOnly:
 			return text.ReadOnlyVolumeStays.With(v.Name, v.Node), text.OnlyWrittenVolumesMove.With()
-		case s.conflictingUser(v, vm.Uid, false) != "":
-			return text.VolumeShared.With(s.conflictingUser(v, vm.Uid, false), v.Name), text.OnlyOwnVolumesMove.With()
+		case otherUser(s, v, vm.Uid) != "":
+			return text.VolumeShared.With(otherUser(s, v, vm.Uid), v.Name), text.OnlyOwnVolumesMove.With()
 		case v.Deleting:
 			return text.ItsVolumeDeleting.With(v.Name), ""
 		case v.Status.GetPhase() != logv1.VolumePhase_VOLUME_PHASE_READY:
@@ -164,10 +165,10 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 	return "", ""
 }
 
-// volumesSize returns the total size of the volumes in a VM's spec.
+// volumesSize returns the space that a host reserves for the volumes in a VM's spec.
 func (s *State) volumesSize(vm *logv1.VM) (mib uint64) {
 	for _, m := range vm.Spec.GetVolumes() {
-		mib += s.Volume(m.Volume).GetSpec().GetSizeMib()
+		mib += reserve.VolumeMiB(s.Volume(m.Volume))
 	}
 	return mib
 }
@@ -196,7 +197,7 @@ func (tx *tx) sendVolumes(vm *logv1.VM, target *logv1.Node) {
 			continue
 		}
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: target.Id, Copy: tx.index, Arriving: true, SizeMib: v.Spec.SizeMib, OrderRevision: tx.index})
-		tx.accountDisk(target, int64(v.Spec.SizeMib))
+		reserve.AddDisk(target, int64(reserve.VolumeMiB(v)))
 		tx.putRecord(volumeKey(v.Name), v)
 	}
 }

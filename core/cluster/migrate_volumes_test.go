@@ -200,7 +200,7 @@ func TestEachStepOfAVolumeMoveHasItsOrders(t *testing.T) {
 	s := newMovingVolume(t, "data")
 	uid, previous := s.Volume("data").Uid, uint64(0)
 	order := func(o *logv1.VolumeOrder) *logv1.VolumeOrder {
-		o.Uid, o.Name, o.Format, o.SizeMib = uid, "data", formatRaw, 30
+		o.Uid, o.Name, o.Format, o.SizeMib, o.OvercommitMilli = uid, "data", formatRaw, 30, 1000
 		return o
 	}
 	for _, hosts := range [][2]uint64{{s.ant, s.bee}, {s.bee, s.ant}} {
@@ -284,7 +284,7 @@ func TestVolumeAdoptsMigrationThatTheBackupLacks(t *testing.T) {
 	v := s.addVolume("data", 30, "ant")
 	s.executeOrders(s.ant)
 	s.reportVolumes(s.ant, &logv1.VolumeReport{Uid: v.Uid, SizeMib: 30, Copy: 55})
-	s.wantOrders(s.ant, s.index, &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 30, Made: true, Copy: 55})
+	s.wantOrders(s.ant, s.index, &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000, Made: true, Copy: 55})
 }
 
 func TestDeletedVolumeDisappearsWithItsLastCopy(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -90,7 +91,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 		}
 	}
 	if layers := bootspec.LayerMiB(spec.GetImage()); layers > 0 && vmspec.OwnMount(spec, bootspec.LayerDisk) == nil {
-		n.DiskMiB -= layers - layers*1000/s.layerOvercommit()
+		n.DiskMiB -= layers - layers*1000/uint64(s.layerOvercommit())
 	}
 	n.DiskMiB += vmspec.PlainNixMiB(spec)
 	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), neededDevices(spec), vmspec.NeedsDiskFiles(spec)
@@ -324,7 +325,7 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Message: text.PlacedUnreported.With(node.Name),
 	}
 	vm.Placement.DiskMib -= tx.addVolumeNeeds(&schedule.Need{}, vm.Spec, vm) // volumes have their own reservations
-	accountPlacement(node, vm.Placement, +1)
+	reserve.Add(node, vm.Placement)
 	tx.bindVolumes(vm, node)
 	node.Host.Revision = tx.index
 	tx.putRecord(nodeKey(id), node)
@@ -386,21 +387,6 @@ func (s *State) asEmptyHost(node *logv1.Node, n schedule.Need) *schedule.Host {
 	s.fillTakenPorts(h, n, "")
 	s.findTakenInterfaces(h, n, "")
 	return h
-}
-
-// accountPlacement adds a placement's resources to the allocation of node, or subtracts them if sign
-// is negative.
-func accountPlacement(node *logv1.Node, p *logv1.Placement, sign int) {
-	h := node.Host
-	if h.Allocated == nil {
-		h.Allocated = &logv1.Resources{}
-	}
-	a := h.Allocated
-	if sign > 0 {
-		a.Vcpus, a.MemoryMib, a.DiskMib, h.Instances = a.Vcpus+p.Vcpus, a.MemoryMib+p.MemoryMib, a.DiskMib+p.DiskMib, h.Instances+1
-		return
-	}
-	a.Vcpus, a.MemoryMib, a.DiskMib, h.Instances = a.Vcpus-p.Vcpus, a.MemoryMib-p.MemoryMib, a.DiskMib-p.DiskMib, h.Instances-1
 }
 
 // leaseFor returns the lease class that a VM should now have on a host.
@@ -511,7 +497,7 @@ func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
 // releasePlacement ends the VM's active placement and frees its resources. A VM that is being
 // deleted is dropped, and any other becomes unplaced. The caller must store the modified node.
 func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
-	accountPlacement(node, vm.Placement, -1)
+	reserve.Remove(node, vm.Placement)
 	if vm.Placement.Leaving && node.Drain != nil {
 		node.Drain = clone(node.Drain)
 		node.Drain.Moved++
@@ -523,7 +509,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	}
 	tx.renewRemoval(vm, node)
 	vm.HostLoss = lossOf(vm, node)
-	vm.Placement = nil
+	vm.Placement, vm.Deallocated = nil, !vm.Run || HasFinished(vm)
 	if isMigratingOffline(vm) && !vm.Run {
 		tx.endOffline(vm, nil)
 	}

@@ -249,15 +249,6 @@ func TestVMIsNotPlacedBesideItsStandby(t *testing.T) {
 	s.wantHost("web", "bee")
 }
 
-func TestStoppedVMKeepsItsReservation(t *testing.T) {
-	s := webScene(t, forwardingSpec(8080))
-	s.accept(&logv1.PowerOp{Name: "web"})
-	s.observe("web", fields{"Phase": vmStopped})
-	s.wantNode("ant", fields{"Host.Allocated.Vcpus": 3, "Host.Allocated.MemoryMib": 300})
-	s.addVM("rival", edited(forwardingSpec(8080), onlyOn("ant")))
-	s.wantHost("rival", "")
-}
-
 func TestVMStaysWhenEmptierHostAppears(t *testing.T) {
 	s := newScene(t, "ant", "bee")
 	s.accept(&logv1.DrainOp{Name: "bee"})

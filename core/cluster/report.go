@@ -3,6 +3,7 @@ package cluster
 import (
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/epoch"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -98,8 +99,11 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	if o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration {
 		tx.shrinkPlacement(vm, n)
 	}
-	if current && !vm.Run && o.Phase == logv1.Phase_PHASE_STOPPED { // nothing runs, and the next start uses the newest spec
-		dropOldHolds(vm)
+	if current && !vm.Deallocated && (!vm.Run || HasFinished(vm)) &&
+		o.Phase == logv1.Phase_PHASE_STOPPED {
+		dropOldHolds(vm) // the next start uses the newest spec
+		reserve.Deallocate(vm, n)
+		tx.retryPending()
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
@@ -107,8 +111,14 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil || n.Host.Shutdown != nil {
 		tx.retryDrains() // a running VM can migrate live, and one that a shutdown has stopped can leave
 	}
+	if HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
+		st = clone(vm.Status)
+		st.Sequence, st.AssignmentRevision = o.Sequence, o.AssignmentRevision
+	}
 	if vm.Status = st; current {
-		tx.recordFinished(vm, o.Finished && !vm.Placement.Leaving)
+		if o.Finished && !vm.Placement.Leaving {
+			tx.recordFinished(n, vm)
+		}
 		tx.deleteAfterEnd(n, vm)
 	}
 	if vm.Deleting {
@@ -117,23 +127,22 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	tx.putRecord(vmKey(vm.Name), vm)
 }
 
-// recordFinished records in vm whether its current run is over. A drain doesn't move a finished VM.
-func (tx *tx) recordFinished(vm *logv1.VM, finished bool) {
-	if finished == HasFinished(vm) {
-		return
+// recordFinished records that the current run of vm is over, and orders its host not to start it again. A host
+// may forget an exit, so the VM is deallocated only after that order. The caller must store the modified n and vm.
+func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
+	if isMigrating(vm) {
+		tx.abortMigration(vm, n, text.WasStopped.With())
 	}
-	if vm.FinishedRun = 0; finished {
-		vm.FinishedRun = vm.RunGeneration
-	}
+	vm.FinishedRun, vm.AssignmentRevision, n.Host.Revision = vm.RunGeneration, tx.index, tx.index
 	tx.retryDrains()
 }
 
 // shrinkPlacement releases what only the earlier specs of a VM needed. The caller must store the
 // modified vm and n.
 func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
-	accountPlacement(n, vm.Placement, -1)
+	reserve.Remove(n, vm.Placement)
 	tx.resizePlacement(vm, nil)
-	accountPlacement(n, vm.Placement, +1)
+	reserve.Add(n, vm.Placement)
 	dropOldHolds(vm)
 	tx.retryPending()
 }

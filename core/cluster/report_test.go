@@ -79,5 +79,5 @@ func TestDeleteAfterEndCancelsMigration(t *testing.T) {
 	s.observe("web", fields{"Phase": vmStopped, "Message": "exited", "Finished": true})
 	s.wantStatus("web", vmDeleting, "Deleting", text.DeletedAfterEnd.With("exited"))
 	s.observe("web", fields{"Phase": vmStopped})
-	s.wantVM("web", fields{"Run": false, "Migration.Message": text.WasDeleted.With(), "AssignmentRevision": s.index - 1})
+	s.wantVM("web", fields{"Run": false, "Migration.Message": text.WasStopped.With(), "AssignmentRevision": s.index - 1})
 }

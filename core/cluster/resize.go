@@ -17,29 +17,6 @@ import (
 // placement reserves the larger of both sizes, because a guest can take memory back from its
 // balloon.
 
-// Memory returns how much memory a guest has, if that differs from its spec; otherwise "".
-func Memory(vm *logv1.VM) string {
-	st, want := vm.GetStatus(), vm.GetSpec().GetMemoryMib()
-	boot, has := st.GetBootedMemoryMib(), st.GetMemoryMib()
-	if boot == 0 || boot == want && has == want {
-		return ""
-	}
-	why := text.MemoryAsStarted.With(boot)
-	if has != boot && has != 0 {
-		why = text.MemoryBallooned.With(has, boot)
-	}
-	switch {
-	case has != min(want, boot) && st.GetMemoryMessage() != "":
-		why += "; " + text.MemoryTargetBut.With(min(want, boot), describe.FirstLine(st.GetMemoryMessage()))
-	case has != min(want, boot):
-		why += "; " + text.MemoryTargetPending.With(min(want, boot))
-	}
-	if want > boot {
-		why += "; " + text.MemoryAtNextStart.With(want)
-	}
-	return text.Sentence(why)
-}
-
 // generationBeforeResize returns the running generation of a VM if it differs from the newest spec
 // only in memory, vCPUs, published ports and aliases, or nil. Such a VM can migrate live, with the size that it runs with.
 func (s *State) generationBeforeResize(vm *logv1.VM) *logv1.Generation {
@@ -74,7 +51,7 @@ func (s *State) describeResize(vm *logv1.VM) string {
 		return ""
 	}
 	var list []string
-	if m := Memory(vm); m != "" {
+	if m := describe.Memory(vm); m != "" {
 		list = append(list, text.MemoryIs.With(m))
 	}
 	history := s.History(vm.Name)

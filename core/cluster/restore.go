@@ -91,7 +91,7 @@ const generationGap = 10_000
 
 // resetVMsAfterRestore cancels migrations, starts the search for disks, and advances each VM's run
 // and spec generations by generationGap. Hosts then can't mistake a new start or spec for an old
-// one. As a side effect, VMs that exited by themselves start again.
+// one. A VM that has finished stays so, because other VMs may use its resources.
 func (tx *tx) resetVMsAfterRestore() {
 	var all []*logv1.VM
 	tx.VMs("", func(vm *logv1.VM) bool {
@@ -100,6 +100,9 @@ func (tx *tx) resetVMsAfterRestore() {
 	})
 	for _, vm := range all {
 		vm = copyVM(vm)
+		if HasFinished(vm) {
+			vm.FinishedRun += generationGap
+		}
 		vm.RunGeneration += generationGap
 		vm.SpecGeneration += generationGap
 		if isMigrating(vm) {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -190,11 +191,11 @@ func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
 		}
 		if from := tx.Node(v.NodeId); from.GetHost() != nil {
 			from = copyNode(from)
-			tx.accountDisk(from, -int64(v.Spec.SizeMib))
+			reserve.AddDisk(from, -int64(reserve.VolumeMiB(v)))
 			tx.putRecord(nodeKey(from.Id), from)
 		}
 		v = clone(tx.Volume(v.Name))
-		tx.accountDisk(to, int64(v.Spec.SizeMib))
+		reserve.AddDisk(to, int64(reserve.VolumeMiB(v)))
 		v.NodeId, v.Node, v.OrderRevision = to.Id, to.Name, tx.index
 		tx.putRecord(volumeKey(v.Name), v)
 		tx.putRecord(nodeKey(to.Id), to)

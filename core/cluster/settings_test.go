@@ -44,7 +44,7 @@ func TestSettingsHaveDefaultsAndRanges(t *testing.T) {
 		"MaxVmLeaseMs":         {1000, 3_600_000, 3_600_000, "1s to 1h"},
 		"KillMs":               {5000, 5000, 60_000, "5s to 1m"},
 		"DriftPpm":             {1000, 100_000, 200_000, "0.1% to 20%"},
-		"VcpuOvercommitMilli":  {1000, 4000, 100_000, "1 to 100"},
+		"VcpuOvercommitMilli":  {1000, 16_000, 100_000, "1 to 100"},
 		"LayerOvercommitMilli": {1000, 10_000, 100_000, "1 to 100"},
 		"DedupeWindowMs":       {60_000, 600_000, 86_400_000, "1m to 24h"},
 	} {

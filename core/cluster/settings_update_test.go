@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -16,7 +15,7 @@ func settingsOp(change fields) *logv1.SetSettingsOp {
 
 func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 	s := webScene(t, statelessSpec())
-	wantProto(t, s.ignore(settingsOp(fields{"Level": Level})).GetSettings(), policy.Defaults())
+	wantProto(t, s.ignore(settingsOp(fields{"Level": Level})).GetSettings(), fixtureSettings())
 	for why, change := range map[string]fields{
 		text.LevelIsAutomatic.With(Level + 1):        {"Level": Level + 1},
 		text.LeaseBelowRenewals.With("8.999s", "3s"): {"LeaseMs": 8999},
@@ -25,7 +24,7 @@ func TestSetSettingsChangesOnlyGivenValues(t *testing.T) {
 		s.refuse(settingsOp(change), codeInvalid, text.SettingsInvalid, why)
 	}
 	change := fields{"LeaseMs": 21_000, "RenewMs": 7000}
-	wantProto(t, s.accept(settingsOp(change)).GetSettings(), edited(policy.Defaults(), change))
+	wantProto(t, s.accept(settingsOp(change)).GetSettings(), edited(fixtureSettings(), change))
 	s.wantEvents(event{"SettingsChanged", "", "", clauses(text.SettingChanged.With("renew", "7s", "3s"), text.SettingChanged.With("lease", "21s", "15s"))})
 	s.wantVM("web", fields{"Placement.LeaseMs": 21_000})
 }

@@ -211,6 +211,11 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	if resp := tx.holdVolumes(vm); resp != nil {
 		return resp
 	}
+	if vm.Run && !HasFinished(vm) { // the new policy may restart a VM that has finished
+		if resp := admitStart(tx, vm); resp != nil {
+			return resp
+		}
+	}
 	edits, own, resp := planVolumeCopies(tx, vm, old)
 	if resp != nil {
 		return resp
@@ -238,10 +243,8 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		}
 		return vmResponse(vm)
 	}
-	n := clone(tx.Node(node.Id))
-	accountPlacement(n, vm.Placement, -1)
-	tx.resizePlacement(vm, old.Placement)
-	accountPlacement(n, vm.Placement, +1)
+	tx.resizePlacement(vm, clone(vm.Placement))
+	n := reaccount(tx.State, vm)
 	tx.bindVolumes(vm, n)
 	tx.setTargetLease(vm, vm.Placement, n)
 	tx.choosePrebuildHosts(vm)
@@ -254,8 +257,10 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 // may be running, atLeast is the placement to cover too.
 func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	n, p := s.specNeed(vm.Spec), vm.Placement
-	p.Vcpus = max(vm.Spec.Vcpus, atLeast.GetVcpus())
-	p.MemoryMib = max(n.MemoryMiB, atLeast.GetMemoryMib())
+	if !vm.Deallocated {
+		p.Vcpus, p.MemoryMib = max(vm.Spec.Vcpus, atLeast.GetVcpus()), max(n.MemoryMiB, atLeast.GetMemoryMib())
+		p.Ports = unionPorts(hostPorts(vm.Spec), atLeast.GetPorts())
+	}
 	if atLeast == nil {
 		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
 	}
@@ -263,7 +268,6 @@ func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	if p.Devices = devicesForSpec(vm); atLeast != nil {
 		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
 	}
-	p.Ports = unionPorts(hostPorts(vm.Spec), atLeast.GetPorts())
 }
 
 // checkUpdateFits returns a refusal if spec would not fit on the VM's host in place of the old one.
@@ -277,7 +281,9 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 	var why []string
 	n := s.specNeed(spec)
 	s.addVolumeNeeds(&n, spec, nil)
-	s.fillPortsAndDevices(h, n, vm.Uid)
+	if s.fillPortsAndDevices(h, n, vm.Uid); vm.Deallocated { // admitStart decides about these
+		h.Used.MilliCPU, h.Used.MemoryMiB, h.Taken = 0, 0, nil
+	}
 	h.CutOff = slices.DeleteFunc(h.CutOff, func(name string) bool { return slices.Contains(s.specNeed(vm.Spec).Networks, name) })
 	for _, o := range schedule.Obstacles(nil, h, n) {
 		why = append(why, o.Text())

@@ -42,7 +42,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	}
 	vm := &logv1.VM{
 		Name: op.Name, Uid: fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index),
-		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1,
+		Spec: tx.withDefaults(spec), SpecGeneration: 1, Run: !op.Stopped, RunGeneration: 1, Deallocated: op.Stopped,
 		CreateTime: tx.wallTime(), Revision: tx.index, Restore: from, PowerOrder: command.PowerOrder(nil, tx.index, nil, op.AwaitClient),
 	}
 	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
@@ -208,6 +208,9 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	}
 	vm = copyVM(vm)
 	if op.Run {
+		if resp := admitStart(tx, vm); resp != nil {
+			return resp
+		}
 		if resp := tx.renewDisks(vm, op.NewDisks); resp != nil {
 			return resp
 		}
@@ -244,7 +247,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	}
 	switch {
 	case vm.Placement != nil:
-		tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
+		tx.putAssignment(vm, reaccount(tx.State, vm))
 		tx.retryDrains()
 	case op.Run:
 		tx.placeVM(vm)
@@ -252,6 +255,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 		if isMigratingOffline(vm) {
 			tx.endOffline(vm, nil)
 		}
+		vm.Deallocated = true
 		tx.setPhase(vm, logv1.Phase_PHASE_STOPPED, "Stopped", text.StoppedBeforePlaced.With())
 		tx.putRecord(vmKey(vm.Name), vm)
 	}

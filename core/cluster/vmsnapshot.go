@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -201,7 +202,7 @@ func (s *State) whyNoSnapshot(vm *logv1.VM) string {
 // accountSnapshot adds a snapshot's disk space times sign (+1 or -1) to the allocation of node.
 func (s *State) accountSnapshot(node *logv1.Node, p *logv1.VMSnapshot, sign int64) {
 	if node.GetHost() != nil {
-		s.accountDisk(node, sign*int64(p.DiskMib))
+		reserve.AddDisk(node, sign*int64(p.DiskMib))
 	}
 }
 
@@ -439,6 +440,9 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 		return refuse(no, text.SnapshotOfOtherSpec, vm.Name, vm.SpecGeneration, p.Name, p.SpecGeneration)
 	}
 	vm = copyVM(vm)
+	if resp := admitStart(tx, vm); resp != nil {
+		return resp
+	}
 	vm.Run = true
 	clearPause(vm)
 	vm.RunGeneration++
@@ -446,7 +450,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	if hasEnded(vm) && !vm.Placement.GetHeld() {
 		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
 	}
-	node := copyNode(tx.Node(vm.Placement.NodeId))
+	node := reaccount(tx.State, vm)
 	tx.failPendingSnapshots(node, vm)
 	tx.putAssignment(vm, node)
 	tx.addEvent("RestoreOrdered", vm.Name, p.Node, text.FromSnapshot.With(p.Name))

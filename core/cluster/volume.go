@@ -3,12 +3,15 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -28,7 +31,7 @@ import (
 // the host reports that it is gone.
 //
 // Each VM's record lists the volumes that it holds, for reading or writing. A VM holds a volume as
-// long as one of its instances may have it open.
+// long as its spec names the volume, or one of its instances may have it open.
 
 // Volume returns a volume by its name, or nil.
 func (s *State) Volume(name string) *logv1.ClusterVolume {
@@ -56,12 +59,14 @@ func (s *State) VolumesOn(node uint64, f func(*logv1.ClusterVolume) bool) {
 	})
 }
 
-// VolumeUses calls f for every VM that has a volume, until f returns false.
-func (s *State) VolumeUses(uid string, f func(vm *logv1.VM, readOnly bool) bool) {
+// VolumeUses yields every VM that holds a volume by ascending uid, and whether it only reads.
+func (s *State) VolumeUses(uid string) iter.Seq2[*logv1.VM, bool] {
 	prefix := uid + "\x00"
-	s.idx.VolumeUsers.Ascend(prefix, func(k string, readOnly bool) bool {
-		return strings.HasPrefix(k, prefix) && f(s.VMByUID(k[len(prefix):]), readOnly)
-	})
+	return func(yield func(*logv1.VM, bool) bool) {
+		s.idx.VolumeUsers.Ascend(prefix, func(k string, readOnly bool) bool {
+			return strings.HasPrefix(k, prefix) && yield(s.VMByUID(k[len(prefix):]), readOnly)
+		})
+	}
 }
 
 func volumeKey(name string) string { return volumePrefix + name }
@@ -105,12 +110,12 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 		case node.Host.GetFacts() == nil:
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeHostUnready, op.Host)
 		}
-		if resp := tx.checkDiskSpace(node, v.Spec.SizeMib); resp != nil {
+		if resp := tx.checkDiskSpace(node, reserve.VolumeMiB(v)); resp != nil {
 			return resp
 		}
 	case op.Written:
 		if node = tx.hostForVolume(v, op.Beside); node == nil {
-			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, v.Spec.SizeMib)
+			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.NoRoomForVolume, reserve.VolumeMiB(v))
 		}
 	}
 	if node != nil {
@@ -128,7 +133,7 @@ func (tx *tx) createVolume(op *logv1.CreateVolumeOp) *logv1.Response {
 func (tx *tx) newVolume(name, uid string, spec *logv1.VolumeSpec) *logv1.ClusterVolume {
 	spec.Format = max(spec.Format, logv1.VolumeFormat_VOLUME_FORMAT_RAW)
 	return &logv1.ClusterVolume{
-		Name: name, Uid: uid, Spec: spec, CreateTime: tx.wallTime(),
+		Name: name, Uid: uid, Spec: spec, CreateTime: tx.wallTime(), OvercommitMilli: tx.layerOvercommit(),
 		Status: &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_WAITING, Message: text.VolumeUnplaced.With()},
 	}
 }
@@ -143,7 +148,7 @@ func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *logv1.VMSpec) *log
 		}
 		n = s.specNeed(s.withDefaults(beside))
 	}
-	n.DiskMiB += v.Spec.SizeMib
+	n.DiskMiB += reserve.VolumeMiB(v)
 	for h := range s.emptiestFirst(n) {
 		fits := h.Used.DiskMiB+n.DiskMiB <= h.Capacity.DiskMiB
 		if beside != nil {
@@ -174,15 +179,7 @@ func (tx *tx) bindVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if v.Written {
 		v.Status.Message = text.VolumeNotArrived.With(node.Name)
 	}
-	tx.accountDisk(node, int64(v.Spec.SizeMib))
-}
-
-// accountDisk adds mib, which may be negative, to the disk allocation of node.
-func (s *State) accountDisk(node *logv1.Node, mib int64) {
-	if node.Host.Allocated == nil {
-		node.Host.Allocated = &logv1.Resources{}
-	}
-	node.Host.Allocated.DiskMib += uint64(mib)
+	reserve.AddDisk(node, int64(reserve.VolumeMiB(v)))
 }
 
 func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
@@ -216,12 +213,11 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 // notifyVolumeUsers resends the assignments of the placed VMs that hold a changed volume.
 func (tx *tx) notifyVolumeUsers(v *logv1.ClusterVolume) {
 	var list []*logv1.VM
-	tx.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
+	for vm := range tx.VolumeUses(v.Uid) {
 		if vm.Placement != nil {
 			list = append(list, vm)
 		}
-		return true
-	})
+	}
 	for _, vm := range list {
 		tx.putAssignment(copyVM(vm), copyNode(tx.Node(vm.Placement.NodeId)))
 	}
@@ -235,7 +231,7 @@ func (tx *tx) deleteVolume(op *logv1.DeleteVolumeOp) *logv1.Response {
 	if v.Deleting {
 		return volumeResponse(v)
 	}
-	if by := tx.conflictingUser(v, "", false); by != "" {
+	if by := otherUser(tx.State, v, ""); by != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeInUse, by, v.Name)
 	}
 	return volumeResponse(tx.startVolumeDeletion(v))
@@ -260,7 +256,7 @@ func (tx *tx) startVolumeDeletion(v *logv1.ClusterVolume) *logv1.ClusterVolume {
 // are gone too. If node is not nil, its allocation is reduced and the caller stores it.
 func (tx *tx) dropVolume(v *logv1.ClusterVolume, node *logv1.Node) {
 	if node != nil {
-		tx.accountDisk(node, -int64(v.Spec.SizeMib))
+		reserve.AddDisk(node, -int64(reserve.VolumeMiB(v)))
 	}
 	if len(v.Copies) > 0 {
 		v = clone(v)
@@ -278,24 +274,19 @@ func (tx *tx) forgetVolume(v *logv1.ClusterVolume) {
 	tx.retryPending()
 }
 
-// conflictingUser describes a VM that prevents the VM uid from attaching a volume, or returns "". A
-// volume has one writer, or several readers.
-func (s *State) conflictingUser(v *logv1.ClusterVolume, uid string, readOnly bool) (by string) {
-	s.VolumeUses(v.Uid, func(vm *logv1.VM, reads bool) bool {
-		if vm.Uid == uid || readOnly && reads {
-			return true
+// otherUser describes a VM other than uid that holds a volume, or returns "".
+func otherUser(s *State, v *logv1.ClusterVolume, uid string) string {
+	return describeUser(s, v.Uid, func(vm *logv1.VM, _ bool) bool { return vm.Uid != uid })
+}
+
+// describeUser describes the first VM that holds a volume and matches, or returns "".
+func describeUser(s *State, volumeUID string, matches func(vm *logv1.VM, readOnly bool) bool) string {
+	for vm, readOnly := range s.VolumeUses(volumeUID) {
+		if matches(vm, readOnly) {
+			return describe.VolumeUser(vm, volumeUID)
 		}
-		by = text.TheVM.With(vm.Name)
-		hold := vm.Volumes[slices.IndexFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid })]
-		switch {
-		case vm.Deleting:
-			by += ", " + text.StillDeletingClause.With()
-		case hold.Leaving:
-			by += ", " + text.EarlierSpecClause.With()
-		}
-		return false
-	})
-	return by
+	}
+	return ""
 }
 
 // holdVolumes sets vm.Volumes from the VM's spec, or returns a refusal. A placed VM also keeps the
@@ -316,8 +307,8 @@ func (s *State) holdVolumes(vm *logv1.VM) *logv1.Response {
 			return refuseField(field, text.VolumeDeleting, v.Name)
 		case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 			return refuseField(field, text.VolumeLost, v.Name, v.Status.Message)
-		case s.conflictingUser(v, vm.Uid, m.ReadOnly) != "":
-			return refuseField(field, text.VolumeWritten, s.conflictingUser(v, vm.Uid, m.ReadOnly), v.Name)
+		case blockingUser(s, v.Uid, vm, m.ReadOnly) != "":
+			return refuseField(field, text.VolumeWritten, blockingUser(s, v.Uid, vm, m.ReadOnly), v.Name)
 		case first != nil && v.NodeId != 0 && v.NodeId != first.NodeId && (v.Replication == nil || m.ReadOnly):
 			return refuseField(field, text.VolumesApart, first.Name, first.Node, v.Name, v.Node)
 		case v.Spec.Format == logv1.VolumeFormat_VOLUME_FORMAT_QCOW2 && !vmspec.Supports(vm.Spec, vmspec.Qcow2):
@@ -332,7 +323,7 @@ func (s *State) holdVolumes(vm *logv1.VM) *logv1.Response {
 	}
 	for _, h := range vm.Volumes {
 		covered := slices.ContainsFunc(list, func(n *logv1.VolumeHold) bool { return n.Uid == h.Uid && (!n.ReadOnly || h.ReadOnly) })
-		if vm.Placement != nil && !covered {
+		if vm.Placement != nil && !vm.Deallocated && !covered {
 			list = append(list, &logv1.VolumeHold{Volume: h.Volume, Uid: h.Uid, ReadOnly: h.ReadOnly, Leaving: true})
 		}
 	}
@@ -365,10 +356,10 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 		v := s.Volume(m.Volume)
 		switch {
 		case v == nil:
-			mib += vmspec.SizeOfOwn(spec, m) // holdVolumes refuses other mounts
+			mib += reserve.SparseMiB(vmspec.SizeOfOwn(spec, m), ownOvercommit(s, spec, m)) // holdVolumes refuses other mounts
 			continue
 		case v.NodeId == 0:
-			mib += v.Spec.SizeMib
+			mib += reserve.VolumeMiB(v)
 		case v.Replication != nil && moving != nil && !isOpenByOther(s, v, moving):
 			local := schedule.Local{What: text.VolumeNamed.With(v.Name)}
 			copy(local.Copies[:], copies.Startable(v))
@@ -387,13 +378,14 @@ func (s *State) addVolumeNeeds(n *schedule.Need, spec *logv1.VMSpec, moving *log
 	return mib
 }
 
-// isOpenByOther reports whether an instance of another VM may have a volume open.
-func isOpenByOther(s *State, v *logv1.ClusterVolume, vm *logv1.VM) (isOpen bool) {
-	s.VolumeUses(v.Uid, func(other *logv1.VM, _ bool) bool {
-		isOpen = other.Uid != vm.Uid && other.Placement != nil
-		return !isOpen
-	})
-	return isOpen
+// isOpenByOther reports whether a VM other than vm, which may be nil, holds a volume on a host.
+func isOpenByOther(s *State, v *logv1.ClusterVolume, vm *logv1.VM) bool {
+	for other := range s.VolumeUses(v.Uid) {
+		if other.Uid != vm.GetUid() && other.Placement != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // volumeConfigs returns the volumes for a VM's assignment on node. The target of a migration gets
@@ -417,7 +409,7 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 
 func volumeOrder(s *State, v *logv1.ClusterVolume) *logv1.VolumeOrder {
 	return &logv1.VolumeOrder{
-		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib,
+		Uid: v.Uid, Name: v.Name, Format: v.Spec.Format, SizeMib: v.Spec.SizeMib, OvercommitMilli: v.OvercommitMilli,
 		Remove: v.Deleting, Written: v.Written, Copy: v.Copy, Replication: replicationOrder(s, v, v.NodeId),
 		Made: v.Status.GetMade() || v.Replication.GetSearching(),
 	}
@@ -571,7 +563,7 @@ func (tx *tx) applyVolumeNews(n *logv1.Node, news *logv1.VolumeNews) {
 		if r.SizeMib > v.Spec.SizeMib && !v.Deleting && v.Replication == nil {
 			// The volume grew after the backup that the cluster was restored from. Reserve the space even if it
 			// exceeds the host's capacity.
-			tx.accountDisk(n, int64(r.SizeMib-v.Spec.SizeMib))
+			reserve.AddDisk(n, int64(reserve.CopyMiB(v, r.SizeMib)-reserve.VolumeMiB(v)))
 			tx.addEvent("VolumeGrown", "", n.Name, text.VolumeFoundLarger.With(v.Name, r.SizeMib, v.Spec.SizeMib))
 			v.Spec.SizeMib, v.OrderRevision = r.SizeMib, tx.index
 		}
@@ -654,7 +646,7 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && isImageVolume(vm, h.Volume)) {
 			continue
 		}
-		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && tx.conflictingUser(v, "", false) == "" {
+		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && otherUser(tx.State, v, "") == "" {
 			tx.startVolumeDeletion(v)
 		}
 	}

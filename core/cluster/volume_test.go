@@ -481,6 +481,7 @@ func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 	s := newSite(t)
 	v := s.addVolume("later", 20, "")
 	wantProto(t, v, &logv1.ClusterVolume{
+		OvercommitMilli: 1000,
 		Name: "later", Uid: s.newUID(), Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatRaw}, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		Status: &logv1.VolumeStatus{Phase: volumeWaiting, Message: text.VolumeUnplaced.With()},
 	})
@@ -494,10 +495,10 @@ func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 	upload := s.accept(&logv1.CreateVolumeOp{Name: "upload", Spec: &logv1.VolumeSpec{SizeMib: 40, Format: formatQcow2}, Host: "bee", Written: true}).GetVolume()
 	wantEqual(t, upload.Status.Message, text.VolumeNotArrived.With("bee"))
 	s.accept(createCmd("web", specWithVolumes("later", "data")))
-	s.wantOrders(s.bee, upload.Revision, &logv1.VolumeOrder{Uid: upload.Uid, Name: "upload", Format: formatQcow2, SizeMib: 40, Written: true})
+	s.wantOrders(s.bee, upload.Revision, &logv1.VolumeOrder{Uid: upload.Uid, Name: "upload", Format: formatQcow2, SizeMib: 40, OvercommitMilli: 1000, Written: true})
 	s.wantOrders(s.ant, s.index,
-		&logv1.VolumeOrder{Uid: data.Uid, Name: "data", Format: formatRaw, SizeMib: 30},
-		&logv1.VolumeOrder{Uid: v.Uid, Name: "later", Format: formatRaw, SizeMib: 20})
+		&logv1.VolumeOrder{Uid: data.Uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000},
+		&logv1.VolumeOrder{Uid: v.Uid, Name: "later", Format: formatRaw, SizeMib: 20, OvercommitMilli: 1000})
 	s.wantOrders(s.ant-1, 0)
 	wantList(t, listOf(func(f func(*logv1.ClusterVolume) bool) { s.VolumesOn(s.ant, f) }), data, s.Volume("later"))
 }
@@ -536,7 +537,7 @@ func TestUploadedVolumeGetsHostWithSpaceForItsVM(t *testing.T) {
 		s.addVolume("old", 30, "bee")
 		s.setFreeDisk(s.ant, 100)
 		s.setFreeDisk(s.bee, 200)
-		op := &logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: c.mib}, Written: true, Beside: c.beside}
+		op := &logv1.CreateVolumeOp{Name: "data", Spec: &logv1.VolumeSpec{SizeMib: 10 * c.mib}, Written: true, Beside: c.beside}
 		if c.host == "" {
 			s.refuse(op, codePrecondition, text.NoRoomForVolume, c.mib)
 		} else {
@@ -566,7 +567,7 @@ func TestGrownVolumeIsSentToItsHostAndItsVMs(t *testing.T) {
 	s.refuse(grow(46), codePrecondition, text.NotEnoughDisk, "ant", 15, 16)
 	wantFields(t, s.accept(grow(45)).GetVolume(), fields{"Status.Message": text.VolumeGrowing.With("ant"), "Status.SizeMib": 30})
 	s.wantEvents(event{"VolumeGrown", "", "ant", text.VolumeGrown.With("data", 30, 45)})
-	order := &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 45, Made: true}
+	order := &logv1.VolumeOrder{Uid: v.Uid, Name: "data", Format: formatRaw, SizeMib: 45, OvercommitMilli: 1000, Made: true}
 	s.wantOrders(s.ant, s.index, order)
 	for _, vm := range []string{"web", "db"} {
 		wantList(t, s.wantAssigned(vm).Volumes, &logv1.VolumeConfig{Volume: order, Disk: "vdb", ReadOnly: true, Limit: spec.Volumes[0].Limit})
@@ -583,7 +584,7 @@ func TestDeletedVolumeFreesItsSpace(t *testing.T) {
 	s.refuse(&logv1.DeleteVolumeOp{Name: "data", Uid: "7-5"}, codeNotFound, text.VolumeNotFound, "data")
 	v := s.accept(&logv1.DeleteVolumeOp{Name: "data", Uid: uid}).GetVolume()
 	wantProto(t, v.Status, &logv1.VolumeStatus{Phase: volumeDeleting, Message: text.HostIsDeletingIt.With("bee")})
-	s.wantOrders(s.bee, s.index, &logv1.VolumeOrder{Uid: uid, Name: "data", Format: formatRaw, SizeMib: 30, Remove: true})
+	s.wantOrders(s.bee, s.index, &logv1.VolumeOrder{Uid: uid, Name: "data", Format: formatRaw, SizeMib: 30, OvercommitMilli: 1000, Remove: true})
 	wantProto(t, s.ignore(&logv1.DeleteVolumeOp{Name: "data"}).GetVolume(), v)
 	s.refuse(&logv1.GrowVolumeOp{Name: "data", SizeMib: 40}, codePrecondition, text.VolumeDeleting, "data")
 	s.reportVolumes(s.bee, &logv1.VolumeReport{Uid: uid, SizeMib: 30, Error: "busy"})

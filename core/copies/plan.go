@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -209,7 +210,7 @@ func (s Site) canKeep(edits []*Edit, n *logv1.Node, rank int) bool {
 		case c.GetMirror() == nil && hasOtherFile(e.Volume, n):
 			return false
 		case c.GetMirror() == nil:
-			missing += e.Volume.Spec.SizeMib
+			missing += reserve.VolumeMiB(e.Volume)
 		case c.GetMirror().GetAbsentSince() != 0 && s.Now >= c.Mirror.AbsentSince+uint64(s.Settings.GetCopyAbsenceMs())*1e6:
 			return false
 		}
@@ -222,7 +223,7 @@ func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) (b
 	var mib uint64
 	for _, e := range edits {
 		if Wanted(e.Volume) > len(hosts) {
-			mib += e.Volume.Spec.SizeMib
+			mib += reserve.VolumeMiB(e.Volume)
 		}
 	}
 	for n := range g.Candidates(mib) {
@@ -262,7 +263,7 @@ func (e *Edit) moveCopies(hosts []uint64, target uint64) {
 	}
 	for _, id := range hosts {
 		n := s.Node(id)
-		if id == v.NodeId || len(inSet) == 0 || !responds(n) || hasOtherFile(v, n) || s.freeMiB(n) < v.Spec.SizeMib || len(v.Copies) >= maxMirrors {
+		if id == v.NodeId || len(inSet) == 0 || !responds(n) || hasOtherFile(v, n) || s.freeMiB(n) < reserve.VolumeMiB(v) || len(v.Copies) >= maxMirrors {
 			continue
 		}
 		v.Copies = append(v.Copies, &logv1.VolumeCopy{NodeId: id, Copy: s.Index, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Partial: true}})

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 
@@ -137,7 +138,7 @@ func (e *Edit) endSearch(writer *logv1.FoundCopy) {
 		return !c.Removing || c.NodeId == writer.Id.NodeId || foundOn(v, c.NodeId) != nil
 	})
 	for _, f := range found {
-		fits := e.site.freeMiB(e.site.Node(f.Id.NodeId))+uint64(Reservations(e.old)[f.Id.NodeId]) >= v.Spec.SizeMib
+		fits := e.site.freeMiB(e.site.Node(f.Id.NodeId))+uint64(Reservations(e.old)[f.Id.NodeId]) >= reserve.VolumeMiB(v)
 		if f != writer && f.Id.NodeId != writer.Id.NodeId && isOutdated(f) && fits {
 			v.Copies = append(v.Copies, &logv1.VolumeCopy{
 				NodeId: f.Id.NodeId, Copy: f.Id.Copy, SizeMib: v.Spec.SizeMib, Mirror: &logv1.Mirror{Made: true, Key: f.Key, Partial: f.Label.Partial},

@@ -1,10 +1,12 @@
 package copies
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -42,8 +44,43 @@ func hasFinished(vm *logv1.VM) bool {
 	return vm.Run && vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
 }
 
-// NewGroup returns a group without volumes, for the VMs that use one.
-func NewGroup(users []*logv1.VM) (g Group) {
+// Writer returns the VM whose volumes a volume stays beside, or nil. users yields the VMs that hold the volume, and
+// whether they only read it. A deallocated VM counts only if all are, and then a placed one is preferred.
+func Writer(users iter.Seq2[*logv1.VM, bool]) (stopped *logv1.VM) {
+	for vm, readOnly := range users {
+		switch {
+		case !vm.Deallocated && readOnly:
+			return nil
+		case !vm.Deallocated:
+			return vm
+		case !readOnly && stopped.GetPlacement() == nil:
+			stopped = vm
+		}
+	}
+	return stopped
+}
+
+// NewGroup returns the group of a volume and its Writer. uses is the argument of Writer for the volume with a uid.
+// The caller sets Target, IsRestoring and Candidates.
+func (s Site) NewGroup(v *logv1.ClusterVolume, writer *logv1.VM, uses func(uid string) iter.Seq2[*logv1.VM, bool]) (g Group) {
+	var plainHost uint64
+	for _, h := range writer.GetVolumes() {
+		switch o := s.Volume(h.Uid); {
+		case o.GetReplication() == nil || h.ReadOnly || Writer(uses(h.Uid)).GetUid() != writer.Uid:
+			plainHost = cmp.Or(plainHost, o.GetNodeId())
+		case !slices.Contains(g.Volumes, o):
+			g.Volumes = append(g.Volumes, o)
+		}
+	}
+	if writer == nil {
+		g.Volumes = append(g.Volumes, v)
+	}
+	var users []*logv1.VM
+	for _, o := range g.Volumes {
+		for vm := range uses(o.Uid) {
+			users = append(users, vm)
+		}
+	}
 	for _, vm := range users {
 		if g.IsInUse = g.IsInUse || vm.Placement != nil; Anchor(vm) != 0 && (g.Host == 0 || vm.Placement != nil) {
 			g.Host = Anchor(vm)
@@ -52,6 +89,7 @@ func NewGroup(users []*logv1.VM) (g Group) {
 	g.IsAnchored = g.Host != 0 && g.IsInUse && !slices.ContainsFunc(users, func(vm *logv1.VM) bool {
 		return vm.Searching || vm.Placement != nil && vm.Placement.NodeId != g.Host
 	})
+	g.Host = cmp.Or(writer.GetPlacement().GetNodeId(), g.Host, plainHost)
 	return g
 }
 
@@ -90,12 +128,11 @@ func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
 }
 
 // AwaitsWriter reports whether a placed VM can't start, because its host is not the writer of a replicated volume.
-// A VM that has finished waits for nothing, and its host would forget that after an order to stop.
 func (s Site) AwaitsWriter(vm *logv1.VM) bool {
 	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
 		// The next start releases a volume that the spec has dropped, so it must not wait for that volume.
 		isKept := slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid && !h.Leaving })
-		return isKept && (v.Replication.Searching || v.NodeId != vm.Placement.NodeId && !hasFinished(vm))
+		return isKept && (v.Replication.Searching || v.NodeId != vm.Placement.NodeId)
 	})
 }
 
@@ -219,8 +256,8 @@ func (s Site) whyNotBack(v *logv1.ClusterVolume, host *logv1.Node) string {
 	switch {
 	case On(v, host.Id) == nil && hasOtherFile(v, host):
 		return text.CopyBackBlocked.With(v.Name, host.Name)
-	case On(v, host.Id) == nil && s.freeMiB(host) < v.Spec.SizeMib:
-		return text.CopyBackLacksSpace.With(v.Name, host.Name, v.Spec.SizeMib)
+	case On(v, host.Id) == nil && s.freeMiB(host) < reserve.VolumeMiB(v):
+		return text.CopyBackLacksSpace.With(v.Name, host.Name, reserve.VolumeMiB(v))
 	}
 	return text.CopyBack.With(v.Name, host.Name)
 }

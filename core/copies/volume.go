@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -183,9 +184,9 @@ func (s Site) Order(v *logv1.ClusterVolume, node uint64, prefetch func() []*logv
 
 // Reservations returns the hosts that reserve space for a volume, and the MiB of each.
 func Reservations(v *logv1.ClusterVolume) map[uint64]int64 {
-	mib := map[uint64]int64{v.NodeId: int64(v.Spec.SizeMib)}
+	mib := map[uint64]int64{v.NodeId: int64(reserve.VolumeMiB(v))}
 	for _, c := range v.Copies {
-		mib[c.NodeId] += int64(c.SizeMib)
+		mib[c.NodeId] += int64(reserve.CopyMiB(v, c.SizeMib))
 	}
 	return mib
 }

@@ -194,3 +194,37 @@ func Settling(m *logv1.Meta) string {
 	}
 	return text.OrAfterConfirmOff.With(why)
 }
+
+// Memory returns how much memory a guest has, if that differs from its spec; otherwise "".
+func Memory(vm *logv1.VM) string {
+	st, want := vm.GetStatus(), vm.GetSpec().GetMemoryMib()
+	boot, has := st.GetBootedMemoryMib(), st.GetMemoryMib()
+	if boot == 0 || boot == want && has == want {
+		return ""
+	}
+	why := text.MemoryAsStarted.With(boot)
+	if has != boot && has != 0 {
+		why = text.MemoryBallooned.With(has, boot)
+	}
+	switch {
+	case has != min(want, boot) && st.GetMemoryMessage() != "":
+		why += "; " + text.MemoryTargetBut.With(min(want, boot), FirstLine(st.GetMemoryMessage()))
+	case has != min(want, boot):
+		why += "; " + text.MemoryTargetPending.With(min(want, boot))
+	}
+	if want > boot {
+		why += "; " + text.MemoryAtNextStart.With(want)
+	}
+	return text.Sentence(why)
+}
+
+// VolumeUser names a VM that holds a volume, with the reason if its spec does not explain that.
+func VolumeUser(vm *logv1.VM, volumeUID string) string {
+	switch i := slices.IndexFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == volumeUID }); {
+	case vm.Deleting:
+		return text.TheVM.With(vm.Name) + ", " + text.StillDeletingClause.With()
+	case vm.Volumes[i].Leaving:
+		return text.TheVM.With(vm.Name) + ", " + text.EarlierSpecClause.With()
+	}
+	return text.TheVM.With(vm.Name)
+}

@@ -70,7 +70,7 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 		x.countMember(old, -1)
 		x.countMember(now, +1)
 	}
-	if old.GetSpec() != now.GetSpec() || old.GetDeleting() != now.GetDeleting() {
+	if old.GetSpec() != now.GetSpec() || old.GetDeleting() != now.GetDeleting() || old.GetDeallocated() != now.GetDeallocated() {
 		x.updatePorts(old, now)
 	}
 }

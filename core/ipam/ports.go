@@ -19,8 +19,9 @@ import (
 // Published returns the ports that a VM publishes through an interface of its newest spec.
 //
 // Hosts forward them by their table, and no instance holds them. So an update or a deletion releases them at once.
+// A deallocated VM publishes none.
 func Published(vm *logv1.VM, w *logv1.Interface) []*logv1.PortForward {
-	if vm.Deleting {
+	if vm.Deleting || vm.Deallocated {
 		return nil
 	}
 	return w.Ports
@@ -30,6 +31,14 @@ func Published(vm *logv1.VM, w *logv1.Interface) []*logv1.PortForward {
 func allPublished(vm *logv1.VM) (list []*logv1.PortForward) {
 	for _, w := range vm.GetSpec().GetNetworks() {
 		list = append(list, Published(vm, w)...)
+	}
+	return list
+}
+
+// allWanted returns the ports in the spec of a VM, which may be nil.
+func allWanted(vm *logv1.VM) (list []*logv1.PortForward) {
+	for _, w := range vm.GetSpec().GetNetworks() {
+		list = append(list, w.Ports...)
 	}
 	return list
 }
@@ -122,27 +131,28 @@ const (
 )
 
 // CheckPorts returns an error if the VM can't publish the ports of its spec. old is the VM's stored record, or
-// nil. Ports that old has published are not checked again, so that they don't prevent other changes.
+// nil. The ports of old need no right. They are checked again only for a start, so that they don't prevent other changes.
 func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
-	had := allPublished(old)
-	if count, more := countPorts(allPublished(vm)), countPorts(allPublished(vm))-countPorts(had); more > 0 && rules.Lowest != 0 &&
-		(count > maxPortsOfVM || x.portCount+more > maxPortsOfCluster) {
+	had, isStart := allWanted(old), old.GetDeallocated() && !vm.Deallocated
+	count, more := countPorts(allWanted(vm)), countPorts(allPublished(vm))-countPorts(allPublished(old))
+	if rules.Lowest != 0 && (count > max(maxPortsOfVM, countPorts(had)) || more > 0 && x.portCount+more > maxPortsOfCluster) {
 		return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "", text.TooManyPorts, count, x.portCount+more, maxPortsOfVM, maxPortsOfCluster)
 	}
 	for i, w := range vm.Spec.GetNetworks() {
-		for j, p := range Published(vm, w) {
+		for j, p := range w.Ports {
+			isOld := slices.ContainsFunc(had, func(o *logv1.PortForward) bool { return sameHostPorts(o, p) })
 			field := fmt.Sprintf("%s.ports[%d]", interfaceField(i), j)
 			switch spec := rules.Network(w.GetNetwork()).GetSpec(); {
 			case spec.GetBridge() != "":
 				return errState(field, text.PortsOnBridge, w.GetNetwork())
 			case spec.GetInternal():
 				return errState(field, text.PortsOnInternal, w.GetNetwork())
-			case slices.ContainsFunc(had, func(o *logv1.PortForward) bool { return sameHostPorts(o, p) }):
+			case isOld && !isStart:
 				continue
-			case p.HostPort < rules.Lowest:
+			case !isOld && p.HostPort < rules.Lowest:
 				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, p.HostPort, rules.Lowest)
 			}
-			if o, taken := x.findOverlap(p, vm.Name); taken {
+			if o, taken := x.findOverlap(p, vm.Name); taken && !vm.Deallocated {
 				return errPublished(field, p, o)
 			}
 			if err := cmp.Or(rules.checkNodes(field, p), rules.checkAllowed(field, p)); err != nil {

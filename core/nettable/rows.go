@@ -47,7 +47,7 @@ func Stamp(old, record proto.Message, index uint64) {
 // sameEndpoint compares pointers first, because nearly every entry of the log stores a VM.
 func sameEndpoint(a, b *logv1.VM) bool {
 	if a != nil && a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments) && a.Deleting == b.Deleting && isStopped(a) == isStopped(b) &&
-		a.Placement.GetNodeId() == b.Placement.GetNodeId() {
+		a.Deallocated == b.Deallocated && a.Placement.GetNodeId() == b.Placement.GetNodeId() {
 		return true
 	}
 	return proto.Equal(endpointOf(a), endpointOf(b))

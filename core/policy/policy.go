@@ -24,7 +24,7 @@ const MaxKillMs, MaxDriftPpm = 60_000, 200_000
 func Defaults() *logv1.Settings {
 	return &logv1.Settings{
 		RenewMs: 3_000, LeaseMs: 15_000, LongLeaseMs: 3_600_000, MaxVmLeaseMs: 3_600_000, KillMs: 5_000, DriftPpm: 100_000,
-		VcpuOvercommitMilli: 4_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
+		VcpuOvercommitMilli: 16_000, LayerOvercommitMilli: 10_000, DedupeWindowMs: 600_000, Level: Level, UnprivilegedPortStart: 1024,
 		DefaultCopies: 1, CopyAbsenceMs: 600_000, CatchUpMib: 100,
 	}
 }

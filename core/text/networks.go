@@ -47,7 +47,7 @@ var (
 		"use a higher port, or ask an admin for 'blixard cluster settings set --unprivileged-port-start %[1]s'")
 	PortIsPublished = define("PortIsPublished",
 		"port %[1]s is already published by the VM %[2]s",
-		"use another port, or free the ports of that VM: 'blixard vm update %[2]s -p none'")
+		"use another port, or stop that VM: 'blixard stop %[2]s'")
 	PortLeftOut   = define("PortLeftOut", "the host %[1]s does not offer port %[2]s, because %[3]s uses it there", "")
 	PortOfNode    = define("PortOfNode", "port %[1]s is Blixard's own port on the node %[2]s", "use another port")
 	PortsMissing  = define("PortsMissing", "the request names no port", "name one, such as 5432 or 53/udp")

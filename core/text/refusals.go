@@ -239,6 +239,9 @@ var (
 	UpdateDoesNotFit   = define("UpdateDoesNotFit",
 		"the host %[1]s of the VM %[2]s can't run the new spec: it %[3]s",
 		"use a smaller spec, or free resources on this host")
+	StartDoesNotFit = define("StartDoesNotFit",
+		"the host %[1]s can't start the VM %[2]s: it %[3]s",
+		"stop another VM there, or change this one: 'blixard vm update %[2]s'")
 	UploadEnded       = define("UploadEnded", "the upload of the snapshot %[1]s has ended already", "start it again")
 	UploadHostRemoved = define("UploadHostRemoved", "the host %[1]s was removed from the cluster during the upload", "start the upload again")
 	VMChanged         = define("VMChanged", "the VM %[1]s %[2]s", "read it again ('blixard vm get %[1]s'), and repeat the change")
@@ -272,7 +275,7 @@ var (
 		"wait for the end of the deletion, or use another name")
 	VolumeWritten = define("VolumeWritten",
 		"%[1]s uses the volume %[2]s",
-		"use another volume: a volume can have one VM that writes, or several that only read")
+		"stop that VM, or use another volume: one running VM can write to a volume, or several can read it")
 	VolumesApart = define("VolumesApart",
 		"the volume %[1]s is on %[2]s, and %[3]s is on %[4]s",
 		"use another volume: all volumes of a VM must be on one host")

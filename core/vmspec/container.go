@@ -13,11 +13,13 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 )
 
+// DefaultSparseMiB is the default size of a writable layer and of a volume.
+const DefaultSparseMiB = 20 << 10
+
 const (
-	defaultLayerMiB = 20 << 10
-	minLayerMiB     = 16
-	maxReference    = 255
-	maxReferences   = 64
+	minLayerMiB   = 16
+	maxReference  = 255
+	maxReferences = 64
 )
 
 // ImageReference returns the name under which the cluster stores an image: nginx, nginx:latest
@@ -112,7 +114,7 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	}
 	size := c.GetSizeMib()
 	if size == 0 {
-		size = defaultLayerMiB
+		size = DefaultSparseMiB
 	}
 	out := shallowCopy(spec)
 	out.Source = &logv1.VMSpec_Image{Image: &logv1.Image{

@@ -175,6 +175,9 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 	if w.restartsAlways() {
 		return w.failWait("was started, and its restart policy is always", "blixard vm stop NAME")
 	}
+	if cluster.HasFinished(w.VM) { // the caller may need its ports and volumes next
+		return w.Deallocated, nil
+	}
 	return w.isObserved() && (w.inPhase(logv1.Phase_PHASE_STOPPED) || w.hasFailedPermanently()), nil
 }
 

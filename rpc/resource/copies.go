@@ -28,12 +28,10 @@ func Replication(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Replica
 	if v.Node == "" {
 		return out
 	}
-	view.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
-		if !readOnly && out.WantedCopies > 1 && !r.Searching && (writesDirectly(vm, v) || awaitsFirstStart(vm, v)) {
-			out.RestartVm = vm.Name
-		}
-		return true
-	})
+	vm := copies.Writer(view.VolumeUses(v.Uid))
+	if vm != nil && out.WantedCopies > 1 && !r.Searching && (writesDirectly(vm, v) || awaitsFirstStart(vm, v)) {
+		out.RestartVm = vm.Name
+	}
 	writer := writerCopy(view, v)
 	out.Copies = append(out.Copies, writer)
 	for _, c := range v.Copies {

@@ -103,10 +103,9 @@ func Volume(view *cluster.State, v *logv1.ClusterVolume) *blixardv1.Volume {
 		Status: &blixardv1.VolumeStatus{Phase: blixardv1.VolumePhase(st.GetPhase()), Message: text.Sentence(st.GetMessage()), Node: v.Node,
 			SizeBytes: st.GetSizeMib() * mib, Replication: Replication(view, v)},
 	}
-	view.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
+	for vm, readOnly := range view.VolumeUses(v.Uid) {
 		out.Status.Users = append(out.Status.Users, &blixardv1.VolumeUser{Vm: vm.Name, ReadOnly: readOnly})
-		return true
-	})
+	}
 	return out
 }
 

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -49,7 +50,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Health: blixardv1.HealthState(st.GetHealth()), HealthMessage: st.GetHealthMessage(), Boot: convertBoot(st),
 		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
 		ReadyGeneration: max(st.GetBuiltGeneration(),
-			st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: cluster.Memory(vm),
+			st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: describe.Memory(vm),
 		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(), Finished: cluster.HasFinished(vm),
 	}
 	if list := vm.PreparedNodes; len(list) > 0 {

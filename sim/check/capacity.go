@@ -6,6 +6,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/bootspec"
@@ -13,6 +14,9 @@ import (
 
 // capacityChecker checks at every index that the VMs on a host fit the real machine. The checker keeps
 // its own sums, which must equal the allocation in the state.
+//
+// A VM is deallocated only while it must not run, and has no process on its machine. A start is refused only if
+// the host lacks something.
 //
 // A restored cluster may find volumes that have grown or moved since its backup. Only that difference
 // may exceed a disk, and nothing else may then add to it.
@@ -23,6 +27,8 @@ type capacityChecker struct {
 	touchedVMs   []string               // VMs that the step has touched
 	// since has the oldest spec generation that each incarnation has had.
 	since map[incarnation]uint32
+	// ended has the spec generation of each VM when it was last deallocated, by uid. No earlier one runs, except as a fallback.
+	ended map[string]uint32
 	// lastDisk has the MiB of each node at its last check, without what a restored cluster has found.
 	lastDisk map[uint64]uint64
 	// backupVolumes has the volumes in the backup of a restored cluster, by name.
@@ -41,7 +47,10 @@ type reservation struct {
 }
 
 func (ck *capacityChecker) subscribe(w *env) {
-	eachGeneration(w, func() { *ck = capacityChecker{since: map[incarnation]uint32{}, lastDisk: map[uint64]uint64{}} })
+	eachGeneration(w, func() {
+		*ck = capacityChecker{since: map[incarnation]uint32{}, ended: map[string]uint32{}, lastDisk: map[uint64]uint64{}}
+	})
+	on(w, func(e world.GuestStarted) { checkAllocated(w, e.Guest) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.State) })
 	on(w, func(e world.StateFollowed) { ck.checkReservations(w, e.State) })
 	on(w, func(e world.StateLoaded) { ck.loadState(w, &w.Newest, e.State) })
@@ -68,17 +77,64 @@ func (ck *capacityChecker) onEntry(w *env, n *newest.State, v *cluster.State) {
 	for _, c := range n.ChangedVMs {
 		ck.trackVM(c.Name, c.New)
 		ck.touchedVMs = append(ck.touchedVMs, c.Name)
+		if vm := n.VMs[c.Name]; vm.GetDeallocated() {
+			ck.checkDeallocated(w, n, vm)
+		}
 	}
 	for _, id := range ck.touchedNodes {
 		ck.checkNode(w, n, v, id)
 	}
 }
 
+const releasedEarly = "only a VM that has ended is deallocated"
+
+func (ck *capacityChecker) checkDeallocated(w *env, n *newest.State, vm *logv1.VM) {
+	w.CountEvent("Deallocated")
+	ck.ended[vm.Uid] = vm.SpecGeneration
+	if vm.Run && vm.FinishedRun != vm.RunGeneration {
+		w.FailRun(releasedEarly, "index %d: %s is to run, and reserves nothing", n.Index, vm.Name)
+	}
+	if p := vm.Placement; p.GetVcpus() != 0 || p.GetMemoryMib() != 0 || len(p.GetPorts()) > 0 {
+		w.FailRun("what is accounted is what was asked", "index %d: %s is deallocated, and has the placement %v", n.Index, vm.Name, p)
+	}
+	for _, g := range w.RunningGuests[vm.Uid] {
+		checkAllocated(w, g)
+	}
+}
+
+// checkAllocated checks a guest of the active placement. Other checkers judge guests that have no such placement.
+func checkAllocated(w *env, g *world.Guest) {
+	if n := &w.Newest; n.VMs != nil && !w.mayBeMisplaced(g) && !w.hasSpecAfterBackup(g) {
+		if vm := n.VMByUID(g.Instance.UID); vm.GetDeallocated() && vm.Placement.GetIncarnation().GetIndex() == g.Instance.Index {
+			w.FailRun(releasedEarly, "index %d: %s is deallocated, and %s runs on %s", n.Index, vm.Name, g.Instance, g.Machine.Name)
+		}
+	}
+}
+
+// refusesPossibleStart reports whether a start is refused for a shortage or a volume, although neither is in use.
+func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error) bool {
+	vm := n.VMs[cmd.GetPower().GetName()]
+	switch {
+	case vm == nil:
+	case err.GetReason() == "StartDoesNotFit": // a Nix build also needs ports, and room for its fallback
+		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(n.Nodes[vm.Placement.NodeId], n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
+	case err.GetReason() == "VolumeWritten":
+		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
+			return o != vm && !o.Deallocated && slices.ContainsFunc(o.Volumes, func(a *logv1.VolumeHold) bool {
+				return slices.ContainsFunc(vm.Volumes, func(b *logv1.VolumeHold) bool { return a.Uid == b.Uid && !(a.ReadOnly && b.ReadOnly) })
+			})
+		})
+	}
+	return false
+}
+
 // loadState recomputes and checks all sums from a whole state.
 func (ck *capacityChecker) loadState(w *env, n *newest.State, v *cluster.State) {
 	ck.vms, ck.used, ck.touchedNodes, ck.touchedVMs = map[string]reservation{}, map[uint64]reservation{}, nil, nil
 	v.VMs("", func(vm *logv1.VM) bool {
-		ck.trackVM(vm.Name, vm)
+		if ck.trackVM(vm.Name, vm); vm.Deallocated {
+			ck.checkDeallocated(w, n, vm)
+		}
 		ck.touchedVMs = append(ck.touchedVMs, vm.Name)
 		return true
 	})
@@ -150,11 +206,11 @@ func (ck *capacityChecker) checkNode(w *env, n *newest.State, v *cluster.State, 
 	}
 	var found uint64
 	for _, name := range n.VolumesOn(id) { // accounted beside VMs
-		u.disk += n.Volumes[name].Spec.SizeMib
+		u.disk += fit.ReservedMiB(n.Volumes[name], n.Volumes[name].Spec.SizeMib)
 		found += ck.foundMiB(w, n.Volumes[name])
 	}
-	for _, c := range n.CopiesOn(id) {
-		u.disk += c.SizeMib
+	for v, c := range n.CopiesOn(id) { // any order: a sum
+		u.disk += fit.ReservedMiB(v, c.SizeMib)
 	}
 	decided, before := u.disk-found, ck.lastDisk[id]
 	ck.lastDisk[id] = decided
@@ -180,9 +236,9 @@ func (ck *capacityChecker) foundMiB(w *env, v *logv1.ClusterVolume) uint64 {
 	if last.GetNodeId() != v.NodeId && !slices.ContainsFunc(last.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.NodeId == v.NodeId }) {
 		return 0
 	}
-	mib := min(v.Spec.SizeMib, last.Spec.SizeMib)
+	mib := fit.ReservedMiB(v, min(v.Spec.SizeMib, last.Spec.SizeMib))
 	if saved := ck.backupVolumes[v.Name]; saved.GetNodeId() == v.NodeId {
-		mib -= min(mib, saved.Spec.SizeMib)
+		mib -= min(mib, fit.ReservedMiB(v, saved.Spec.SizeMib))
 	}
 	return mib
 }
@@ -198,6 +254,9 @@ func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
 		}
 		if need := plainDiskMiB(vm.Spec); p.DiskMib < need {
 			w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, p.DiskMib)
+		}
+		if vm.Deallocated {
+			continue
 		}
 		runs := vm.GetStatus().GetSpecGeneration()
 		for _, spec := range ck.runnableSpecs(v, vm) {
@@ -225,7 +284,8 @@ func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv
 	}
 	built := vm.Runner != nil || !vmspec.NixBuilt(vm.Spec)
 	for _, g := range slices.Backward(v.History(vm.Name)) {
-		if runs != 0 && (g.SpecGeneration == runs || g.SpecGeneration >= max(runs, since)) || !built && g.Runner != nil {
+		mayRun := runs != 0 && (g.SpecGeneration == runs || g.SpecGeneration >= max(runs, since)) && g.SpecGeneration >= ck.ended[vm.Uid]
+		if mayRun || !built && g.Runner != nil {
 			list = append(list, g.Spec)
 		}
 		built = built || g.Runner != nil

@@ -248,6 +248,8 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 	case vm.Spec.DeleteAfterEnd && n == 0 && st.GetAttempt() > 0 && vm.Placement != nil && !vm.Placement.Held &&
 		(!vm.Run || vm.Spec.Restart == logv1.RestartPolicy_RESTART_POLICY_NEVER && st.GetReason() == "Exited"):
 		return at("has ended, and is not deleted")
+	case !vm.Deallocated && (!vm.Run || cluster.HasFinished(vm)):
+		return at("has ended, and is not deallocated")
 	case !vm.Run, vm.Placement.GetHeld():
 		if n != 0 || st.GetPhase() != logv1.Phase_PHASE_STOPPED {
 			return at("is stopped by its user, or for its host's drain")

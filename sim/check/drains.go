@@ -6,6 +6,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -104,6 +105,6 @@ func hasRoomElsewhere(n *newest.State, vm *logv1.VM) bool {
 		usable := !o.Cordoned && o.Host.GetShutdown() == nil && !o.Host.GetSuspect() && o.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE
 		hasData := len(vm.Spec.Volumes) == 0 || slices.Contains(vm.CopyNodes, o.Id)
 		return usable && hasData &&
-			o.Id != vm.Placement.NodeId && hasLabels(o, vm) && hasFeatures(o, vm) && hasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
+			o.Id != vm.Placement.NodeId && fit.HasLabels(o, vm) && fit.HasFeatures(o, vm) && fit.HasFree(o, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
 	})
 }

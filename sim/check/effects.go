@@ -67,7 +67,7 @@ func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 		}
 		return
 	}
-	if deniesExisting(n, cmd, resp.Error) || refusesPlainVM(n, cmd, resp.Error) {
+	if deniesExisting(n, cmd, resp.Error) || refusesPlainVM(n, cmd, resp.Error) || idle && refusesPossibleStart(n, cmd, resp.Error) {
 		w.FailRun(hasEffect, "index %d: %s %v returns %v", n.Index, name, cmd, resp.Error)
 	}
 	if s := cmd.GetSetSettings().GetSettings(); s != nil && resp.Error.GetCode() == logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION && !mayConflict(s, n) {
@@ -180,7 +180,7 @@ func hasRequestedValues(cmd *logv1.Command, resp *logv1.Response) bool {
 		return !node.Cordoned && node.Drain == nil
 	case *logv1.CreateVolumeOp:
 		return volume.Name == op.Name && volume.Spec.SizeMib == op.Spec.GetSizeMib() && volume.Spec.Copies == op.Spec.GetCopies() &&
-			volume.Node == cmp.Or(op.Host, volume.Node)
+			volume.Node == cmp.Or(op.Host, volume.Node) && volume.OvercommitMilli >= 1000
 	case *logv1.SetCopiesOp:
 		return volume.Spec.Copies == op.Copies
 	case *logv1.GrowVolumeOp:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/lan"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
@@ -49,7 +50,7 @@ func (ck *floatingChecker) subscribe(w *env) {
 
 // isReadyHolder reports whether a node, which may be nil, can hold the addresses of the LAN and will stay.
 func isReadyHolder(n *logv1.Node) bool {
-	return n != nil && responds(n) && !n.Lost && n.Drain == nil && n.Host.Shutdown == nil && n.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
+	return n != nil && fit.Responds(n) && !n.Lost && n.Drain == nil && n.Host.Shutdown == nil && n.Host.Network.GetMode() == logv1.NetworkMode_NETWORK_MODE_ROOT
 }
 
 func (ck *floatingChecker) onEntry(w *env, n *newest.State, entry []cluster.Change) {
@@ -106,7 +107,7 @@ func (ck *floatingChecker) onStep(w *env, e world.HolderStepped) {
 // floatingMismatches returns how the floating addresses of a host with a lease differ from the state.
 func (w *env) floatingMismatches(v *cluster.State, m *world.Machine) (why []string) {
 	node := v.Node(m.ID)
-	if !m.IsMember || m.Generation != w.Generation || !responds(node) || node.Lost {
+	if !m.IsMember || m.Generation != w.Generation || !fit.Responds(node) || node.Lost {
 		return nil
 	}
 	for _, a := range m.Floating.Held() {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -61,7 +62,7 @@ func (ck *placedChecker) checkPlacement(w *env, n *newest.State, vm *logv1.VM, p
 		why = "is suspect"
 	case h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || h.GetEpoch() != p.Epoch:
 		why = "has no epoch, or another one"
-	case !hasFeatures(node, vm):
+	case !fit.HasFeatures(node, vm):
 		why = "lacks the Nix, bridges, KVM or hypervisor for it"
 	case h.GetFacts().GetDiskShortage() != nil && !p.HasDisks && len(vm.Volumes) == 0 && vm.Restore == nil:
 		why = "has a nearly full disk"

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/replica"
 )
@@ -74,14 +75,15 @@ func (w *env) copyMismatch(state *cluster.State, v *logv1.ClusterVolume) string 
 
 // awaitsOtherVolume reports whether a VM that holds a volume has another one that needs a recovery. Their copies
 // belong on the same hosts, so the cluster changes none of them.
-func (w *env) awaitsOtherVolume(state *cluster.State, v *logv1.ClusterVolume) (awaits bool) {
-	state.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
-		awaits = slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
+func (w *env) awaitsOtherVolume(state *cluster.State, v *logv1.ClusterVolume) bool {
+	for vm := range state.VolumeUses(v.Uid) {
+		if slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
 			return state.Volume(h.Volume).GetReplication().GetSearching() && w.awaitsRecovery(state.Volume(h.Volume))
-		})
-		return !awaits
-	})
-	return awaits
+		}) {
+			return true
+		}
+	}
+	return false
 }
 
 func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
@@ -90,17 +92,11 @@ func (w *env) hasDrainedCopy(v *logv1.ClusterVolume) bool {
 
 // hasHostForCopy reports whether a host without a file of a volume could keep all data of its VM, and run that.
 func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool {
-	var writer *logv1.VM
-	state.VolumeUses(v.Uid, func(vm *logv1.VM, readOnly bool) bool {
-		if !readOnly {
-			writer = vm
-		}
-		return true
-	})
-	group, mib := []*logv1.ClusterVolume{v}, v.Spec.SizeMib
+	writer := copies.Writer(state.VolumeUses(v.Uid))
+	group, mib := []*logv1.ClusterVolume{v}, fit.ReservedMiB(v, v.Spec.SizeMib)
 	for _, h := range writer.GetVolumes() {
 		if o := state.Volume(h.Volume); o.Uid != v.Uid {
-			group, mib = append(group, o), mib+o.Spec.SizeMib
+			group, mib = append(group, o), mib+fit.ReservedMiB(o, o.Spec.SizeMib)
 		}
 	}
 	return slices.ContainsFunc(w.Machines, func(m *world.Machine) bool {
@@ -109,18 +105,17 @@ func (w *env) hasHostForCopy(state *cluster.State, v *logv1.ClusterVolume) bool 
 			return false
 		}
 		hasFile := func(o *logv1.ClusterVolume) bool { return m.Volumes[o.Uid] != nil || copies.On(o, m.ID) != nil }
-		return !slices.ContainsFunc(group, hasFile) && (writer == nil || hasLabels(n, writer) && hasFeatures(n, writer) &&
-			!mayBeCutOff(n, writer, state.Node) && hasFreePortsAndDevices(state, n, writer) && writer.Spec.MemoryMib <= m.Capacity.MemoryMib)
+		return !slices.ContainsFunc(group, hasFile) && (writer == nil || fit.HasLabels(n, writer) && fit.HasFeatures(n, writer) &&
+			!fit.MayBeCutOff(n, writer, state.Node) && fit.HasFreePortsAndDevices(state, n, writer) && writer.Spec.MemoryMib <= m.Capacity.MemoryMib)
 	})
 }
 
 // hostsOf returns the hosts on which a VM can start with a volume that has a host.
 func hostsOf(state *cluster.State, vm *logv1.VM, v *logv1.ClusterVolume) (hosts []uint64) {
 	isOpen := false
-	state.VolumeUses(v.Uid, func(o *logv1.VM, _ bool) bool {
+	for o := range state.VolumeUses(v.Uid) {
 		isOpen = isOpen || o.Uid != vm.Uid && o.Placement != nil
-		return true
-	})
+	}
 	if v.Replication == nil || isOpen {
 		return []uint64{v.NodeId}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/netplan"
@@ -48,7 +49,7 @@ func (ck *routesChecker) subscribe(w *env) {
 // routesOf returns the addresses from which the host of a VM may send. The VM may be nil.
 func routesOf(vm *logv1.VM) (list []netplan.Route) {
 	for _, a := range vm.GetAttachments() {
-		if node := vm.Placement.GetNodeId(); node != 0 && isRouted(a) {
+		if node := vm.Placement.GetNodeId(); node != 0 && fit.IsRouted(a) {
 			for _, address := range []string{a.Address, a.Address6} {
 				list = append(list, netplan.Route{Address: netip.MustParseAddr(address), Node: node})
 			}
@@ -112,7 +113,7 @@ func peersOf(plan *netplan.Plan) (ids []uint64) {
 func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
 	for i, w := range vm.Spec.Networks {
 		for _, p := range w.Ports {
-			if vm.Deleting {
+			if vm.Deleting || vm.Deallocated {
 				continue
 			}
 			ports := netplan.Ports{Protocol: netplan.TCP, First: uint16(p.HostPort), Last: uint16(p.HostPort + max(p.Count, 1) - 1)}
@@ -160,14 +161,14 @@ func checkNotSeparated(w *env, n *newest.State, vm *logv1.VM) {
 				continue
 			}
 			hosts = append(hosts, p.NodeId)
-			if misses(vm.Placement.NodeId, p.NodeId) && responds(n.Nodes[p.NodeId]) && p.Incarnation.Index != n.Index {
+			if misses(vm.Placement.NodeId, p.NodeId) && fit.Responds(n.Nodes[p.NodeId]) && p.Incarnation.Index != n.Index {
 				missed = other.Name
 			}
 		}
 		wasSeparated := slices.ContainsFunc(hosts, func(from uint64) bool {
-			return slices.ContainsFunc(hosts, func(to uint64) bool { return responds(n.Nodes[to]) && misses(from, to) })
+			return slices.ContainsFunc(hosts, func(to uint64) bool { return fit.Responds(n.Nodes[to]) && misses(from, to) })
 		})
-		if isRouted(a) && missed != "" && !wasSeparated {
+		if fit.IsRouted(a) && missed != "" && !wasSeparated {
 			w.FailRun(notSeparated, "index %d: %s is placed on %s, and can't reach %s in %s", n.Index, vm.Name, vm.Placement.Node, missed, a.Network)
 		}
 	}
@@ -177,7 +178,7 @@ func checkNotSeparated(w *env, n *newest.State, vm *logv1.VM) {
 // from the host's report.
 func (w *env) tableMismatches(v *cluster.State, m *world.Machine) (why []string) {
 	node := v.Node(m.ID)
-	if !m.IsMember || m.Generation != w.Generation || !responds(node) || node.Lost {
+	if !m.IsMember || m.Generation != w.Generation || !fit.Responds(node) || node.Lost {
 		return nil
 	}
 	if m.Table == nil {

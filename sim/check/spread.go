@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -42,8 +43,9 @@ func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
 	}
 	const rounding = 2e-6
 	for _, o := range world.SortedValues(n.Nodes) {
-		if o != chosen && takesVMs(o) && hasLabels(o, vm) && hasFeatures(o, vm) && !mayBeCutOff(o, vm, func(id uint64) *logv1.Node { return n.Nodes[id] }) &&
-			hasFree(o, n.Meta.Settings, p.Vcpus, p.MemoryMib) && rank(o, nil) < rank(chosen, p)-rounding {
+		if o != chosen && takesVMs(o) && fit.HasLabels(o, vm) && fit.HasFeatures(o, vm) &&
+			!fit.MayBeCutOff(o, vm, func(id uint64) *logv1.Node { return n.Nodes[id] }) &&
+			fit.HasFree(o, n.Meta.Settings, p.Vcpus, p.MemoryMib) && rank(o, nil) < rank(chosen, p)-rounding {
 			w.FailRun("a VM goes to the emptiest host", "index %d: %s is placed on %s (%v), and not on %s (%v); the nodes %v have its build",
 				n.Index, vm.Name, chosen.Name, chosen.Host.Allocated, o.Name, o.Host.Allocated, vm.Runner.GetNodes())
 		}

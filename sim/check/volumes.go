@@ -135,12 +135,11 @@ func (ck *volumesChecker) onRestore(w *env) {
 	w.Backup.Volumes(func(v *logv1.ClusterVolume) bool {
 		last := w.BeforeDisaster.Volumes[v.Name]
 		var writer *logv1.VM // from the backup until the disaster
-		w.Backup.VolumeUses(v.Uid, func(vm *logv1.VM, _ bool) bool {
+		for vm := range w.Backup.VolumeUses(v.Uid) {
 			if now := w.BeforeDisaster.VMByUID(vm.Uid); writesVolume(vm, v.Uid) && writesVolume(now, v.Uid) && !now.Deleting {
 				writer = now
 			}
-			return true
-		})
+		}
 		followed := writer != nil && (w.Backup.Node(last.GetNodeId()) != nil || w.Backup.VMByUID(writer.Uid).Placement != nil)
 		if m := w.ByID(last.GetNodeId()); followed && m != nil && m.Volumes[v.Uid] != nil && m.ActiveDir(writer.Uid) != nil &&
 			!slices.ContainsFunc(last.Copies, func(c *logv1.VolumeCopy) bool { return c.Arriving }) {
@@ -255,6 +254,9 @@ func (ck *volumesChecker) checkHolds(w *env, n *newest.State) {
 			}
 			if p := vm.Placement; p != nil && v.GetNodeId() != p.NodeId && v.GetReplication() == nil { // see checkUsesWriters
 				w.FailRun(withVolume, "index %d: %s is placed on %s, and its volume %s is on node %d", n.Index, vm.Name, p.Node, h.Volume, v.GetNodeId())
+			}
+			if vm.Deallocated { // capacityChecker tests that it has no guest
+				continue
 			}
 			by, held := holders[h.Uid]
 			if held && by.vm != vm.Name && !(h.ReadOnly && by.readOnly) {

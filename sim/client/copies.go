@@ -3,6 +3,7 @@ package client
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -47,7 +48,8 @@ func (c *client) useCopies() {
 	case n < 26:
 		op = &logv1.MigrateVMOp{Name: name, Offline: true}
 	case n < 31:
-		op = &logv1.PowerOp{Name: name, Run: n > 26, Restart: n > 26}
+		run := n > 26 && (n > 29 || len(vm.WrittenSpec.GetVolumes()) == 0) // another VM may then use the volume
+		op = &logv1.PowerOp{Name: name, Run: run, Restart: run}
 	case n >= 40:
 		op = c.drawSnapshotOp(name)
 	default:
@@ -124,6 +126,11 @@ func (c *client) drawCopiedSpec(like *logv1.VMSpec) *logv1.VMSpec {
 	}
 	if r.IntN(3) == 0 {
 		s.Volumes = []*logv1.VolumeMount{{Volume: c.drawCopiedVolume(), ReadOnly: r.IntN(4) == 0}}
+	}
+	for _, vm := range world.SortedValues(c.w.Newest.VMs) {
+		if list := vm.WrittenSpec.GetVolumes(); vm.Deallocated && strings.HasPrefix(vm.Name, copiedPrefix) && len(list) > 0 && r.IntN(4) > 0 {
+			s.Volumes = []*logv1.VolumeMount{{Volume: list[0].Volume, ReadOnly: r.IntN(3) == 0}}
+		}
 	}
 	if len(s.Volumes) == 0 || r.IntN(2) == 0 {
 		image.Disks = []*logv1.Disk{{Name: "data", Source: File(FileName(0))}, {Name: "more", SizeMib: 64}}[:chance.Pick(r, 1, 1, 2)]

@@ -110,6 +110,9 @@ var Model = (&porcupine.NondeterministicModel{
 			if op.Verb == client.Start && s.run { // the VM may have exited
 				return []any{s, s.nextRun()}
 			}
+			if op.Verb == client.Start || op.Verb == client.Restart { // the VM may have ended, and its host may be full
+				return []any{s, s.applyOp(op)}
+			}
 			if op.Verb == client.MigrateVM || op.Verb == client.CancelMigration || op.Verb == client.MigrateOffline {
 				return []any{s}
 			}
@@ -174,6 +177,9 @@ func (s modelVM) applyOp(op *client.Operation) modelVM {
 	return s
 }
 
+// startRefusals are the reasons why the servers may not admit a start. The checker effects tests that they are true.
+var startRefusals = []string{"StartWithoutDisk", "StartDoesNotFit", "VolumeWritten", "PortIsPublished"}
+
 // stepAnswered reports whether an operation's response is possible in this state, and returns the
 // next state.
 func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM) {
@@ -214,7 +220,7 @@ func (s modelVM) stepAnswered(op *client.Operation, vm *logv1.VM) (bool, modelVM
 		if op.Verb == client.MigrateVM || op.Verb == client.CancelMigration || op.Verb == client.MigrateOffline {
 			return s.exists, s
 		}
-		if (op.Verb == client.Start || op.Verb == client.Restart) && op.Error.Reason == "StartWithoutDisk" {
+		if (op.Verb == client.Start || op.Verb == client.Restart) && slices.Contains(startRefusals, op.Error.Reason) {
 			return s.exists, s
 		}
 		if op.Verb == client.Create && len(op.Spec.GetVolumes()) > 0 { // another VM uses one of the volumes

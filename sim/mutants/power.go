@@ -9,13 +9,49 @@ import (
 	"github.com/blixard/blixard/sim/fault"
 )
 
-// powerBugs are the bugs of the options of a start or a stop.
+// powerBugs are the bugs of starts and stops.
 var powerBugs = []Mutant{
 	{
 		Name: "OrderedGraceStays", What: "the grace period of one restart also applies to the next guest",
 		Caught: []string{grace}, Story: restartAtOnceThenReboot, Config: deafVMs,
 	},
 	{Name: "OneRestartTooMany", What: "a VM is restarted once more than max_restarts allows", Caught: []string{policy}, Story: crashBeyondLimit},
+	{Name: "DeallocatedWhileStopping", What: "a VM releases its memory while its guest still shuts down", Caught: []string{releasedEarly}},
+	{Name: "RestoreSkipsAdmission", What: "a restore starts a finished VM that reserves nothing", Caught: []string{releasedEarly}, Harder: sim.Disasters},
+	{Name: "StartSkipsCapacity", What: "a stopped VM starts on a full host", Caught: []string{capacity}, Harder: sim.Contended},
+	{Name: "StartSkipsPorts", What: "a stopped VM starts with a port that another one has published since", Caught: []string{ports}, Story: lendPort},
+	{Name: "StartSkipsVolumes", What: "a stopped VM starts with a volume that another one writes", Caught: []string{oneWriter}, Story: lendVolume},
+}
+
+const releasedEarly = "only a VM that has ended is deallocated"
+
+// lend runs a second VM with the spec of a stopped one, and then tries to start the first one.
+func lend(s *sim.Story, vm *logv1.VMSpec) {
+	s.UploadImage()
+	s.MustDo(client.Create, "a", vm)
+	s.AwaitRunning("a")
+	s.MustDo(client.Stop, "a", nil)
+	s.Until("a is deallocated", time.Minute, func() bool { return s.View().VM("a").GetDeallocated() })
+	s.MustDo(client.Create, "b", vm)
+	s.AwaitRunning("b")
+	s.Do(&client.Operation{Verb: client.Start, Name: "a"})
+	s.MustDo(client.Stop, "b", nil)
+	s.Until("b is deallocated", time.Minute, func() bool { return s.View().VM("b").GetDeallocated() })
+	s.MustDo(client.Start, "a", nil)
+	s.AwaitRunning("a")
+	s.Heal()
+	s.CheckEnd()
+}
+
+func lendPort(s *sim.Story) {
+	vm := sim.ImageVM()
+	vm.Networks = []*logv1.Interface{{Ports: []*logv1.PortForward{{HostPort: 8080, GuestPort: 80}}}}
+	lend(s, vm)
+}
+
+func lendVolume(s *sim.Story) {
+	s.CreateVolume()
+	lend(s, sim.VolumeVM())
 }
 
 // A guest that ignores its power button is restarted without a grace period. Later its host is rebooted.

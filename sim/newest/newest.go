@@ -126,15 +126,16 @@ func (n *State) VolumesOn(id uint64) (names []string) {
 }
 
 // CopiesOn returns a node's copies of volumes that belong to other nodes.
-func (n *State) CopiesOn(id uint64) (list []*logv1.VolumeCopy) {
+func (n *State) CopiesOn(id uint64) map[*logv1.ClusterVolume]*logv1.VolumeCopy {
+	copies := map[*logv1.ClusterVolume]*logv1.VolumeCopy{}
 	for _, v := range n.Volumes { // any order: each alike
 		for _, c := range v.Copies {
 			if c.NodeId == id {
-				list = append(list, c)
+				copies[v] = c
 			}
 		}
 	}
-	return list
+	return copies
 }
 
 // WaitsForPlacement reports whether a VM should run and has no host. A VM that has ended for the last

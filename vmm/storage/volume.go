@@ -209,7 +209,7 @@ func (v *Volumes) ensure(o *logv1.VolumeOrder) (err error) {
 		return errors.New("the data have not arrived yet")
 	}
 	size := int64(o.SizeMib) << 20
-	if err := v.checkSpace(size); err != nil {
+	if err := v.checkSpace(reservedBytes(o, size)); err != nil {
 		return err
 	}
 	return v.create(o, blankWriter(o))
@@ -224,6 +224,11 @@ func blankWriter(o *logv1.VolumeOrder) func(*os.File) error {
 		}
 		return f.Truncate(size)
 	}
+}
+
+// reservedBytes returns how much of some bytes of a volume the cluster has reserved.
+func reservedBytes(o *logv1.VolumeOrder, bytes int64) int64 {
+	return bytes * 1000 / int64(max(o.OvercommitMilli, 1000))
 }
 
 // checkSpace returns an error unless bytes are free. Files are sparse, so the space is not reserved.
@@ -290,7 +295,7 @@ func (v *Volumes) grow(o *logv1.VolumeOrder) error {
 		return nil
 	}
 	size := int64(o.SizeMib) << 20
-	if err := v.checkSpace(size - int64(current.SizeMib)<<20); err != nil {
+	if err := v.checkSpace(reservedBytes(o, size-int64(current.SizeMib)<<20)); err != nil {
 		return err
 	}
 	f, err := os.OpenFile(v.DiskPath(o.Uid), os.O_RDWR|unix.O_NOFOLLOW, 0)

@@ -38,12 +38,12 @@ func (v *Volumes) createIncoming(o *logv1.VolumeOrder) error {
 	return v.create(o, blankWriter(o))
 }
 
-// checkIncomingSpace returns an error unless the arriving volumes fit at their full size.
+// checkIncomingSpace returns an error unless the space that the arriving volumes reserve is free.
 func (v *Volumes) checkIncomingSpace(mounts []*logv1.VolumeConfig) error {
 	var bytes int64
 	for _, m := range mounts {
 		if m.GetVolume().GetArriving() {
-			bytes += int64(m.Volume.SizeMib) << 20
+			bytes += reservedBytes(m.Volume, int64(m.Volume.SizeMib)<<20)
 		}
 	}
 	if bytes == 0 {

@@ -77,7 +77,7 @@ func (v *Volumes) Receive(ctx context.Context, uid string, next func() (*logv1.V
 	case header.Bytes > 1<<47, format == logv1.VolumeFormat_VOLUME_FORMAT_RAW && header.Bytes > header.SizeMib<<20:
 		return fmt.Errorf("%w: %[3]d bytes are too many for a volume of %[2]d MiB", ErrTransfer, header.SizeMib, header.Bytes)
 	}
-	if err := v.checkSpace(int64(header.SizeMib) << 20); err != nil {
+	if err := v.checkSpace(reservedBytes(o, int64(header.SizeMib)<<20)); err != nil {
 		return fmt.Errorf("%w: volume %s: %w", ErrDiskFull, o.Name, err)
 	}
 	return v.create(o, func(f *os.File) error { return receiveVolume(f, header, next) })

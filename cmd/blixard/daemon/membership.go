@@ -64,7 +64,7 @@ func (d *daemon) initAlone() error {
 	if err != nil {
 		return err
 	}
-	return d.Init(ctx, core.Founding{Settings: &logv1.Settings{VcpuOvercommitMilli: 4000}, CA: ca})
+	return d.Init(ctx, core.Founding{CA: ca})
 }
 
 // machineRanges returns the addresses of this machine, and for a host also its routes. No routed network may overlap them.

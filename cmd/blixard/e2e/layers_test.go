@@ -88,12 +88,19 @@ func TestLayerAfterHostLoss(t *testing.T) {
 	c.expectOutput(`^file\n$`, "exec", "stays", "ls", "/srv")
 }
 
-func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
+func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) { fillDiskUnderWriter(t, "/file") }
+
+func TestVolumeThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
+	fillDiskUnderWriter(t, "/data/file")
+}
+
+func fillDiskUnderWriter(t *testing.T, file string) {
 	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	image := startRegistry(t).Add("idle", idleImage(v1.Config{}))
 	c := upForImages(t, 1, func(o *options) { o.change = func(_ int, n *Node) { smallDisk(t, n, 1200) } })
-	c.Must("run", "-d", "--name", "writer", image, "sh", "-c", "while sleep 1; do head -c 100k /dev/urandom >>/file && sync || exit; done")
+	c.Must("volume", "create", "--size", "4g", "data")
+	c.Must("run", "-d", "--name", "writer", "-v", "data:/data", image, "sh", "-c", "while sleep 1; do head -c 100k /dev/urandom >>$0 && sync || exit; done", file)
 	c.Must("exec", "writer", "true")
 	freeBytes := func() int64 {
 		var st syscall.Statfs_t
@@ -116,7 +123,7 @@ func TestLayerThatGrowsOnNearlyFullDiskPausesItsVM(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Await("writer", bootTimeout, "resumes", isRunning)
-	c.Must("exec", "writer", "sh", "-c", "cp /file /copy && sync")
+	c.Must("exec", "writer", "sh", "-c", "cp $0 /copy && sync", file)
 }
 
 // openDir lets all users enter a temporary directory.

@@ -193,7 +193,7 @@ func (d *DevCluster) initOrJoin(ctx context.Context, n *Node) error {
 		return err
 	}
 	if n == d.Nodes[0] {
-		settings := &blixardv1.Settings{VcpuOvercommit: 4} // all nodes share the CPUs of one machine anyway
+		settings := &blixardv1.Settings{}
 		if d.Lease != 0 {
 			settings.Lease, settings.Renew = durationpb.New(d.Lease), durationpb.New((d.Lease / 5).Truncate(time.Millisecond))
 		}

@@ -235,7 +235,7 @@ type Settings struct {
 	KillTime *durationpb.Duration `protobuf:"bytes,4,opt,name=kill_time,json=killTime,proto3" json:"kill_time,omitempty"`
 	// The largest error of a host's clock, in percent (default 10).
 	ClockDriftPercent float64 `protobuf:"fixed64,5,opt,name=clock_drift_percent,json=clockDriftPercent,proto3" json:"clock_drift_percent,omitempty"`
-	// vCPUs for each physical CPU (default 4).
+	// vCPUs for each physical CPU (default 16).
 	VcpuOvercommit float64 `protobuf:"fixed64,6,opt,name=vcpu_overcommit,json=vcpuOvercommit,proto3" json:"vcpu_overcommit,omitempty"`
 	// How long a repeated request gets the first answer (default 10 min).
 	RequestMemory *durationpb.Duration `protobuf:"bytes,7,opt,name=request_memory,json=requestMemory,proto3" json:"request_memory,omitempty"`
@@ -246,8 +246,8 @@ type Settings struct {
 	// How long after the loss of a host even VMs that stay on it have certainly ended. It follows
 	// from the long lease.
 	EndTime *durationpb.Duration `protobuf:"bytes,10,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
-	// How much larger the writable layers of container images may be than the host's disk
-	// (default 10).
+	// How much larger volumes and the writable layers of container images may be than the
+	// host's disk (default 10).
 	LayerOvercommit float64 `protobuf:"fixed64,11,opt,name=layer_overcommit,json=layerOvercommit,proto3" json:"layer_overcommit,omitempty"`
 	// The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
 	MaxVmLease *durationpb.Duration `protobuf:"bytes,12,opt,name=max_vm_lease,json=maxVmLease,proto3" json:"max_vm_lease,omitempty"`

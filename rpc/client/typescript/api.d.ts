@@ -572,7 +572,7 @@ export interface Settings {
   killTime?: string;
   /** The largest error of a host's clock, in percent (default 10). */
   clockDriftPercent?: number;
-  /** vCPUs for each physical CPU (default 4). */
+  /** vCPUs for each physical CPU (default 16). */
   vcpuOvercommit?: number;
   /** How long a repeated request gets the first answer (default 10 min). */
   requestMemory?: string;
@@ -583,8 +583,8 @@ export interface Settings {
   /** How long after the loss of a host even VMs that stay on it have certainly ended. It follows
    * from the long lease. */
   endTime?: string;
-  /** How much larger the writable layers of container images may be than the host's disk
-   * (default 10). */
+  /** How much larger volumes and the writable layers of container images may be than the
+   * host's disk (default 10). */
   layerOvercommit?: number;
   /** The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it. */
   maxVmLease?: string;

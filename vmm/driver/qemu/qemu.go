@@ -42,7 +42,7 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 	if err != nil {
 		return driver.Command{}, err
 	}
-	if err := hostfs.RemoveStale(dir.Run, logFile, configFile, driver.ExitLog,
+	if err := hostfs.RemoveStale(dir.Run, logFile, configFile, sparseFile, driver.ExitLog,
 		driver.QMPSocket, driver.ConsoleSocket, driver.AgentSocket, driver.OutgoingSocket, driver.IncomingSocket, driver.DiskSocket); err != nil {
 		return driver.Command{}, err
 	}
@@ -62,7 +62,7 @@ func (d *Driver) PrepareCommand(_ context.Context, b driver.Boot) (driver.Comman
 			c.WritableDrives = append(c.WritableDrives, driveID(i))
 		}
 	}
-	return b.AddSteps(c), nil
+	return b.AddSteps(c), listSparseDisks(b)
 }
 
 // OpenSession implements driver.Driver. The result is a *Session.

@@ -29,7 +29,7 @@ type Session struct {
 	migrationChanged chan struct{} // the migration's status has changed
 	pressed          chan struct{} // the power button was pressed while the guest may be booting
 
-	layerBytes int64 // as last measured; used only in serveConn's goroutine
+	sparseBytes int64 // as last measured; used only in serveConn's goroutine
 
 	captures captureSlot
 
@@ -45,7 +45,7 @@ type Session struct {
 	diskFull     bool // QEMU paused the guest: the host's disk had no space for a write
 	pauseOrdered bool // Pause was ordered, so free space doesn't resume the guest
 	stopping     bool // the guest was asked to shut down
-	// shortage is why guardLayer has paused the guest; nil once the guest runs again.
+	// shortage is why guardSpace has paused the guest; nil once the guest runs again.
 	shortage *logv1.DiskShortage
 }
 
@@ -128,7 +128,7 @@ func (s *Session) serveConn(ctx context.Context, c *qmp.Client) {
 	tick := time.NewTicker(sessionTick)
 	defer tick.Stop()
 	var press <-chan time.Time
-	s.layerBytes = s.measureLayer()
+	s.sparseBytes = s.measureSparseDisks()
 	boot := bootWatch{s: s}
 	for query, known := true, false; ; {
 		if query {
@@ -167,7 +167,7 @@ func (s *Session) serveConn(ctx context.Context, c *qmp.Client) {
 			query = false
 		case <-tick.C:
 			s.removeOrphanedCapture(ctx, c)
-			s.guardLayer(ctx, c)
+			s.guardSpace(ctx, c)
 			s.resumeIfSpace(ctx, c)
 			boot.resetIfStuck(ctx, c)
 			query = !known

@@ -26,8 +26,8 @@ type SettingsFlags struct {
 	Renew           *time.Duration `placeholder:"3s" help:"Interval at which hosts renew their lease (default 3s)."`
 	LongLease       *time.Duration `placeholder:"1h" help:"Lease of VMs that stay on their host when it is lost (default 1h)."`
 	MaxVMLease      *time.Duration `name:"max-vm-lease" placeholder:"1h" help:"Longest lease that a VM may set. A restore waits for it (default 1h)."`
-	Overcommit      *float64       `placeholder:"4" help:"vCPUs allowed per physical CPU (default 4)."`
-	LayerOvercommit *float64       `placeholder:"10" help:"GiB of writable layers allowed per GiB of disk (default 10)."`
+	Overcommit      *float64       `placeholder:"16" help:"vCPUs allowed per physical CPU (default 16)."`
+	LayerOvercommit *float64       `placeholder:"10" help:"GiB of layers and volumes allowed per GiB of disk (default 10)."`
 
 	BlockLAN              *bool   `name:"block-lan" negatable:"" help:"Keep guests from reaching private addresses and the subnets of the hosts."`
 	UnprivilegedPortStart *uint16 `placeholder:"1024" help:"Lowest port that users other than admins may publish (default 1024)."`
@@ -148,7 +148,7 @@ func showSettings(s *session.Session, m *blixardv1.Settings) error {
 	row("kill time", text(m.GetKillTime()), "the longest time that a guest runs after a SIGKILL")
 	row("clock drift", fmt.Sprintf("%.3g%%", m.GetClockDriftPercent()), "the largest error of a host's clock")
 	row("overcommit", fmt.Sprintf("%.3g", m.GetVcpuOvercommit()), "vCPUs for each physical CPU")
-	row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of writable layers for each GiB of disk")
+	row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of layers and volumes for each GiB of disk")
 	row("block-lan", fmt.Sprint(m.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts")
 	row("unprivileged-port-start", fmt.Sprint(m.GetUnprivilegedPortStart()), "the lowest port that users other than admins may publish")
 	row("default-copies", fmt.Sprint(m.GetDefaultCopies()), "copies of the disks of new VMs that can have copies")

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/resource"
@@ -28,8 +29,8 @@ type VM struct {
 	hasNewFlake bool   // a flag has named the flake, so it must be evaluated
 }
 
-// NewVolumeBytes is the default size of a volume. The size is small, because a host reserves all of it.
-const NewVolumeBytes = 4 << 30
+// NewVolumeBytes is the default size of a volume.
+const NewVolumeBytes = vmspec.DefaultSparseMiB << 20
 
 // New returns a draft with an empty spec.
 func New(name string) *VM {

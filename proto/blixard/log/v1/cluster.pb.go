@@ -122,7 +122,7 @@ type Settings struct {
 	// The feature level of Apply. The cluster raises it only when every member supports the new
 	// level.
 	Level uint32 `protobuf:"varint,8,opt,name=level,proto3" json:"level,omitempty"`
-	// MiB of writable layers of container images that may be placed on one MiB, in thousandths;
+	// MiB of volumes and writable layers that may be placed on one MiB, in thousandths;
 	// 1000 to 100000.
 	LayerOvercommitMilli uint32 `protobuf:"varint,250,opt,name=layer_overcommit_milli,json=layerOvercommitMilli,proto3" json:"layer_overcommit_milli,omitempty"`
 	// The upper limit of VMSpec.lease_ms, in milliseconds.

@@ -5307,6 +5307,8 @@ type VM struct {
 	PortConflicts []*PortConflict `protobuf:"bytes,82,rep,name=port_conflicts,json=portConflicts,proto3" json:"port_conflicts,omitempty"`
 	// The hosts other than its own that have a current copy of all its data, ascending.
 	CopyNodes []uint64 `protobuf:"varint,380,rep,packed,name=copy_nodes,json=copyNodes,proto3" json:"copy_nodes,omitempty"`
+	// The VM is stopped or has finished, and no instance can run. See package reserve.
+	Deallocated bool `protobuf:"varint,246,opt,name=deallocated,proto3" json:"deallocated,omitempty"`
 	// Unset if the newest start, stop or deletion had no options.
 	PowerOrder    *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5642,6 +5644,13 @@ func (x *VM) GetCopyNodes() []uint64 {
 		return x.CopyNodes
 	}
 	return nil
+}
+
+func (x *VM) GetDeallocated() bool {
+	if x != nil {
+		return x.Deallocated
+	}
+	return false
 }
 
 func (x *VM) GetPowerOrder() *PowerOrder {
@@ -6944,7 +6953,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\x97\x0f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xba\x0f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -6992,7 +7001,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x11endpoint_revision\x18Q \x01(\x04R\x10endpointRevision\x12C\n" +
 	"\x0eport_conflicts\x18R \x03(\v2\x1c.blixard.log.v1.PortConflictR\rportConflicts\x12\x1e\n" +
 	"\n" +
-	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodes\x12<\n" +
+	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodes\x12!\n" +
+	"\vdeallocated\x18\xf6\x01 \x01(\bR\vdeallocated\x12<\n" +
 	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
 	"powerOrderJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
 	"\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-16930) + uint(16930-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-16965) + uint(16965-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -3081,6 +3081,9 @@ func (x *VM) sizeWire() (n int) {
 	if x.FinishedRun != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.FinishedRun))
 	}
+	if x.Deallocated {
+		n += 2 + 1
+	}
 	if len(x.CopyNodes) > 0 {
 		e := 0
 		for _, v := range x.CopyNodes {
@@ -3122,6 +3125,10 @@ func (x *VM) writeWire(b []byte, i int) int {
 		}
 		i = putVarint(b, i, uint64(end-i))
 		i = putVarint(b, i, 3042)
+	}
+	if x.Deallocated {
+		i = putBool(b, i, x.Deallocated)
+		i = putVarint(b, i, 1968)
 	}
 	if x.FinishedRun != 0 {
 		i = putVarint(b, i, uint64(x.FinishedRun))

@@ -234,7 +234,9 @@ type ClusterVolume struct {
 	Replication *Replication `protobuf:"bytes,14,opt,name=replication,proto3" json:"replication,omitempty"`
 	// The uid of the VM whose own disk the volume holds; empty: none. The volume is deleted with that VM.
 	Owner string `protobuf:"bytes,15,opt,name=owner,proto3" json:"owner,omitempty"`
-	Tags  *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
+	// Each file of the volume reserves its size divided by this factor, in thousandths; 0: its whole size.
+	OvercommitMilli uint32 `protobuf:"varint,16,opt,name=overcommit_milli,json=overcommitMilli,proto3" json:"overcommit_milli,omitempty"`
+	Tags            *Tags  `protobuf:"bytes,230,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Log index of the last change by a user.
 	ChangeRevision uint64 `protobuf:"varint,231,opt,name=change_revision,json=changeRevision,proto3" json:"change_revision,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -374,6 +376,13 @@ func (x *ClusterVolume) GetOwner() string {
 		return x.Owner
 	}
 	return ""
+}
+
+func (x *ClusterVolume) GetOvercommitMilli() uint32 {
+	if x != nil {
+		return x.OvercommitMilli
+	}
+	return 0
 }
 
 func (x *ClusterVolume) GetTags() *Tags {
@@ -836,9 +845,11 @@ type VolumeOrder struct {
 	Copy     uint64 `protobuf:"varint,8,opt,name=copy,proto3" json:"copy,omitempty"`
 	Arriving bool   `protobuf:"varint,9,opt,name=arriving,proto3" json:"arriving,omitempty"`
 	// Set for each copy of a replicated volume, unless remove is set.
-	Replication   *ReplicationOrder `protobuf:"bytes,10,opt,name=replication,proto3" json:"replication,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Replication *ReplicationOrder `protobuf:"bytes,10,opt,name=replication,proto3" json:"replication,omitempty"`
+	// See ClusterVolume.
+	OvercommitMilli uint32 `protobuf:"varint,11,opt,name=overcommit_milli,json=overcommitMilli,proto3" json:"overcommit_milli,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VolumeOrder) Reset() {
@@ -939,6 +950,13 @@ func (x *VolumeOrder) GetReplication() *ReplicationOrder {
 		return x.Replication
 	}
 	return nil
+}
+
+func (x *VolumeOrder) GetOvercommitMilli() uint32 {
+	if x != nil {
+		return x.OvercommitMilli
+	}
+	return 0
 }
 
 // VolumeData is one message of a file transfer. Bytes that no chunk covers are zero.
@@ -1378,7 +1396,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"VolumeSpec\x12\x19\n" +
 	"\bsize_mib\x18\x01 \x01(\x04R\asizeMib\x124\n" +
 	"\x06format\x18\x02 \x01(\x0e2\x1c.blixard.log.v1.VolumeFormatR\x06format\x12\x16\n" +
-	"\x06copies\x18\x03 \x01(\rR\x06copies\"\xf0\x04\n" +
+	"\x06copies\x18\x03 \x01(\rR\x06copies\"\x9b\x05\n" +
 	"\rClusterVolume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12.\n" +
@@ -1397,6 +1415,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x06copies\x18\r \x03(\v2\x1a.blixard.log.v1.VolumeCopyR\x06copies\x12=\n" +
 	"\vreplication\x18\x0e \x01(\v2\x1b.blixard.log.v1.ReplicationR\vreplication\x12\x14\n" +
 	"\x05owner\x18\x0f \x01(\tR\x05owner\x12)\n" +
+	"\x10overcommit_milli\x18\x10 \x01(\rR\x0fovercommitMilli\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\"\xe3\x01\n" +
 	"\n" +
@@ -1433,7 +1452,7 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x126\n" +
 	"\achanged\x18\x03 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\achanged\x12\x12\n" +
 	"\x04gone\x18\x04 \x03(\tR\x04gone\x126\n" +
-	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xbe\x02\n" +
+	"\aorphans\x18\x05 \x03(\v2\x1c.blixard.log.v1.VolumeReportR\aorphans\"\xe9\x02\n" +
 	"\vVolumeOrder\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x124\n" +
@@ -1445,7 +1464,8 @@ const file_blixard_log_v1_volume_proto_rawDesc = "" +
 	"\x04copy\x18\b \x01(\x04R\x04copy\x12\x1a\n" +
 	"\barriving\x18\t \x01(\bR\barriving\x12B\n" +
 	"\vreplication\x18\n" +
-	" \x01(\v2 .blixard.log.v1.ReplicationOrderR\vreplication\"\xb0\x01\n" +
+	" \x01(\v2 .blixard.log.v1.ReplicationOrderR\vreplication\x12)\n" +
+	"\x10overcommit_milli\x18\v \x01(\rR\x0fovercommitMilli\"\xb0\x01\n" +
 	"\n" +
 	"VolumeData\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.blixard.log.v1.VolumeHeaderH\x00R\x06header\x123\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3331) + uint(3331-len(file_blixard_log_v1_volume_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_volume_proto_rawDesc)-3417) + uint(3417-len(file_blixard_log_v1_volume_proto_rawDesc))
 
 func (x *VolumeSpec) sizeWire() (n int) {
 	if x == nil {
@@ -95,6 +95,9 @@ func (x *ClusterVolume) sizeWire() (n int) {
 	if len(x.Owner) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Owner))
 	}
+	if x.OvercommitMilli != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.OvercommitMilli))
+	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
 	}
@@ -121,6 +124,10 @@ func (x *ClusterVolume) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1842)
+	}
+	if x.OvercommitMilli != 0 {
+		i = putVarint(b, i, uint64(x.OvercommitMilli))
+		i = putVarint(b, i, 128)
 	}
 	if len(x.Owner) > 0 {
 		i = putString(b, i, x.Owner)
@@ -535,6 +542,9 @@ func (x *VolumeOrder) sizeWire() (n int) {
 	if x.Replication != nil {
 		n += 1 + protowire.SizeBytes(x.Replication.sizeWire())
 	}
+	if x.OvercommitMilli != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.OvercommitMilli))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -544,6 +554,10 @@ func (x *VolumeOrder) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.OvercommitMilli != 0 {
+		i = putVarint(b, i, uint64(x.OvercommitMilli))
+		i = putVarint(b, i, 88)
+	}
 	if x.Replication != nil {
 		{
 			end := i

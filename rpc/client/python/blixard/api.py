@@ -608,7 +608,7 @@ class Settings(TypedDict, total=False):
     killTime: str
     # The largest error of a host's clock, in percent (default 10).
     clockDriftPercent: float
-    # vCPUs for each physical CPU (default 4).
+    # vCPUs for each physical CPU (default 16).
     vcpuOvercommit: float
     # How long a repeated request gets the first answer (default 10 min).
     requestMemory: str
@@ -619,8 +619,8 @@ class Settings(TypedDict, total=False):
     # How long after the loss of a host even VMs that stay on it have certainly ended. It follows
     # from the long lease.
     endTime: str
-    # How much larger the writable layers of container images may be than the host's disk
-    # (default 10).
+    # How much larger volumes and the writable layers of container images may be than the
+    # host's disk (default 10).
     layerOvercommit: float
     # The longest lease that the spec of a VM may set (default 1 h). A restored cluster waits for it.
     maxVmLease: str

@@ -3,7 +3,9 @@ package qemu
 import (
 	"cmp"
 	"context"
+	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -14,20 +16,38 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// measureLayer returns how many bytes the writable layer of the VM uses on the host; 0 without a layer.
-func (s *Session) measureLayer() int64 {
-	if !hostfs.Exists(filepath.Join(s.dir.State, driver.ProgramFile)) {
-		return 0
+// sparseFile in Dir.Run lists the paths of the writable layer and the writable volumes, separated by zero bytes.
+const sparseFile = "sparse"
+
+// listSparseDisks writes sparseFile, so that the session of a later daemon finds the disks too.
+func listSparseDisks(b driver.Boot) error {
+	var paths []string
+	for _, d := range b.Disks {
+		if isVolume := d.Path != storage.DiskPath(b.Dir.State, d.Name); !d.ReadOnly && (isVolume || b.Program && d.Name == bootspec.LayerDisk) {
+			paths = append(paths, d.Path)
+		}
 	}
-	return hostfs.Usage(storage.DiskPath(s.dir.State, bootspec.LayerDisk))
+	if paths == nil {
+		return nil
+	}
+	return os.WriteFile(filepath.Join(b.Dir.Run, sparseFile), []byte(strings.Join(paths, "\x00")), 0o600)
 }
 
-// guardLayer pauses a guest whose writable layer grows while the disk of the host is nearly full.
-// Layers are overcommitted, so they must not use the space that volumes and the daemon need. See
+// measureSparseDisks returns how many bytes the disks of sparseFile use on the host.
+func (s *Session) measureSparseDisks() (bytes int64) {
+	list, _ := os.ReadFile(filepath.Join(s.dir.Run, sparseFile))
+	for path := range strings.FieldsFuncSeq(string(list), func(r rune) bool { return r == 0 }) {
+		bytes += hostfs.Usage(path)
+	}
+	return bytes
+}
+
+// guardSpace pauses a guest whose layer or volume grows while the disk of the host is nearly full. These
+// are overcommitted, so they must not use the space that other disks and the daemon need. See
 // resumeIfSpace for the reverse.
-func (s *Session) guardLayer(ctx context.Context, c *qmp.Client) {
-	before := s.layerBytes
-	if s.layerBytes = s.measureLayer(); s.layerBytes <= before {
+func (s *Session) guardSpace(ctx context.Context, c *qmp.Client) {
+	before := s.sparseBytes
+	if s.sparseBytes = s.measureSparseDisks(); s.sparseBytes <= before {
 		return
 	}
 	shortage := storage.MeasureShortage(s.dir.State, nil)
@@ -47,7 +67,7 @@ func (s *Session) guardLayer(ctx context.Context, c *qmp.Client) {
 	s.mu.Unlock()
 	if !exempt {
 		err := control{c}.Pause(ctx)
-		s.log.Warn("pausing a VM, because its layer grows and the disk of the host is nearly full",
+		s.log.Warn("pausing a VM, because its layer or volume grows and the disk of the host is nearly full",
 			"dir", s.dir.State, "needed_mib", shortage.NeededMib, "err", err)
 	}
 }

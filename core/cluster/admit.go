@@ -1,0 +1,56 @@
+package cluster
+
+import (
+	"strings"
+
+	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// admitStart gives a deallocated VM its ports, volumes, vCPUs and memory again, or returns a refusal. Each
+// operation that lets a VM run again must call it. The caller stores the modified vm, and adds its placement to the host.
+func admitStart(tx *tx, vm *logv1.VM) *logv1.Response {
+	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	if !vm.Deallocated {
+		return nil
+	}
+	vm.Deallocated = false
+	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
+		return resp
+	}
+	for _, h := range vm.Volumes {
+		if by := blockingUser(tx.State, h.Uid, vm, h.ReadOnly); by != "" {
+			return refuse(code, text.VolumeWritten, by, h.Volume)
+		}
+	}
+	p := vm.Placement
+	if p == nil {
+		return nil
+	}
+	h, need, stored := scheduleHost(tx.Node(p.NodeId), tx.vcpuOvercommit()), tx.vmNeed(vm), tx.vmNeed(tx.VM(vm.Name))
+	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
+	tx.fillTakenPorts(h, need, vm.Uid)
+	if why, users := reserve.Shortage(h, need, tx.placedOn(p.NodeId)); why != nil {
+		if users != nil {
+			why = append(why, text.UsedBy.With(describe.Names(users)))
+		}
+		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, "; "))
+	}
+	p.Vcpus, p.MemoryMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, hostPorts(vm.Spec)
+	return nil
+}
+
+// reaccount returns a copy of a VM's host, with the placement of vm in place of the stored one. The caller stores both.
+func reaccount(s *State, vm *logv1.VM) *logv1.Node {
+	node := copyNode(s.Node(vm.Placement.NodeId))
+	reserve.Remove(node, s.VM(vm.Name).Placement)
+	reserve.Add(node, vm.Placement)
+	return node
+}
+
+// blockingUser describes a VM that keeps vm from having a volume, or returns "".
+func blockingUser(s *State, volumeUID string, vm *logv1.VM, readOnly bool) string {
+	return describeUser(s, volumeUID, func(o *logv1.VM, reads bool) bool { return reserve.Blocks(o, vm, readOnly && reads, isMigrating(o)) })
+}

@@ -152,10 +152,12 @@ func (w *Writer) begin() {
 
 // updateLinks follows a new order, which no earlier proposal can change.
 func (w *Writer) updateLinks() {
+	isLabelOutdated := false // one log entry can drop a copy and remove it
 	w.links = slices.DeleteFunc(w.links, func(l *link) bool {
 		isGone := !slices.ContainsFunc(w.order.Peers, func(p *logv1.CopyPeer) bool { return SameCopy(p.Id, l.peer.Id) })
 		if isGone {
 			w.hangUp(l)
+			isLabelOutdated = isLabelOutdated || l.counted
 		}
 		return isGone
 	})
@@ -166,6 +168,9 @@ func (w *Writer) updateLinks() {
 		}
 		l.dropping = l.counted && (l.dropping || p.Retiring || l.peer.InSync && !p.InSync)
 		l.peer = p
+	}
+	if isLabelOutdated {
+		w.storeLabel(w.label)
 	}
 }
 

@@ -101,3 +101,18 @@ func TestCatchUpKeepsItsRate(t *testing.T) {
 		t.Errorf("the mirror has got %d bytes, want some, and at most %d", got, rate*seconds)
 	}
 }
+
+// Seed 900146: a restored cluster waited for a copy that had been removed long before.
+func TestLabelForgetsRemovedCopy(t *testing.T) {
+	own := &memoryCopy{}
+	w := NewWriter(Config{Size: 1, Chunk: 1}, own, &logv1.CopyLabel{Closed: true, Session: &logv1.Incarnation{Index: 1}}, []byte("key"), &recorder{}, 0)
+	order := func(version uint64, peers ...*logv1.CopyPeer) *logv1.ReplicationOrder {
+		return &logv1.ReplicationOrder{Writer: true, Version: version, Epoch: &logv1.Incarnation{Index: 2}, SessionKey: []byte("key"), Peers: peers}
+	}
+	kept, removed := &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 2}, InSync: true}, &logv1.CopyPeer{Id: &logv1.CopyID{NodeId: 3}, InSync: true}
+	w.Update(order(1, kept, removed))
+	w.Synced(1)
+	if w.Update(order(2, kept)); len(own.label.Members) != 2 || !SameCopy(own.label.Members[1], kept.Id) {
+		t.Errorf("the label lists %v, want the writer and the copy on host 2", own.label.Members)
+	}
+}

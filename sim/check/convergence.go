@@ -269,8 +269,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 			st.GetReason() == world.ReasonInterrupted || st.GetReason() == vmm.Rebooted || st.GetReason() == vmm.HostShutdown {
 			return at("has ended")
 		}
-		exhausted := vm.Spec.MaxRestarts > 0 && st.Attempt > vm.Spec.MaxRestarts && cluster.HasFinished(vm)
-		if !exhausted && !newest.ForbidsRestart(vm.Spec.Restart, st.ExitCode == 0 && st.Reason == "Exited") ||
+		if !newest.HasUsedAllRestarts(vm) && !newest.ForbidsRestart(vm.Spec.Restart, st.ExitCode == 0 && st.Reason == "Exited") ||
 			st.Reason == "Lapsed" || st.Reason == "HostRestarted" {
 			return at("has ended, and must be started again")
 		}

@@ -75,9 +75,7 @@ func (w *env) drainMismatch(v *cluster.State, vm *logv1.VM) string {
 	if p == nil {
 		return ""
 	}
-	d, phase := v.Node(p.NodeId).GetDrain(), vm.GetStatus().GetPhase()
-	good := phase == logv1.Phase_PHASE_STOPPED
-	ended := vm.Run && !p.Held && (good || phase == logv1.Phase_PHASE_FAILED) && newest.ForbidsRestart(vm.Spec.Restart, good)
+	d, ended := v.Node(p.NodeId).GetDrain(), vm.Run && !p.Held && newest.StaysEnded(vm)
 	switch {
 	case p.Leaving:
 		return "is still leaving its host"

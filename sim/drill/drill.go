@@ -23,6 +23,7 @@ import (
 	"github.com/blixard/blixard/sim/check"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/newest"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/shim"
 )
@@ -324,7 +325,7 @@ func drillCrash(w *env, _ *rand.Rand) {
 		})
 		if vms[i].Spec.Restart != logv1.RestartPolicy_RESTART_POLICY_NEVER {
 			w.expect(failuresHandled, w.realDuration(1100<<failures)+roundTrips, name+" is not started again", func() bool {
-				return status().Phase == logv1.Phase_PHASE_BUILDING || status().Attempt > g.Instance.Attempt
+				return status().Phase == logv1.Phase_PHASE_BUILDING || status().Attempt > g.Instance.Attempt || newest.HasUsedAllRestarts(w.Newest.VMs[name])
 			})
 		}
 	}

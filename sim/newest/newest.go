@@ -141,10 +141,19 @@ func (n *State) CopiesOn(id uint64) map[*logv1.ClusterVolume]*logv1.VolumeCopy {
 // WaitsForPlacement reports whether a VM should run and has no host. A VM that has ended for the last
 // time before its host was lost keeps its phase.
 func WaitsForPlacement(vm *logv1.VM) bool {
+	return vm.Placement == nil && vm.Run && !vm.Deleting && !(StaysEnded(vm) && vm.FinishedRun == vm.RunGeneration)
+}
+
+// StaysEnded reports whether a VM has ended, and its spec allows no restart.
+func StaysEnded(vm *logv1.VM) bool {
 	phase := vm.Status.GetPhase()
 	good := phase == logv1.Phase_PHASE_STOPPED
-	finished := (good || phase == logv1.Phase_PHASE_FAILED) && ForbidsRestart(vm.Spec.Restart, good) && vm.FinishedRun == vm.RunGeneration
-	return vm.Placement == nil && vm.Run && !vm.Deleting && !finished
+	return (good || phase == logv1.Phase_PHASE_FAILED) && (ForbidsRestart(vm.Spec.Restart, good) || HasUsedAllRestarts(vm))
+}
+
+// HasUsedAllRestarts reports whether the run of a VM is over, after as many restarts as its spec allows.
+func HasUsedAllRestarts(vm *logv1.VM) bool {
+	return vm.Spec.MaxRestarts > 0 && vm.Status.GetAttempt() > vm.Spec.MaxRestarts && vm.Run && vm.FinishedRun == vm.RunGeneration
 }
 
 func (n *State) setVM(name string, vm *logv1.VM) {

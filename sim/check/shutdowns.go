@@ -96,7 +96,7 @@ func (ck *shutdownsChecker) onEntry(w *env, n *newest.State) {
 			checkEvacuation(w, n, vm)
 		}
 		i, st := ck.stopped[vm.Uid], vm.Status
-		isFinal := vm.FinishedRun == vm.RunGeneration && st.Attempt == i.Attempt
+		isFinal := vm.FinishedRun == vm.RunGeneration && c.Old.GetFinishedRun() != vm.FinishedRun && st.Attempt == i.Attempt
 		hasFailed := st.LastFailure.GetAttempt() == i.Attempt && !proto.Equal(st.LastFailure, c.Old.GetStatus().GetLastFailure())
 		if p.Incarnation.GetIndex() == i.Index && (isFinal || hasFailed) && wasAskedToStop(w.ByID(p.NodeId), i) {
 			w.FailRun(isNoFailure, "index %d: a shutdown has stopped %s, and its status is %v", n.Index, i, st)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -355,7 +354,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 		missing = nil
 	}
 	for _, name := range names {
-		if !slices.ContainsFunc(missing, func(d *logv1.VMDisk) bool { return d.Name == name }) && !copies.IsLost(ownVolume(tx.State, vm, name)) {
+		if !slices.ContainsFunc(missing, func(d *logv1.VMDisk) bool { return d.Name == name }) && !copySite(tx.State).IsLost(ownVolume(tx.State, vm, name)) {
 			return &logv1.Response{Error: invalidField("new_disks", text.DiskNotMissing, vm.Name, name)}
 		}
 	}
@@ -374,7 +373,7 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 		}
 		return d
 	})
-	renewOwnVolumes(tx, vm, slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !copies.IsLost(ownVolume(tx.State, vm, name)) }))
+	renewOwnVolumes(tx, vm, slices.DeleteFunc(slices.Clone(names), func(d string) bool { return !copySite(tx.State).IsLost(ownVolume(tx.State, vm, d)) }))
 	tx.addEvent("DisksGivenUp", vm.Name, vm.GetPlacement().GetNode(), text.DisksGivenUp.With(strings.Join(names, ", ")))
 	return nil
 }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/schedule"
@@ -143,7 +142,7 @@ func (s *State) describeMissingData(vm *logv1.VM) string {
 		return message
 	}
 	for _, m := range vm.Spec.GetVolumes() {
-		if m.Own && copies.IsLost(s.Volume(m.Volume)) {
+		if m.Own && copySite(s).IsLost(s.Volume(m.Volume)) {
 			return text.DiskMissingWhy.With(m.Disk, s.Volume(m.Volume).Status.Message, text.DiskChoices.With(vm.Name, m.Disk))
 		}
 		if st := s.Volume(m.Volume).GetStatus(); st.GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST || s.Volume(m.Volume).GetReplication().GetSearching() {

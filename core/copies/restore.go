@@ -21,9 +21,6 @@ const (
 	maxFound   = 16
 )
 
-// onlyPartial is the status of a searched volume that no host has a complete copy of.
-var onlyPartial = text.CopiesOnlyPartial.With()
-
 // StartSearch voids the set of a volume, in a restored cluster.
 func (e *Edit) StartSearch() {
 	v := e.Volume
@@ -113,11 +110,15 @@ func (e *Edit) continueSearch() {
 func (e *Edit) noteOnlyPartial() {
 	switch v := e.Volume; {
 	case !v.Replication.Searching:
-	case slices.ContainsFunc(v.Replication.Found, func(f *logv1.FoundCopy) bool { return !f.Label.Partial }):
+	case hasFoundCompleteCopy(v):
 		v.Status.Message = text.CopiesSearched.With(v.Name)
 	default:
-		v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_LOST, onlyPartial
+		v.Status.Phase, v.Status.Message = logv1.VolumePhase_VOLUME_PHASE_LOST, text.CopiesOnlyPartial.With()
 	}
+}
+
+func hasFoundCompleteCopy(v *logv1.ClusterVolume) bool {
+	return slices.ContainsFunc(v.Replication.Found, func(f *logv1.FoundCopy) bool { return !f.Label.Partial })
 }
 
 // endSearch makes a found copy the writer, alone in the set. Other copies become its mirrors, unless they may

@@ -99,12 +99,16 @@ func TestRestoredVolumeWithOnlyPartialCopiesIsLost(t *testing.T) {
 	partial := label(0, 5)
 	partial.Partial = true
 	s, v := restored(map[uint64]*logv1.CopyLabel{2: partial})
-	if !IsLost(v) {
+	if !s.IsLost(v) {
 		t.Fatalf("the volume can be neither recovered nor given up: %v", v.Status)
+	}
+	early := s
+	if early.HasAllReports = func() bool { return false }; early.IsLost(v) {
+		t.Error("the volume is lost, although a host has not reported")
 	}
 	e := s.Edit(v)
 	e.Find(3, &logv1.VolumeReport{Copy: 3, Replication: &logv1.ReplicationReport{Label: label(0, 5), Key: make([]byte, keyBytes)}})
-	if e.continueSearch(); IsLost(e.Volume) {
+	if e.continueSearch(); s.IsLost(e.Volume) {
 		t.Error("the volume is lost, although a later host has a complete copy")
 	}
 }

@@ -123,9 +123,9 @@ func (e *Edit) GiveUp(uid string) {
 }
 
 // IsLost reports whether a volume has no current copy left. After a restore, all hosts must have reported for that.
-func IsLost(v *logv1.ClusterVolume) bool {
+func (s Site) IsLost(v *logv1.ClusterVolume) bool {
 	return v.GetStatus().GetPhase() == logv1.VolumePhase_VOLUME_PHASE_LOST && len(InSet(v)) == 0 &&
-		(!v.Replication.GetSearching() || v.Status.Message == onlyPartial)
+		(!v.Replication.GetSearching() || s.HasAllReports() && !hasFoundCompleteCopy(v))
 }
 
 // Promote makes the mirror on a host the writer. No instance may have the volume open, except a source that

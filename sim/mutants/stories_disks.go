@@ -284,6 +284,22 @@ func switchedOnAfterBackup(s *sim.Story) {
 	s.Wait(time.Minute)
 }
 
+// A host reboots after the backup, and its VM then gets a longer lease than the backup knows.
+func rebootAfterBackup(s *sim.Story) {
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Create, "a", sim.WaitVM())
+	_, host := s.AwaitRunning("a")
+	s.RestoreAfter(func() {
+		s.Inject(fault.Settle{Long: 10 * time.Minute})
+		s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
+		s.Wait(time.Minute)
+		s.AwaitRunning("a")
+	})
+	s.Wait(5 * time.Second)
+	s.Clients.ConfirmOldHostsOff()
+	s.Wait(5 * time.Minute)
+}
+
 var shortestLeases = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 20_000, MaxVmLeaseMs: 15_000}}
 
 var shortLongLease = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}}

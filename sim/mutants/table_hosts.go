@@ -176,6 +176,10 @@ var hostBugs = []Mutant{
 		Caught: []string{twoCopies, placed}, Story: switchedOnAfterBackup, Config: shortLongLease,
 	},
 	{
+		Name: "OtherBootEndsOldLease", What: "a boot id that differs from that of the backup ends the leases of the earlier cluster",
+		Caught: []string{tooLong}, Story: rebootAfterBackup, Config: shortLongLease,
+	},
+	{
 		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
 		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},

@@ -280,7 +280,7 @@ func (h *host) maybeSync() {
 	if h.hasShutdownNews() {
 		renew = min(renew, shutdownSyncInterval)
 	}
-	due := h.now.Boot-h.lastRenewalAt >= renew || h.isLastChance(h.lastRenewalAt+renew)
+	due := h.now.Boot-h.lastRenewalAt >= renew || h.hasNewLeader()
 	if h.removed || !h.hasInventory || !due && !((h.needsGrant || h.hasUnsent) && h.now.Boot-h.lastSyncAt >= minSyncInterval) {
 		return
 	}
@@ -314,18 +314,10 @@ func (h *host) maybeSync() {
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})
 }
 
-// isLastChance reports whether the leader of this server has changed, and a lease would end before the renewal at next is answered.
-func (h *host) isLastChance(next int64) bool {
-	if h.server == nil || h.server.leaderID() == 0 || h.server.leaderID() == h.lastRenewalTo {
-		return false
-	}
-	// any order: one match is enough
-	for _, deadline := range h.leaseDeadlines {
-		if h.now.Boot < deadline && deadline < next+minSyncInterval {
-			return true
-		}
-	}
-	return false
+// hasNewLeader reports whether this server knows another leader than the one that got the last renewal.
+// The election may have used up most of a lease.
+func (h *host) hasNewLeader() bool {
+	return h.server != nil && h.server.leaderID() != 0 && h.server.leaderID() != h.lastRenewalTo
 }
 
 // unclaimedVMs returns the VMs that have files on this host but no assignment. Before the first

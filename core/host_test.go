@@ -472,11 +472,11 @@ func TestTimersOfVMStartAtItsReportOrResult(t *testing.T) {
 }
 
 // Seed 824979: the election ended in time, and the lease ended before the next renewal.
-func TestHostOfServerAsksNewLeaderBeforeItsLeaseEnds(t *testing.T) {
+func TestHostOfServerAsksNewLeaderAtOnce(t *testing.T) {
 	r := newRig(t)
 	r.id.Host, r.self.Host = true, r.host.Host
 	r.open().step(Observed{Inventory: true}).grant(&logv1.Grant{})
-	r.wait(shortMs*milli-second).hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}).tick()
+	r.hear(peerID, raftpb.MsgHeartbeat, &raftpb.Message{}).tick()
 	r.expect(r.lastSync.To, peerID)
 	r.expect(r.hear(thirdID, raftpb.MsgHeartbeat, &raftpb.Message{Term: new(uint64(99))}).tick().lastSync.To, thirdID)
 }

@@ -4,7 +4,9 @@ import (
 	"testing"
 	"time"
 
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
 )
 
 func TestSavedBootIsNotUsedWithAnotherCommandLine(t *testing.T) {
@@ -36,4 +38,39 @@ func TestUnusedFileIsCollectedAfterAnHour(t *testing.T) {
 	if s.Wait(25 * time.Minute); exists(1) || !exists(0) {
 		t.Errorf("after 75 minutes, the unused file exists: %t; the used file: %t", exists(1), exists(0))
 	}
+}
+
+// Seed 900381: the checker expected a new host for the VM.
+func TestVMWithoutRestartsLeftStaysEndedAfterHostLoss(t *testing.T) {
+	s := newStory(t, Config{})
+	vm := ReplaceVM()
+	vm.Restart, vm.MaxRestarts = logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, 1
+	s.MustDo(client.Create, "a", vm)
+	for range 2 {
+		_, host := s.AwaitRunning("a")
+		s.Inject(fault.GuestCrash{Node: host.Number()})
+		s.Wait(5 * time.Second)
+	}
+	s.Inject(fault.PowerLoss{Node: s.ByID(s.View().VM("a").Placement.NodeId).Number(), For: time.Minute})
+	s.Wait(time.Minute)
+	s.Heal()
+	if s.CheckEnd(); s.Failure != nil || s.View().VM("a").Placement != nil {
+		t.Errorf("got the failure %v and the placement %v, want neither", s.Failure, s.View().VM("a").Placement)
+	}
+}
+
+// Seed 910889: the simulated timeout ran on real time, so a host with a fast clock took each failure for its own stall.
+func TestLongProbeTimeoutCountsOnFastClock(t *testing.T) {
+	s := newStory(t, Config{Servers: 1})
+	for host := s.Machines[0]; host.Rate() < 1.05; s.Wait(10 * time.Second) {
+		s.Inject(fault.PowerLoss{Node: host.Number(), For: time.Second})
+	}
+	vm := ReplaceVM()
+	probe := &logv1.Health_Tcp{Tcp: &logv1.TCPProbe{Host: "10.0.0.1", Port: 80}}
+	vm.Health = &logv1.Health{Probe: probe, IntervalMs: 50_000, TimeoutMs: 40_000, UnhealthyThreshold: 1}
+	s.MustDo(client.Create, "a", vm)
+	uid, _ := s.AwaitRunning("a")
+	guest := s.RunningGuests[uid][0]
+	guest.Unhealthy = true
+	s.Until("the guest is stopped", 3*time.Minute, func() bool { return guest.Dir.Guest != guest })
 }

@@ -12,21 +12,22 @@ import (
 
 // probe is a Probe under way, and when it was ordered.
 type probe struct {
-	action vmm.Action
-	at     int64
-	fails  bool
+	action   vmm.Action
+	at       int64
+	deadline int64
+	fails    bool
 }
 
 func (d *Daemon) startProbe(a vmm.Action) {
 	m, w := d.Machine, d.Machine.w
-	timeout := time.Duration(a.Health.GetTimeoutMs()) * time.Millisecond
+	timeout := time.Duration(float64(a.Health.GetTimeoutMs()) * 1e6 / m.Clock.Rate) // the timer runs on the clock of the host
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, timeout/2)
 	dir, ok := m.Dirs.Get(a.Instance.UID)
 	fails := !ok || dir.Guest == nil || dir.Guest.Unhealthy || dir.Guest.IllUntil > w.Now || dir.Guest.Flaky && dir.Guest.FailedProbes == 0
 	if fails {
 		after = int64(timeout)
 	}
-	w.push(queued{at: w.Now + after, kind: evProbed, m: m, owner: d.PID, ref: probe{a, w.Now, fails}})
+	w.push(queued{at: w.Now + after, kind: evProbed, m: m, owner: d.PID, ref: probe{a, w.Now, w.Now + int64(timeout), fails}})
 }
 
 // finishProbe reports the result of a health probe. The adapter detects a short pause of its own
@@ -34,8 +35,7 @@ func (d *Daemon) startProbe(a vmm.Action) {
 // of its timers.
 func (d *Daemon) finishProbe(p probe) {
 	m, w := d.Machine, d.Machine.w
-	timeout := int64(p.action.Health.GetTimeoutMs()) * int64(time.Millisecond)
-	late := w.Now - p.at - timeout
+	late := w.Now - p.deadline
 	done := vmm.Done{Action: p.action.ID, UID: p.action.Instance.UID}
 	dir, ok := m.Dirs.Get(p.action.Instance.UID)
 	switch {

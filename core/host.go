@@ -314,7 +314,7 @@ func (h *host) maybeSync() {
 	h.sendMessage(Message{To: to, Address: h.addressOf(to), Envelope: &logv1.Envelope{Body: &logv1.Envelope_Sync{Sync: s}}})
 }
 
-// hasNewLeader reports whether this server knows another leader than the one that got the last renewal.
+// hasNewLeader reports whether the leader of this server has changed since the last renewal.
 // The election may have used up most of a lease.
 func (h *host) hasNewLeader() bool {
 	return h.server != nil && h.server.leaderID() != 0 && h.server.leaderID() != h.lastRenewalTo

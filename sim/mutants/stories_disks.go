@@ -284,7 +284,7 @@ func switchedOnAfterBackup(s *sim.Story) {
 	s.Wait(time.Minute)
 }
 
-// A host reboots after the backup, and its VM then gets a longer lease than the backup knows.
+// A host reboots after the backup, and its VM then gets a longer lease than in the backup.
 func rebootAfterBackup(s *sim.Story) {
 	s.MustDo(client.Cordon, "n1", nil)
 	s.MustDo(client.Create, "a", sim.WaitVM())

@@ -133,10 +133,22 @@ func TestRestartIsPendingUntilNewestSpecRuns(t *testing.T) {
 	}
 }
 
+func TestWaitForFinishedVMEndsWhenItsResourcesAreFree(t *testing.T) {
+	for _, deallocated := range []bool{false, true} {
+		vm := &logv1.VM{
+			Run: true, RunGeneration: 1, FinishedRun: 1, Deallocated: deallocated,
+			Spec: &logv1.VMSpec{Restart: logv1.RestartPolicy_RESTART_POLICY_NEVER}, Status: &logv1.VMStatus{Phase: logv1.Phase_PHASE_STOPPED, Attempt: 1},
+		}
+		if done, err := Fulfils(vm, blixardv1.VMCondition_VM_CONDITION_STOPPED, 0); done != deallocated || err != nil {
+			t.Errorf("deallocated: %t; the wait returns %t, %v", deallocated, done, err)
+		}
+	}
+}
+
 // No host builds or starts the new spec of a finished VM.
 func TestNoWaitHangsAfterChangeOfFinishedVM(t *testing.T) {
 	vm := &logv1.VM{
-		Run: true, RunGeneration: 1, FinishedRun: 1, Paused: true, RestartWhenBuilt: true, SpecGeneration: 2, SpecRevision: 9, Revision: 9,
+		Run: true, RunGeneration: 1, FinishedRun: 1, Deallocated: true, Paused: true, RestartWhenBuilt: true, SpecGeneration: 2, SpecRevision: 9, Revision: 9,
 		Spec:   &logv1.VMSpec{Restart: logv1.RestartPolicy_RESTART_POLICY_NEVER, Source: &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}},
 		Status: &logv1.VMStatus{Phase: logv1.Phase_PHASE_STOPPED, Attempt: 1, SpecGeneration: 1},
 	}

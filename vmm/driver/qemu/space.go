@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/driver/qmp"
+	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
@@ -30,7 +31,7 @@ func listSparseDisks(b driver.Boot) error {
 	if paths == nil {
 		return nil
 	}
-	return os.WriteFile(filepath.Join(b.Dir.Run, sparseFile), []byte(strings.Join(paths, "\x00")), 0o600)
+	return durable.WriteFile(filepath.Join(b.Dir.Run, sparseFile), []byte(strings.Join(paths, "\x00")), 0o600)
 }
 
 // measureSparseDisks returns how many bytes the disks of sparseFile use on the host.

@@ -8,8 +8,10 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -92,6 +94,10 @@ func (c *WaitCmd) Run(s *session.Session) error {
 			return &failure.Failure{Code: failure.ExitNotFound, What: fmt.Sprintf("the VM %q does not exist", name), Next: "blixard ps -a"}
 		}
 		code, err := awaitExit(ctx, s, list.Vms[i], list.Revision)
+		if now, _ := s.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name}); err == nil && now.GetStatus().GetFinished() {
+			// The next command may need its ports and volumes. The code is right even if the VM is started or deleted meanwhile.
+			_, _ = s.API.VM.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: name, Uid: now.Uid, Condition: session.VMStopped, Timeout: durationpb.New(5 * time.Second)})
+		}
 		if err == nil {
 			_, err = fmt.Fprintln(s.Out, code)
 		}

@@ -3,7 +3,6 @@ package cluster
 import (
 	"strings"
 
-	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -31,14 +30,12 @@ func admitStart(tx *tx, vm *logv1.VM) *logv1.Response {
 	}
 	h, need, stored := scheduleHost(tx.Node(p.NodeId), tx.vcpuOvercommit()), tx.vmNeed(vm), tx.vmNeed(tx.VM(vm.Name))
 	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
+	need.DiskMiB = max(tx.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
 	tx.fillTakenPorts(h, need, vm.Uid)
-	if why, users := reserve.Shortage(h, need, tx.placedOn(p.NodeId)); why != nil {
-		if users != nil {
-			why = append(why, text.UsedBy.With(describe.Names(users)))
-		}
+	if why := reserve.Shortage(h, need, tx.placedOn(p.NodeId)); why != nil {
 		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, "; "))
 	}
-	p.Vcpus, p.MemoryMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, hostPorts(vm.Spec)
+	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, hostPorts(vm.Spec)
 	return nil
 }
 

@@ -35,7 +35,7 @@ func (s scene) fillHost() { s.runVM("big", statelessSpec(onlyOn("ant"), fields{"
 
 func (s scene) refuseOnFullHost(op proto.Message) {
 	s.t.Helper()
-	why := text.HostMemory.With(192, 300, "") + "; " + text.UsedBy.With(text.UsesMemory.With("big", 8000))
+	why := text.HostMemory.With(192, 300, "") + "; " + text.UsedBy.With(text.UsesMiB.With("big", 8000))
 	s.refuse(op, codePrecondition, text.StartDoesNotFit, "ant", "web", why)
 }
 
@@ -164,4 +164,17 @@ func TestVolumeReservesAFractionOfItsSize(t *testing.T) {
 	s.accept(&logv1.GrowVolumeOp{Name: "store", SizeMib: 300_001})
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 30_001})
 	s.refuse(&logv1.GrowVolumeOp{Name: "store", SizeMib: 600_000}, codePrecondition, text.NotEnoughDisk, "ant", 19_999, 29_999)
+}
+
+func TestStoppedContainerReservesNoDiskSpace(t *testing.T) {
+	hosts := newContainerSite(t)
+	s := scene{hosts.fixture}
+	s.runVM("app", containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000}))
+	s.stopVM("app")
+	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 0})
+	hosts.setFreeDisk(hosts.ant, 202)
+	s.refuse(startOp("app"), codePrecondition, text.StartDoesNotFit, "ant", "app", text.HostDisk.With(202, 203, ""))
+	hosts.setFreeDisk(hosts.ant, 203)
+	s.accept(startOp("app"))
+	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 203})
 }

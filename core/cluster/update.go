@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -257,16 +258,16 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 // may be running, atLeast is the placement to cover too.
 func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	n, p := s.specNeed(vm.Spec), vm.Placement
-	if !vm.Deallocated {
-		p.Vcpus, p.MemoryMib = max(vm.Spec.Vcpus, atLeast.GetVcpus()), max(n.MemoryMiB, atLeast.GetMemoryMib())
-		p.Ports = unionPorts(hostPorts(vm.Spec), atLeast.GetPorts())
-	}
+	p.Vcpus, p.MemoryMib = max(vm.Spec.Vcpus, atLeast.GetVcpus()), max(n.MemoryMiB, atLeast.GetMemoryMib())
 	if atLeast == nil {
 		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
 	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
 	if p.Devices = devicesForSpec(vm); atLeast != nil {
 		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
+	}
+	if p.Ports = unionPorts(hostPorts(vm.Spec), atLeast.GetPorts()); vm.Deallocated {
+		reserve.Trim(vm)
 	}
 }
 

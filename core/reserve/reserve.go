@@ -14,9 +14,12 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // Add adds a placement to the sums of a host.
@@ -43,10 +46,25 @@ func AddDisk(node *logv1.Node, mib int64) {
 
 // Deallocate releases the vCPUs, memory and ports of a VM that is placed on node. No instance of it may be able to run.
 func Deallocate(vm *logv1.VM, node *logv1.Node) {
-	p := vm.Placement
-	Remove(node, p)
-	vm.Deallocated, p.Vcpus, p.MemoryMib, p.Ports = true, 0, 0, nil
-	Add(node, p)
+	Remove(node, vm.Placement)
+	vm.Deallocated = true
+	Trim(vm)
+	Add(node, vm.Placement)
+}
+
+// Trim reduces the placement of a deallocated VM to what it keeps. The layer of a container can't grow then, and its
+// other disks are files that the host's VMs share. A nearly full host takes no VMs, whatever is reserved.
+func Trim(vm *logv1.VM) {
+	p, image := vm.Placement, vm.Spec.GetImage()
+	if p.Vcpus, p.MemoryMib, p.Ports = 0, 0, nil; image.GetProgram() == nil {
+		return
+	}
+	p.DiskMib = 0
+	for _, d := range image.Disks {
+		if d.Name != bootspec.LayerDisk && !slices.Contains(bootspec.SharedDisks(image), d) && vmspec.OwnMount(vm.Spec, d.Name) == nil {
+			p.DiskMib += d.SizeMib
+		}
+	}
 }
 
 // VolumeMiB returns the space that a volume reserves on each of its hosts. A nil volume reserves nothing.
@@ -69,12 +87,13 @@ func Blocks(other, vm *logv1.VM, bothRead, isMigrating bool) bool {
 	return other.Uid != vm.Uid && !bothRead && !other.Deallocated && (!vm.Deallocated || isMigrating)
 }
 
-// Shortage returns why a host lacks the vCPUs, memory or ports for a need, or nil. users has a clause for each
-// VM of placed that uses the scarce resource, the largest first.
-func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM) (why, users []string) {
+// Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. The last clause
+// names the VMs of placed that use most of the scarce resource.
+func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM) (why []string) {
+	var users []string
 	var scarce schedule.Kind
 	for _, o := range schedule.Obstacles(nil, h, need) {
-		if o.Kind == schedule.Ports || o.Kind == schedule.CPU || o.Kind == schedule.Memory {
+		if o.Kind == schedule.Ports || o.Kind == schedule.CPU || o.Kind == schedule.Memory || o.Kind == schedule.Disk {
 			why, scarce = append(why, o.Text()), o.Kind
 		}
 	}
@@ -83,14 +102,17 @@ func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM) (why, us
 		if p.GetNodeId() != h.ID {
 			p = vm.Migration.GetOther()
 		}
-		return map[schedule.Kind]uint64{schedule.CPU: uint64(p.GetVcpus()), schedule.Memory: p.GetMemoryMib()}[scarce]
+		return map[schedule.Kind]uint64{schedule.CPU: uint64(p.GetVcpus()), schedule.Memory: p.GetMemoryMib(), schedule.Disk: p.GetDiskMib()}[scarce]
 	}
-	clause := map[schedule.Kind]*text.Template{schedule.CPU: text.UsesCPUs, schedule.Memory: text.UsesMemory}[scarce]
+	clause := map[bool]*text.Template{true: text.UsesCPUs, false: text.UsesMiB}[scarce == schedule.CPU]
 	slices.SortStableFunc(placed, func(a, b *logv1.VM) int { return cmp.Compare(amount(b), amount(a)) })
 	for _, vm := range placed {
 		if amount(vm) > 0 {
 			users = append(users, clause.With(vm.Name, amount(vm)))
 		}
 	}
-	return why, users
+	if users != nil {
+		why = append(why, text.UsedBy.With(describe.Names(users)))
+	}
+	return why
 }

@@ -290,7 +290,7 @@ var (
 	VolumeNotMade          = define("VolumeNotMade", "%[1]s has not created it yet", "")
 	UsedBy                 = define("UsedBy", "the largest users are %[1]s", "")
 	UsesCPUs               = define("UsesCPUs", "%[1]s (%[2]s vCPUs)", "")
-	UsesMemory             = define("UsesMemory", "%[1]s (%[2]s MiB)", "")
+	UsesMiB                = define("UsesMiB", "%[1]s (%[2]s MiB)", "")
 	VolumeShared           = define("VolumeShared", "%[1]s also uses its volume %[2]s", "")
 	VolumeSnapshots        = define("VolumeSnapshots", "the VM uses volumes, and Blixard does not support snapshots of volumes yet", "")
 	VolumeUnplaced         = define("VolumeUnplaced", "the volume is created on the host of the first VM that uses it", "")

@@ -117,7 +117,9 @@ func refusesPossibleStart(n *newest.State, cmd *logv1.Command, err *logv1.Error)
 	switch {
 	case vm == nil:
 	case err.GetReason() == "StartDoesNotFit": // a Nix build also needs ports, and room for its fallback
-		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(n.Nodes[vm.Placement.NodeId], n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib)
+		node, disk := n.Nodes[vm.Placement.NodeId], reservedDisk(vm.Spec, n.Meta.Settings)
+		return !vm.Deallocated || !vmspec.NixBuilt(vm.Spec) && fit.HasFree(node, n.Meta.Settings, vm.Spec.Vcpus, vm.Spec.MemoryMib) &&
+			(disk == 0 || node.Host.Allocated.DiskMib+disk <= node.Host.Facts.Capacity.DiskMib)
 	case err.GetReason() == "VolumeWritten":
 		return !slices.ContainsFunc(world.SortedValues(n.VMs), func(o *logv1.VM) bool {
 			return o != vm && !o.Deallocated && slices.ContainsFunc(o.Volumes, func(a *logv1.VolumeHold) bool {
@@ -252,7 +254,7 @@ func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
 		if p == nil {
 			continue
 		}
-		if need := plainDiskMiB(vm.Spec); p.DiskMib < need {
+		if need := plainDiskMiB(vm.Spec); p.DiskMib < need && !(vm.Deallocated && vm.WrittenSpec.GetContainer() != nil) {
 			w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, p.DiskMib)
 		}
 		if vm.Deallocated {

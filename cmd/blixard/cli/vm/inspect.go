@@ -96,7 +96,8 @@ func (c *WaitCmd) Run(s *session.Session) error {
 		code, err := awaitExit(ctx, s, list.Vms[i], list.Revision)
 		if now, _ := s.API.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: name}); err == nil && now.GetStatus().GetFinished() {
 			// The next command may need its ports and volumes. The code is right even if the VM is started or deleted meanwhile.
-			_, _ = s.API.VM.WaitVM(ctx, &blixardv1.WaitVMRequest{Name: name, Uid: now.Uid, Condition: session.VMStopped, Timeout: durationpb.New(5 * time.Second)})
+			request := &blixardv1.WaitVMRequest{Name: name, Uid: now.Uid, Condition: session.VMStopped, Timeout: durationpb.New(5 * time.Second)}
+			_, _ = s.API.VM.WaitVM(ctx, request)
 		}
 		if err == nil {
 			_, err = fmt.Fprintln(s.Out, code)

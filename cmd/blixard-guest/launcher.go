@@ -13,6 +13,7 @@ import (
 	"os/signal"
 	"runtime"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -37,6 +38,7 @@ type launch struct {
 	First    bool // the process is the first of its namespace
 	Init     bool // the launcher stays, and the program is its child
 	Limits   container.Limits
+	Cgroup   string // applies Limits.Pids
 }
 
 // startLauncher starts a command through the launcher, and returns when the program runs.
@@ -110,8 +112,21 @@ func launchProgram() (failedStep string, err error) {
 			return "forbid new privileges", err
 		}
 	}
+	var members *os.File
+	if l.Limits.Pids != 0 {
+		if members, err = os.OpenFile(l.Cgroup+"/cgroup.procs", os.O_WRONLY, 0); err != nil {
+			return "open the cgroup " + l.Cgroup, err
+		}
+	}
 	if err := becomeUser(l.User); err != nil {
 		return "change the user", err
+	}
+	if members != nil {
+		// Go's runtime crashes if it can't create a thread. So this is the last step, and a raw call, for which the runtime starts none.
+		self := []byte("0")
+		if _, _, no := unix.RawSyscall(unix.SYS_WRITE, members.Fd(), uintptr(unsafe.Pointer(&self[0])), 1); no != 0 {
+			return "join the cgroup " + l.Cgroup, no
+		}
 	}
 	return l.Path, syscall.Exec(l.Path, os.Args[1:], os.Environ())
 }

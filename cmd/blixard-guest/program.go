@@ -49,7 +49,7 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	interfaces := new(pid1.Interfaces)
 	_, netErr := interfaces.Configure(append(p.Nets.List(), pid1.Loopback))
 	_ = os.RemoveAll("/modules") // they are loaded, and their files use memory
-	_, err := c.Enter(p, func(err error) { fmt.Fprintf(log, "blixard: warning: %v\n", err) })
+	_, err := c.Enter(p, func(err error) { fmt.Fprintf(agent.LogWriter{To: log, Stderr: true}, "blixard: warning: %v\n", err) })
 	pid1.MarkTime("image mounted")
 
 	ns, program := &namespace{ready: make(chan struct{}), options: c.Options}, agent.NewMain(log)
@@ -91,7 +91,7 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 		exit.Code = 0
 	}
 	if exit.Message != "" {
-		fmt.Fprintf(log, "blixard: %s\n", exit.Message)
+		fmt.Fprintf(agent.LogWriter{To: log, Stderr: true}, "blixard: %s\n", exit.Message)
 	}
 	if portErr == nil {
 		_ = json.NewEncoder(exitPort).Encode(exit)
@@ -134,7 +134,7 @@ func (n *namespace) startInit(cmd *exec.Cmd) error {
 	}
 	defer outerProc.Close()
 	cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWPID
-	if err := startLauncher(cmd, launch{First: true, Init: n.options.Init, Limits: n.options.Limits}); err != nil {
+	if err := startLauncher(cmd, launch{First: true, Init: n.options.Init, Limits: n.options.Limits, Cgroup: container.MainCgroup}); err != nil {
 		return err
 	}
 	if fd, err := unix.Openat(int(outerProc.Fd()), fmt.Sprintf("%d/ns/pid", cmd.Process.Pid), unix.O_RDONLY|unix.O_CLOEXEC, 0); err == nil {
@@ -159,7 +159,7 @@ func (n *namespace) startInside(cmd *exec.Cmd) error {
 		if limits := n.options.Limits; limits.IsZero() {
 			started <- cmd.Start()
 		} else {
-			started <- startLauncher(cmd, launch{Limits: limits})
+			started <- startLauncher(cmd, launch{Limits: limits, Cgroup: container.CommandCgroup})
 		}
 	}()
 	return <-started

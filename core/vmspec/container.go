@@ -269,6 +269,9 @@ func checkGuestMounts(s *logv1.VMSpec) *logv1.Error {
 		if v.GetMountPoint() != "" && !program {
 			return invalidField(at+".mount_point", text.VolumeMountPoint)
 		}
+		if v.GetNoCopy() && v.GetMountPoint() == "" {
+			return invalidField(at+".no_copy", text.VolumeNoCopy)
+		}
 		if err := check(at, v.GetMountPoint()); err != nil {
 			return err
 		}

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	maxGuestOptions = 64 // entries of each list
-	maxHostname     = 64 // the limit of Linux
+	maxGuestOptions = 64      // entries of each list
+	maxHostname     = 64      // the limit of Linux
+	maxPids         = 1 << 22 // the limit of Linux
 	// minProgramMiB is the least memory of a container image's program, as in Docker.
 	minProgramMiB = 6
 )
@@ -38,6 +39,9 @@ func checkGuestOptions(field string, g *logv1.GuestOptions) *logv1.Error {
 		if name.value != "" && (len(name.value) > maxHostname || !bootspec.IsHostName(name.value)) {
 			return invalidField(field+"."+name.field, text.GuestNameInvalid, name.value)
 		}
+	}
+	if n := g.GetPidsLimit(); n > maxPids {
+		return invalidField(field+".pids_limit", text.OutOfRange, n, 0, maxPids)
 	}
 	isWord := func(w string) bool { return w != "" && consistsOf(w, func(r rune) bool { return r > ' ' && r < 0x7f }) }
 	isCapability := func(name string) bool { return bootspec.CapabilityMask(name) != 0 }

@@ -337,6 +337,9 @@ func ValidateLabels(field string, labels map[string]string) *logv1.Error {
 	return nil
 }
 
+// The range of CPU shares is that of Docker.
+const minCPUShares, maxCPUShares = 2, 1 << 18
+
 func checkTimes(s *logv1.VMSpec) *logv1.Error {
 	if n := s.GetLeaseMs(); n != 0 && (n < minLeaseMs || n > maxLeaseMs) {
 		return durationOutOfRange("spec.lease_ms", n, minLeaseMs, maxLeaseMs)
@@ -346,6 +349,9 @@ func checkTimes(s *logv1.VMSpec) *logv1.Error {
 	}
 	if n := s.GetPriority(); n < -maxPriority || n > maxPriority {
 		return invalidField("spec.priority", text.OutOfRange, n, -maxPriority, maxPriority)
+	}
+	if n := s.GetCpuShares(); n != 0 && (n < minCPUShares || n > maxCPUShares) {
+		return invalidField("spec.cpu_shares", text.OutOfRange, n, minCPUShares, maxCPUShares)
 	}
 	if s.GetMaxRestarts() != 0 && s.GetRestart() != logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE {
 		return invalidField("spec.max_restarts", text.MaxRestartsNeedsPolicy)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
@@ -83,6 +84,26 @@ func (s guestService) SignalVM(ctx context.Context, req *blixardv1.SignalVMReque
 			return err
 		},
 	})
+}
+
+func (s guestService) ListVMProcesses(ctx context.Context, req *blixardv1.ListVMProcessesRequest) (*blixardv1.ListVMProcessesResponse, error) {
+	out := &blixardv1.ListVMProcessesResponse{}
+	err := s.callGuest(ctx, guestCall{
+		name: req.Name, uid: req.Uid,
+		withAgent: func(ctx context.Context, c *agent.Client) error {
+			list, err := c.ListProcesses(ctx)
+			for _, p := range list {
+				out.Processes = append(out.Processes, &blixardv1.GuestProcess{Pid: p.PID, ParentPid: p.ParentPID, User: p.User, Terminal: p.Terminal,
+					Age: durationpb.New(p.Age), CpuTime: durationpb.New(p.CPUTime), Command: p.Command})
+			}
+			return err
+		},
+		remote: func(ctx context.Context, host blixardv1connect.GuestServiceClient) (err error) {
+			out, err = host.ListVMProcesses(ctx, req)
+			return err
+		},
+	})
+	return out, err
 }
 
 // checkNotPaused rejects a paused VM, because a call to its agent would only time out. The local

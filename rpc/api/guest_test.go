@@ -74,6 +74,9 @@ func TestGuestCallsReachHostThroughAnyNode(t *testing.T) {
 			if _, err := k.WriteVMConsole(ctx, &blixardv1.WriteVMConsoleRequest{Name: name, Data: []byte(asked.Name)}); err != nil {
 				t.Error(err)
 			}
+			if r, err := k.ListVMProcesses(ctx, &blixardv1.ListVMProcessesRequest{Name: name}); len(r.GetProcesses()) == 0 {
+				t.Errorf("%s lists no processes of %s: %v", asked.Name, name, err)
+			}
 			upload, err := k.CopyToVM(ctx)
 			if err != nil {
 				t.Fatal(err)

@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
 // StreamVMLogs streams a log from the VM's host. The host is looked up in the local state, so that a console
@@ -36,6 +37,12 @@ func (s vmService) StreamVMLogs(ctx context.Context, req *blixardv1.StreamVMLogs
 	idle := false // nothing was sent since the last beat
 	err := chunk.Pump(ctx, log, func(b []byte, position string) error {
 		idle = false
+		switch hasMarks := log.hasMarks(); {
+		case hasMarks && !req.MarkStderr:
+			b = agent.ReplaceMarks(b, "")
+		case !hasMarks && req.MarkStderr:
+			b = agent.ReplaceMarks(b, "\uFFFD")
+		}
 		return send(b, position)
 	}, func() error {
 		if req.Follow && idle && log.hasLeftHost(ctx) { // and all that was written there has been sent
@@ -143,6 +150,13 @@ type vmLog struct {
 	uid    string
 	node   uint64
 	log    hostapi.Log
+	marked bool // the log is that of a program, and marks its standard error
+}
+
+func (l *vmLog) hasMarks() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.marked
 }
 
 func (l *vmLog) Read(b []byte) (int, error) {
@@ -156,6 +170,7 @@ func (l *vmLog) Read(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.uid, l.node, l.log = one.VM.Uid, one.Node.Id, log
+	l.marked = one.VM.Spec.GetImage().GetProgram() != nil
 	if l.closed {
 		log.Close()
 	}

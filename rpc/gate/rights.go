@@ -44,7 +44,7 @@ var methodRights = invertRights(map[permit.Right][]string{
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "DeleteVolume", "ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
 	},
-	permit.Exec: {"ExecVM", "SignalVM", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
+	permit.Exec: {"ExecVM", "SignalVM", "ListVMProcesses", "CopyToVM", "CopyFromVM", "WriteVMConsole"},
 	// A hypervisor trusts the device state in a snapshot.
 	permit.ReachHost: {"BuildVM", "EvaluateFlake", "WriteSnapshot"},
 	permit.Administer: {

@@ -48,11 +48,12 @@ var purposes = map[string]logv1.Purpose{
 
 // guestPurposes lists the public procedures that need a ticket if a server forwards them with GuestHeader.
 var guestPurposes = map[string]logv1.Purpose{
-	blixardv1connect.GuestServiceExecVMProcedure:         logv1.Purpose_PURPOSE_EXEC,
-	blixardv1connect.GuestServiceCopyToVMProcedure:       logv1.Purpose_PURPOSE_COPY,
-	blixardv1connect.GuestServiceSignalVMProcedure:       logv1.Purpose_PURPOSE_EXEC,
-	blixardv1connect.GuestServiceCopyFromVMProcedure:     logv1.Purpose_PURPOSE_COPY,
-	blixardv1connect.GuestServiceWriteVMConsoleProcedure: logv1.Purpose_PURPOSE_CONSOLE,
+	blixardv1connect.GuestServiceExecVMProcedure:          logv1.Purpose_PURPOSE_EXEC,
+	blixardv1connect.GuestServiceCopyToVMProcedure:        logv1.Purpose_PURPOSE_COPY,
+	blixardv1connect.GuestServiceSignalVMProcedure:        logv1.Purpose_PURPOSE_EXEC,
+	blixardv1connect.GuestServiceListVMProcessesProcedure: logv1.Purpose_PURPOSE_EXEC,
+	blixardv1connect.GuestServiceCopyFromVMProcedure:      logv1.Purpose_PURPOSE_COPY,
+	blixardv1connect.GuestServiceWriteVMConsoleProcedure:  logv1.Purpose_PURPOSE_CONSOLE,
 }
 
 // useOf returns the purpose and the object of a request. The purpose is 0 if no ticket permits the request.

@@ -168,7 +168,7 @@ func TestServerNeedsATicketWhileTheHostHasALease(t *testing.T) {
 		hostv1connect.HostServiceReadLogProcedure, hostv1connect.HostServiceReadDiskProcedure, hostv1connect.HostServiceWriteDiskProcedure,
 		hostv1connect.HostServiceCaptureDisksProcedure,
 		blixardv1connect.GuestServiceExecVMProcedure, blixardv1connect.GuestServiceCopyToVMProcedure, blixardv1connect.GuestServiceSignalVMProcedure,
-		blixardv1connect.GuestServiceCopyFromVMProcedure, blixardv1connect.GuestServiceWriteVMConsoleProcedure,
+		blixardv1connect.GuestServiceCopyFromVMProcedure, blixardv1connect.GuestServiceWriteVMConsoleProcedure, blixardv1connect.GuestServiceListVMProcessesProcedure,
 	} {
 		b.expect("requires a ticket", b.follower, b.first, path, rpctest.StorePath, "")
 	}

@@ -32,7 +32,7 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 	st, f := out.Status, h.GetFacts()
 	st.Version, st.VmCount, st.Devices = f.GetVersion(), h.Instances, convertDevices(f.GetDevices())
 	st.NetworkMode, st.TunnelPort = blixardv1.NetworkMode(h.Network.GetMode()), h.Network.GetPort()
-	st.UnreachablePeers = unreachablePeers(view, n)
+	st.UnreachablePeers, st.CgroupControllers = unreachablePeers(view, n), f.GetIsolation().GetBounds()
 	if st.Capacity = convertResources(f.GetCapacity()); st.Capacity != nil {
 		if st.Allocated = convertResources(h.Allocated); st.Allocated == nil {
 			st.Allocated = &blixardv1.NodeResources{}

@@ -22,7 +22,7 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 			return &blixardv1.DeviceRequest{Kind: d.Kind, Count: d.Count}
 		}),
 		RestartPolicy: blixardv1.RestartPolicy(s.Restart), OnHostLoss: blixardv1.OnHostLoss(s.OnHostLoss), OnUpdate: blixardv1.OnUpdate(s.OnUpdate),
-		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority, Copies: s.Copies, MaxRestarts: s.MaxRestarts,
+		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority, Copies: s.Copies, MaxRestarts: s.MaxRestarts, CpuShares: s.CpuShares,
 		Lease: optionalDuration(s.LeaseMs), StopGrace: optionalDuration(s.StopGraceMs), Prebuild: s.Prebuild, DeleteAfterEnd: s.DeleteAfterEnd,
 	}
 	switch src := s.Source.(type) {
@@ -98,7 +98,7 @@ func guestOptions(g *logv1.GuestOptions) *blixardv1.GuestOptions {
 	return &blixardv1.GuestOptions{
 		Hostname: g.Hostname, DomainName: g.DomainName, ExtraHosts: g.ExtraHosts, Dns: g.Dns, DnsSearch: g.DnsSearch, DnsOptions: g.DnsOptions,
 		Tmpfs: g.Tmpfs, ReadOnly: g.ReadOnly, Ulimits: g.Ulimits, ShmSizeBytes: g.ShmSizeBytes, Init: g.Init, Groups: g.Groups, Sysctls: g.Sysctls,
-		CapDrop: g.CapDrop, CapAdd: g.CapAdd, NoNewPrivileges: g.NoNewPrivileges,
+		CapDrop: g.CapDrop, CapAdd: g.CapAdd, NoNewPrivileges: g.NoNewPrivileges, PidsLimit: g.PidsLimit,
 	}
 }
 
@@ -141,7 +141,7 @@ func convertMounts(list []*logv1.VolumeMount) (out []*blixardv1.VolumeMount) {
 	for _, m := range list {
 		if !m.Own {
 			out = append(out, &blixardv1.VolumeMount{
-				Volume: m.Volume, ReadOnly: m.ReadOnly, Disk: m.Disk, Limit: convertLimit(m.Limit), MountPoint: m.MountPoint,
+				Volume: m.Volume, ReadOnly: m.ReadOnly, Disk: m.Disk, Limit: convertLimit(m.Limit), MountPoint: m.MountPoint, NoCopy: m.NoCopy,
 			})
 		}
 	}

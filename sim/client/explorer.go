@@ -114,6 +114,7 @@ var numbers = map[protoreflect.FullName][]int64{
 	"port":                           {80, 81},
 	"host_port":                      {8000, 8001},
 	"guest_port":                     {80},
+	"cpu_shares":                     {0, 2, 512, 4096},
 	"vsock_cid":                      {3, 4},
 	"bytes_per_second":               {1 << 20, 1 << 24},
 	"burst_bytes":                    {1 << 20, 1 << 24},
@@ -370,6 +371,7 @@ func (d fieldDrawer) drawContainerSpec(s *logv1.VMSpec) *logv1.VMSpec {
 	}
 	for i := range s.Volumes {
 		s.Volumes[i].MountPoint = chance.Pick(d.Rand, "", fmt.Sprint("/data/", i))
+		s.Volumes[i].NoCopy = s.Volumes[i].MountPoint != "" && d.IntN(2) == 0
 	}
 	if d.IntN(4) > 0 {
 		return s

@@ -64,7 +64,7 @@ func programOf(a *logv1.Assignment) *container.Config {
 	}
 	for _, v := range spec.Volumes {
 		if v.MountPoint != "" {
-			c.Mounts = append(c.Mounts, container.Mount{Disk: v.Disk, Path: v.MountPoint, ReadOnly: v.ReadOnly})
+			c.Mounts = append(c.Mounts, container.Mount{Disk: v.Disk, Path: v.MountPoint, ReadOnly: v.ReadOnly, NoCopy: v.NoCopy})
 		}
 	}
 	for _, s := range spec.Shares {

@@ -98,7 +98,7 @@ func (d Dir) ReportedPanic() *vmm.Exit { return PanicExit(d.consoleTail(1 << 20)
 
 func (d Dir) consoleTail(bytes int64) string {
 	b, _ := console.Tail(d.Console, bytes) // a missing log has no output
-	text := string(b)
+	text := string(agent.ReplaceMarks(b, ""))
 	if i := strings.LastIndex(text, "--- attempt "); i >= 0 {
 		_, text, _ = strings.Cut(text[i:], "\n")
 	}

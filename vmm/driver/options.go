@@ -21,6 +21,7 @@ func applyGuestOptions(c *container.Config, g *logv1.GuestOptions) {
 		ReadOnly: g.ReadOnly, ShmBytes: g.ShmSizeBytes, Init: g.Init, Groups: g.Groups,
 		Limits: container.Limits{
 			Resources: map[int]syscall.Rlimit{}, DroppedCapabilities: bootspec.DroppedCapabilities(g.CapDrop, g.CapAdd), NoNewPrivileges: g.NoNewPrivileges,
+			Pids: g.PidsLimit,
 		},
 	}
 	for _, text := range g.ExtraHosts {

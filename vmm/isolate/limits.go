@@ -1,6 +1,8 @@
 package isolate
 
 import (
+	"cmp"
+
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/isolate/cgroup"
 )
@@ -17,6 +19,9 @@ const (
 	programTasks = 4096 // threads and processes of a plain program
 )
 
+// defaultShares gives each vCPU the weight of an ordinary cgroup.
+const defaultShares = 1024
+
 // LimitsOf returns the cgroup limits of a VM.
 func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 	memory, cpus := a.GetSpec().GetMemoryMib(), uint64(max(a.GetSpec().GetVcpus(), 1))
@@ -32,7 +37,8 @@ func LimitsOf(a *logv1.Assignment, emulates bool) cgroup.Limits {
 			memory += serverMiB
 		}
 	}
-	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: cpus * 100, Processes: cpus + vmTasks}
+	weight := cpus * 100 * uint64(cmp.Or(a.GetSpec().GetCpuShares(), defaultShares)) / defaultShares
+	l := cgroup.Limits{MemoryBytes: memory << 20, CPUs: cpus*100 + overheadCPU, Weight: weight, Processes: cpus + vmTasks}
 	if a.GetSpec().GetProcess() != nil {
 		l.Processes = programTasks
 	}

@@ -15,6 +15,10 @@ func TestLimitsIncludeOverhead(t *testing.T) {
 	if l := LimitsOf(a, true); l.MemoryBytes != 2304<<20 {
 		t.Errorf("emulated: %+v", l)
 	}
+	spec.CpuShares = 256
+	if l := LimitsOf(a, false); l.Weight != 50 || l.CPUs != 250 {
+		t.Errorf("with a quarter of the CPU shares: %+v", l)
+	}
 	if l := LimitsOf(&logv1.Assignment{Spec: &logv1.VMSpec{}}, false); l.MemoryBytes != 768<<20 || l.CPUs != 150 {
 		t.Errorf("what is left out: %+v", l)
 	}

@@ -24,7 +24,7 @@ func TestShortHelpHasCommonCommands(t *testing.T) {
 
 func TestFlagsOfDockerAreRefusedWithReason(t *testing.T) {
 	for _, line := range []string{
-		"run --pid=host x", "create --device /dev/null x", "run -c 2 x", "run --network host x", "run --platform linux/arm64 x",
+		"run --pid=host x", "create --device /dev/null x", "run --cpu-quota 2 x", "run --network host x", "run --platform linux/arm64 x",
 		"exec --detach-keys x a b", "ps --size", "logs --details a", "container run --link a x",
 	} {
 		var out bytes.Buffer

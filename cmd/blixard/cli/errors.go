@@ -11,6 +11,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
 // printError prints the error of a command, which may be nil, and returns the exit code.
@@ -22,6 +23,10 @@ func printError(t *output.Terminal, command *kong.Node, err error, requestID str
 	_, runsProgram := command.Target.Addr().Interface().(programRunner)
 	isDocker := command.Tag.Has("docker")
 	switch {
+	case (isDocker || command.Name == "run") && errors.As(err, new(docker.Misuse)):
+		return failure.ExitError
+	case isDocker && command.Name == "exec" && code == agent.ExitNotFound: // 'vm exec' distinguishes the two
+		return agent.ExitNotExecutable
 	case runsProgram && code > failure.ExitNotRun && code != failure.ExitInterrupted: // of a program that did not start
 		return code
 	case isDocker && slices.Contains([]int{failure.ExitNotFound, failure.ExitConflict, failure.ExitPartial}, code):
@@ -36,6 +41,9 @@ func printError(t *output.Terminal, command *kong.Node, err error, requestID str
 
 // printUsageError prints an error of the parser, and returns the exit code.
 func printUsageError(t *output.Terminal, command *kong.Node, f *failure.Failure) int {
+	if strings.HasPrefix(f.What, `expected "<`) || strings.HasPrefix(f.What, "unexpected argument") {
+		return printError(t, command, docker.Misuse{Failure: f}, "")
+	}
 	code := printError(t, command, f, "")
 	if command != nil && command.Tag.Has("docker") && strings.Contains(f.What, "--") {
 		return failure.ExitNotRun // for a wrong flag

@@ -12,23 +12,24 @@ import (
 
 // DailyCmd has Docker's commands for containers.
 type DailyCmd struct {
-	Run     vm.RunCmd     `cmd:"" group:"Daily work:" help:"Run a container image in a new VM."`
-	Create  vm.CreateCmd  `cmd:"" docker:"" names:"" group:"Daily work:" help:"Create a VM for a container image, without starting it."`
-	Exec    vm.ExecCmd    `cmd:"" docker:"" group:"Daily work:" help:"Run a command in a VM."`
-	Attach  vm.AttachCmd  `cmd:"" docker:"" group:"Daily work:" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
-	Cp      vm.CopyCmd    `cmd:"" docker:"" group:"Daily work:" help:"Copy files to or from a VM."`
-	Ps      vm.PsCmd      `cmd:"" docker:"" group:"Daily work:" help:"List running VMs."`
-	Logs    vm.LogsCmd    `cmd:"" docker:"" group:"Daily work:" help:"Show the output of a VM."`
-	Inspect vm.InspectCmd `cmd:"" docker:"" group:"Daily work:" help:"Show VMs, images or volumes with Docker's fields."`
-	Port    vm.PortCmd    `cmd:"" docker:"" group:"Daily work:" help:"List the published ports of a VM."`
-	Stop    vm.StopCmd    `cmd:"" docker:"" names:"" group:"Daily work:" help:"Shut down VMs. Their files are kept."`
-	Start   vm.StartCmd   `cmd:"" docker:"" names:"" group:"Daily work:" help:"Start stopped VMs."`
-	Restart vm.RestartCmd `cmd:"" docker:"" names:"" group:"Daily work:" help:"Restart VMs."`
-	Kill    vm.KillCmd    `cmd:"" docker:"" names:"" group:"Daily work:" help:"End VMs at once, or send a signal to their programs."`
-	Pause   vm.PauseCmd   `cmd:"" docker:"" names:"" group:"Daily work:" help:"Pause VMs."`
-	Unpause vm.ResumeCmd  `cmd:"" docker:"" names:"" group:"Daily work:" help:"Resume paused VMs."`
-	Wait    vm.WaitCmd    `cmd:"" docker:"" group:"Daily work:" help:"Wait until VMs end, and print their exit codes."`
-	Rm      vm.RmCmd      `cmd:"" docker:"" names:"" group:"Daily work:" help:"Delete VMs and their files. Volumes are kept."`
+	Run     vm.RunCmd       `cmd:"" group:"Daily work:" help:"Run a container image in a new VM."`
+	Create  vm.CreateCmd    `cmd:"" docker:"" names:"" group:"Daily work:" help:"Create a VM for a container image, without starting it."`
+	Exec    vm.ExecCmd      `cmd:"" docker:"" group:"Daily work:" help:"Run a command in a VM."`
+	Attach  vm.AttachCmd    `cmd:"" docker:"" group:"Daily work:" help:"Connect to the main program of a VM. Ctrl-P Ctrl-Q disconnects."`
+	Cp      vm.CopyCmd      `cmd:"" docker:"" group:"Daily work:" help:"Copy files to or from a VM."`
+	Ps      vm.PsCmd        `cmd:"" docker:"" group:"Daily work:" help:"List running VMs."`
+	Logs    vm.LogsCmd      `cmd:"" docker:"" group:"Daily work:" help:"Show the output of a VM."`
+	Top     vm.ProcessesCmd `cmd:"" docker:"" group:"Daily work:" help:"List the processes in a VM."`
+	Inspect vm.InspectCmd   `cmd:"" docker:"" group:"Daily work:" help:"Show VMs, images or volumes with Docker's fields."`
+	Port    vm.PortCmd      `cmd:"" docker:"" group:"Daily work:" help:"List the published ports of a VM."`
+	Stop    vm.StopCmd      `cmd:"" docker:"" names:"" group:"Daily work:" help:"Shut down VMs. Their files are kept."`
+	Start   vm.StartCmd     `cmd:"" docker:"" names:"" group:"Daily work:" help:"Start stopped VMs."`
+	Restart vm.RestartCmd   `cmd:"" docker:"" names:"" group:"Daily work:" help:"Restart VMs."`
+	Kill    vm.KillCmd      `cmd:"" docker:"" names:"" group:"Daily work:" help:"End VMs at once, or send a signal to their programs."`
+	Pause   vm.PauseCmd     `cmd:"" docker:"" names:"" group:"Daily work:" help:"Pause VMs."`
+	Unpause vm.ResumeCmd    `cmd:"" docker:"" names:"" group:"Daily work:" help:"Resume paused VMs."`
+	Wait    vm.WaitCmd      `cmd:"" docker:"" group:"Daily work:" help:"Wait until VMs end, and print their exit codes."`
+	Rm      vm.RmCmd        `cmd:"" docker:"" names:"" group:"Daily work:" help:"Delete VMs and their files. Volumes are kept."`
 }
 
 type containerCmd struct {

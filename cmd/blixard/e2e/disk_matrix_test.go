@@ -141,7 +141,7 @@ var harmless = map[string]string{
 	"vm create": "is how each matrix begins", "vm get": "reads", "vm list": "reads", "vm history": "reads", "vm logs": "reads", "vm console": "is the guest's console",
 	"vm top": "reads", "vm exec": "is what the guest does", "vm copy": "is what the guest does", "vm explain": "reads", "vm render": "writes a flake",
 	"vm run": "is vm create", "vm attach": "is what the guest does", "run": "is vm run", "attach": "is vm attach", "exec": "is vm exec", "cp": "is vm copy",
-	"ps": "reads", "logs": "reads", "stop": "is vm stop", "start": "is vm start", "rm": "is vm delete",
+	"ps": "reads", "top": "reads", "logs": "reads", "stop": "is vm stop", "start": "is vm start", "rm": "is vm delete",
 	"create": "is vm create", "restart": "is vm restart", "kill": "is vm stop", "pause": "is vm pause", "unpause": "is vm resume",
 	"wait": "reads", "inspect": "reads", "port": "reads", "images": "reads", "image ls": "reads", "volume inspect": "reads",
 	"pull": "is image pull", "load": "is image import", "tag": "names an image", "image tag": "is tag", "rmi": "is image delete", "image rm": "is rmi",
@@ -160,7 +160,7 @@ var specFields = map[string][]string{
 // otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_mib", "restart", "on_host_loss", "labels", "require", "lease_ms", "stop_grace_ms", "priority",
-	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end", "max_restarts",
+	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end", "max_restarts", "cpu_shares",
 }
 
 func TestDiskMatrix(t *testing.T) {

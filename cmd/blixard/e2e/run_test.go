@@ -189,7 +189,7 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 	l := newLocal(t)
 	for args, want := range map[string]string{
 		"--pid host x":              "its own kernel",
-		"-it x":                     "not a terminal",
+		"-v .:/site:nocopy x":       "only for volumes",
 		"-m lots x":                 "not a size",
 		"-v /dev/null:/site x":      "has its own kernel",
 		"-v data x":                 "NAME:/PATH",
@@ -198,6 +198,7 @@ func TestRunRejectsMistakesWithoutStartingCluster(t *testing.T) {
 	} {
 		l.Fails(failure.ExitNotRun, []string{want}, strings.Fields("run "+args)...)
 	}
+	l.Fails(failure.ExitError, []string{"not a terminal"}, "run", "-it", "x")
 	if fileExists(l.node.DataDir) {
 		t.Error("a cluster was created")
 	}

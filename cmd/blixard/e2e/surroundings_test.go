@@ -166,5 +166,8 @@ func TestFullLayerCanBeCleanedUp(t *testing.T) {
 		[2]string{`mkdir /many; cd /many; perl -e '1 while open F, ">", ++$i; print "$!\n"'; df --output=iavail / | tail -1`, `No space left on device\n *0`})
 	c.Must("vm", "restart", "full")
 	c.expectScripts("full", [2]string{`rm /many/1 && touch /file && echo writable`, "writable"})
-	c.expectOutput(`warning: .*/etc/hosts`, "logs", "full")
+	if r := c.Run("logs", "full"); !regexp.MustCompile(`warning: .*/etc/hosts`).MatchString(r.err) {
+		t.Errorf("the log lacks the warning: %v", r)
+	}
+	c.expectOutput(`(?m)^blixard: warning: `, "vm", "logs", "full") // without the mark of standard error
 }

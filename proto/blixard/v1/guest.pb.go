@@ -599,6 +599,201 @@ func (*SignalVMResponse) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{6}
 }
 
+type ListVMProcessesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the VM.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The uid of the VM; empty: whichever VM has the name.
+	Uid           string `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListVMProcessesRequest) Reset() {
+	*x = ListVMProcessesRequest{}
+	mi := &file_blixard_v1_guest_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListVMProcessesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListVMProcessesRequest) ProtoMessage() {}
+
+func (x *ListVMProcessesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_guest_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListVMProcessesRequest.ProtoReflect.Descriptor instead.
+func (*ListVMProcessesRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ListVMProcessesRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ListVMProcessesRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+type ListVMProcessesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Processes     []*GuestProcess        `protobuf:"bytes,1,rep,name=processes,proto3" json:"processes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListVMProcessesResponse) Reset() {
+	*x = ListVMProcessesResponse{}
+	mi := &file_blixard_v1_guest_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListVMProcessesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListVMProcessesResponse) ProtoMessage() {}
+
+func (x *ListVMProcessesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_guest_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListVMProcessesResponse.ProtoReflect.Descriptor instead.
+func (*ListVMProcessesResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ListVMProcessesResponse) GetProcesses() []*GuestProcess {
+	if x != nil {
+		return x.Processes
+	}
+	return nil
+}
+
+// GuestProcess is a process in a VM, as its guest reports it.
+type GuestProcess struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Pid       uint32                 `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
+	ParentPid uint32                 `protobuf:"varint,2,opt,name=parent_pid,json=parentPid,proto3" json:"parent_pid,omitempty"`
+	// The name of the effective user in the guest, or else its number.
+	User string `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
+	// Such as pts/0; empty: none.
+	Terminal string `protobuf:"bytes,4,opt,name=terminal,proto3" json:"terminal,omitempty"`
+	// The time since the start of the process.
+	Age     *durationpb.Duration `protobuf:"bytes,5,opt,name=age,proto3" json:"age,omitempty"`
+	CpuTime *durationpb.Duration `protobuf:"bytes,6,opt,name=cpu_time,json=cpuTime,proto3" json:"cpu_time,omitempty"`
+	// The arguments with spaces between them, at most 1,000 characters.
+	Command       string `protobuf:"bytes,7,opt,name=command,proto3" json:"command,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GuestProcess) Reset() {
+	*x = GuestProcess{}
+	mi := &file_blixard_v1_guest_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GuestProcess) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GuestProcess) ProtoMessage() {}
+
+func (x *GuestProcess) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_guest_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GuestProcess.ProtoReflect.Descriptor instead.
+func (*GuestProcess) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GuestProcess) GetPid() uint32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *GuestProcess) GetParentPid() uint32 {
+	if x != nil {
+		return x.ParentPid
+	}
+	return 0
+}
+
+func (x *GuestProcess) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *GuestProcess) GetTerminal() string {
+	if x != nil {
+		return x.Terminal
+	}
+	return ""
+}
+
+func (x *GuestProcess) GetAge() *durationpb.Duration {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
+func (x *GuestProcess) GetCpuTime() *durationpb.Duration {
+	if x != nil {
+		return x.CpuTime
+	}
+	return nil
+}
+
+func (x *GuestProcess) GetCommand() string {
+	if x != nil {
+		return x.Command
+	}
+	return ""
+}
+
 type CopyToVMRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Part:
@@ -612,7 +807,7 @@ type CopyToVMRequest struct {
 
 func (x *CopyToVMRequest) Reset() {
 	*x = CopyToVMRequest{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[7]
+	mi := &file_blixard_v1_guest_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -624,7 +819,7 @@ func (x *CopyToVMRequest) String() string {
 func (*CopyToVMRequest) ProtoMessage() {}
 
 func (x *CopyToVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[7]
+	mi := &file_blixard_v1_guest_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -637,7 +832,7 @@ func (x *CopyToVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyToVMRequest.ProtoReflect.Descriptor instead.
 func (*CopyToVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CopyToVMRequest) GetPart() isCopyToVMRequest_Part {
@@ -702,7 +897,7 @@ type CopyToVMHeader struct {
 
 func (x *CopyToVMHeader) Reset() {
 	*x = CopyToVMHeader{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[8]
+	mi := &file_blixard_v1_guest_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -714,7 +909,7 @@ func (x *CopyToVMHeader) String() string {
 func (*CopyToVMHeader) ProtoMessage() {}
 
 func (x *CopyToVMHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[8]
+	mi := &file_blixard_v1_guest_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -727,7 +922,7 @@ func (x *CopyToVMHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyToVMHeader.ProtoReflect.Descriptor instead.
 func (*CopyToVMHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CopyToVMHeader) GetName() string {
@@ -773,7 +968,7 @@ type CopyToVMResponse struct {
 
 func (x *CopyToVMResponse) Reset() {
 	*x = CopyToVMResponse{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[9]
+	mi := &file_blixard_v1_guest_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -785,7 +980,7 @@ func (x *CopyToVMResponse) String() string {
 func (*CopyToVMResponse) ProtoMessage() {}
 
 func (x *CopyToVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[9]
+	mi := &file_blixard_v1_guest_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -798,7 +993,7 @@ func (x *CopyToVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyToVMResponse.ProtoReflect.Descriptor instead.
 func (*CopyToVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{12}
 }
 
 type CopyFromVMRequest struct {
@@ -817,7 +1012,7 @@ type CopyFromVMRequest struct {
 
 func (x *CopyFromVMRequest) Reset() {
 	*x = CopyFromVMRequest{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[10]
+	mi := &file_blixard_v1_guest_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +1024,7 @@ func (x *CopyFromVMRequest) String() string {
 func (*CopyFromVMRequest) ProtoMessage() {}
 
 func (x *CopyFromVMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[10]
+	mi := &file_blixard_v1_guest_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +1037,7 @@ func (x *CopyFromVMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyFromVMRequest.ProtoReflect.Descriptor instead.
 func (*CopyFromVMRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CopyFromVMRequest) GetName() string {
@@ -883,7 +1078,7 @@ type CopyFromVMResponse struct {
 
 func (x *CopyFromVMResponse) Reset() {
 	*x = CopyFromVMResponse{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[11]
+	mi := &file_blixard_v1_guest_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -895,7 +1090,7 @@ func (x *CopyFromVMResponse) String() string {
 func (*CopyFromVMResponse) ProtoMessage() {}
 
 func (x *CopyFromVMResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[11]
+	mi := &file_blixard_v1_guest_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -908,7 +1103,7 @@ func (x *CopyFromVMResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyFromVMResponse.ProtoReflect.Descriptor instead.
 func (*CopyFromVMResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CopyFromVMResponse) GetData() []byte {
@@ -930,7 +1125,7 @@ type WriteVMConsoleRequest struct {
 
 func (x *WriteVMConsoleRequest) Reset() {
 	*x = WriteVMConsoleRequest{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[12]
+	mi := &file_blixard_v1_guest_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1137,7 @@ func (x *WriteVMConsoleRequest) String() string {
 func (*WriteVMConsoleRequest) ProtoMessage() {}
 
 func (x *WriteVMConsoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[12]
+	mi := &file_blixard_v1_guest_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1150,7 @@ func (x *WriteVMConsoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteVMConsoleRequest.ProtoReflect.Descriptor instead.
 func (*WriteVMConsoleRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WriteVMConsoleRequest) GetName() string {
@@ -980,7 +1175,7 @@ type WriteVMConsoleResponse struct {
 
 func (x *WriteVMConsoleResponse) Reset() {
 	*x = WriteVMConsoleResponse{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[13]
+	mi := &file_blixard_v1_guest_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1187,7 @@ func (x *WriteVMConsoleResponse) String() string {
 func (*WriteVMConsoleResponse) ProtoMessage() {}
 
 func (x *WriteVMConsoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[13]
+	mi := &file_blixard_v1_guest_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1200,7 @@ func (x *WriteVMConsoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteVMConsoleResponse.ProtoReflect.Descriptor instead.
 func (*WriteVMConsoleResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{16}
 }
 
 type ListVMStatsRequest struct {
@@ -1018,7 +1213,7 @@ type ListVMStatsRequest struct {
 
 func (x *ListVMStatsRequest) Reset() {
 	*x = ListVMStatsRequest{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[14]
+	mi := &file_blixard_v1_guest_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1030,7 +1225,7 @@ func (x *ListVMStatsRequest) String() string {
 func (*ListVMStatsRequest) ProtoMessage() {}
 
 func (x *ListVMStatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[14]
+	mi := &file_blixard_v1_guest_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1043,7 +1238,7 @@ func (x *ListVMStatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMStatsRequest.ProtoReflect.Descriptor instead.
 func (*ListVMStatsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListVMStatsRequest) GetNames() []string {
@@ -1064,7 +1259,7 @@ type ListVMStatsResponse struct {
 
 func (x *ListVMStatsResponse) Reset() {
 	*x = ListVMStatsResponse{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[15]
+	mi := &file_blixard_v1_guest_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1271,7 @@ func (x *ListVMStatsResponse) String() string {
 func (*ListVMStatsResponse) ProtoMessage() {}
 
 func (x *ListVMStatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[15]
+	mi := &file_blixard_v1_guest_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1284,7 @@ func (x *ListVMStatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVMStatsResponse.ProtoReflect.Descriptor instead.
 func (*ListVMStatsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListVMStatsResponse) GetVms() []*VMStats {
@@ -1135,7 +1330,7 @@ type VMStats struct {
 
 func (x *VMStats) Reset() {
 	*x = VMStats{}
-	mi := &file_blixard_v1_guest_proto_msgTypes[16]
+	mi := &file_blixard_v1_guest_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1147,7 +1342,7 @@ func (x *VMStats) String() string {
 func (*VMStats) ProtoMessage() {}
 
 func (x *VMStats) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_guest_proto_msgTypes[16]
+	mi := &file_blixard_v1_guest_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1160,7 +1355,7 @@ func (x *VMStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStats.ProtoReflect.Descriptor instead.
 func (*VMStats) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_guest_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VMStats) GetName() string {
@@ -1312,7 +1507,21 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x16\n" +
 	"\x06signal\x18\x03 \x01(\tR\x06signal\"\x12\n" +
-	"\x10SignalVMResponse\"e\n" +
+	"\x10SignalVMResponse\">\n" +
+	"\x16ListVMProcessesRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x02 \x01(\tR\x03uid\"Q\n" +
+	"\x17ListVMProcessesResponse\x126\n" +
+	"\tprocesses\x18\x01 \x03(\v2\x18.blixard.v1.GuestProcessR\tprocesses\"\xec\x01\n" +
+	"\fGuestProcess\x12\x10\n" +
+	"\x03pid\x18\x01 \x01(\rR\x03pid\x12\x1d\n" +
+	"\n" +
+	"parent_pid\x18\x02 \x01(\rR\tparentPid\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x1a\n" +
+	"\bterminal\x18\x04 \x01(\tR\bterminal\x12+\n" +
+	"\x03age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03age\x124\n" +
+	"\bcpu_time\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\acpuTime\x12\x18\n" +
+	"\acommand\x18\a \x01(\tR\acommand\"e\n" +
 	"\x0fCopyToVMRequest\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1a.blixard.v1.CopyToVMHeaderH\x00R\x06header\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
@@ -1360,10 +1569,11 @@ const file_blixard_v1_guest_proto_rawDesc = "" +
 	"\x05vcpus\x18\x0e \x01(\rR\x05vcpus\x12!\n" +
 	"\fmemory_bytes\x18\x0f \x01(\x04R\vmemoryBytesB\x12\n" +
 	"\x10_disk_read_bytesB\x15\n" +
-	"\x13_disk_written_bytes2\xe0\x03\n" +
+	"\x13_disk_written_bytes2\xc1\x04\n" +
 	"\fGuestService\x12C\n" +
 	"\x06ExecVM\x12\x19.blixard.v1.ExecVMRequest\x1a\x1a.blixard.v1.ExecVMResponse(\x010\x01\x12E\n" +
-	"\bSignalVM\x12\x1b.blixard.v1.SignalVMRequest\x1a\x1c.blixard.v1.SignalVMResponse\x12G\n" +
+	"\bSignalVM\x12\x1b.blixard.v1.SignalVMRequest\x1a\x1c.blixard.v1.SignalVMResponse\x12_\n" +
+	"\x0fListVMProcesses\x12\".blixard.v1.ListVMProcessesRequest\x1a#.blixard.v1.ListVMProcessesResponse\"\x03\x90\x02\x01\x12G\n" +
 	"\bCopyToVM\x12\x1b.blixard.v1.CopyToVMRequest\x1a\x1c.blixard.v1.CopyToVMResponse(\x01\x12M\n" +
 	"\n" +
 	"CopyFromVM\x12\x1d.blixard.v1.CopyFromVMRequest\x1a\x1e.blixard.v1.CopyFromVMResponse0\x01\x12W\n" +
@@ -1382,55 +1592,63 @@ func file_blixard_v1_guest_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_guest_proto_rawDescData
 }
 
-var file_blixard_v1_guest_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_blixard_v1_guest_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_blixard_v1_guest_proto_goTypes = []any{
-	(*ExecVMRequest)(nil),          // 0: blixard.v1.ExecVMRequest
-	(*ExecVMStart)(nil),            // 1: blixard.v1.ExecVMStart
-	(*TerminalSize)(nil),           // 2: blixard.v1.TerminalSize
-	(*ExecVMResponse)(nil),         // 3: blixard.v1.ExecVMResponse
-	(*ExecVMExit)(nil),             // 4: blixard.v1.ExecVMExit
-	(*SignalVMRequest)(nil),        // 5: blixard.v1.SignalVMRequest
-	(*SignalVMResponse)(nil),       // 6: blixard.v1.SignalVMResponse
-	(*CopyToVMRequest)(nil),        // 7: blixard.v1.CopyToVMRequest
-	(*CopyToVMHeader)(nil),         // 8: blixard.v1.CopyToVMHeader
-	(*CopyToVMResponse)(nil),       // 9: blixard.v1.CopyToVMResponse
-	(*CopyFromVMRequest)(nil),      // 10: blixard.v1.CopyFromVMRequest
-	(*CopyFromVMResponse)(nil),     // 11: blixard.v1.CopyFromVMResponse
-	(*WriteVMConsoleRequest)(nil),  // 12: blixard.v1.WriteVMConsoleRequest
-	(*WriteVMConsoleResponse)(nil), // 13: blixard.v1.WriteVMConsoleResponse
-	(*ListVMStatsRequest)(nil),     // 14: blixard.v1.ListVMStatsRequest
-	(*ListVMStatsResponse)(nil),    // 15: blixard.v1.ListVMStatsResponse
-	(*VMStats)(nil),                // 16: blixard.v1.VMStats
-	nil,                            // 17: blixard.v1.ExecVMStart.EnvEntry
-	(*durationpb.Duration)(nil),    // 18: google.protobuf.Duration
+	(*ExecVMRequest)(nil),           // 0: blixard.v1.ExecVMRequest
+	(*ExecVMStart)(nil),             // 1: blixard.v1.ExecVMStart
+	(*TerminalSize)(nil),            // 2: blixard.v1.TerminalSize
+	(*ExecVMResponse)(nil),          // 3: blixard.v1.ExecVMResponse
+	(*ExecVMExit)(nil),              // 4: blixard.v1.ExecVMExit
+	(*SignalVMRequest)(nil),         // 5: blixard.v1.SignalVMRequest
+	(*SignalVMResponse)(nil),        // 6: blixard.v1.SignalVMResponse
+	(*ListVMProcessesRequest)(nil),  // 7: blixard.v1.ListVMProcessesRequest
+	(*ListVMProcessesResponse)(nil), // 8: blixard.v1.ListVMProcessesResponse
+	(*GuestProcess)(nil),            // 9: blixard.v1.GuestProcess
+	(*CopyToVMRequest)(nil),         // 10: blixard.v1.CopyToVMRequest
+	(*CopyToVMHeader)(nil),          // 11: blixard.v1.CopyToVMHeader
+	(*CopyToVMResponse)(nil),        // 12: blixard.v1.CopyToVMResponse
+	(*CopyFromVMRequest)(nil),       // 13: blixard.v1.CopyFromVMRequest
+	(*CopyFromVMResponse)(nil),      // 14: blixard.v1.CopyFromVMResponse
+	(*WriteVMConsoleRequest)(nil),   // 15: blixard.v1.WriteVMConsoleRequest
+	(*WriteVMConsoleResponse)(nil),  // 16: blixard.v1.WriteVMConsoleResponse
+	(*ListVMStatsRequest)(nil),      // 17: blixard.v1.ListVMStatsRequest
+	(*ListVMStatsResponse)(nil),     // 18: blixard.v1.ListVMStatsResponse
+	(*VMStats)(nil),                 // 19: blixard.v1.VMStats
+	nil,                             // 20: blixard.v1.ExecVMStart.EnvEntry
+	(*durationpb.Duration)(nil),     // 21: google.protobuf.Duration
 }
 var file_blixard_v1_guest_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.ExecVMRequest.start:type_name -> blixard.v1.ExecVMStart
 	2,  // 1: blixard.v1.ExecVMRequest.resize:type_name -> blixard.v1.TerminalSize
-	17, // 2: blixard.v1.ExecVMStart.env:type_name -> blixard.v1.ExecVMStart.EnvEntry
+	20, // 2: blixard.v1.ExecVMStart.env:type_name -> blixard.v1.ExecVMStart.EnvEntry
 	2,  // 3: blixard.v1.ExecVMStart.terminal:type_name -> blixard.v1.TerminalSize
 	4,  // 4: blixard.v1.ExecVMResponse.exit:type_name -> blixard.v1.ExecVMExit
-	8,  // 5: blixard.v1.CopyToVMRequest.header:type_name -> blixard.v1.CopyToVMHeader
-	16, // 6: blixard.v1.ListVMStatsResponse.vms:type_name -> blixard.v1.VMStats
-	18, // 7: blixard.v1.VMStats.clock:type_name -> google.protobuf.Duration
-	18, // 8: blixard.v1.VMStats.cpu_time:type_name -> google.protobuf.Duration
-	0,  // 9: blixard.v1.GuestService.ExecVM:input_type -> blixard.v1.ExecVMRequest
-	5,  // 10: blixard.v1.GuestService.SignalVM:input_type -> blixard.v1.SignalVMRequest
-	7,  // 11: blixard.v1.GuestService.CopyToVM:input_type -> blixard.v1.CopyToVMRequest
-	10, // 12: blixard.v1.GuestService.CopyFromVM:input_type -> blixard.v1.CopyFromVMRequest
-	12, // 13: blixard.v1.GuestService.WriteVMConsole:input_type -> blixard.v1.WriteVMConsoleRequest
-	14, // 14: blixard.v1.GuestService.ListVMStats:input_type -> blixard.v1.ListVMStatsRequest
-	3,  // 15: blixard.v1.GuestService.ExecVM:output_type -> blixard.v1.ExecVMResponse
-	6,  // 16: blixard.v1.GuestService.SignalVM:output_type -> blixard.v1.SignalVMResponse
-	9,  // 17: blixard.v1.GuestService.CopyToVM:output_type -> blixard.v1.CopyToVMResponse
-	11, // 18: blixard.v1.GuestService.CopyFromVM:output_type -> blixard.v1.CopyFromVMResponse
-	13, // 19: blixard.v1.GuestService.WriteVMConsole:output_type -> blixard.v1.WriteVMConsoleResponse
-	15, // 20: blixard.v1.GuestService.ListVMStats:output_type -> blixard.v1.ListVMStatsResponse
-	15, // [15:21] is the sub-list for method output_type
-	9,  // [9:15] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	9,  // 5: blixard.v1.ListVMProcessesResponse.processes:type_name -> blixard.v1.GuestProcess
+	21, // 6: blixard.v1.GuestProcess.age:type_name -> google.protobuf.Duration
+	21, // 7: blixard.v1.GuestProcess.cpu_time:type_name -> google.protobuf.Duration
+	11, // 8: blixard.v1.CopyToVMRequest.header:type_name -> blixard.v1.CopyToVMHeader
+	19, // 9: blixard.v1.ListVMStatsResponse.vms:type_name -> blixard.v1.VMStats
+	21, // 10: blixard.v1.VMStats.clock:type_name -> google.protobuf.Duration
+	21, // 11: blixard.v1.VMStats.cpu_time:type_name -> google.protobuf.Duration
+	0,  // 12: blixard.v1.GuestService.ExecVM:input_type -> blixard.v1.ExecVMRequest
+	5,  // 13: blixard.v1.GuestService.SignalVM:input_type -> blixard.v1.SignalVMRequest
+	7,  // 14: blixard.v1.GuestService.ListVMProcesses:input_type -> blixard.v1.ListVMProcessesRequest
+	10, // 15: blixard.v1.GuestService.CopyToVM:input_type -> blixard.v1.CopyToVMRequest
+	13, // 16: blixard.v1.GuestService.CopyFromVM:input_type -> blixard.v1.CopyFromVMRequest
+	15, // 17: blixard.v1.GuestService.WriteVMConsole:input_type -> blixard.v1.WriteVMConsoleRequest
+	17, // 18: blixard.v1.GuestService.ListVMStats:input_type -> blixard.v1.ListVMStatsRequest
+	3,  // 19: blixard.v1.GuestService.ExecVM:output_type -> blixard.v1.ExecVMResponse
+	6,  // 20: blixard.v1.GuestService.SignalVM:output_type -> blixard.v1.SignalVMResponse
+	8,  // 21: blixard.v1.GuestService.ListVMProcesses:output_type -> blixard.v1.ListVMProcessesResponse
+	12, // 22: blixard.v1.GuestService.CopyToVM:output_type -> blixard.v1.CopyToVMResponse
+	14, // 23: blixard.v1.GuestService.CopyFromVM:output_type -> blixard.v1.CopyFromVMResponse
+	16, // 24: blixard.v1.GuestService.WriteVMConsole:output_type -> blixard.v1.WriteVMConsoleResponse
+	18, // 25: blixard.v1.GuestService.ListVMStats:output_type -> blixard.v1.ListVMStatsResponse
+	19, // [19:26] is the sub-list for method output_type
+	12, // [12:19] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_guest_proto_init() }
@@ -1451,18 +1669,18 @@ func file_blixard_v1_guest_proto_init() {
 		(*ExecVMResponse_Stderr)(nil),
 		(*ExecVMResponse_Exit)(nil),
 	}
-	file_blixard_v1_guest_proto_msgTypes[7].OneofWrappers = []any{
+	file_blixard_v1_guest_proto_msgTypes[10].OneofWrappers = []any{
 		(*CopyToVMRequest_Header)(nil),
 		(*CopyToVMRequest_Data)(nil),
 	}
-	file_blixard_v1_guest_proto_msgTypes[16].OneofWrappers = []any{}
+	file_blixard_v1_guest_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_guest_proto_rawDesc), len(file_blixard_v1_guest_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -460,9 +460,11 @@ type NodeStatus struct {
 	// WireGuard.
 	UnreachablePeers []string `protobuf:"bytes,18,rep,name=unreachable_peers,json=unreachablePeers,proto3" json:"unreachable_peers,omitempty"`
 	// WireGuard's UDP port; 0: none.
-	TunnelPort    uint32 `protobuf:"varint,19,opt,name=tunnel_port,json=tunnelPort,proto3" json:"tunnel_port,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TunnelPort uint32 `protobuf:"varint,19,opt,name=tunnel_port,json=tunnelPort,proto3" json:"tunnel_port,omitempty"`
+	// The resources of VMs that the host limits with cgroups, of cpu, memory and pids.
+	CgroupControllers []string `protobuf:"bytes,42,rep,name=cgroup_controllers,json=cgroupControllers,proto3" json:"cgroup_controllers,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -626,6 +628,13 @@ func (x *NodeStatus) GetTunnelPort() uint32 {
 		return x.TunnelPort
 	}
 	return 0
+}
+
+func (x *NodeStatus) GetCgroupControllers() []string {
+	if x != nil {
+		return x.CgroupControllers
+	}
+	return nil
 }
 
 // NodeDrainStatus is the progress of a drain.
@@ -1756,7 +1765,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\tNodeDrain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xfa\x05\n" +
+	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xa9\x06\n" +
 	"\n" +
 	"NodeStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.v1.NodePhaseR\x05phase\x12\x18\n" +
@@ -1779,7 +1788,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\fnetwork_mode\x18\x11 \x01(\x0e2\x17.blixard.v1.NetworkModeR\vnetworkMode\x12+\n" +
 	"\x11unreachable_peers\x18\x12 \x03(\tR\x10unreachablePeers\x12\x1f\n" +
 	"\vtunnel_port\x18\x13 \x01(\rR\n" +
-	"tunnelPort\"\xd9\x01\n" +
+	"tunnelPort\x12-\n" +
+	"\x12cgroup_controllers\x18* \x03(\tR\x11cgroupControllers\"\xd9\x01\n" +
 	"\x0fNodeDrainStatus\x129\n" +
 	"\n" +
 	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1b\n" +

@@ -408,7 +408,10 @@ type VMSpec struct {
 	Copies uint32 `protobuf:"varint,25,opt,name=copies,proto3" json:"copies,omitempty"`
 	// With RESTART_POLICY_ON_FAILURE: how often the VM is restarted (default: no limit). The count begins
 	// again when a user starts the VM, and on another host.
-	MaxRestarts   uint32 `protobuf:"varint,41,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
+	MaxRestarts uint32 `protobuf:"varint,41,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
+	// The weight of each vCPU while the VMs of a host compete for CPU time, 2 to 262144 (default 1024).
+	// The host needs the cgroup controller cpu.
+	CpuShares     uint32 `protobuf:"varint,42,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -638,6 +641,13 @@ func (x *VMSpec) GetCopies() uint32 {
 func (x *VMSpec) GetMaxRestarts() uint32 {
 	if x != nil {
 		return x.MaxRestarts
+	}
+	return 0
+}
+
+func (x *VMSpec) GetCpuShares() uint32 {
+	if x != nil {
+		return x.CpuShares
 	}
 	return 0
 }
@@ -1097,8 +1107,10 @@ type GuestOptions struct {
 	CapAdd  []string `protobuf:"bytes,15,rep,name=cap_add,json=capAdd,proto3" json:"cap_add,omitempty"`
 	// Set-user-ID bits and capabilities of files have no effect.
 	NoNewPrivileges bool `protobuf:"varint,16,opt,name=no_new_privileges,json=noNewPrivileges,proto3" json:"no_new_privileges,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The largest number of processes and threads, at most 4194304 (default: no limit).
+	PidsLimit     uint32 `protobuf:"varint,17,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GuestOptions) Reset() {
@@ -1241,6 +1253,13 @@ func (x *GuestOptions) GetNoNewPrivileges() bool {
 		return x.NoNewPrivileges
 	}
 	return false
+}
+
+func (x *GuestOptions) GetPidsLimit() uint32 {
+	if x != nil {
+		return x.PidsLimit
+	}
+	return 0
 }
 
 // BootImage boots a kernel.
@@ -2581,7 +2600,9 @@ type VolumeMount struct {
 	Limit *DiskLimit `protobuf:"bytes,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	// An absolute path in the guest, where the agent mounts the volume. An empty volume gets an
 	// ext4 file system. Only with a container image.
-	MountPoint    string `protobuf:"bytes,5,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	MountPoint string `protobuf:"bytes,5,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
+	// An empty volume does not get the files that the image has at the mount point.
+	NoCopy        bool `protobuf:"varint,6,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2649,6 +2670,13 @@ func (x *VolumeMount) GetMountPoint() string {
 		return x.MountPoint
 	}
 	return ""
+}
+
+func (x *VolumeMount) GetNoCopy() bool {
+	if x != nil {
+		return x.NoCopy
+	}
+	return false
 }
 
 // Share is a directory of the host that the guest can mount.
@@ -3229,7 +3257,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xd2\t\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xf1\t\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -3263,7 +3291,9 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\bprebuild\x18\x16 \x01(\rR\bprebuild\x12(\n" +
 	"\x10delete_after_end\x18\x18 \x01(\bR\x0edeleteAfterEnd\x12\x16\n" +
 	"\x06copies\x18\x19 \x01(\rR\x06copies\x12!\n" +
-	"\fmax_restarts\x18) \x01(\rR\vmaxRestarts\x1a:\n" +
+	"\fmax_restarts\x18) \x01(\rR\vmaxRestarts\x12\x1d\n" +
+	"\n" +
+	"cpu_shares\x18* \x01(\rR\tcpuShares\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
@@ -3316,7 +3346,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"keep_input\x18+ \x01(\bR\tkeepInput\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xd7\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xf6\x03\n" +
 	"\fGuestOptions\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
 	"\vdomain_name\x18\x02 \x01(\tR\n" +
@@ -3338,7 +3368,9 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\asysctls\x18\r \x03(\tR\asysctls\x12\x19\n" +
 	"\bcap_drop\x18\x0e \x03(\tR\acapDrop\x12\x17\n" +
 	"\acap_add\x18\x0f \x03(\tR\x06capAdd\x12*\n" +
-	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\"\xd8\x01\n" +
+	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\x12\x1d\n" +
+	"\n" +
+	"pids_limit\x18\x11 \x01(\rR\tpidsLimit\"\xd8\x01\n" +
 	"\tBootImage\x12,\n" +
 	"\x06kernel\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\x06kernel\x12,\n" +
 	"\x06initrd\x18\x02 \x01(\v2\x14.blixard.v1.ImageRefR\x06initrd\x12\x18\n" +
@@ -3445,14 +3477,15 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"guest_port\x18\x03 \x01(\rR\tguestPort\x120\n" +
 	"\bprotocol\x18\x04 \x01(\x0e2\x14.blixard.v1.ProtocolR\bprotocol\x12\x14\n" +
-	"\x05count\x18\x05 \x01(\rR\x05count\"\xa4\x01\n" +
+	"\x05count\x18\x05 \x01(\rR\x05count\"\xbd\x01\n" +
 	"\vVolumeMount\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x12\n" +
 	"\x04disk\x18\x03 \x01(\tR\x04disk\x12+\n" +
 	"\x05limit\x18\x04 \x01(\v2\x15.blixard.v1.DiskLimitR\x05limit\x12\x1f\n" +
 	"\vmount_point\x18\x05 \x01(\tR\n" +
-	"mountPoint\"\x83\x01\n" +
+	"mountPoint\x12\x17\n" +
+	"\ano_copy\x18\x06 \x01(\bR\x06noCopy\"\x83\x01\n" +
 	"\x05Share\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\tR\x03tag\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x1f\n" +

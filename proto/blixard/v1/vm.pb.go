@@ -3665,7 +3665,10 @@ type StreamVMLogsRequest struct {
 	Position string `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
 	// Begin each line of a console with its time in RFC 3339 and a space. Leave out the lines that
 	// mark the starts of the VM.
-	Timestamps    bool `protobuf:"varint,41,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
+	Timestamps bool `protobuf:"varint,41,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
+	// Mark the standard error of a container image's program. Such output begins with the byte 0xFE, and
+	// ends with a newline or the byte 0xFF. The log of a program has U+FFFD in place of these two bytes.
+	MarkStderr    bool `protobuf:"varint,42,opt,name=mark_stderr,json=markStderr,proto3" json:"mark_stderr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3738,6 +3741,13 @@ func (x *StreamVMLogsRequest) GetPosition() string {
 func (x *StreamVMLogsRequest) GetTimestamps() bool {
 	if x != nil {
 		return x.Timestamps
+	}
+	return false
+}
+
+func (x *StreamVMLogsRequest) GetMarkStderr() bool {
+	if x != nil {
+		return x.MarkStderr
 	}
 	return false
 }
@@ -4124,7 +4134,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\tVMOutcome\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12$\n" +
 	"\x0eno_host_reason\x18\x02 \x01(\tR\fnoHostReason\x12+\n" +
-	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\"\xb2\x01\n" +
+	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\"\xd3\x01\n" +
 	"\x13StreamVMLogsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06follow\x18\x02 \x01(\bR\x06follow\x12\x1d\n" +
@@ -4134,7 +4144,9 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\bposition\x18\x05 \x01(\tR\bposition\x12\x1e\n" +
 	"\n" +
 	"timestamps\x18) \x01(\bR\n" +
-	"timestamps\"F\n" +
+	"timestamps\x12\x1f\n" +
+	"\vmark_stderr\x18* \x01(\bR\n" +
+	"markStderr\"F\n" +
 	"\x14StreamVMLogsResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\tR\bposition*\x98\x01\n" +

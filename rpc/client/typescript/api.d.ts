@@ -482,6 +482,8 @@ export interface NodeStatus {
   unreachablePeers?: string[];
   /** WireGuard's UDP port; 0: none. */
   tunnelPort?: number;
+  /** The resources of VMs that the host limits with cgroups, of cpu, memory and pids. */
+  cgroupControllers?: string[];
 }
 
 /** NodeResources are resources of a host. */
@@ -1088,6 +1090,9 @@ export interface VMSpec {
   /** With RESTART_POLICY_ON_FAILURE: how often the VM is restarted (default: no limit). The count begins
    * again when a user starts the VM, and on another host. */
   maxRestarts?: number;
+  /** The weight of each vCPU while the VMs of a host compete for CPU time, 2 to 262144 (default 1024).
+   * The host needs the cgroup controller cpu. */
+  cpuShares?: number;
 }
 
 /** ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
@@ -1157,6 +1162,8 @@ export interface GuestOptions {
   capAdd?: string[];
   /** Set-user-ID bits and capabilities of files have no effect. */
   noNewPrivileges?: boolean;
+  /** The largest number of processes and threads, at most 4194304 (default: no limit). */
+  pidsLimit?: number;
 }
 
 /** MountedFiles is a read-only copy of a local file or directory. */
@@ -1327,6 +1334,8 @@ export interface VolumeMount {
   /** An absolute path in the guest, where the agent mounts the volume. An empty volume gets an
    * ext4 file system. Only with a container image. */
   mountPoint?: string;
+  /** An empty volume does not get the files that the image has at the mount point. */
+  noCopy?: boolean;
 }
 
 /** Share is a directory of the host that the guest can mount. */
@@ -1436,6 +1445,32 @@ export interface SignalVMRequest {
 }
 
 export interface SignalVMResponse {
+}
+
+export interface ListVMProcessesRequest {
+  /** The name of the VM. */
+  name?: string;
+  /** The uid of the VM; empty: whichever VM has the name. */
+  uid?: string;
+}
+
+export interface ListVMProcessesResponse {
+  processes?: GuestProcess[];
+}
+
+/** GuestProcess is a process in a VM, as its guest reports it. */
+export interface GuestProcess {
+  pid?: number;
+  parentPid?: number;
+  /** The name of the effective user in the guest, or else its number. */
+  user?: string;
+  /** Such as pts/0; empty: none. */
+  terminal?: string;
+  /** The time since the start of the process. */
+  age?: string;
+  cpuTime?: string;
+  /** The arguments with spaces between them, at most 1,000 characters. */
+  command?: string;
 }
 
 export interface CopyFromVMRequest {
@@ -2490,6 +2525,9 @@ export interface StreamVMLogsRequest {
   /** Begin each line of a console with its time in RFC 3339 and a space. Leave out the lines that
    * mark the starts of the VM. */
   timestamps?: boolean;
+  /** Mark the standard error of a container image's program. Such output begins with the byte 0xFE, and
+   * ends with a newline or the byte 0xFF. The log of a program has U+FFFD in place of these two bytes. */
+  markStderr?: boolean;
 }
 
 export interface StreamVMLogsResponse {
@@ -2689,6 +2727,8 @@ export interface Methods {
   ensureHostKey(request?: EnsureHostKeyRequest): Promise<HostKey>;
   /** SignalVM sends a signal to the main program of a VM with a container image. */
   signalVM(request?: SignalVMRequest): Promise<SignalVMResponse>;
+  /** ListVMProcesses returns the processes in a VM, in the order of their ids. */
+  listVMProcesses(request?: ListVMProcessesRequest): Promise<ListVMProcessesResponse>;
   /** WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows. */
   writeVMConsole(request?: WriteVMConsoleRequest): Promise<WriteVMConsoleResponse>;
   /** ListVMStats returns what running VMs use of their hosts, in the order of their names. */

@@ -31,6 +31,7 @@ export const methods = {
   listEvents: { service: "EventService", method: "ListEvents", change: false },
   ensureHostKey: { service: "FlakeService", method: "EnsureHostKey", change: false },
   signalVM: { service: "GuestService", method: "SignalVM", change: false },
+  listVMProcesses: { service: "GuestService", method: "ListVMProcesses", change: false },
   writeVMConsole: { service: "GuestService", method: "WriteVMConsole", change: false },
   listVMStats: { service: "GuestService", method: "ListVMStats", change: false },
   getImage: { service: "ImageService", method: "GetImage", change: false },

@@ -16,6 +16,9 @@ import (
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
+// userError means that the user or a group of a command does not exist.
+type userError struct{ error }
+
 // resolveCommand looks up the user and the program of a command in the files of the guest.
 func resolveCommand(c Command) (*exec.Cmd, error) {
 	if len(c.Argv) == 0 {
@@ -23,7 +26,7 @@ func resolveCommand(c Command) (*exec.Cmd, error) {
 	}
 	credential, home, err := lookupUser(os.DirFS("/"), c.User, c.Groups)
 	if err != nil {
-		return nil, err
+		return nil, userError{err}
 	}
 	if c.User == "" && os.Geteuid() != 0 {
 		credential = nil

@@ -50,16 +50,17 @@ var Port = Channel{"org.blixard.agent", 1}
 
 // Operations of a request.
 const (
-	opPing     = "ping"
-	opExec     = "exec"
-	opAttach   = "attach"
-	opPack     = "pack"
-	opUnpack   = "unpack"
-	opRestored = "restored"
-	opFreeze   = "freeze"
-	opSpawn    = "spawn"
-	opSignal   = "signal"
-	opStop     = "stop"
+	opPing      = "ping"
+	opExec      = "exec"
+	opAttach    = "attach"
+	opPack      = "pack"
+	opUnpack    = "unpack"
+	opRestored  = "restored"
+	opFreeze    = "freeze"
+	opSpawn     = "spawn"
+	opSignal    = "signal"
+	opStop      = "stop"
+	opProcesses = "processes"
 )
 
 type request struct {

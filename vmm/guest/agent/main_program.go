@@ -44,8 +44,12 @@ func (m *Main) Run(c Command, start func(*exec.Cmd) error) Exit {
 	if c.Terminal != nil && client != nil && client.size != nil {
 		c.Terminal = client.size
 	}
-	p, exit := startProcess(c, start)
-	if p == nil {
+	p, err := startProcess(c, start)
+	if err != nil {
+		exit := startFailure(err)
+		if errors.As(err, new(userError)) { // as in Docker, and only for the main program
+			exit.Code = ExitFailed
+		}
 		return exit
 	}
 	p.keepInput = p.keepInput || m.KeepInput
@@ -114,7 +118,7 @@ type mainOutput struct {
 }
 
 func (o mainOutput) Write(p []byte) (int, error) {
-	_, _ = o.main.log.Write(p)
+	_, _ = LogWriter{o.main.log, o.kind == kindStderr}.Write(p)
 	if client := o.main.currentClient(); client != nil && client.stream.ctx.Err() == nil {
 		client.announce()
 		_, _ = streamWriter{client.stream, o.kind}.Write(p)

@@ -26,11 +26,10 @@ type process struct {
 	exited                chan struct{}
 }
 
-// startProcess returns a process, or nil and the reason.
-func startProcess(c Command, start func(*exec.Cmd) error) (*process, Exit) {
+func startProcess(c Command, start func(*exec.Cmd) error) (*process, error) {
 	cmd, err := resolveCommand(c)
 	if err != nil {
-		return nil, startFailure(err)
+		return nil, err
 	}
 	p := &process{cmd: cmd, terminal: c.Terminal != nil, keepInput: c.Terminal != nil, exited: make(chan struct{})}
 	files, err := p.openFiles()
@@ -50,13 +49,13 @@ func startProcess(c Command, start func(*exec.Cmd) error) (*process, Exit) {
 	}
 	if err != nil {
 		p.closeFiles()
-		return nil, startFailure(err)
+		return nil, err
 	}
 	go func() {
 		_ = cmd.Wait() // the exit code is in cmd.ProcessState
 		close(p.exited)
 	}()
-	return p, Exit{}
+	return p, nil
 }
 
 func startFailure(err error) Exit {

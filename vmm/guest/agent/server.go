@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"os/exec"
 	"slices"
 	"time"
@@ -115,6 +116,11 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 		err = s.Main.signal(st.ctx, r.Signal)
 	case r.Op == opStop && s.Stop != nil:
 		s.Stop(time.Duration(r.GraceMS) * time.Millisecond)
+	case r.Op == opProcesses:
+		var lines []byte
+		if lines, err = encodeProcesses(os.DirFS("/")); err == nil {
+			_, err = streamWriter{st, kindData}.Write(lines)
+		}
 	case r.Op == opPack:
 		w := bufio.NewWriterSize(streamWriter{st, kindData}, maxPayload)
 		if err = archive.Pack(w, r.Copy.Path, r.Copy.FollowLink); err == nil {
@@ -136,10 +142,15 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 	return res, err
 }
 
+// startCommand returns a process, or nil and the reason.
 func (s *Server) startCommand(c Command) (*process, Exit) {
 	c.Env = slices.Concat(s.Defaults.Env, c.Env)
 	c.Dir, c.User, c.Groups = cmp.Or(c.Dir, s.Defaults.Dir), cmp.Or(c.User, s.Defaults.User), s.Defaults.Groups
-	return startProcess(c, s.Start)
+	p, err := startProcess(c, s.Start)
+	if err != nil {
+		return nil, startFailure(err)
+	}
+	return p, Exit{}
 }
 
 func (s *Server) runCommand(st *stream, c Command) Exit {

@@ -85,11 +85,12 @@ type Limits struct {
 	Resources           map[int]syscall.Rlimit `json:"resources,omitempty"`
 	DroppedCapabilities uint64                 `json:"dropped_capabilities,omitempty"` // a bit for each
 	NoNewPrivileges     bool                   `json:"no_new_privileges,omitempty"`
+	Pids                uint32                 `json:"pids,omitempty"` // processes and threads of all together
 }
 
 // IsZero reports whether there are no limits.
 func (l Limits) IsZero() bool {
-	return len(l.Resources) == 0 && l.DroppedCapabilities == 0 && !l.NoNewPrivileges
+	return len(l.Resources) == 0 && l.DroppedCapabilities == 0 && !l.NoNewPrivileges && l.Pids == 0
 }
 
 // Tmpfs has the arguments of mount(2) for a file system in memory.
@@ -107,6 +108,8 @@ type Mount struct {
 	Share    string `json:"share,omitempty"`
 	Path     string `json:"path"` // absolute, in the program's root
 	ReadOnly bool   `json:"read_only,omitempty"`
+	// NoCopy leaves an empty volume empty.
+	NoCopy bool `json:"no_copy,omitempty"`
 	// Content mounts only the file or directory ContentName. The disk then has EROFS.
 	Content bool `json:"content,omitempty"`
 }

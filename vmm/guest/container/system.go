@@ -74,6 +74,24 @@ func (c *Config) configureKernel() error {
 			return err
 		}
 	}
+	if c.Limits.Pids != 0 {
+		return limitPids(c.Limits.Pids)
+	}
+	return nil
+}
+
+// The cgroups of a program with Limits.Pids. Commands have their own, because systemd lets no process join the one that it divides.
+const (
+	limitedCgroup = "/sys/fs/cgroup/program"
+	MainCgroup    = limitedCgroup + "/main"
+	CommandCgroup = limitedCgroup + "/commands"
+)
+
+func limitPids(n uint32) error {
+	if err := cmp.Or(os.WriteFile("/sys/fs/cgroup/cgroup.subtree_control", []byte("+pids"), 0), os.MkdirAll(MainCgroup, 0o755),
+		os.Mkdir(CommandCgroup, 0o755), os.WriteFile(limitedCgroup+"/pids.max", fmt.Append(nil, n), 0)); err != nil {
+		return fmt.Errorf("limit the number of processes: %w", err)
+	}
 	return nil
 }
 

@@ -50,7 +50,12 @@ func (m Mount) mountVolume(device string, firstStart bool) (err error) {
 		return err
 	}
 	// As in Docker, a new VM also fills an old volume that is empty.
-	if names := listNames(stagingDir); isNew(names) || len(names) == 0 && firstStart && missing == nil {
+	switch names := listNames(stagingDir); {
+	case m.NoCopy && isNew(names):
+		if err := cmp.Or(clearVolume(stagingDir), os.Remove(filepath.Join(stagingDir, unfinished))); err != nil {
+			return fmt.Errorf("prepare the new volume: %w", err)
+		}
+	case isNew(names) || len(names) == 0 && firstStart && missing == nil && !m.NoCopy:
 		if err := fillVolume(stagingDir, m.Path); err != nil {
 			return fmt.Errorf("copy the files of the image to the volume: %w", err)
 		}
@@ -83,8 +88,8 @@ func isNew(names []string) bool {
 	return slices.Equal(names, []string{lostAndFound}) || slices.Equal(names, []string{unfinished})
 }
 
-// fillVolume gives an empty volume the files, the owner, the mode and the time that the image has at its place.
-func fillVolume(volume, from string) error {
+// clearVolume leaves only the mark of an unfinished copy in a new or empty volume.
+func clearVolume(volume string) error {
 	mark := filepath.Join(volume, unfinished)
 	if err := os.Rename(filepath.Join(volume, lostAndFound), mark); errors.Is(err, os.ErrNotExist) {
 		_ = os.Mkdir(mark, 0o700) // exists after an interrupted copy
@@ -97,7 +102,12 @@ func fillVolume(volume, from string) error {
 			err = cmp.Or(err, os.RemoveAll(filepath.Join(volume, e.Name())))
 		}
 	}
-	if err != nil {
+	return err
+}
+
+// fillVolume gives an empty volume the files, the owner, the mode and the time that the image has at its place.
+func fillVolume(volume, from string) error {
+	if err := clearVolume(volume); err != nil {
 		return err
 	}
 	r, w := io.Pipe()
@@ -111,7 +121,7 @@ func fillVolume(volume, from string) error {
 		return err
 	}
 	unix.Sync()
-	return cmp.Or(os.Remove(mark), unix.UtimesNano(volume, []unix.Timespec{st.Atim, st.Mtim}))
+	return cmp.Or(os.Remove(filepath.Join(volume, unfinished)), unix.UtimesNano(volume, []unix.Timespec{st.Atim, st.Mtim}))
 }
 
 // overlayInMemory returns a device with the content of a read-only one, whose changes stay in memory.

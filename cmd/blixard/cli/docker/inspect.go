@@ -56,10 +56,11 @@ type config struct {
 }
 
 type hostConfig struct {
-	AutoRemove       bool
-	Memory, NanoCpus uint64
-	PortBindings     map[string][]binding
-	RestartPolicy    struct {
+	AutoRemove           bool
+	Memory, NanoCpus     uint64
+	CpuShares, PidsLimit uint32
+	PortBindings         map[string][]binding
+	RestartPolicy        struct {
 		Name              string
 		MaximumRetryCount uint32
 	}
@@ -100,6 +101,7 @@ func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container 
 	}
 	c.Config = vmConfig(vm, image)
 	c.HostConfig = hostConfig{AutoRemove: spec.DeleteAfterEnd, Memory: cmp.Or(vm.Spec.MemoryBytes, spec.MemoryBytes), NanoCpus: uint64(spec.Vcpus) * 1e9}
+	c.HostConfig.CpuShares, c.HostConfig.PidsLimit = spec.CpuShares, spec.GetBoot().GetProgram().GetGuest().GetPidsLimit()
 	policies := strings.NewReplacer("never", "no", "always", "unless-stopped") // a stopped VM stays stopped
 	c.HostConfig.RestartPolicy.Name = policies.Replace(output.KebabCase(spec.RestartPolicy.String(), "RESTART_POLICY_"))
 	c.HostConfig.RestartPolicy.MaximumRetryCount = spec.MaxRestarts

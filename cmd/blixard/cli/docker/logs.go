@@ -3,10 +3,12 @@ package docker
 import (
 	"bytes"
 	"io"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
 // ParseTime sets a time from a flag, unless that is empty: a duration before now, RFC 3339 or a part of
@@ -34,27 +36,43 @@ func ParseTime(t *time.Time, flag, text string) error {
 	return failure.Usagef("%s %s: want a time such as 2026-01-02T13:23:37Z, or a duration such as 42m", flag, text)
 }
 
-// LogWriter selects the lines of a log by their timestamps. A line may arrive in pieces.
+// LogWriter selects the lines of a log by their timestamps, and separates its two streams. A line may arrive in pieces.
 type LogWriter struct {
-	To           io.Writer
-	Since, Until time.Time // zero: no limit
-	Timestamps   bool      // keep them
+	Stdout, Stderr io.Writer
+	Since, Until   time.Time // zero: no limit
+	Timestamps     bool      // keep them
 
-	stamp []byte // the beginning of the current line
-	shown bool
+	stamp    []byte // the beginning of the current line
+	shown    bool
+	inStderr bool
+	inLine   [2]bool // for each stream: its current line has begun
 }
 
 const stampBytes = len("2006-01-02T15:04:05.000000000Z ")
+
+// logPart is consecutive output of one stream.
+type logPart struct {
+	stderr bool
+	data   []byte
+}
 
 // Skip is like Write, but shows nothing.
 func (w *LogWriter) Skip(p []byte) { w.filter(p) }
 
 func (w *LogWriter) Write(p []byte) (int, error) {
-	_, err := w.To.Write(w.filter(p))
-	return len(p), err
+	for _, part := range w.filter(p) {
+		to := w.Stdout
+		if part.stderr {
+			to = w.Stderr
+		}
+		if _, err := to.Write(part.data); err != nil {
+			return 0, err
+		}
+	}
+	return len(p), nil
 }
 
-func (w *LogWriter) filter(p []byte) (out []byte) {
+func (w *LogWriter) filter(p []byte) (parts []logPart) {
 	for piece := range bytes.Lines(p) {
 		endsLine := piece[len(piece)-1] == '\n'
 		if n := min(stampBytes-len(w.stamp), len(piece)); n > 0 {
@@ -64,16 +82,39 @@ func (w *LogWriter) filter(p []byte) (out []byte) {
 			}
 			t, err := time.Parse(time.RFC3339+" ", string(w.stamp))
 			w.shown = !t.Before(w.Since) && (w.Until.IsZero() || t.Before(w.Until))
-			if w.shown && (w.Timestamps || err != nil) {
-				out = append(out, w.stamp...)
+			if err != nil { // these bytes are output, and the line has no time
+				piece = slices.Concat(w.stamp, piece)
+				clear(w.stamp)
 			}
 		}
 		if w.shown {
-			out = append(out, piece...)
+			parts = w.appendPiece(parts, piece)
 		}
 		if endsLine {
-			w.stamp = w.stamp[:0]
+			w.stamp, w.inStderr = w.stamp[:0], false
 		}
 	}
-	return out
+	return parts
+}
+
+// appendPiece adds a piece of a line to the parts of its streams.
+func (w *LogWriter) appendPiece(parts []logPart, piece []byte) []logPart {
+	for _, b := range piece {
+		if b == agent.StderrBegin || b == agent.StderrEnd {
+			w.inStderr = b == agent.StderrBegin
+			continue
+		}
+		if len(parts) == 0 || parts[len(parts)-1].stderr != w.inStderr {
+			parts = append(parts, logPart{stderr: w.inStderr})
+		}
+		last, inLine := &parts[len(parts)-1], &w.inLine[0]
+		if w.inStderr {
+			inLine = &w.inLine[1]
+		}
+		if w.Timestamps && !*inLine && w.stamp[0] != 0 {
+			last.data = append(last.data, w.stamp...)
+		}
+		last.data, *inLine = append(last.data, b), b != '\n'
+	}
+	return parts
 }

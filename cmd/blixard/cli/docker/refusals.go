@@ -10,6 +10,11 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 )
 
+// Misuse is a mistake in a command line for which Docker exits with 1, also in commands that run a program.
+type Misuse struct{ *failure.Failure }
+
+func (m Misuse) Unwrap() error { return m.Failure }
+
 // refusal is the reason why some flags or commands don't exist, with the remedy.
 type refusal struct{ names, why, next string }
 
@@ -18,10 +23,9 @@ var refusedFlags = map[string][]refusal{
 	"run": {
 		{"ipc pid uts userns cgroupns", "a VM has its own kernel, and shares no namespace with its host or other VMs", "remove the flag"},
 		{"cgroup-parent oom-score-adj oom-kill-disable", "Blixard manages the processes and the cgroup of a VM on its host", "remove the flag"},
-		{"c cpu-shares cpu-period cpu-quota cpu-rt-period cpu-rt-runtime cpuset-cpus cpuset-mems cpu-count cpu-percent",
+		{"cpu-period cpu-quota cpu-rt-period cpu-rt-runtime cpuset-cpus cpuset-mems cpu-count cpu-percent",
 			"a VM has whole vCPUs, which its own kernel schedules", "use --cpus"},
-		{"kernel-memory memory-reservation memory-swappiness", "a VM has a fixed amount of memory and no swap space", "use --memory"},
-		{"pids-limit", "the processes of a VM use no process ids of its host", "use --memory to limit the VM"},
+		{"kernel-memory memory-swappiness", "a VM has a fixed amount of memory and no swap space", "use --memory"},
 		{"blkio-weight blkio-weight-device device-read-bps device-read-iops device-write-bps device-write-iops io-maxbandwidth io-maxiops",
 			"a VM does not use the block devices of its host", "a spec file can limit each disk: see 'blixard schema'"},
 		{"device device-cgroup-rule gpus", "a VM has its own kernel, and can't open the device files of its host",
@@ -57,7 +61,6 @@ var refusedCommands = []refusal{
 	{"build buildx builder commit", "Blixard does not build images", "build the image with another program, then use 'blixard image import FILE'"},
 	{"push save export", "Blixard stores images as file systems, without their layers", "use 'blixard cp' or 'blixard vm backup' for the files of a VM"},
 	{"diff", "the files of a VM are inside of a disk that only its guest reads", "use 'blixard exec' or 'blixard cp'"},
-	{"top", "only the guest of a VM has the list of its processes", "blixard exec NAME ps ax"},
 	{"rename", "the name of a VM is also its host name and the name of its disks", "create another VM, and keep data in volumes"},
 	{"stats", "the command has another name", "blixard vm top"},
 	{"update", "the command has another name", "blixard vm update NAME"},

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -33,12 +34,15 @@ type ExecCmd struct {
 
 func (*ExecCmd) RunsProgram() {}
 
-func (*ExecCmd) Help() string { return "Example: blixard exec -it web bash\n\n" + programExitCodes }
+func (*ExecCmd) Help() string {
+	return "Example: blixard exec -it web bash\n\n" + programExitCodes + " As in Docker, 'blixard exec' uses 126 for both; 'blixard vm exec' does not."
+}
 
 func (c *ExecCmd) Run(s *session.Session) error {
 	name, argv := splitCommand(c.Words)
 	if len(argv) == 0 || strings.HasPrefix(argv[0], "-") {
-		return &failure.Failure{What: "a command must follow the name of the VM", Next: "put flags first, as in 'blixard exec -it " + name + " sh'"}
+		return docker.Misuse{Failure: &failure.Failure{
+			What: "a command must follow the name of the VM", Next: "put flags first, as in 'blixard exec -it " + name + " sh'"}}
 	}
 	env, err := c.readEnv()
 	if err == nil && !c.Detach {
@@ -146,7 +150,7 @@ func readLines(flag string, files []string) (lines []string, _ error) {
 // checkInput rejects a pipe as the input of a terminal, where the program would never see its end.
 func (f *ProgramFlags) checkInput(t *output.Terminal) error {
 	if f.Interactive && f.TTY && !output.IsTerminal(t.In) {
-		return &failure.Failure{What: "standard input is not a terminal", Next: "use -i without -t"}
+		return docker.Misuse{Failure: &failure.Failure{What: "standard input is not a terminal", Next: "use -i without -t"}}
 	}
 	return nil
 }

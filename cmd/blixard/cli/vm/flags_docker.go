@@ -33,9 +33,12 @@ type DockerFlags struct {
 	Cidfile     string         `placeholder:"FILE" help:"Write the name of the VM to a new file." predictor:"file"`
 	StopSignal  string         `placeholder:"SIGNAL" help:"Signal that asks the program to end (default: that of the image, or TERM)."`
 	StopTimeout *uint          `placeholder:"SECONDS" help:"Same as --stop-grace, in seconds."`
+	CPUShares   uint32         `name:"cpu-shares" short:"c" placeholder:"N" help:"Weight of each vCPU while VMs compete for CPU time (default 1024)."`
 	Quiet       bool           `short:"q" help:"Show no progress."`
 	Platform    string         `hidden:"" help:"Guests are always linux/amd64."`
 	MemorySwap  *specfile.Size `hidden:"" help:"A VM has no swap space."`
+
+	MemoryReservation specfile.Size `hidden:"" help:"The host reserves all memory of a VM, so this is the least value of --memory."`
 }
 
 // translateFlags replaces the flags that are other ways to write another flag.
@@ -64,10 +67,28 @@ func (c *RunCmd) translateFlags() error {
 		return &failure.Failure{Code: failure.ExitUsage, What: "--memory-swap differs from --memory",
 			Why: "a VM has no swap space", Next: "use a larger --memory"}
 	}
+	switch {
+	case c.Memory == 0 && c.MemoryReservation > 512<<20:
+		c.Memory = c.MemoryReservation
+	case c.Memory != 0 && c.MemoryReservation > c.Memory:
+		return failure.Usagef("--memory-reservation is larger than --memory")
+	}
 	if _, err := os.Lstat(c.Cidfile); err == nil {
 		return failure.Usagef("--cidfile %s: the file exists", c.Cidfile)
 	}
 	return draft.CheckPlatform(c.Platform)
+}
+
+// warnWithoutCPUWeights warns if the host of a VM can't apply its CPU shares.
+func warnWithoutCPUWeights(s *session.Session, vm *blixardv1.VM) {
+	host := vm.GetStatus().GetNode()
+	if vm.GetSpec().GetCpuShares() == 0 || host == "" {
+		return
+	}
+	node, err := s.API.Node.GetNode(s.Context(), &blixardv1.GetNodeRequest{Name: host})
+	if err == nil && !slices.Contains(node.GetStatus().GetCgroupControllers(), "cpu") {
+		fmt.Fprintf(s.Err, "Warning: --cpu-shares has no effect on %s, which lacks the cgroup controller cpu: see 'blixard node get %[1]s'.\n", host)
+	}
 }
 
 // translateMount adds a value of --mount to --volume or --tmpfs.
@@ -81,13 +102,13 @@ func (c *RunCmd) translateMount(text string) error {
 			source = value
 		case "target", "dst", "destination":
 			target = value
-		case "readonly", "ro":
-			readOnly, err := strconv.ParseBool(cmp.Or(value, "true"))
+		case "readonly", "ro", "volume-nocopy":
+			isSet, err := strconv.ParseBool(cmp.Or(value, "true"))
 			if err != nil {
 				return failure.Usagef("--mount %s: want true or false for %s", text, key)
 			}
-			if readOnly {
-				options = append(options, "ro")
+			if isSet {
+				options = append(options, cmp.Or(map[string]string{"volume-nocopy": "nocopy"}[key], "ro"))
 			}
 		case "tmpfs-size", "tmpfs-mode":
 			options = append(options, strings.TrimPrefix(field, "tmpfs-"))
@@ -205,7 +226,7 @@ func findImage(s *session.Session, written *blixardv1.ContainerImage, policy bli
 func (c *RunCmd) addVolumesOfVMs(s *session.Session, d *draft.VM) error {
 	for _, text := range c.VolumesFrom {
 		name, options, _ := strings.Cut(text, ":")
-		readOnly, err := parseMountOptions(text, options)
+		readOnly, _, err := parseMountOptions(text, options, false)
 		if err != nil {
 			return err
 		}

@@ -1,8 +1,11 @@
 package vm
 
 import (
+	"fmt"
+	"strconv"
 	"time"
 
+	"github.com/alecthomas/kong"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -22,6 +25,7 @@ type GuestFlags struct {
 	Tmpfs       []string       `sep:"none" placeholder:"/PATH[:OPTIONS]" help:"Mount a file system in memory. Repeatable."`
 	ReadOnly    bool           `help:"Mount the root file system read-only."`
 	Ulimit      []string       `sep:"none" placeholder:"NAME=SOFT[:HARD]" help:"Limit of each process, such as nofile=1024. Repeatable."`
+	PidsLimit   pidsLimit      `placeholder:"N" help:"Largest number of processes and threads (default: no limit)."`
 	ShmSize     specfile.Bytes `placeholder:"SIZE" help:"Size of /dev/shm (default 64m)."`
 	Init        bool           `help:"Run an init as process 1, which forwards signals and reaps orphans."`
 	GroupAdd    []string       `placeholder:"GROUP" help:"Additional group of the user. Repeatable."`
@@ -39,12 +43,26 @@ type GuestFlags struct {
 	NoHealthcheck       bool          `help:"Disable the health check of the image."`
 }
 
+// pidsLimit is a number, or 0 for no limit.
+type pidsLimit uint32
+
+// Decode also accepts -1, which kong would treat as a flag.
+func (p *pidsLimit) Decode(ctx *kong.DecodeContext) error {
+	text := ctx.Scan.Pop().String()
+	n, err := strconv.ParseInt(text, 10, 32)
+	if err != nil {
+		return fmt.Errorf("%q is not a number", text)
+	}
+	*p = pidsLimit(max(n, 0))
+	return nil
+}
+
 // applyGuestFlags applies the flags to a spec with a container image. The spec may have the probe of --health.
 func (f *GuestFlags) applyGuestFlags(s *blixardv1.VMSpec) error {
 	g := &blixardv1.GuestOptions{
 		Hostname: f.Hostname, DomainName: f.Domainname, ExtraHosts: f.AddHost, Dns: f.DNS, DnsSearch: f.DNSSearch, DnsOptions: f.DNSOption,
 		Tmpfs: f.Tmpfs, ReadOnly: f.ReadOnly, Ulimits: f.Ulimit, ShmSizeBytes: uint64(f.ShmSize), Init: f.Init, Groups: f.GroupAdd,
-		Sysctls: f.Sysctl, CapDrop: f.CapDrop, CapAdd: f.CapAdd,
+		Sysctls: f.Sysctl, CapDrop: f.CapDrop, CapAdd: f.CapAdd, PidsLimit: uint32(f.PidsLimit),
 	}
 	for _, option := range f.SecurityOpt {
 		switch option {

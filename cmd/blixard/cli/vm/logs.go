@@ -38,12 +38,14 @@ func (c *LogsCmd) Run(s *session.Session) error {
 	} else if err != nil {
 		return failure.Usagef("--tail %s: want a number or all", c.Tail)
 	}
-	out := &docker.LogWriter{To: output.FilterEscapes(s.Out, output.ColorEscapes), Timestamps: c.Timestamps}
+	out := &docker.LogWriter{
+		Stdout: output.FilterEscapes(s.Out, output.ColorEscapes), Stderr: output.FilterEscapes(s.Err, output.ColorEscapes), Timestamps: c.Timestamps,
+	}
 	if err := cmp.Or(docker.ParseTime(&out.Since, "--since", c.Since), docker.ParseTime(&out.Until, "--until", c.Until)); err != nil {
 		return err
 	}
 	var log bytes.Buffer // a host keeps only some MiB of a log
-	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Timestamps: true}
+	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Timestamps: true, MarkStderr: true}
 	if err := copyLog(s.Context(), s, &log, req); connect.CodeOf(err) == connect.CodeFailedPrecondition && wasNeverStarted(s, c.Name) {
 		return nil
 	} else if err != nil {

@@ -17,6 +17,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
@@ -76,7 +77,7 @@ func (*RunCmd) RunsProgram() {}
 
 func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 	if c.Detach && len(c.Attach) > 0 {
-		return failure.Usagef("--attach can't be combined with --detach")
+		return docker.Misuse{Failure: failure.Usagef("--attach can't be combined with --detach")}
 	}
 	if !c.Detach {
 		if err := c.checkInput(t); err != nil {
@@ -90,6 +91,7 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 	for _, note := range vmview.NetworkWarnings(vm) {
 		fmt.Fprintf(s.Err, "Warning: %s.\n", note)
 	}
+	warnWithoutCPUWeights(s, vm)
 	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
 	if !c.Detach {
 		return runInForeground(s, vm, c.streams())
@@ -127,6 +129,7 @@ func (c *CreateCmd) Run(t *output.Terminal, open session.Opener) error {
 	if err != nil {
 		return err
 	}
+	warnWithoutCPUWeights(s, vm)
 	return showVM(s, vm)
 }
 
@@ -178,6 +181,7 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 	d := draft.New(cmp.Or(c.Name, randomName()))
 	d.Spec = &blixardv1.VMSpec{
 		Source: &blixardv1.VMSpec_Image{Image: image}, DeleteAfterEnd: c.Rm, MemoryBytes: uint64(c.Memory), Vcpus: uint32(math.Ceil(c.Cpus)),
+		CpuShares: c.CPUShares,
 	}
 	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Alias: c.Alias, Require: c.Require,
 		Network: c.Network, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace, Copies: c.Copies}
@@ -237,28 +241,32 @@ func parseVolumeFlag(text string) (*blixardv1.VolumeMount, error) {
 		name, rest = "", text
 	}
 	target, options, _ := strings.Cut(rest, ":")
-	readOnly, err := parseMountOptions(text, options)
+	readOnly, noCopy, err := parseMountOptions(text, options, !isLocalPath(name))
 	switch {
 	case err != nil:
 		return nil, err
 	case !strings.HasPrefix(target, "/") || named && name == "":
 		return nil, failure.Usagef("--volume %s: want /PATH, NAME:/PATH or NAME:/PATH:ro", text)
 	}
-	return &blixardv1.VolumeMount{Volume: name, MountPoint: path.Clean(target), ReadOnly: readOnly}, nil
+	return &blixardv1.VolumeMount{Volume: name, MountPoint: path.Clean(target), ReadOnly: readOnly, NoCopy: noCopy}, nil
 }
 
 // parseMountOptions parses the last part of the value of --volume.
-func parseMountOptions(flag, options string) (readOnly bool, _ error) {
+func parseMountOptions(flag, options string, isVolume bool) (readOnly, noCopy bool, _ error) {
 	for option := range strings.SplitSeq(options, ",") {
 		switch option {
 		case "ro":
 			readOnly = true
+		case "nocopy":
+			if noCopy = true; !isVolume {
+				return false, false, failure.Usagef("--volume %s: nocopy is only for volumes with a name", flag)
+			}
 		case "", "rw", "z", "Z", "cached", "delegated", "consistent", "private", "rprivate": // each mount of a VM has these properties
 		default:
-			return false, failure.Usagef("--volume %s: the option %q is not supported: want ro or rw", flag, option)
+			return false, false, failure.Usagef("--volume %s: the option %q is not supported: want ro, rw or nocopy", flag, option)
 		}
 	}
-	return readOnly, nil
+	return readOnly, noCopy, nil
 }
 
 // showDetached prints the name of a VM, and what happens when its host is lost.

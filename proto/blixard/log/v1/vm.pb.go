@@ -1228,6 +1228,7 @@ type GuestOptions struct {
 	CapDrop         []string               `protobuf:"bytes,14,rep,name=cap_drop,json=capDrop,proto3" json:"cap_drop,omitempty"`
 	CapAdd          []string               `protobuf:"bytes,15,rep,name=cap_add,json=capAdd,proto3" json:"cap_add,omitempty"`
 	NoNewPrivileges bool                   `protobuf:"varint,16,opt,name=no_new_privileges,json=noNewPrivileges,proto3" json:"no_new_privileges,omitempty"`
+	PidsLimit       uint32                 `protobuf:"varint,17,opt,name=pids_limit,json=pidsLimit,proto3" json:"pids_limit,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1372,6 +1373,13 @@ func (x *GuestOptions) GetNoNewPrivileges() bool {
 		return x.NoNewPrivileges
 	}
 	return false
+}
+
+func (x *GuestOptions) GetPidsLimit() uint32 {
+	if x != nil {
+		return x.PidsLimit
+	}
+	return 0
 }
 
 // MountedFiles is a read-only copy of a file or a directory of the user.
@@ -2726,7 +2734,9 @@ type VMSpec struct {
 	// cluster's default if the VM can have copies. In an update, 0 keeps the number.
 	Copies uint32 `protobuf:"varint,380,opt,name=copies,proto3" json:"copies,omitempty"`
 	// With RESTART_POLICY_ON_FAILURE: how often one host restarts a requested run after a failure. 0: no limit.
-	MaxRestarts   uint32 `protobuf:"varint,410,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
+	MaxRestarts uint32 `protobuf:"varint,410,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
+	// The weight of each vCPU on a busy host, 2 to 262144; 0 means 1024.
+	CpuShares     uint32 `protobuf:"varint,420,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2967,6 +2977,13 @@ func (x *VMSpec) GetMaxRestarts() uint32 {
 	return 0
 }
 
+func (x *VMSpec) GetCpuShares() uint32 {
+	if x != nil {
+		return x.CpuShares
+	}
+	return 0
+}
+
 type isVMSpec_Source interface {
 	isVMSpec_Source()
 }
@@ -3125,7 +3142,9 @@ type VolumeMount struct {
 	MountPoint string `protobuf:"bytes,250,opt,name=mount_point,json=mountPoint,proto3" json:"mount_point,omitempty"`
 	// The volume holds the VM's own disk with the name disk, so that the disk can have copies. The guest
 	// sees it in the place of that disk. Only in VM.spec.
-	Own           bool `protobuf:"varint,380,opt,name=own,proto3" json:"own,omitempty"`
+	Own bool `protobuf:"varint,380,opt,name=own,proto3" json:"own,omitempty"`
+	// An empty volume does not get the files of the image. Only with mount_point.
+	NoCopy        bool `protobuf:"varint,420,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3198,6 +3217,13 @@ func (x *VolumeMount) GetMountPoint() string {
 func (x *VolumeMount) GetOwn() bool {
 	if x != nil {
 		return x.Own
+	}
+	return false
+}
+
+func (x *VolumeMount) GetNoCopy() bool {
+	if x != nil {
+		return x.NoCopy
 	}
 	return false
 }
@@ -6598,7 +6624,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\t\x10\n" +
-	"\"\xd7\x03\n" +
+	"\"\xf6\x03\n" +
 	"\fGuestOptions\x12\x1a\n" +
 	"\bhostname\x18\x01 \x01(\tR\bhostname\x12\x1f\n" +
 	"\vdomain_name\x18\x02 \x01(\tR\n" +
@@ -6620,7 +6646,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\asysctls\x18\r \x03(\tR\asysctls\x12\x19\n" +
 	"\bcap_drop\x18\x0e \x03(\tR\acapDrop\x12\x17\n" +
 	"\acap_add\x18\x0f \x03(\tR\x06capAdd\x12*\n" +
-	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\"a\n" +
+	"\x11no_new_privileges\x18\x10 \x01(\bR\x0fnoNewPrivileges\x12\x1d\n" +
+	"\n" +
+	"pids_limit\x18\x11 \x01(\rR\tpidsLimit\"a\n" +
 	"\fMountedFiles\x120\n" +
 	"\x06source\x18\x01 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06source\x12\x1f\n" +
 	"\vmount_point\x18\x02 \x01(\tR\n" +
@@ -6720,7 +6748,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"@\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xd5\n" +
+	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xf5\n" +
 	"\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
@@ -6754,7 +6782,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06shares\x18\xbe\x01 \x03(\v2\x15.blixard.log.v1.ShareR\x06shares\x12)\n" +
 	"\x10delete_after_end\x18\x84\x02 \x01(\bR\x0edeleteAfterEnd\x12\x17\n" +
 	"\x06copies\x18\xfc\x02 \x01(\rR\x06copies\x12\"\n" +
-	"\fmax_restarts\x18\x9a\x03 \x01(\rR\vmaxRestarts\x1a9\n" +
+	"\fmax_restarts\x18\x9a\x03 \x01(\rR\vmaxRestarts\x12\x1e\n" +
+	"\n" +
+	"cpu_shares\x18\xa4\x03 \x01(\rR\tcpuShares\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
@@ -6767,7 +6797,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05count\x18\x02 \x01(\rR\x05count\"6\n" +
 	"\x06Device\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xbd\x01\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\"\xd7\x01\n" +
 	"\vVolumeMount\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\x12\n" +
@@ -6775,7 +6805,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x05limit\x18\x96\x01 \x01(\v2\x19.blixard.log.v1.DiskLimitR\x05limit\x12 \n" +
 	"\vmount_point\x18\xfa\x01 \x01(\tR\n" +
 	"mountPoint\x12\x11\n" +
-	"\x03own\x18\xfc\x02 \x01(\bR\x03own\"m\n" +
+	"\x03own\x18\xfc\x02 \x01(\bR\x03own\x12\x18\n" +
+	"\ano_copy\x18\xa4\x03 \x01(\bR\x06noCopy\"m\n" +
 	"\n" +
 	"VolumeHold\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-16965) + uint(16965-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17054) + uint(17054-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -374,6 +374,9 @@ func (x *GuestOptions) sizeWire() (n int) {
 	if x.NoNewPrivileges {
 		n += 2 + 1
 	}
+	if x.PidsLimit != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.PidsLimit))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -383,6 +386,10 @@ func (x *GuestOptions) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.PidsLimit != 0 {
+		i = putVarint(b, i, uint64(x.PidsLimit))
+		i = putVarint(b, i, 136)
+	}
 	if x.NoNewPrivileges {
 		i = putBool(b, i, x.NoNewPrivileges)
 		i = putVarint(b, i, 128)
@@ -1296,6 +1303,9 @@ func (x *VMSpec) sizeWire() (n int) {
 	if x.MaxRestarts != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.MaxRestarts))
 	}
+	if x.CpuShares != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.CpuShares))
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 1 + protowire.SizeBytes(o.Image.sizeWire())
@@ -1353,6 +1363,10 @@ func (x *VMSpec) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2002)
+	}
+	if x.CpuShares != 0 {
+		i = putVarint(b, i, uint64(x.CpuShares))
+		i = putVarint(b, i, 3360)
 	}
 	if x.MaxRestarts != 0 {
 		i = putVarint(b, i, uint64(x.MaxRestarts))
@@ -1563,6 +1577,9 @@ func (x *VolumeMount) sizeWire() (n int) {
 	if x.Own {
 		n += 2 + 1
 	}
+	if x.NoCopy {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1572,6 +1589,10 @@ func (x *VolumeMount) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.NoCopy {
+		i = putBool(b, i, x.NoCopy)
+		i = putVarint(b, i, 3360)
+	}
 	if x.Own {
 		i = putBool(b, i, x.Own)
 		i = putVarint(b, i, 3040)

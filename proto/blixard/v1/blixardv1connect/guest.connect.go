@@ -37,6 +37,9 @@ const (
 	GuestServiceExecVMProcedure = "/blixard.v1.GuestService/ExecVM"
 	// GuestServiceSignalVMProcedure is the fully-qualified name of the GuestService's SignalVM RPC.
 	GuestServiceSignalVMProcedure = "/blixard.v1.GuestService/SignalVM"
+	// GuestServiceListVMProcessesProcedure is the fully-qualified name of the GuestService's
+	// ListVMProcesses RPC.
+	GuestServiceListVMProcessesProcedure = "/blixard.v1.GuestService/ListVMProcesses"
 	// GuestServiceCopyToVMProcedure is the fully-qualified name of the GuestService's CopyToVM RPC.
 	GuestServiceCopyToVMProcedure = "/blixard.v1.GuestService/CopyToVM"
 	// GuestServiceCopyFromVMProcedure is the fully-qualified name of the GuestService's CopyFromVM RPC.
@@ -58,6 +61,8 @@ type GuestServiceClient interface {
 	ExecVM(context.Context) (*connect.BidiStreamForClientSimple[v1.ExecVMRequest, v1.ExecVMResponse], error)
 	// SignalVM sends a signal to the main program of a VM with a container image.
 	SignalVM(context.Context, *v1.SignalVMRequest) (*v1.SignalVMResponse, error)
+	// ListVMProcesses returns the processes in a VM, in the order of their ids.
+	ListVMProcesses(context.Context, *v1.ListVMProcessesRequest) (*v1.ListVMProcessesResponse, error)
 	// CopyToVM unpacks a tar archive in a VM. The first message has the header, the others the
 	// archive.
 	CopyToVM(context.Context) (*connect.ClientStreamForClientSimple[v1.CopyToVMRequest, v1.CopyToVMResponse], error)
@@ -92,6 +97,13 @@ func NewGuestServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(guestServiceMethods.ByName("SignalVM")),
 			connect.WithClientOptions(opts...),
 		),
+		listVMProcesses: connect.NewClient[v1.ListVMProcessesRequest, v1.ListVMProcessesResponse](
+			httpClient,
+			baseURL+GuestServiceListVMProcessesProcedure,
+			connect.WithSchema(guestServiceMethods.ByName("ListVMProcesses")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		copyToVM: connect.NewClient[v1.CopyToVMRequest, v1.CopyToVMResponse](
 			httpClient,
 			baseURL+GuestServiceCopyToVMProcedure,
@@ -122,12 +134,13 @@ func NewGuestServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 
 // guestServiceClient implements GuestServiceClient.
 type guestServiceClient struct {
-	execVM         *connect.Client[v1.ExecVMRequest, v1.ExecVMResponse]
-	signalVM       *connect.Client[v1.SignalVMRequest, v1.SignalVMResponse]
-	copyToVM       *connect.Client[v1.CopyToVMRequest, v1.CopyToVMResponse]
-	copyFromVM     *connect.Client[v1.CopyFromVMRequest, v1.CopyFromVMResponse]
-	writeVMConsole *connect.Client[v1.WriteVMConsoleRequest, v1.WriteVMConsoleResponse]
-	listVMStats    *connect.Client[v1.ListVMStatsRequest, v1.ListVMStatsResponse]
+	execVM          *connect.Client[v1.ExecVMRequest, v1.ExecVMResponse]
+	signalVM        *connect.Client[v1.SignalVMRequest, v1.SignalVMResponse]
+	listVMProcesses *connect.Client[v1.ListVMProcessesRequest, v1.ListVMProcessesResponse]
+	copyToVM        *connect.Client[v1.CopyToVMRequest, v1.CopyToVMResponse]
+	copyFromVM      *connect.Client[v1.CopyFromVMRequest, v1.CopyFromVMResponse]
+	writeVMConsole  *connect.Client[v1.WriteVMConsoleRequest, v1.WriteVMConsoleResponse]
+	listVMStats     *connect.Client[v1.ListVMStatsRequest, v1.ListVMStatsResponse]
 }
 
 // ExecVM calls blixard.v1.GuestService.ExecVM.
@@ -138,6 +151,15 @@ func (c *guestServiceClient) ExecVM(ctx context.Context) (*connect.BidiStreamFor
 // SignalVM calls blixard.v1.GuestService.SignalVM.
 func (c *guestServiceClient) SignalVM(ctx context.Context, req *v1.SignalVMRequest) (*v1.SignalVMResponse, error) {
 	response, err := c.signalVM.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// ListVMProcesses calls blixard.v1.GuestService.ListVMProcesses.
+func (c *guestServiceClient) ListVMProcesses(ctx context.Context, req *v1.ListVMProcessesRequest) (*v1.ListVMProcessesResponse, error) {
+	response, err := c.listVMProcesses.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -181,6 +203,8 @@ type GuestServiceHandler interface {
 	ExecVM(context.Context, *connect.BidiStream[v1.ExecVMRequest, v1.ExecVMResponse]) error
 	// SignalVM sends a signal to the main program of a VM with a container image.
 	SignalVM(context.Context, *v1.SignalVMRequest) (*v1.SignalVMResponse, error)
+	// ListVMProcesses returns the processes in a VM, in the order of their ids.
+	ListVMProcesses(context.Context, *v1.ListVMProcessesRequest) (*v1.ListVMProcessesResponse, error)
 	// CopyToVM unpacks a tar archive in a VM. The first message has the header, the others the
 	// archive.
 	CopyToVM(context.Context, *connect.ClientStream[v1.CopyToVMRequest]) (*v1.CopyToVMResponse, error)
@@ -209,6 +233,13 @@ func NewGuestServiceHandler(svc GuestServiceHandler, opts ...connect.HandlerOpti
 		GuestServiceSignalVMProcedure,
 		svc.SignalVM,
 		connect.WithSchema(guestServiceMethods.ByName("SignalVM")),
+		connect.WithHandlerOptions(opts...),
+	)
+	guestServiceListVMProcessesHandler := connect.NewUnaryHandlerSimple(
+		GuestServiceListVMProcessesProcedure,
+		svc.ListVMProcesses,
+		connect.WithSchema(guestServiceMethods.ByName("ListVMProcesses")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
 	guestServiceCopyToVMHandler := connect.NewClientStreamHandlerSimple(
@@ -242,6 +273,8 @@ func NewGuestServiceHandler(svc GuestServiceHandler, opts ...connect.HandlerOpti
 			guestServiceExecVMHandler.ServeHTTP(w, r)
 		case GuestServiceSignalVMProcedure:
 			guestServiceSignalVMHandler.ServeHTTP(w, r)
+		case GuestServiceListVMProcessesProcedure:
+			guestServiceListVMProcessesHandler.ServeHTTP(w, r)
 		case GuestServiceCopyToVMProcedure:
 			guestServiceCopyToVMHandler.ServeHTTP(w, r)
 		case GuestServiceCopyFromVMProcedure:
@@ -265,6 +298,10 @@ func (UnimplementedGuestServiceHandler) ExecVM(context.Context, *connect.BidiStr
 
 func (UnimplementedGuestServiceHandler) SignalVM(context.Context, *v1.SignalVMRequest) (*v1.SignalVMResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.SignalVM is not implemented"))
+}
+
+func (UnimplementedGuestServiceHandler) ListVMProcesses(context.Context, *v1.ListVMProcessesRequest) (*v1.ListVMProcessesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.GuestService.ListVMProcesses is not implemented"))
 }
 
 func (UnimplementedGuestServiceHandler) CopyToVM(context.Context, *connect.ClientStream[v1.CopyToVMRequest]) (*v1.CopyToVMResponse, error) {

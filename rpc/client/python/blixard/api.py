@@ -517,6 +517,8 @@ class NodeStatus(TypedDict, total=False):
     unreachablePeers: list[str]
     # WireGuard's UDP port; 0: none.
     tunnelPort: int
+    # The resources of VMs that the host limits with cgroups, of cpu, memory and pids.
+    cgroupControllers: list[str]
 
 
 class NodeResources(TypedDict, total=False):
@@ -1126,6 +1128,9 @@ class VMSpec(TypedDict, total=False):
     # With RESTART_POLICY_ON_FAILURE: how often the VM is restarted (default: no limit). The count begins
     # again when a user starts the VM, and on another host.
     maxRestarts: int
+    # The weight of each vCPU while the VMs of a host compete for CPU time, 2 to 262144 (default 1024).
+    # The host needs the cgroup controller cpu.
+    cpuShares: int
 
 
 class ContainerImage(TypedDict, total=False):
@@ -1195,6 +1200,8 @@ class GuestOptions(TypedDict, total=False):
     capAdd: list[str]
     # Set-user-ID bits and capabilities of files have no effect.
     noNewPrivileges: bool
+    # The largest number of processes and threads, at most 4194304 (default: no limit).
+    pidsLimit: int
 
 
 class MountedFiles(TypedDict, total=False):
@@ -1365,6 +1372,8 @@ class VolumeMount(TypedDict, total=False):
     # An absolute path in the guest, where the agent mounts the volume. An empty volume gets an
     # ext4 file system. Only with a container image.
     mountPoint: str
+    # An empty volume does not get the files that the image has at the mount point.
+    noCopy: bool
 
 
 class Share(TypedDict, total=False):
@@ -1475,6 +1484,32 @@ class SignalVMRequest(TypedDict, total=False):
 
 class SignalVMResponse(TypedDict, total=False):
     pass
+
+
+class ListVMProcessesRequest(TypedDict, total=False):
+    # The name of the VM.
+    name: str
+    # The uid of the VM; empty: whichever VM has the name.
+    uid: str
+
+
+class ListVMProcessesResponse(TypedDict, total=False):
+    processes: list[GuestProcess]
+
+
+class GuestProcess(TypedDict, total=False):
+    """GuestProcess is a process in a VM, as its guest reports it."""
+    pid: int
+    parentPid: int
+    # The name of the effective user in the guest, or else its number.
+    user: str
+    # Such as pts/0; empty: none.
+    terminal: str
+    # The time since the start of the process.
+    age: str
+    cpuTime: str
+    # The arguments with spaces between them, at most 1,000 characters.
+    command: str
 
 
 class CopyFromVMRequest(TypedDict, total=False):
@@ -2528,6 +2563,9 @@ class StreamVMLogsRequest(TypedDict, total=False):
     # Begin each line of a console with its time in RFC 3339 and a space. Leave out the lines that
     # mark the starts of the VM.
     timestamps: bool
+    # Mark the standard error of a container image's program. Such output begins with the byte 0xFE, and
+    # ends with a newline or the byte 0xFF. The log of a program has U+FFFD in place of these two bytes.
+    markStderr: bool
 
 
 class StreamVMLogsResponse(TypedDict, total=False):
@@ -2791,6 +2829,10 @@ class Methods:
     def signal_vm(self, **request: Unpack[SignalVMRequest]) -> SignalVMResponse:
         """SignalVM sends a signal to the main program of a VM with a container image."""
         return self.call("GuestService", "SignalVM", request, False)
+
+    def list_vm_processes(self, **request: Unpack[ListVMProcessesRequest]) -> ListVMProcessesResponse:
+        """ListVMProcesses returns the processes in a VM, in the order of their ids."""
+        return self.call("GuestService", "ListVMProcesses", request, False)
 
     def write_vm_console(self, **request: Unpack[WriteVMConsoleRequest]) -> WriteVMConsoleResponse:
         """WriteVMConsole types on a VM's console. VMService.StreamVMLogs returns what it shows."""

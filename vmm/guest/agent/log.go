@@ -1,0 +1,41 @@
+package agent
+
+import (
+	"bytes"
+	"io"
+)
+
+// The log of a main program has both of its streams, in their order. Standard error begins with StderrBegin, and ends
+// with a newline or StderrEnd. So a reader can begin at each line. UTF-8 uses neither byte.
+const (
+	StderrBegin = 0xFE
+	StderrEnd   = 0xFF
+)
+
+// LogWriter adds one stream of a program to its log.
+type LogWriter struct {
+	To     io.Writer
+	Stderr bool
+}
+
+func (w LogWriter) Write(p []byte) (int, error) {
+	out := ReplaceMarks(p, "\uFFFD") // as Docker does with all invalid UTF-8
+	if w.Stderr {
+		var marked []byte
+		for line := range bytes.Lines(out) {
+			if marked = append(append(marked, StderrBegin), line...); line[len(line)-1] != '\n' {
+				marked = append(marked, StderrEnd)
+			}
+		}
+		out = marked
+	}
+	if _, err := w.To.Write(out); err != nil { // a single write, because the other stream writes at the same time
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// ReplaceMarks returns a copy of p with a text in place of each StderrBegin and StderrEnd.
+func ReplaceMarks(p []byte, with string) []byte {
+	return bytes.ReplaceAll(bytes.ReplaceAll(p, []byte{StderrBegin}, []byte(with)), []byte{StderrEnd}, []byte(with))
+}

@@ -94,7 +94,7 @@ func newBlixardEngine(t *testing.T) *engine {
 		t.Cleanup(server.Close)
 		return server.Listener.Addr().String()
 	})
-	e.env = slices.Concat(e.env, newLocal(t).env, []string{"BLIXARD_TIMEOUT=" + bootTimeout.String()})
+	e.env = slices.Concat(e.env, newLocal(t).env, []string{"BLIXARD_TIMEOUT=" + bootTimeout.String(), "SMALL=--size 64m"})
 	e.listContainers, e.listVolumes, e.load = "docker vm list -o name", "docker volume list -o name", `docker image import "$1" "$2"`
 	orPanic(0, e.setUp("debian")) // starts the cluster
 	return e

@@ -27,6 +27,7 @@ import (
 //	$C           the beginning of the names of its containers and volumes, which are deleted afterwards
 //	$BOX         a running container of debian, which all cases share
 //	$PORT        a free port
+//	$SMALL       flags that limit the root file system to 64 MiB; empty for Docker, whose storage driver has no limit
 //	$REGISTRY    a registry; $PRIVATE is the same one with a password
 //
 // In the output, the values of these variables are replaced by their names. Nothing else is changed.

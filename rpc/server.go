@@ -27,6 +27,8 @@ type Config struct {
 	Containers *api.Containers
 	// CheckVM may be nil.
 	CheckVM api.SpecCheck
+	// GrantShare is called only for callers at the Unix socket.
+	GrantShare gate.ShareGranter
 	// Keyring encrypts SSH host keys.
 	Keyring *hostkey.Keyring
 	TLS     *mtls.TLS
@@ -68,7 +70,7 @@ const maxStreams = 10_000
 func NewServer(cfg Config) *Server {
 	cfg.Log = cmp.Or(cfg.Log, slog.Default())
 	store := backend.Store{Node: cfg.Node}
-	changes := gate.NewSubmitter(store)
+	changes := gate.NewSubmitter(store, cfg.GrantShare)
 	stopping, stop := context.WithCancel(context.Background())
 	s := &Server{Gate: gate.New(store, cfg.TLS, cfg.Log), stop: stop}
 	if cfg.TLS != nil {

@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/core/cluster"
-	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -191,24 +190,7 @@ func (s guestService) findGuest(ctx context.Context, name, uid string) (*logv1.V
 	if one.Node == nil {
 		return nil, nil, apierr.FailedPrecondition(fmt.Sprintf("the VM %s has no host", name), "'blixard vm explain "+name+"' shows the reason")
 	}
-	if mayReachHost(one) {
-		err = gate.Require(ctx, permit.ReachHost)
-	}
-	return one.VM, one.Node, err
-}
-
-// mayReachHost reports whether a VM reaches its host with any spec since the one that it was started
-// with. A spec that is no longer in the history counts as one that does.
-func mayReachHost(one *cluster.One) bool {
-	running := one.VM.GetStatus().GetSpecGeneration()
-	known := running == 0 || running == one.VM.SpecGeneration
-	for _, g := range one.History {
-		if g.SpecGeneration >= running && permit.ReachesHost(g.Spec) {
-			return true
-		}
-		known = known || g.SpecGeneration == running
-	}
-	return !known || permit.ReachesHost(one.VM.Spec)
+	return one.VM, one.Node, gate.RequireEntry(ctx, one, s.store.Identity().ID)
 }
 
 // statsTimeout limits the wait for hosts that don't respond.

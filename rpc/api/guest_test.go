@@ -9,10 +9,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/blixard/blixard/core/cluster"
-	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/rpctest"
 )
@@ -123,17 +120,3 @@ func TestGuestCallsReachHostThroughAnyNode(t *testing.T) {
 }
 
 func errorOnly[T any](_ T, err error) error { return err }
-
-func TestRemovedShareCountsUntilRestart(t *testing.T) {
-	history := []*logv1.Generation{{SpecGeneration: 3}, {SpecGeneration: 2, Spec: &logv1.VMSpec{Shares: []*logv1.Share{{}}}}}
-	for _, c := range []struct {
-		running uint32
-		history []*logv1.Generation
-		want    bool
-	}{{4, history, false}, {3, history, false}, {2, history, true}, {2, history[:1], true}, {0, history, true}} {
-		vm := &logv1.VM{SpecGeneration: 4, Status: &logv1.VMStatus{SpecGeneration: c.running}}
-		if got := api.MayReachHost(&cluster.One{VM: vm, History: c.history}); got != c.want {
-			t.Errorf("%+v: got %t", c, got)
-		}
-	}
-}

@@ -27,7 +27,11 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 	rehearsal, caller, out := rehearse.New(view), gate.CallerOf(ctx), &blixardv1.PlanVMsResponse{}
 	for _, change := range req.Changes {
 		var o rehearse.Outcome
-		switch cmd, err := s.plannedCommand(ctx, change); {
+		cmd, err := s.plannedCommand(ctx, change)
+		if err == nil {
+			err = s.changes.AdmitShares(ctx, cmd, true)
+		}
+		switch {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case err == nil:

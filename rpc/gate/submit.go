@@ -18,11 +18,12 @@ import (
 type Submitter struct {
 	store   backend.Store
 	budgets budgets
+	grant   ShareGranter
 }
 
 // NewSubmitter returns the Submitter of a node.
-func NewSubmitter(store backend.Store) *Submitter {
-	return &Submitter{store: store, budgets: budgets{spent: map[string]spending{}}}
+func NewSubmitter(store backend.Store, grant ShareGranter) *Submitter {
+	return &Submitter{store: store, grant: grant, budgets: budgets{spent: map[string]spending{}}}
 }
 
 // Submit adds the request id and the caller in ctx to a command, and executes it. An empty id is
@@ -40,6 +41,9 @@ func (s *Submitter) Submit(ctx context.Context, requestID string, cmd *logv1.Com
 	cmd.RequestId, cmd.Principal, cmd.Credential = id, c.Name, c.Credential
 	var resp *logv1.Response
 	err := s.admit(ctx, cmd)
+	if err == nil {
+		err = s.AdmitShares(ctx, cmd, cmd.GetCreateVm().GetValidateOnly() || cmd.GetUpdateVm().GetValidateOnly())
+	}
 	if err == nil {
 		resp, id, err = s.store.Execute(ctx, cmd)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -13,19 +14,39 @@ import (
 type Peer struct {
 	PID      int
 	UID, GID uint32
+	Groups   []uint32
 }
 
 // PeerOf returns the process at the other end of a Unix socket.
 func PeerOf(c syscall.Conn) (Peer, error) {
 	var cred *unix.Ucred
+	var groups []uint32
 	err := withFD(c, func(fd int) (err error) {
-		cred, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if cred, err = unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
+			groups, err = peerGroups(fd)
+		}
 		return err
 	})
 	if err != nil {
 		return Peer{}, err
 	}
-	return Peer{PID: int(cred.Pid), UID: cred.Uid, GID: cred.Gid}, nil
+	return Peer{PID: int(cred.Pid), UID: cred.Uid, GID: cred.Gid, Groups: groups}, nil
+}
+
+func peerGroups(fd int) ([]uint32, error) {
+	for size := uint32(256); ; { // in bytes; with ERANGE, the kernel returns the required size
+		groups := make([]uint32, size/4)
+		switch _, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_SOCKET, unix.SO_PEERGROUPS,
+			uintptr(unsafe.Pointer(&groups[0])), uintptr(unsafe.Pointer(&size)), 0); errno {
+		case 0:
+			return groups[:size/4], nil
+		case unix.ERANGE:
+		case unix.ENOPROTOOPT: // sandboxes such as gVisor
+			return nil, nil
+		default:
+			return nil, errno
+		}
+	}
 }
 
 func withFD(c syscall.Conn, do func(fd int) error) error {

@@ -2,12 +2,16 @@ package isolate
 
 import (
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"sync"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/vmm/durable"
@@ -17,40 +21,100 @@ import (
 // Grants is a directory with one file for each path that a user of this machine has shared.
 type Grants string
 
-// Add records that a user has granted a share.
-func (g Grants) Add(sh *logv1.Share, uid, gid uint32) error {
-	if own := os.Geteuid(); own != 0 && (own != int(uid) || os.Getegid() != int(gid)) {
-		return fmt.Errorf("the daemon runs as %d:%d, and can't use the rights of %d:%d", own, os.Getegid(), uid, gid)
+// grant is the content of such a file.
+type grant struct {
+	// User has the ids of the process that has asked. The account may have more groups.
+	User shim.User
+	// AccountGroups are the groups of the account at that time.
+	AccountGroups []uint32
+}
+
+// grantsLock keeps Sweep from deleting a grant that is being renewed.
+var grantsLock sync.Mutex
+
+// CheckOwner returns why this process can't serve shares with the rights of a user.
+func CheckOwner(u shim.User) error {
+	if own := os.Geteuid(); own != 0 && (own != int(u.UID) || os.Getegid() != int(u.GID)) {
+		return fmt.Errorf("the daemon runs as %d:%d, and can't use the rights of %d:%d", own, os.Getegid(), u.UID, u.GID)
 	}
+	return nil
+}
+
+// Add records that a user has granted a share.
+func (g Grants) Add(sh *logv1.Share, u shim.User) error {
+	grantsLock.Lock()
+	defer grantsLock.Unlock()
 	if err := durable.MkdirAll(string(g), 0o700); err != nil {
 		return err
 	}
-	return durable.WriteFile(g.path(sh), fmt.Appendln(nil, uid, gid), 0o600)
+	text, _ := json.Marshal(grant{u, accountGroups(sh.User)}) // only numbers
+	return durable.WriteFile(g.path(sh), text, 0o600)
 }
 
 func (g Grants) path(sh *logv1.Share) string {
 	return filepath.Join(string(g), fmt.Sprintf("%s-%t-%x", sh.User, sh.ReadOnly, sha256.Sum256([]byte(sh.Source))))
 }
 
-// Owner returns the user who has granted a share, with the groups that the user has now.
+// Owner returns the user who has granted a share, without the groups that the account has lost since.
 func (g Grants) Owner(sh *logv1.Share) (*shim.User, error) {
-	u := new(shim.User)
 	text, err := os.ReadFile(g.path(sh))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("the user %s of this host has not shared %s: create the VM on this host as that user", sh.User, sh.Source)
 	} else if err != nil {
 		return nil, err
 	}
-	if _, err := fmt.Sscan(string(text), &u.UID, &u.GID); err != nil {
+	var r grant
+	if err := json.Unmarshal(text, &r); err != nil {
 		return nil, fmt.Errorf("%s: %w", g.path(sh), err)
 	}
-	if account, err := user.LookupId(sh.User); err == nil {
-		groups, _ := account.GroupIds() // without them, the user has fewer rights
-		for _, group := range groups {
-			if id, err := strconv.ParseUint(group, 10, 32); err == nil {
-				u.Groups = append(u.Groups, uint32(id))
-			}
+	now := accountGroups(sh.User)
+	isLost := func(group uint32) bool {
+		return slices.Contains(r.AccountGroups, group) && !slices.Contains(now, group)
+	}
+	if isLost(r.User.GID) {
+		return nil, fmt.Errorf("the user %s has shared %s with the group %d, and is no longer in it: create the VM again", sh.User, sh.Source, r.User.GID)
+	}
+	r.User.Groups = slices.DeleteFunc(r.User.Groups, isLost)
+	return &r.User, nil
+}
+
+// accountGroups returns the groups of the account with a user id, or nil if it can't be read.
+func accountGroups(uid string) (ids []uint32) {
+	account, err := user.LookupId(uid)
+	if err != nil {
+		return nil
+	}
+	groups, _ := account.GroupIds()
+	for _, group := range groups {
+		if id, err := strconv.ParseUint(group, 10, 32); err == nil {
+			ids = append(ids, uint32(id))
 		}
 	}
-	return u, nil
+	return ids
+}
+
+// Sweep deletes the grants that were added before a time, except those of the shares that inUse returns.
+// Sweep calls inUse only if a grant exists.
+func (g Grants) Sweep(before time.Time, inUse func() ([]*logv1.Share, error)) error {
+	entries, _ := os.ReadDir(string(g)) // the first grant creates the directory
+	if len(entries) == 0 {
+		return nil
+	}
+	shares, err := inUse()
+	if err != nil {
+		return err
+	}
+	kept := map[string]bool{}
+	for _, sh := range shares {
+		kept[g.path(sh)] = true
+	}
+	grantsLock.Lock()
+	defer grantsLock.Unlock()
+	for _, e := range entries {
+		path := filepath.Join(string(g), e.Name())
+		if info, missing := os.Stat(path); missing == nil && !kept[path] && info.ModTime().Before(before) {
+			err = errors.Join(err, os.Remove(path))
+		}
+	}
+	return err
 }

@@ -181,6 +181,7 @@ func (d *daemon) newServer() *rpc.Server {
 		Membership: d,
 		Host:       hostapi.Host{Artifacts: d.store, Logs: host, Disks: host, Nix: host, Migrations: host},
 		Guests:     host,
+		GrantShare: host.grantShare,
 		Containers: d.containerConfig(),
 		Keyring:    d.keyring,
 		TLS:        d.tls,
@@ -191,7 +192,9 @@ func (d *daemon) newServer() *rpc.Server {
 		Version:    d.cfg.Version,
 		Log:        d.log,
 	}
-	cfg.CheckVM = host.specCheck(FindParser(d.cfg.Nix.Path, d.log))
+	if p := FindParser(d.cfg.Nix.Path, d.log); p != nil {
+		cfg.CheckVM = p.Check
+	}
 	return rpc.NewServer(cfg)
 }
 

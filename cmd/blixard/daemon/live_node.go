@@ -113,6 +113,9 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 	if id.Server {
 		live.working.Go(func() { d.server.Keys.Sync(ctx) })
 	}
+	if id.Server && live.host != nil {
+		live.working.Go(func() { d.sweepGrants(ctx, live.host.ShareGrants()) })
+	}
 	live.working.Go(func() { d.keepCertificate(ctx) })
 	if waits {
 		live.working.Go(func() { d.logWait(ctx, live.loop) })

@@ -2,41 +2,61 @@ package daemon
 
 import (
 	"context"
-	"fmt"
+	"time"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/socket"
+	"github.com/blixard/blixard/vmm/isolate"
+	"github.com/blixard/blixard/vmm/shim"
 )
 
-// specCheck returns rpc.Config.CheckVM. parser is nil without Nix.
-func (l localHost) specCheck(parser *Parser) func(context.Context, *logv1.VMSpec) error {
-	return func(ctx context.Context, spec *logv1.VMSpec) error {
-		if err := l.grantShares(ctx, spec); err != nil || parser == nil {
-			return err
-		}
-		return parser.Check(ctx, spec)
+// grantShare implements rpc.Config.GrantShare.
+func (l localHost) grantShare(share *logv1.Share, peer socket.Peer, validateOnly bool) error {
+	h, err := l.runner()
+	if err != nil {
+		return err
 	}
+	user := shim.User{UID: peer.UID, GID: peer.GID, Groups: peer.Groups}
+	if err := h.WhyNoShares(); err != nil {
+		return err
+	}
+	if err := isolate.CheckOwner(user); err != nil || validateOnly {
+		return err
+	}
+	return h.ShareGrants().Add(share, user)
 }
 
-// grantShares lets this host serve the shares of a spec that name the caller as their user, and rejects those of other users.
-func (l localHost) grantShares(ctx context.Context, spec *logv1.VMSpec) error {
-	for _, share := range spec.GetShares() {
-		if share.User == "" {
-			continue
-		}
-		caller := gate.CallerOf(ctx)
-		if !caller.Local || fmt.Sprint(caller.Peer.UID) != share.User {
-			return apierr.PermissionDenied(fmt.Sprintf("the share of %s has the rights of the user %s of its host", share.Source, share.User),
-				"repeat the command on that host as that user, without --server")
-		}
-		h, err := l.runner()
-		if err == nil {
-			err = h.GrantShare(share, caller.Peer.UID, caller.Peer.GID)
-		}
+// grantLifetime is how long the request that has granted a share may take to create its VM.
+const grantLifetime = time.Minute
+
+// sweepGrants deletes the grants that no VM uses, until ctx ends.
+func (d *daemon) sweepGrants(ctx context.Context, grants isolate.Grants) {
+	inUse := func() (shares []*logv1.Share, err error) {
+		ctx, cancel := context.WithTimeout(ctx, backend.DecisionTimeout)
+		defer cancel()
+		view, err := d.Read(ctx, false)
 		if err != nil {
-			return apierr.FailedPrecondition(err.Error(), "")
+			return nil, err
+		}
+		view.VMs("", func(vm *logv1.VM) bool {
+			specs, _ := gate.RunningSpecs(view.One(vm.Name))
+			for _, spec := range specs {
+				shares = append(shares, spec.GetShares()...)
+			}
+			return true
+		})
+		return shares, nil
+	}
+	for tick := time.Tick(grantLifetime); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case now := <-tick:
+			if err := grants.Sweep(now.Add(-grantLifetime), inUse); err != nil && ctx.Err() == nil {
+				d.log.Warn("failed to delete the grants of unused shares", "error", err)
+			}
 		}
 	}
-	return nil
 }

@@ -169,7 +169,7 @@ func TestRunWithoutRoot(t *testing.T) {
 		t.Helper()
 		cmd := exec.Command(filepath.Join(bin, "blixard"), args...)
 		cmd.Dir, cmd.Env = home, []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no"}
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user, Groups: []uint32{team}}}
 		r := runAndCapture(t, cmd, "")
 		if r.code != 0 {
 			t.Fatalf("%v: %v", args, r)

@@ -7,12 +7,14 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-const nobody = 65534
+// team is a supplementary group of nobody's processes, which its account lacks.
+const nobody, team = 65534, 65533
 
 // newWorkDir returns a directory of the user 65534 with a file of that user, and with files of root that others can't use.
 func newWorkDir(t *testing.T) string {
@@ -29,6 +31,8 @@ func newWorkDir(t *testing.T) string {
 	orPanic(0, os.Mkdir(dir+"/closed", 0o700))
 	orPanic(0, os.WriteFile(dir+"/program", nil, 0o755))
 	orPanic(0, syscall.Chmod(dir+"/program", 0o4755))
+	orPanic(0, os.WriteFile(dir+"/team", []byte("team\n"), 0o640))
+	orPanic(0, os.Chown(dir+"/team", 0, team))
 	orPanic(0, os.Chown(dir+"/own", nobody, nobody))
 	orPanic(0, os.Chown(dir, nobody, nobody))
 	return dir
@@ -36,16 +40,17 @@ func newWorkDir(t *testing.T) string {
 
 // tryRights is a script for a guest with newWorkDir as its directory. The script prints what has succeeded.
 const tryRights = `try() { name=$1; shift; "$@" >/dev/null 2>&1 && echo $name; }
-try read-own cat own; try create touch new; try mkdir mkdir -m 777 sub; try fifo mkfifo fifo
+try read-own cat own; try read-team cat team; try create touch new; try mkdir mkdir -m 777 sub; try fifo mkfifo fifo
 try create-as-user setpriv --reuid 7 --regid 7 --clear-groups sh -c ': >sub/new'
 try read-secret cat secret; try enter-closed touch closed/new; try give-away chown 5 own; try change-program sh -c 'echo >>program'
 try set-uid chmod u+s new; try set-gid chmod g+s new; try device mknod disk b 8 0; try character-device mknod null c 1 3
+try whiteout perl -e 'open F, ">a"; exit !!syscall(316, -100, $a = "a", -100, $b = "b", 4)' # renameat2
 try create-set-uid perl -e 'sysopen F, "created", 0101, 04755 or exit 1'; true`
 
 // checkRights checks the output of tryRights, and its effects on the host.
 func checkRights(t *testing.T, dir, output string, caller uint32) {
 	t.Helper()
-	want := "read-own create mkdir fifo create-as-user"
+	want := "read-own read-team create mkdir fifo create-as-user"
 	if caller == 0 {
 		want += " read-secret enter-closed give-away change-program"
 	}
@@ -73,7 +78,7 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	as := func(user uint32, args ...string) result {
 		cmd := c.Command(t.Context(), args...)
 		cmd.Dir, cmd.Env = dir, []string{"BLIXARD_SERVER=" + socket, "BLIXARD_TIMEOUT=" + bootTimeout.String(), "HOME=" + dir}
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user, Groups: []uint32{team}}}
 		return runAndCapture(t, cmd, "")
 	}
 	must := func(r result) string {
@@ -109,6 +114,42 @@ func TestRunSharesWithRightsOfCaller(t *testing.T) {
 	if must(r); !strings.Contains(r.err, "is copied into the volume") || fileExists(dir+"/fresh/file") {
 		t.Errorf("a user without the right reach-host: %v", r)
 	}
+	c.Must("user", "set-role", fmt.Sprint("local/n1/", nobody), "admin")
+
+	// Other admins can start the VM, but can't enter or change it. A backup does not carry the share.
+	must(as(nobody, "run", "-d", "--name", "live", "-v", "./kept:/kept", image, "sleep", "1000"))
+	for _, args := range [][]string{{"exec", "live", "true"}, {"cp", "live:/kept", dir + "/stolen"}, {"vm", "update", "live", "--set", "shares=[]"},
+		{"run", "--volumes-from", "live", image}} {
+		for _, r := range []result{as(nobody-2, args...), c.Run(args...)} {
+			if r.code == 0 || !strings.Contains(r.err, "has the rights of the user 65534") {
+				t.Errorf("another admin runs %v: %v", args, r)
+			}
+		}
+	}
+	c.Must("restart", "-t", "0", "live")
+	must(as(nobody, "exec", "live", "touch", "/kept/file"))
+	c.Must("vm", "backup", "live", dir+"/backup")
+	if r := as(0, "vm", "restore", dir+"/backup", "--name", "restored"); must(r) == "" || !strings.Contains(r.err, "is not restored") {
+		t.Errorf("a restore: %v", r)
+	}
+	must(as(0, "exec", "restored", "test", "!", "-e", "/kept/file"))
+	must(as(0, "vm", "update", "restored", "--restart", "--set", fmt.Sprintf("shares=[{tag: a, source: %s/kept, mount_point: /kept, user: '0'}]", dir)))
+	must(as(0, "exec", "restored", "test", "-e", "/kept/file"))
+	c.Must("rm", "-f", "restored", "link")
+
+	// The VM stays on its host when another one joins, and only its grant is kept.
+	c.Add("--role", "host", "--disk", "102400").Start().Join(c.Node(1))
+	c.AwaitReady()
+	c.Fails(failure.ExitConflict, []string{"shared directories of n1"}, "vm", "migrate", "live")
+	c.Fails(failure.ExitConflict, []string{"n1"}, "vm", "migrate", "live", "--offline")
+	c.Eventually(5*time.Minute, "the grants of deleted VMs are deleted", func() error {
+		if grants := orPanic(os.ReadDir(c.Node(1).DataDir + "/host/share-grants")); len(grants) != 1 {
+			return fmt.Errorf("%v", grants)
+		}
+		return nil
+	})
+	must(as(nobody, "restart", "-t", "0", "live"))
+	must(as(nobody, "exec", "live", "test", "-e", "/kept/file"))
 }
 
 func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {

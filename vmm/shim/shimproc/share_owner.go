@@ -56,6 +56,27 @@ func CheckUserNamespace() error {
 	return nil
 }
 
+// WithShareFilter calls run on a thread whose children have the filter of a share, unless this process is root. QEMU's virtiofsd
+// needs that even for --version: it fails if it can't drop its groups.
+func WithShareFilter(run func() (string, error)) (out string, err error) {
+	if os.Geteuid() == 0 {
+		return run()
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // the thread ends with the goroutine
+		if err = unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err == nil {
+			err = filterShareCalls(true)
+		}
+		if err == nil {
+			out, err = run()
+		}
+	}()
+	<-done
+	return out, err
+}
+
 // runAsOwner repeats this step as the owner, and waits for its end. A process with threads can't enter a user namespace itself.
 func (s ShareMount) runAsOwner(server []string) error {
 	if os.Geteuid() == 0 { // the maps of the child are in /proc, which must belong to this PID namespace
@@ -111,7 +132,7 @@ var modeArguments = [][2]uint32{{unix.SYS_FCHMOD, 1}, {unix.SYS_FCHMODAT, 2}, {u
 var olderModeArguments = map[string][][2]uint32{"amd64": {{2, 2}, {85, 1}, {90, 1}, {133, 1}}}
 
 // filterShareCalls keeps the program that this thread executes from creating devices and set-ID files. With keepIDs, a
-// change of its user or group succeeds without effect. So all users of the guest create files of the owner.
+// change of its user or groups succeeds without effect. So all users of the guest have the rights of the owner.
 func filterShareCalls(keepIDs bool) error {
 	const (
 		load, ifEqual, result   = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
@@ -133,13 +154,17 @@ func filterShareCalls(keepIDs bool) error {
 		{Code: ifEqual, K: unix.SYS_OPENAT2, Jf: 1}, answer(unix.ENOSYS), // a filter can't read the modes of these two
 		{Code: ifEqual, K: unix.SYS_IO_URING_SETUP, Jf: 1}, answer(unix.ENOSYS)}
 	if keepIDs {
-		filter = append(filter, unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESUID, Jt: 1},
+		filter = append(filter, unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESUID, Jt: 2}, unix.SockFilter{Code: ifEqual, K: unix.SYS_SETGROUPS, Jt: 1},
 			unix.SockFilter{Code: ifEqual, K: unix.SYS_SETRESGID, Jf: 1}, answer(0))
 	}
-	for _, call := range append(olderModeArguments[runtime.GOARCH], modeArguments...) {
-		filter = append(filter, unix.SockFilter{Code: ifEqual, K: call[0], Jf: 4}, unix.SockFilter{Code: load, K: arguments + 8*call[1]},
-			unix.SockFilter{Code: ifSet, K: forbidden, Jf: 1}, answer(unix.EPERM), allow)
+	reject := func(call, argument, bits uint32) {
+		filter = append(filter, unix.SockFilter{Code: ifEqual, K: call, Jf: 4}, unix.SockFilter{Code: load, K: arguments + 8*argument},
+			unix.SockFilter{Code: ifSet, K: bits, Jf: 1}, answer(unix.EPERM), allow)
 	}
+	for _, call := range append(olderModeArguments[runtime.GOARCH], modeArguments...) {
+		reject(call[0], call[1], forbidden)
+	}
+	reject(unix.SYS_RENAMEAT2, 4, unix.RENAME_WHITEOUT) // which leaves a character device
 	filter = append(filter, allow)
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program))); errno != 0 {

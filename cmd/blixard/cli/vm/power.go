@@ -3,6 +3,7 @@ package vm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -93,6 +94,9 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 // The wait requires the right to attach.
 func canAwaitProgram(s *session.Session, vm *blixardv1.VM) bool {
 	if !s.Flags.Wait || vm.EffectiveSpec.GetBoot().GetProgram() == nil {
+		return false
+	}
+	if slices.ContainsFunc(vm.EffectiveSpec.Shares, func(share *blixardv1.Share) bool { return isClosedShare(s, share) }) {
 		return false
 	}
 	right := "exec"

@@ -97,6 +97,7 @@ func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1
 		return err
 	}
 	spec, volumes := restoredSpec(name, header)
+	dropSharesOfUsers(s, name, spec)
 	host := c.Host
 	for i, v := range volumes {
 		volume, err := writeDisk(s, id, v, header.GetDisks()[i].GetDisk(), host, spec, b)
@@ -115,6 +116,17 @@ func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1
 		return s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
 			RequestId: request, Name: name, Labels: header.GetLabels(), Annotations: header.GetAnnotations(), Spec: spec})
 	}, session.Until(session.VMStarted))
+}
+
+// dropSharesOfUsers removes the live shares of a restored VM. Otherwise the author of a backup would get any file of the user who restores it.
+func dropSharesOfUsers(s *session.Session, name string, spec *blixardv1.VMSpec) {
+	spec.Shares = slices.DeleteFunc(spec.Shares, func(share *blixardv1.Share) bool {
+		if share.User != "" {
+			fmt.Fprintf(s.Err, "Warning: the live share of %q at %q is not restored. 'blixard vm update %s --set shares=...' adds it.\n",
+				share.Source, share.MountPoint, name)
+		}
+		return share.User != ""
+	})
 }
 
 // limitCopies lowers the numbers of copies in the header of a backup to the number of hosts.

@@ -107,6 +107,12 @@ func (c *RunCmd) addLocalMountsOf(other *blixardv1.VM, d *draft.VM, readOnly boo
 	}
 }
 
+// isClosedShare reports whether a share has the rights of a user, and the caller is not that user or root at a node's socket.
+func isClosedShare(s *session.Session, share *blixardv1.Share) bool {
+	isAllowed := os.Geteuid() == 0 || strconv.Itoa(os.Geteuid()) == share.User
+	return share.User != "" && !(isAllowed && strings.HasPrefix(s.Flags.Server[0], client.UnixScheme))
+}
+
 // whyNotShared returns why a VM can't have a live share, or "".
 func whyNotShared(s *session.Session, d *draft.VM, share *blixardv1.Share) (why string, err error) {
 	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {

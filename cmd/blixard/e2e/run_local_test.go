@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -182,4 +183,42 @@ func TestRunCopiesLocalFilesToAnotherHost(t *testing.T) {
 	c.Must("vm", "backup", "a", dir+"/a.backup")
 	c.Must("vm", "restore", dir+"/a.backup", "--name", "b")
 	c.expectOutput(`^later\n$`, "exec", "b", "cat", "/srv/log")
+}
+
+func TestLocalFilesAndModulesFollowTheirVM(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c, image, dir := upForImages(t, 2, longLease), startRegistry(t).Image("debian"), t.TempDir()
+	putFile(t, dir+"/page", "page\n")
+	orPanic(0, errors.Join(os.Link(dir+"/page", dir+"/copy"), os.Symlink("page", dir+"/link")))
+	c.Must("run", "-d", "--name", "a", "--init", "-m", "64m", "-v", dir+":/srv:ro", "-v", dir+"/page:/etc/page:ro", image, "sleep", "10000")
+	want := ""
+	check := func(vm string) { // reads from the disks, and loads a module unless an earlier check has
+		t.Helper()
+		c.expectScripts(vm, [2]string{`sync; echo 3 >/proc/sys/vm/drop_caches; cat /srv/link /etc/page /steps 2>&-; stat -c %h /srv/copy
+			: </dev/net/tun; grep -c ^tun /proc/modules; md5sum /lib/modules/*/modules.dep | wc -l`, "page\npage\n" + want + "2\n1\n1"})
+	}
+	c.Must("vm", "migrate", "a")
+	check("a")
+	c.Must("exec", "a", "sh", "-c", "echo saved >/steps; sync")
+	want = "saved\n"
+	c.Must("snapshot", "create", "a", "saved")
+	c.Must("exec", "a", "sh", "-c", "echo later >/steps; sync")
+	c.Must("-y", "snapshot", "restore", "saved")
+	check("a")
+	backups := t.TempDir()
+	c.Must("vm", "backup", "a", backups+"/disks")
+	c.Must("vm", "backup", "a", backups+"/memory", "--memory")
+	for _, args := range [][]string{{"clone", "saved", "b"}, {"clone", "saved", "b", "--memory"}} {
+		c.Must(append([]string{"vm"}, args...)...)
+		check("b")
+		c.Must("rm", "-f", "b")
+	}
+	c.Must("snapshot", "delete", "saved")
+	c.Must("rm", "-f", "a")
+	for _, file := range []string{"/disks", "/memory"} {
+		c.Must("vm", "restore", backups+file)
+		check("a")
+		c.Must("rm", "-f", "a")
+	}
 }

@@ -171,3 +171,14 @@ func TestFullLayerCanBeCleanedUp(t *testing.T) {
 	}
 	c.expectOutput(`(?m)^blixard: warning: `, "vm", "logs", "full") // without the mark of standard error
 }
+
+// The last size needs memory above 4 GiB in the guest's address space, and therefore a bounce buffer.
+func TestProgramGetsItsMemory(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	image := startRegistry(t).Image("debian")
+	c := upForImages(t, 1, longLease)
+	for _, mib := range []string{"64", "256", "3400"} {
+		c.expectOutput("^"+mib+"\n$", "run", "--rm", "-m", mib+"m", image, "perl", "-e", `$a = "x"; $a x= `+mib+` << 20; print length($a) >> 20, "\n"`)
+	}
+}

@@ -5,7 +5,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
+	"slices"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/oci/erofs"
@@ -21,7 +23,7 @@ func packFiles(path string) (f *os.File, note string, err error) {
 		return nil, "", err
 	}
 	p := filePacker{w: erofs.NewWriter(f), seen: map[[2]uint64]*erofs.Inode{}}
-	content, err := p.pack(path)
+	content, err := p.pack(unix.AT_FDCWD, path, path)
 	if err == nil && content == nil {
 		err = fmt.Errorf("%s is not a regular file or a directory", path)
 	}
@@ -44,50 +46,60 @@ type filePacker struct {
 	leftOut []string
 }
 
-// pack returns the inode for a path, or nil for a kind of file that can't be copied.
-func (p *filePacker) pack(path string) (i *erofs.Inode, err error) {
-	info, err := os.Lstat(path)
-	if err != nil {
-		return nil, err
+// pack returns the inode for a name in an open directory, or nil for a kind of file that can't be copied. Another user may be
+// replacing the files, so each is opened only once, and never through a symbolic link.
+func (p *filePacker) pack(dir int, name, path string) (*erofs.Inode, error) {
+	fd, err := unix.Openat(dir, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	var st unix.Stat_t
+	if err == nil {
+		defer unix.Close(fd)
+		err = unix.Fstat(fd, &st)
 	}
-	st := info.Sys().(*syscall.Stat_t)
+	if err != nil {
+		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
+	}
 	id := [2]uint64{st.Dev, st.Ino}
 	if p.seen[id] != nil {
 		return p.seen[id], nil
 	}
-	i = &erofs.Inode{Mode: st.Mode, UID: st.Uid, GID: st.Gid, MtimeSec: max(info.ModTime().Unix(), 0), MtimeNs: uint32(info.ModTime().Nanosecond())}
-	switch info.Mode().Type() {
-	case 0:
-		f, err := os.Open(path)
-		if err != nil {
-			return nil, err
-		}
-		defer f.Close()
+	i := &erofs.Inode{Mode: st.Mode, UID: st.Uid, GID: st.Gid, MtimeSec: max(st.Mtim.Sec, 0), MtimeNs: uint32(st.Mtim.Nsec)}
+	switch st.Mode & unix.S_IFMT {
+	case unix.S_IFREG, unix.S_IFDIR:
+	case unix.S_IFLNK:
+		target := make([]byte, unix.PathMax)
+		n, err := unix.Readlinkat(fd, "", target)
+		i.Target = string(target[:max(n, 0)])
+		return i, err
+	default:
+		p.leftOut = append(p.leftOut, path)
+		return nil, nil
+	}
+	opened, err := unix.Open(fmt.Sprint("/proc/self/fd/", fd), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
+	}
+	f := os.NewFile(uintptr(opened), path)
+	defer f.Close()
+	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
+		i.Entries, err = p.packEntries(f)
+	} else {
 		p.seen[id] = i
 		i.Data, err = p.w.Write(f)
-		return i, err
-	case fs.ModeSymlink:
-		i.Target, err = os.Readlink(path)
-		return i, err
-	case fs.ModeDir:
-		i.Entries, err = p.packEntries(path)
-		return i, err
 	}
-	p.leftOut = append(p.leftOut, path)
-	return nil, nil
+	return i, err
 }
 
-func (p *filePacker) packEntries(dir string) (map[string]*erofs.Inode, error) {
-	list, err := os.ReadDir(dir)
+func (p *filePacker) packEntries(dir *os.File) (map[string]*erofs.Inode, error) {
+	names, err := dir.Readdirnames(0)
 	if err != nil {
 		return nil, err
 	}
 	entries := map[string]*erofs.Inode{}
-	for _, e := range list {
-		if i, err := p.pack(filepath.Join(dir, e.Name())); err != nil {
+	for _, name := range slices.Sorted(slices.Values(names)) { // the same files must have the same digest
+		if i, err := p.pack(int(dir.Fd()), name, filepath.Join(dir.Name(), name)); err != nil {
 			return nil, err
 		} else if i != nil {
-			entries[e.Name()] = i
+			entries[name] = i
 		}
 	}
 	return entries, nil

@@ -25,6 +25,7 @@ type Start struct {
 	Env  []string `json:"env,omitempty"`  // KEY=VALUE, the whole environment
 	Dir  string   `json:"dir,omitempty"`  // working directory; default: the VM's
 	User *User    `json:"user,omitempty"` // default: the shim's own
+	Nice int      `json:"nice,omitempty"` // added to the nice value of the program, but not of its steps
 
 	// Stdin is the program's standard input; default: no data.
 	Stdin Stdin `json:"stdin,omitzero"`

@@ -65,6 +65,8 @@ type Config struct {
 	// Cgroup is the parent of the VMs' cgroups: a cgroup2 directory without processes. The default is
 	// the cgroup that systemd has delegated, or the root. "none" disables cgroups.
 	Cgroup string `toml:"cgroup"`
+	// GuestNice is added to the nice value of hypervisors: 0 to 19. Nil: defaultGuestNice.
+	GuestNice *int `toml:"guest_nice"`
 	// VMUsers selects the users that run the hypervisors of image VMs, if the daemon is root. The value
 	// is a user name, or a range FIRST-LAST of unused ids, one for each VM. The default, auto, is a fixed
 	// range. "none" selects the daemon's user.
@@ -88,6 +90,9 @@ type Config struct {
 	// Version is the version of the program.
 	Version string `toml:"-"`
 }
+
+// defaultGuestNice gives a guest a third of the weight of other processes. With 10, guests on a busy machine failed to boot in time.
+const defaultGuestNice = 5
 
 // NixConfig configures the builds of NixOS VMs on this host.
 type NixConfig struct {
@@ -238,6 +243,9 @@ func (c *Config) Validate() error {
 	}
 	if c.Cgroup != "" && c.Cgroup != "none" && !filepath.IsAbs(c.Cgroup) {
 		return failure.Usagef("cgroup %q: want a directory below /sys/fs/cgroup, or none", c.Cgroup)
+	}
+	if n := c.GuestNice; n != nil && (*n < 0 || *n > 19) {
+		return failure.Usagef("guest_nice %d: want 0 to 19", *n)
 	}
 	if !slices.Contains(kvm.Uses(), c.KVM) {
 		return failure.Usagef("kvm %q: want auto, yes or no", c.KVM)

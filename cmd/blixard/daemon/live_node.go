@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -20,6 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm/nix"
 	"github.com/blixard/blixard/vmm/runner"
 	"github.com/blixard/blixard/vmm/shim/lease"
+	"github.com/blixard/blixard/vmm/shim/shims"
 )
 
 // liveNode is a running core.Node with its goroutines and I/O:
@@ -182,6 +184,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.
 		Labels:    d.cfg.Labels,
 		Devices:   devices,
 		Cgroup:    d.cfg.Cgroup,
+		Spawner:   shims.Spawner{Nice: *cmp.Or(d.cfg.GuestNice, new(defaultGuestNice))},
 		Users:     d.cfg.VMUsers,
 		Jailer:    d.cfg.Jailer,
 		KVM:       d.cfg.KVM,

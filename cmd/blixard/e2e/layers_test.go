@@ -168,7 +168,7 @@ func TestRunWithoutRoot(t *testing.T) {
 	must := func(args ...string) string {
 		t.Helper()
 		cmd := exec.Command(filepath.Join(bin, "blixard"), args...)
-		cmd.Dir, cmd.Env = home, []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no"}
+		cmd.Dir, cmd.Env = home, []string{"HOME=" + home, "XDG_RUNTIME_DIR=" + home, "PATH=" + os.Getenv("PATH"), "BLIXARD_KVM=no", "BLIXARD_GUEST_NICE=1"}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user, Groups: []uint32{team}}}
 		r := runAndCapture(t, cmd, "")
 		if r.code != 0 {
@@ -182,6 +182,13 @@ func TestRunWithoutRoot(t *testing.T) {
 	}
 	eventually(t, bootTimeout, "--rm deletes the volume of the image", func() error {
 		if out := must("volume", "list", "-o", "name"); out != "" {
+			return errors.New(out)
+		}
+		return nil
+	})
+	must("vm", "create", "nice", "--process", "--", "/bin/sh", "-c", "while sleep 0.2; do cat /proc/self/autogroup || echo nice 1; done")
+	eventually(t, bootTimeout, "the session of the program has a lower priority", func() error {
+		if out := must("logs", "nice"); !strings.Contains(out, "nice 1") {
 			return errors.New(out)
 		}
 		return nil

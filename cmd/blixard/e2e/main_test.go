@@ -38,6 +38,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv("BLIXARD_KVM") == "" { // probing KVM would take seconds per daemon
 		os.Setenv("BLIXARD_KVM", "no")
 	}
+	os.Setenv("BLIXARD_GUEST_NICE", "0")          // other tests keep the CPUs busy
 	os.Setenv("BLIXARD_NETWORK_MODE", "rootless") // only nodes in namespaces of their own may change routes and rules
 	os.Exit(func() int {
 		dir, err := os.MkdirTemp("", "blixard-e2e-")

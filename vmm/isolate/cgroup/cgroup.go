@@ -6,8 +6,9 @@
 //	    blixard.<daemon>/     of one daemon identity
 //	        lock/             nothing; locked (flock) by the daemon, as long as it lives
 //	        shims/            the shims: whoever kills the daemon's own cgroup leaves them
-//	        <VM>/             its bounds: memory.max, cpu.max, cpu.weight, pids.max
-//	            <attempt>/    made by the shim, fresh for every start, and removed by it
+//	        vms/              all VMs, which together compete with the shims
+//	            <VM>/         its bounds: memory.max, cpu.max, cpu.weight, pids.max
+//	                <attempt>/    made by the shim, fresh for every start, and removed by it
 //
 // A cgroup with processes can't enable controllers for its children. The kernel also kills new
 // processes in a cgroup that was killed before. So the limits are on the VM's cgroup, and each
@@ -15,6 +16,8 @@
 //
 // BASE is never the cgroup in which a service manager starts the daemon. With controllers enabled
 // there, the next start would fail.
+//
+// The daemon gets CPU time before its tree, and the shims before the VMs: see daemonWeight.
 //
 // A missing controller only turns its limit off: see Tree.Bounds and Tree.Lacks. Without any
 // controller, the cgroups still contain all processes of a VM.
@@ -92,13 +95,16 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 	missing := map[string][]string{}
 	for _, c := range Controllers {
 		var err error
-		for _, dir := range []string{above, base, t.own} { // a controller must be enabled at every level
+		for _, dir := range []string{above, base, t.own, t.vms()} { // a controller must be enabled at every level
 			if err == nil {
 				err = enableController(dir, c)
 			}
 		}
 		if err == nil && !slices.Contains(readFields(filepath.Join(t.Shims(), "cgroup.controllers")), c) {
 			err = errors.New("the kernel does not enable it in the cgroup of the shims")
+		}
+		if err == nil && c == "cpu" {
+			err = s.preferDaemon(t)
 		}
 		if err != nil {
 			missing[err.Error()] = append(missing[err.Error()], c)
@@ -114,6 +120,23 @@ func (s system) openTree(named, identity string) (*Tree, error) {
 		t.Missing = errors.New(strings.Join(why, "; "))
 	}
 	return t, nil
+}
+
+// The CPU weights of the cgroups that compete with VMs.
+const (
+	// daemonWeight competes with the 100 of the whole tree, and is also in blixard.service. A larger one would let the
+	// daemon's Nix builds stop the guests.
+	daemonWeight = "400"
+	// shimsWeight competes with the 100 of all VMs. The router and the receivers of copies share this cgroup.
+	shimsWeight = "10000"
+)
+
+// preferDaemon sets the weight of the shims, and of the daemon's cgroup if that is next to the tree.
+func (s system) preferDaemon(t *Tree) error {
+	if mount, own, err := s.findOwnCgroup(); err == nil && own != "/" && filepath.Join(mount, filepath.Dir(own)) == t.base {
+		_ = writeControl(filepath.Join(mount, own), "cpu.weight", daemonWeight) // in the slice, the service manager may own the file
+	}
+	return writeControl(t.Shims(), "cpu.weight", shimsWeight)
 }
 
 const (
@@ -155,7 +178,7 @@ func (t *Tree) createLocked() error {
 		var owned, existing unix.Stat_t
 		if unix.Fstat(fd, &owned) == nil && unix.Stat(dir, &existing) == nil && owned.Ino == existing.Ino {
 			t.lockFD = fd
-			return mkdir(t.Shims())
+			return errors.Join(mkdir(t.Shims()), mkdir(t.vms()))
 		}
 		unix.Close(fd) // another daemon has removed the directory meanwhile
 	}
@@ -283,9 +306,11 @@ func writeControl(dir, file, text string) error {
 // Shims returns the cgroup of the shims.
 func (t *Tree) Shims() string { return filepath.Join(t.own, "shims") }
 
+func (t *Tree) vms() string { return filepath.Join(t.own, "vms") }
+
 func (t *Tree) vmDir(uid string) string {
 	h := sha256.Sum256([]byte(uid))
-	return filepath.Join(t.own, hex.EncodeToString(h[:])[:16])
+	return filepath.Join(t.vms(), hex.EncodeToString(h[:])[:16])
 }
 
 // Prepare recreates the cgroup of a VM that is not running, with the available limits. Prepare returns
@@ -353,7 +378,7 @@ func removeWithChildren(dir string) error {
 	errs := []error{err}
 	for _, e := range below {
 		if e.IsDir() {
-			errs = append(errs, rmdir(filepath.Join(dir, e.Name())))
+			errs = append(errs, removeWithChildren(filepath.Join(dir, e.Name())))
 		}
 	}
 	return errors.Join(append(errs, rmdir(dir))...)
@@ -368,17 +393,17 @@ func rmdir(dir string) error {
 
 // Sweep removes the empty cgroups, except those of the given VMs.
 func (t *Tree) Sweep(uids []string) error {
-	known := map[string]bool{t.Shims(): true, filepath.Join(t.own, lockName): true}
+	known := map[string]bool{}
 	for _, uid := range uids {
 		known[t.vmDir(uid)] = true
 	}
-	all, err := os.ReadDir(t.own)
+	all, err := os.ReadDir(t.vms())
 	if err != nil {
 		return err
 	}
 	var errs []error
 	for _, e := range all {
-		dir := filepath.Join(t.own, e.Name())
+		dir := filepath.Join(t.vms(), e.Name())
 		if !e.IsDir() || known[dir] {
 			continue
 		}
@@ -448,10 +473,7 @@ func (t *Tree) releaseLock() {
 // Close releases the lock, and removes the tree if it has no VMs.
 func (t *Tree) Close() {
 	defer t.releaseLock()
-	all, _ := os.ReadDir(t.own)
-	if slices.ContainsFunc(all, func(e os.DirEntry) bool {
-		return e.IsDir() && e.Name() != lockName && e.Name() != filepath.Base(t.Shims())
-	}) {
+	if rmdir(t.vms()) != nil {
 		return // VMs are left; other daemons need the lock directory to sweep the tree later
 	}
 	if unix.Rmdir(t.Shims()) == nil && unix.Rmdir(filepath.Join(t.own, lockName)) == nil && unix.Rmdir(t.own) == nil && t.created {

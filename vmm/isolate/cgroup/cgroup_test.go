@@ -191,6 +191,9 @@ func TestBounds(t *testing.T) {
 		output = bounds()
 	} else {
 		output = boundsInAGuest(t)
+		if !strings.Contains(output, "weights [400] [100] [10000]\n") {
+			t.Error("the daemon and the shims don't get CPU time first")
+		}
 	}
 	t.Log("\n" + output)
 	for _, want := range []string{"bounds cpu,memory,pids", "memory: held", "cpu: held", "pids: held", "left: nothing"} {

@@ -124,6 +124,20 @@ func bounds() string {
 	return out.String()
 }
 
+// weights moves this process to a delegated cgroup, and returns the CPU weights of the daemon, its tree and the shims.
+func weights() string {
+	const root, own = "/sys/fs/cgroup", "/sys/fs/cgroup/service/daemon"
+	if err := errors.Join(mkdir(own), enableController(root, "cpu"), writeControl(own, "cgroup.procs", "0"),
+		unix.Setxattr(filepath.Dir(own), "user.delegate", []byte("1"), 0)); err != nil {
+		return err.Error()
+	}
+	tree, err := Open("", "weights")
+	if err != nil {
+		return err.Error()
+	}
+	return fmt.Sprint("weights ", readFields(own+"/cpu.weight"), readFields(tree.own+"/cpu.weight"), readFields(tree.Shims()+"/cpu.weight"))
+}
+
 // guestMain is the guest's init.
 func guestMain() {
 	for _, m := range [][2]string{{"devtmpfs", "/dev"}, {"proc", "/proc"}, {"sysfs", "/sys"}, {"cgroup2", "/sys/fs/cgroup"}} {
@@ -132,6 +146,7 @@ func guestMain() {
 		}
 	}
 	fmt.Print(bounds())
+	fmt.Println(weights())
 	fmt.Println("done")
 	unix.Reboot(unix.LINUX_REBOOT_CMD_RESTART)
 }

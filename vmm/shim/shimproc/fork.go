@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -82,7 +83,7 @@ func (p *process) startVM() error {
 	if s.PIDNamespace || s.Steps != nil {
 		err = p.forkInit(attr)
 	} else {
-		p.vm.pid, err = forkAs(s.User, s.Argv[0], s.Argv, attr)
+		p.vm.pid, err = forkProgram(s.User, s.Nice, s.Argv[0], s.Argv, attr)
 	}
 	if err == nil && p.vm.pidfd < 0 {
 		unix.Kill(p.vm.pid, unix.SIGKILL)
@@ -115,7 +116,7 @@ func (p *process) forkInit(attr *syscall.ProcAttr) error {
 	if err != nil {
 		return err
 	}
-	args := []string{Name, initFlag}
+	args := []string{Name, initFlag, "-nice", strconv.Itoa(p.start.Nice)}
 	if u := p.start.User; u != nil {
 		args = append(args, "-user", userArg(u))
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"os/signal"
+	"strconv"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -27,8 +28,11 @@ const (
 func initMain(args []string) int {
 	var user *shim.User
 	var steps *shim.Steps
+	var nice int
 	for len(args) > 1 && args[0] != "--" {
 		switch args[0] {
+		case "-nice":
+			nice, _ = strconv.Atoi(args[1])
 		case "-user":
 			if user = parseUser(args[1]); user == nil {
 				return printFailure(shim.CodeUsage, usage)
@@ -53,13 +57,13 @@ func initMain(args []string) int {
 		return shim.CodeTrouble
 	}
 	if steps != nil {
-		return newStepRunner(steps, user).run(args)
+		return newStepRunner(steps, user, nice).run(args)
 	}
 	signals := make(chan os.Signal, 32)
 	signal.Notify(signals, forwardedSignals...)
 	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}}
-	attr.Sys = &syscall.SysProcAttr{Setpgid: true}
-	pid, err := forkAs(user, args[0], args, attr)
+	attr.Sys = new(syscall.SysProcAttr)
+	pid, err := forkProgram(user, nice, args[0], args, attr)
 	if err != nil {
 		unix.Write(initCtl, []byte(err.Error()))
 		return shim.CodeExec

@@ -22,6 +22,7 @@ import (
 type stepRunner struct {
 	steps   *shim.Steps
 	user    *shim.User
+	nice    int // of the program
 	signals chan os.Signal
 
 	main, stop int              // pids; 0: none
@@ -39,8 +40,8 @@ const (
 	helperExitGrace = 5 * time.Second
 )
 
-func newStepRunner(steps *shim.Steps, user *shim.User) *stepRunner {
-	s := &stepRunner{steps: steps, user: user, signals: make(chan os.Signal, 64)}
+func newStepRunner(steps *shim.Steps, user *shim.User, nice int) *stepRunner {
+	s := &stepRunner{steps: steps, user: user, nice: nice, signals: make(chan os.Signal, 64)}
 	signal.Notify(s.signals, append(forwardedSignals, unix.SIGCHLD)...)
 	return s
 }
@@ -243,7 +244,7 @@ func (s *stepRunner) handleSignal(sig syscall.Signal) *shim.Status {
 }
 
 // startChild starts a child with the same console, which ends when init does. Without openStdin, the
-// child gets the standard input of init.
+// child is the program, and gets the standard input of init.
 func (s *stepRunner) startChild(argv []string, user *shim.User, openStdin func() (int, error), more ...string) (int, error) {
 	attr := &syscall.ProcAttr{Env: append(os.Environ(), more...), Files: []uintptr{0, 1, 2}}
 	attr.Sys = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
@@ -258,14 +259,15 @@ func (s *stepRunner) startChild(argv []string, user *shim.User, openStdin func()
 		defer unix.Close(fd)
 		path = "/proc/self/fd/" + strconv.Itoa(fd)
 	}
-	if openStdin != nil {
-		fd, err := openStdin()
-		if err != nil {
-			return 0, err
-		}
-		defer unix.Close(fd)
-		attr.Files[0] = uintptr(fd)
+	if openStdin == nil {
+		return forkProgram(user, s.nice, path, argv, attr)
 	}
+	stdin, err := openStdin()
+	if err != nil {
+		return 0, err
+	}
+	defer unix.Close(stdin)
+	attr.Files[0] = uintptr(stdin)
 	return forkAs(user, path, argv, attr)
 }
 

@@ -72,6 +72,8 @@ type host struct {
 	run  string
 	boot string
 	n    int
+
+	spawner Spawner
 }
 
 func newHost(t *testing.T) *host {
@@ -145,7 +147,7 @@ func (h *host) program(argv ...string) shim.Start {
 
 func (h *host) spawn(start shim.Start) *Shim {
 	h.Helper()
-	s, err := Spawn(h.ctx(), h.nextDir(), start)
+	s, err := h.spawner.Spawn(h.ctx(), h.nextDir(), start)
 	if err != nil {
 		h.Fatal(err)
 	}

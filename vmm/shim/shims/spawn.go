@@ -36,6 +36,8 @@ type Spawner struct {
 	// Cgroup is a cgroup2 directory for the shims, so that they survive a kill of the daemon's
 	// cgroup; empty: that of the daemon.
 	Cgroup string
+	// Nice is added to the nice value of each program.
+	Nice int
 }
 
 // Called reports whether this process was started as a shim.
@@ -55,7 +57,7 @@ func (s Spawner) Spawn(ctx context.Context, dir string, start shim.Start) (*Shim
 	if _, err := vmdir.SocketPath(dir); err != nil {
 		return nil, err
 	}
-	start.Version = shim.StartVersion
+	start.Version, start.Nice = shim.StartVersion, s.Nice
 	if err := start.Validate(); err != nil {
 		return nil, err
 	}

@@ -249,3 +249,32 @@ func TestBadSteps(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheProgramGetsALowerPriority(t *testing.T) {
+	// The script prints its nice value and, if the kernel has autogroups, that of its session.
+	const report = `echo $0 $(nice) $(cut -d' ' -f3 /proc/self/autogroup 2>&- || echo $1)`
+	own, err := unix.Getpriority(unix.PRIO_PROCESS, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	own = 20 - own
+	for _, kind := range []string{"plain", "steps", "namespace"} {
+		t.Run(kind, func(t *testing.T) {
+			if kind == "namespace" {
+				needNamespaces(t)
+			}
+			h := newHost(t)
+			repeat := "while :; do " + report + "; sleep 0.05; done"
+			start, console := stepped(h, kind == "namespace", shim.Steps{Beside: [][]string{append(sh(repeat), "helper", "0")}}, repeat)
+			if start.Argv = append(start.Argv, "program", "3"); kind != "steps" {
+				start.Steps = nil
+			}
+			h.spawner.Nice = 3
+			h.spawn(start)
+			h.says(console, fmt.Sprintf("program %d 3", min(own+3, 19)))
+			if start.Steps != nil {
+				h.says(console, fmt.Sprintf("helper %d 0", own))
+			}
+		})
+	}
+}

@@ -14,7 +14,7 @@ import (
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
-// team is a supplementary group of nobody's processes, which its account lacks.
+// The processes of the user 65534 get the supplementary group team, which the account lacks.
 const nobody, team = 65534, 65533
 
 // newWorkDir returns a directory of the user 65534 with a file of that user, and with files of root that others can't use.

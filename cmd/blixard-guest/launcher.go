@@ -121,14 +121,34 @@ func launchProgram() (failedStep string, err error) {
 	if err := becomeUser(l.User); err != nil {
 		return "change the user", err
 	}
-	if members != nil {
-		// Go's runtime crashes if it can't create a thread. So this is the last step, and a raw call, for which the runtime starts none.
-		self := []byte("0")
-		if _, _, no := unix.RawSyscall(unix.SYS_WRITE, members.Fd(), uintptr(unsafe.Pointer(&self[0])), 1); no != 0 {
-			return "join the cgroup " + l.Cgroup, no
-		}
+	if members == nil {
+		return l.Path, syscall.Exec(l.Path, os.Args[1:], os.Environ())
 	}
-	return l.Path, syscall.Exec(l.Path, os.Args[1:], os.Environ())
+	path, pathErr := syscall.BytePtrFromString(l.Path)
+	argv, argvErr := syscall.SlicePtrFromStrings(os.Args[1:])
+	env, envErr := syscall.SlicePtrFromStrings(os.Environ())
+	if err := cmp.Or(pathErr, argvErr, envErr); err != nil {
+		return l.Path, err
+	}
+	defer members.Close()
+	joined, errno := joinAndExec(members.Fd(), path, &argv[0], &env[0])
+	if !joined {
+		return "join the cgroup " + l.Cgroup, errno
+	}
+	return l.Path, errno
+}
+
+// joinAndExec moves this process to a cgroup, and executes a program. Go's runtime crashes if the limit of that cgroup
+// denies it a thread. So the runtime must not preempt this function, which nosplit prevents.
+//
+//go:nosplit
+func joinAndExec(members uintptr, path *byte, argv, env **byte) (joined bool, errno syscall.Errno) {
+	self := byte('0')
+	if _, _, errno = syscall.RawSyscall(syscall.SYS_WRITE, members, uintptr(unsafe.Pointer(&self)), 1); errno != 0 {
+		return false, errno
+	}
+	_, _, errno = syscall.RawSyscall(syscall.SYS_EXECVE, uintptr(unsafe.Pointer(path)), uintptr(unsafe.Pointer(argv)), uintptr(unsafe.Pointer(env)))
+	return true, errno
 }
 
 func becomeUser(u *syscall.Credential) error {

@@ -272,6 +272,29 @@ func TestRunSystemd(t *testing.T) {
 	c.expectOutput(`Exited \(0\)`, "ps", "-a")
 }
 
+// The launcher has several threads, and systemd divides its cgroup. Neither may prevent a start.
+func TestPidsLimitAllowsOneProcessAndSystemd(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c, registry := newMachine(t)
+	image := registry.Image("systemd")
+	c.Must("run", "-d", "--name", "one", "--pids-limit", "1", "-u", "nobody", "--entrypoint", "sleep", image, "1000")
+	for range 10 {
+		c.expectOutput(`^1\n$`, "exec", "one", "cat", "/sys/fs/cgroup/program/pids.max")
+	}
+	c.expectOutput(`^1048576\n$`, "exec", "one", "sh", "-c", "ulimit -n")
+	c.Must("rm", "-f", "one")
+	c.Fails(127, []string{"/none: no such file"}, "run", "--rm", "--pids-limit", "50", "--init", "--entrypoint", "/none", image)
+	c.Must("run", "-d", "--name", "many", "--pids-limit", "200", image)
+	c.Eventually(bootTimeout, "systemd has started all units", func() error {
+		if r := c.Run("exec", "many", "systemctl", "is-system-running", "--wait"); r.out != "running\n" {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+	c.expectOutput(`^0::/program/main/`, "exec", "many", "cat", "/proc/1/cgroup")
+}
+
 // BenchmarkRun measures 'blixard run --rm IMAGE true'. A second run measures the parts: its program
 // prints the times at which the agent took its steps.
 func BenchmarkRun(b *testing.B) {

@@ -27,8 +27,9 @@ type capacityChecker struct {
 	touchedVMs   []string               // VMs that the step has touched
 	// since has the oldest spec generation that each incarnation has had.
 	since map[incarnation]uint32
-	// ended has the spec generation of each VM when it was last deallocated, by uid. No earlier one runs, except as a fallback.
-	ended map[string]uint32
+	// ended has the records of each VM while it was deallocated, by uid. No earlier spec runs, except as a fallback.
+	// A restore keeps those up to its backup.
+	ended map[string][]*logv1.VM
 	// lastDisk has the MiB of each node at its last check, without what a restored cluster has found.
 	lastDisk map[uint64]uint64
 	// backupVolumes has the volumes in the backup of a restored cluster, by name.
@@ -47,14 +48,18 @@ type reservation struct {
 }
 
 func (ck *capacityChecker) subscribe(w *env) {
+	ended := map[string][]*logv1.VM{}
 	eachGeneration(w, func() {
-		*ck = capacityChecker{since: map[incarnation]uint32{}, ended: map[string]uint32{}, lastDisk: map[uint64]uint64{}}
+		*ck = capacityChecker{since: map[incarnation]uint32{}, ended: ended, lastDisk: map[uint64]uint64{}}
 	})
 	on(w, func(e world.GuestStarted) { checkAllocated(w, e.Guest) })
 	on(w, func(e world.EntryApplied) { ck.onEntry(w, &w.Newest, e.State) })
 	on(w, func(e world.StateFollowed) { ck.checkReservations(w, e.State) })
 	on(w, func(e world.StateLoaded) { ck.loadState(w, &w.Newest, e.State) })
 	on(w, func(world.RestoreBegun) {
+		for uid, list := range ended { // any order: each alike
+			ended[uid] = slices.DeleteFunc(list, func(vm *logv1.VM) bool { return vm.Revision > w.Backup.Revision() })
+		}
 		ck.backupVolumes = map[string]*logv1.ClusterVolume{}
 		w.Backup.Volumes(func(v *logv1.ClusterVolume) bool {
 			ck.backupVolumes[v.Name] = v
@@ -90,7 +95,7 @@ const releasedEarly = "only a VM that has ended is deallocated"
 
 func (ck *capacityChecker) checkDeallocated(w *env, n *newest.State, vm *logv1.VM) {
 	w.CountEvent("Deallocated")
-	ck.ended[vm.Uid] = vm.SpecGeneration
+	ck.ended[vm.Uid] = append(ck.ended[vm.Uid], vm)
 	if vm.Run && vm.FinishedRun != vm.RunGeneration {
 		w.FailRun(releasedEarly, "index %d: %s is to run, and reserves nothing", n.Index, vm.Name)
 	}
@@ -286,7 +291,8 @@ func (ck *capacityChecker) runnableSpecs(v *cluster.State, vm *logv1.VM) []*logv
 	}
 	built := vm.Runner != nil || !vmspec.NixBuilt(vm.Spec)
 	for _, g := range slices.Backward(v.History(vm.Name)) {
-		mayRun := runs != 0 && (g.SpecGeneration == runs || g.SpecGeneration >= max(runs, since)) && g.SpecGeneration >= ck.ended[vm.Uid]
+		hasEnded := slices.ContainsFunc(ck.ended[vm.Uid], func(o *logv1.VM) bool { return o.SpecGeneration > g.SpecGeneration })
+		mayRun := runs != 0 && (g.SpecGeneration == runs || g.SpecGeneration >= max(runs, since)) && !hasEnded
 		if mayRun || !built && g.Runner != nil {
 			list = append(list, g.Spec)
 		}

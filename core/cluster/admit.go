@@ -33,7 +33,7 @@ func admitStart(tx *tx, vm *logv1.VM) *logv1.Response {
 	need.DiskMiB = max(tx.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
 	tx.fillTakenPorts(h, need, vm.Uid)
 	if why := reserve.Shortage(h, need, tx.placedOn(p.NodeId)); why != nil {
-		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, "; "))
+		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
 	}
 	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, hostPorts(vm.Spec)
 	return nil

@@ -35,7 +35,7 @@ func (s scene) fillHost() { s.runVM("big", statelessSpec(onlyOn("ant"), fields{"
 
 func (s scene) refuseOnFullHost(op proto.Message) {
 	s.t.Helper()
-	why := text.HostMemory.With(192, 300, "") + "; " + text.UsedBy.With(text.UsesMiB.With("big", 8000))
+	why := text.HostMemory.With(192, 300, "") + ", " + text.UsedBy.With(text.UsesMiB.With("big", 8000))
 	s.refuse(op, codePrecondition, text.StartDoesNotFit, "ant", "web", why)
 }
 
@@ -169,12 +169,56 @@ func TestVolumeReservesAFractionOfItsSize(t *testing.T) {
 func TestStoppedContainerReservesNoDiskSpace(t *testing.T) {
 	hosts := newContainerSite(t)
 	s := scene{hosts.fixture}
-	s.runVM("app", containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000}))
+	spec := containerSpec(&logv1.ContainerImage{Reference: "web", SizeMib: 2000})
+	s.runVM("app", spec)
 	s.stopVM("app")
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 0})
 	hosts.setFreeDisk(hosts.ant, 202)
 	s.refuse(startOp("app"), codePrecondition, text.StartDoesNotFit, "ant", "app", text.HostDisk.With(202, 203, ""))
+	s.accept(updateCmd("app", edited(spec, fields{"MemoryMib": 400})))
 	hosts.setFreeDisk(hosts.ant, 203)
 	s.accept(startOp("app"))
 	s.wantNode("ant", fields{"Host.Allocated.DiskMib": 203})
+}
+
+func TestRestoreKeepsVolumeIfOneOfItsVMsIsFound(t *testing.T) {
+	old := newScene(t, "ant", "bee")
+	old.requestVolume("store", 30, "ant")
+	old.runVM("db", specWithVolumes("store"))
+	old.stopVM("db")
+	old.runVM("job", specWithVolumes("store"))
+	old.accept(&logv1.CreateVMOp{Name: "idle", Spec: specWithVolumes("store"), Stopped: true})
+	for _, isFound := range []bool{true, false} {
+		s := old.restored(hostsOff)
+		if isFound { // job was deleted after the backup
+			s.reportFound("ant", old.filesOf("db"))
+		} else {
+			s.reportFound("ant")
+		}
+		s.loseHost("bee")
+		wantEqual(t, s.Volume("store").Uid == old.Volume("store").Uid, isFound)
+		for _, vm := range []string{"db", "job", "idle"} {
+			s.wantVM(vm, fields{"Volumes.0.Uid": s.Volume("store").Uid})
+		}
+	}
+}
+
+func TestUpdateStartsFinishedVMOnlyWithANewPolicy(t *testing.T) {
+	onFailure := fields{"Restart": logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE, "MaxRestarts": 2}
+	s := webScene(t, statelessSpec(onFailure))
+	s.finishVM("web")
+	s.fillHost()
+	s.accept(updateCmd("web", statelessSpec(onFailure, fields{"Vcpus": 1})))
+	s.refuseOnFullHost(updateCmd("web", statelessSpec(onFailure, fields{"MaxRestarts": 3})))
+}
+
+func TestExplainNamesWhatKeepsAVMFromStarting(t *testing.T) {
+	s := webScene(t, statelessSpec())
+	s.stopVM("web")
+	s.fillHost()
+	s.addVM("new", statelessSpec(onlyOn("ant")))
+	for _, vm := range []string{"web", "new"} {
+		e, _ := s.Explain(vm)
+		wantValues(t, e.Verdicts[0].Reasons, "has 192 MiB of free memory, and 300 are needed", "is used by big (8000 MiB)")
+	}
 }

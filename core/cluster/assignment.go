@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/reserve"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -47,7 +48,7 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	}
 	a.Paused, a.ArrivingBoot = vm.Paused, vm.Placement.GetArrivingBoot()
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
-	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), devicesForSpec(vm)
+	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), reserve.DevicesForSpec(vm)
 	a.Volumes, a.Run = s.volumeConfigs(vm, node), a.Run && !copySite(s).AwaitsWriter(vm)
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {

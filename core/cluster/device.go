@@ -3,6 +3,7 @@ package cluster
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -12,20 +13,6 @@ import (
 // devices per kind. A placement holds specific devices exclusively until it is released. As with
 // ports, only an index over the placements determines whether a device is free.
 
-// neededDevices returns the number of devices per kind that a spec requests.
-func neededDevices(spec *logv1.VMSpec) (list []schedule.Devices) {
-	for _, d := range spec.GetDevices() {
-		list = append(list, schedule.Devices{Kind: d.Kind, Count: int(max(1, d.GetCount()))})
-	}
-	// A flake names each device. The address serves as a kind of which there is one.
-	for _, address := range spec.GetFlake().GetConfig().GetPciDevices() {
-		if d := (schedule.Devices{Kind: address, Count: 1}); !slices.Contains(list, d) {
-			list = append(list, d)
-		}
-	}
-	return list
-}
-
 func deviceKey(node uint64, address string) string { return sortKey(node) + address }
 
 // freeDevices returns a node's devices of the given kind that no VM holds.
@@ -33,7 +20,7 @@ func (s *State) freeDevices(n *logv1.Node, kind string) (list []*logv1.Device) {
 	all := n.GetHost().GetFacts().GetDevices()
 	for i, d := range all[:min(len(all), vmspec.MaxDevices)] {
 		_, taken := s.idx.DeviceOwners.Get(deviceKey(n.Id, d.Address))
-		if !isOfKind(d, kind) || taken || i > 0 && all[i-1].Address == d.Address {
+		if !reserve.IsOfKind(d, kind) || taken || i > 0 && all[i-1].Address == d.Address {
 			continue
 		}
 		list = append(list, d)
@@ -52,42 +39,22 @@ func (s *State) countDevices(h *schedule.Host, n schedule.Need, uid string) {
 	for _, d := range n.Devices {
 		h.Devices[d.Kind] = len(s.freeDevices(s.Node(h.ID), d.Kind))
 		if p.GetNodeId() == h.ID {
-			h.Devices[d.Kind] += len(ofKind(p.GetDevices(), d.Kind))
+			h.Devices[d.Kind] += len(reserve.OfKind(p.GetDevices(), d.Kind))
 		}
 	}
-}
-
-func isOfKind(d *logv1.Device, kind string) bool { return d.Kind == kind || d.Address == kind }
-
-func ofKind(devices []*logv1.Device, kind string) (list []*logv1.Device) {
-	for _, d := range devices {
-		if isOfKind(d, kind) {
-			list = append(list, d)
-		}
-	}
-	return list
 }
 
 // allocateDevices returns the devices for a VM on node n, preferring those that it has already.
 // Surplus devices in has stay at the end of the list.
 func (s *State) allocateDevices(spec *logv1.VMSpec, n *logv1.Node, has []*logv1.Device) (list []*logv1.Device) {
-	for _, d := range neededDevices(spec) {
-		able := append(ofKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
+	for _, d := range reserve.NeededDevices(spec) {
+		able := append(reserve.OfKind(has, d.Kind), s.freeDevices(n, d.Kind)...)
 		list = append(list, able[:min(d.Count, len(able))]...)
 	}
 	for _, d := range has {
 		if !slices.Contains(list, d) {
 			list = append(list, d)
 		}
-	}
-	return list
-}
-
-// devicesForSpec returns the devices of the VM's placement that its current spec needs.
-func devicesForSpec(vm *logv1.VM) (list []*logv1.Device) {
-	for _, d := range neededDevices(vm.Spec) {
-		has := ofKind(vm.GetPlacement().GetDevices(), d.Kind)
-		list = append(list, has[:min(d.Count, len(has))]...)
 	}
 	return list
 }

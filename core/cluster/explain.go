@@ -3,6 +3,7 @@ package cluster
 import (
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -28,15 +29,19 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 		hosts++
 		h := scheduleHost(node, s.vcpuOvercommit())
 		v := &logv1.Verdict{NodeId: node.Id, Node: node.Name, Load: h.Load(), Chosen: vm.Placement.GetNodeId() == node.Id}
-		if placementOn(vm, node.Id) != nil { // the VM's own reservation is not an obstacle
-			mine := schedule.Resources{MilliCPU: n.MilliCPU, MemoryMiB: n.MemoryMiB, DiskMiB: n.DiskMiB}
-			h.Used.MilliCPU -= min(mine.MilliCPU, h.Used.MilliCPU)
-			h.Used.MemoryMiB -= min(mine.MemoryMiB, h.Used.MemoryMiB)
-			h.Used.DiskMiB -= min(mine.DiskMiB, h.Used.DiskMiB)
+		if p := placementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
+			h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
+			h.Used.MemoryMiB -= p.MemoryMib
+			h.Used.DiskMiB -= p.DiskMib
 		}
 		s.fillPortsAndDevices(h, n, vm.Uid)
 		for _, o := range schedule.Obstacles(nil, h, n) {
 			v.Reasons = append(v.Reasons, o.String())
+		}
+		if len(v.Reasons) > 0 && (NeedsHost(vm) || vm.Deallocated && v.Chosen) {
+			if users := reserve.LargestUsers(h, n, s.placedOn(node.Id)); users != "" {
+				v.Reasons = append(v.Reasons, text.Sentence(users))
+			}
 		}
 		if why := s.whyAvoided(vm, node.Id); why != "" {
 			v.Reasons = append(v.Reasons, why)

@@ -94,7 +94,7 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 		n.DiskMiB -= layers - layers*1000/uint64(s.layerOvercommit())
 	}
 	n.DiskMiB += vmspec.PlainNixMiB(spec)
-	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), neededDevices(spec), vmspec.NeedsDiskFiles(spec)
+	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), reserve.NeededDevices(spec), vmspec.NeedsDiskFiles(spec)
 	n.Links, n.BridgeHelper = spec.GetFlake().GetConfig().GetHostLinks(), spec.GetFlake().GetConfig().GetNeedsBridgeHelper()
 	for _, p := range hostPorts(spec) {
 		n.Ports = append(n.Ports, schedulePort(p))
@@ -382,7 +382,7 @@ func (s *State) asEmptyHost(node *logv1.Node, n schedule.Need) *schedule.Host {
 	h := scheduleHost(node, s.vcpuOvercommit())
 	h.Empty, h.Used, h.Devices = true, schedule.Resources{}, map[string]int{}
 	for _, d := range n.Devices {
-		h.Devices[d.Kind] = len(ofKind(node.GetHost().GetFacts().GetDevices(), d.Kind))
+		h.Devices[d.Kind] = len(reserve.OfKind(node.GetHost().GetFacts().GetDevices(), d.Kind))
 	}
 	s.fillTakenPorts(h, n, "")
 	s.findTakenInterfaces(h, n, "")

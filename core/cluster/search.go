@@ -223,16 +223,32 @@ func (tx *tx) setVolumesAside(vm *logv1.VM) {
 		if n := tx.Node(v.GetNodeId()); h.ReadOnly || h.Leaving || v.GetReplication() != nil || n.GetHost() == nil || n.Lost {
 			continue
 		}
+		var others []*logv1.VM
+		for other := range tx.VolumeUses(h.Uid) {
+			if other.Uid != vm.Uid {
+				others = append(others, copyVM(other))
+			}
+		}
+		// A volume never moves without all its VMs, so it has stayed if one of them has.
+		if slices.ContainsFunc(others, func(o *logv1.VM) bool { return o.Found != nil && !mayHaveMigratedAway(o) }) || v.Status.Message == maybeMigrated {
+			continue
+		}
 		tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_VOLUME, Uid: v.Uid, Name: v.Name})
 		v.Uid, v.OrderRevision, v.Status.Made = fmt.Sprintf("%s.%d", v.Uid, tx.index), tx.index, true
 		tx.removeCopies(v) // under the new uid, this only ends their reservations
 		tx.loseVolume(v, maybeMigrated)
-		for i, other := range vm.Volumes {
-			if other.Uid == h.Uid {
-				vm.Volumes[i] = clone(other)
-				vm.Volumes[i].Uid = v.Uid
+		for _, holder := range append(others, vm) {
+			for i, hold := range holder.Volumes {
+				if hold.Uid == h.Uid {
+					holder.Volumes[i] = clone(hold)
+					holder.Volumes[i].Uid = v.Uid
+				}
 			}
 		}
+		for _, other := range others {
+			tx.putRecord(vmKey(other.Name), other)
+		}
+		tx.notifyVolumeUsers(v)
 	}
 }
 
@@ -262,7 +278,7 @@ func (tx *tx) endSearch() {
 		return true
 	})
 	for _, vm := range list {
-		vm = copyVM(vm)
+		vm = copyVM(tx.VM(vm.Name)) // an earlier VM may have set a shared volume aside
 		vm.Searching = false
 		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMigratedAway(vm) {

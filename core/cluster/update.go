@@ -198,8 +198,8 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	vm.Spec, vm.Pins, vm.Runner, vm.Fresh, vm.RestartWhenBuilt = next.Spec, next.Pins, next.Runner, c.fresh, c.restart
 	vm.SpecGeneration = old.SpecGeneration + 1
 	vm.SpecRevision = tx.index
-	if r := vm.Spec.Restart; r == logv1.RestartPolicy_RESTART_POLICY_ALWAYS ||
-		r == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED {
+	if r := vm.Spec.Restart; (r != old.Spec.Restart || vm.Spec.MaxRestarts != old.Spec.MaxRestarts) && (r == logv1.RestartPolicy_RESTART_POLICY_ALWAYS ||
+		r == logv1.RestartPolicy_RESTART_POLICY_ON_FAILURE && vm.Status.GetPhase() == logv1.Phase_PHASE_FAILED) {
 		vm.FinishedRun = 0
 	}
 	syncSpecLabels(vm, old.Spec.GetLabels(), tx.index)
@@ -263,7 +263,7 @@ func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 		n.DiskMiB = min(n.DiskMiB, p.DiskMib) // the overcommit of layers may have been lowered since
 	}
 	p.DiskMib = max(n.DiskMiB, atLeast.GetDiskMib())
-	if p.Devices = devicesForSpec(vm); atLeast != nil {
+	if p.Devices = reserve.DevicesForSpec(vm); atLeast != nil {
 		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
 	}
 	if p.Ports = unionPorts(hostPorts(vm.Spec), atLeast.GetPorts()); vm.Deallocated {
@@ -281,6 +281,9 @@ func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSp
 	h.Away, h.Cordoned, h.Suspect, h.ShuttingDown = false, false, false, false // these only prevent new placements
 	var why []string
 	n := s.specNeed(spec)
+	if vm.Deallocated {
+		n.DiskMiB = reserve.KeptDiskMiB(spec, n.DiskMiB)
+	}
 	s.addVolumeNeeds(&n, spec, nil)
 	if s.fillPortsAndDevices(h, n, vm.Uid); vm.Deallocated { // admitStart decides about these
 		h.Used.MilliCPU, h.Used.MemoryMiB, h.Taken = 0, 0, nil

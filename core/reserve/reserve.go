@@ -52,19 +52,25 @@ func Deallocate(vm *logv1.VM, node *logv1.Node) {
 	Add(node, vm.Placement)
 }
 
-// Trim reduces the placement of a deallocated VM to what it keeps. The layer of a container can't grow then, and its
-// other disks are files that the host's VMs share. A nearly full host takes no VMs, whatever is reserved.
+// Trim reduces the placement of a deallocated VM to what it keeps.
 func Trim(vm *logv1.VM) {
-	p, image := vm.Placement, vm.Spec.GetImage()
-	if p.Vcpus, p.MemoryMib, p.Ports = 0, 0, nil; image.GetProgram() == nil {
-		return
+	p := vm.Placement
+	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = 0, 0, KeptDiskMiB(vm.Spec, p.DiskMib), nil
+}
+
+// KeptDiskMiB returns how much of the mib that a spec reserves stays reserved for a deallocated VM. The layer of a container
+// can't grow then, and the host's VMs share its image. A nearly full host takes no VMs, whatever is reserved.
+func KeptDiskMiB(spec *logv1.VMSpec, mib uint64) (kept uint64) {
+	image := spec.GetImage()
+	if image.GetProgram() == nil {
+		return mib
 	}
-	p.DiskMib = 0
 	for _, d := range image.Disks {
-		if d.Name != bootspec.LayerDisk && !slices.Contains(bootspec.SharedDisks(image), d) && vmspec.OwnMount(vm.Spec, d.Name) == nil {
-			p.DiskMib += d.SizeMib
+		if d.Name != bootspec.LayerDisk && !slices.Contains(bootspec.SharedDisks(image), d) && vmspec.OwnMount(spec, d.Name) == nil {
+			kept += d.SizeMib
 		}
 	}
+	return kept
 }
 
 // VolumeMiB returns the space that a volume reserves on each of its hosts. A nil volume reserves nothing.
@@ -87,32 +93,52 @@ func Blocks(other, vm *logv1.VM, bothRead, isMigrating bool) bool {
 	return other.Uid != vm.Uid && !bothRead && !other.Deallocated && (!vm.Deallocated || isMigrating)
 }
 
-// Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. The last clause
-// names the VMs of placed that use most of the scarce resource.
+// Shortage returns why a host lacks the vCPUs, memory, disk space or ports for a need, or nil. placed has the VMs of the host.
 func Shortage(h *schedule.Host, need schedule.Need, placed []*logv1.VM) (why []string) {
-	var users []string
-	var scarce schedule.Kind
 	for _, o := range schedule.Obstacles(nil, h, need) {
-		if o.Kind == schedule.Ports || o.Kind == schedule.CPU || o.Kind == schedule.Memory || o.Kind == schedule.Disk {
-			why, scarce = append(why, o.Text()), o.Kind
+		if o.Kind == schedule.Ports || amounts[o.Kind] != nil {
+			why = append(why, o.Text())
 		}
+	}
+	if users := LargestUsers(h, need, placed); users != "" {
+		why = append(why, users)
+	}
+	return why
+}
+
+// amounts has how much of each countable resource a placement reserves.
+var amounts = map[schedule.Kind]func(*logv1.Placement) uint64{
+	schedule.CPU:    func(p *logv1.Placement) uint64 { return uint64(p.GetVcpus()) },
+	schedule.Memory: (*logv1.Placement).GetMemoryMib,
+	schedule.Disk:   (*logv1.Placement).GetDiskMib,
+}
+
+// LargestUsers returns a clause with the VMs of placed that use most of the first resource that a host lacks for a need, or "".
+func LargestUsers(h *schedule.Host, need schedule.Need, placed []*logv1.VM) string {
+	obstacles := schedule.Obstacles(nil, h, need)
+	i := slices.IndexFunc(obstacles, func(o schedule.Obstacle) bool { return amounts[o.Kind] != nil })
+	if i < 0 {
+		return ""
+	}
+	scarce, clause := obstacles[i].Kind, text.UsesMiB
+	if scarce == schedule.CPU {
+		clause = text.UsesCPUs
 	}
 	amount := func(vm *logv1.VM) uint64 {
-		p := vm.Placement
-		if p.GetNodeId() != h.ID {
-			p = vm.Migration.GetOther()
+		if vm.Placement.GetNodeId() == h.ID {
+			return amounts[scarce](vm.Placement)
 		}
-		return map[schedule.Kind]uint64{schedule.CPU: uint64(p.GetVcpus()), schedule.Memory: p.GetMemoryMib(), schedule.Disk: p.GetDiskMib()}[scarce]
+		return amounts[scarce](vm.Migration.GetOther())
 	}
-	clause := map[bool]*text.Template{true: text.UsesCPUs, false: text.UsesMiB}[scarce == schedule.CPU]
 	slices.SortStableFunc(placed, func(a, b *logv1.VM) int { return cmp.Compare(amount(b), amount(a)) })
+	var users []string
 	for _, vm := range placed {
 		if amount(vm) > 0 {
 			users = append(users, clause.With(vm.Name, amount(vm)))
 		}
 	}
-	if users != nil {
-		why = append(why, text.UsedBy.With(describe.Names(users)))
+	if users == nil {
+		return ""
 	}
-	return why
+	return text.UsedBy.With(describe.Names(users))
 }

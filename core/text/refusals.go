@@ -125,7 +125,7 @@ var (
 		"no host with %[1]s has enough disk space for the snapshot (%[2]s MiB) and for a VM created from it",
 		"free disk space; 'blixard node list -o wide' shows what each host has left")
 	NoRoomForVolume = define("NoRoomForVolume",
-		"no host has enough free disk space for a volume of %[1]s MiB and for what must be next to it",
+		"no host has enough free disk space for the %[1]s MiB that the volume reserves, and for what must be next to it",
 		"free disk space, or choose a host; 'blixard node list -o wide' shows what each has left")
 	NodeExists = define("NodeExists",
 		"a node named %[1]s exists",
@@ -165,7 +165,7 @@ var (
 		"%[1]s is the only server with a vote",
 		"wait until 'blixard cluster status' shows another voter, then repeat the command")
 	OperationUnknown   = define("OperationUnknown", "this server does not support the operation", "upgrade Blixard on all servers")
-	OvercommitTooLow   = define("OvercommitTooLow", "more vCPUs are placed on %[1]s than an overcommit of %[2]s allows", "move or delete VMs there first")
+	OvercommitTooLow   = define("OvercommitTooLow", "more vCPUs are placed on %[1]s than an overcommit of %[2]s allows", "stop or move VMs there first")
 	PCIAddressInvalid  = define("PCIAddressInvalid", "%[1]q is not the address of a PCI device", "write it as 'lspci -D' does: 0000:65:00.0")
 	ParallelOutOfRange = define("ParallelOutOfRange", "%[1]s VMs at the same time are too many", "use 1 to %[2]s")
 	PausedForBackup    = define("PausedForBackup", "the VM %[1]s is paused for another backup", "wait until that backup has ended")

@@ -170,7 +170,7 @@ func (w waitedVM) isPaused() (bool, *logv1.Error) {
 
 func (w waitedVM) isStopped() (bool, *logv1.Error) {
 	if !w.Run {
-		return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_STOPPED), nil
+		return w.isAcknowledged() && w.inPhase(logv1.Phase_PHASE_STOPPED) && w.Deallocated, nil
 	}
 	if w.restartsAlways() {
 		return w.failWait("was started, and its restart policy is always", "blixard vm stop NAME")

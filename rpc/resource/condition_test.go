@@ -33,7 +33,7 @@ func TestFulfils(t *testing.T) {
 		"restarted":          func(v *logv1.VM) { v.SpecRevision, v.RestartMark = 9, &logv1.RestartMark{Revision: 10} },
 		"restart-when-built": func(v *logv1.VM) { v.RestartWhenBuilt = true },
 		"restart":            func(v *logv1.VM) { v.RestartMark = &logv1.RestartMark{Attempt: 1, Revision: 10} },
-		"stop":               func(v *logv1.VM) { v.Run = false },
+		"stop":               func(v *logv1.VM) { v.Run, v.Deallocated = false, true },
 		"pause":              func(v *logv1.VM) { v.Paused = true },
 		"delete":             func(v *logv1.VM) { v.Deleting = true },
 		"restore":            func(v *logv1.VM) { v.Restore = &logv1.RestoreFrom{Name: "before"} },

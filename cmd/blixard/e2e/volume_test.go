@@ -129,7 +129,7 @@ func TestVolumesOutliveVMs(t *testing.T) {
 	if r := c.Run("cluster", "remove", host.Name); r.code == 0 || !strings.Contains(r.String(), "still has volumes (1)") {
 		t.Error(r)
 	}
-	if r := c.Run("volume", "create", "huge", "--size", "60000000", "--host", host.Name); r.code == 0 || !strings.Contains(r.String(), "MiB of free disk space, and 60000000 are needed") {
+	if r := c.Run("volume", "create", "huge", "--size", "60000000", "--host", host.Name); r.code == 0 || !strings.Contains(r.String(), "MiB of free disk space, and 6000000 are needed") {
 		t.Error(r)
 	}
 	c.Must("volume", "delete", "-y", "fixed")

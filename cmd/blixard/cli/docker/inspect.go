@@ -110,7 +110,9 @@ func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container 
 	for _, p := range Ports(vm) {
 		n.Ports[p.Guest] = append(n.Ports[p.Guest], binding{p.Address, fmt.Sprint(p.Host)})
 	}
-	c.HostConfig.PortBindings = n.Ports
+	if c.HostConfig.PortBindings = n.Ports; HasEnded(vm) {
+		n.Ports = map[string][]binding{}
+	}
 	for _, i := range slices.Backward(st.Interfaces) {
 		address, _, _ := strings.Cut(i.Address, "/")
 		n.endpoint = endpoint{address, i.Address6, i.Mac}

@@ -20,7 +20,7 @@ func HasEnded(vm *blixardv1.VM) bool {
 	policy := vm.GetEffectiveSpec().GetRestartPolicy()
 	switch vm.GetStatus().GetPhase() {
 	case blixardv1.VMPhase_VM_PHASE_STOPPED:
-		return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED || policy != blixardv1.RestartPolicy_RESTART_POLICY_ALWAYS
+		return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_STOPPED || vm.Status.Finished // a drain or a move also stops a VM
 	case blixardv1.VMPhase_VM_PHASE_FAILED:
 		return policy == blixardv1.RestartPolicy_RESTART_POLICY_NEVER || vm.Status.Finished
 	}
@@ -122,6 +122,9 @@ func Ports(vm *blixardv1.VM) (ports []Port) {
 
 // PortsText returns the column PORTS of 'blixard ps'.
 func PortsText(vm *blixardv1.VM) string {
+	if HasEnded(vm) {
+		return ""
+	}
 	var ports []string
 	for _, i := range vm.GetEffectiveSpec().GetInterfaces() {
 		for _, p := range i.GetPorts() {
@@ -193,4 +196,12 @@ func NewVMRow(vm *blixardv1.VM, whole bool) VMRow {
 		State: State(vm), Status: Status(vm) + vmview.ProgramNote(vm), Ports: PortsText(vm), Labels: output.Labels(labelsOf(vm)), labels: labelsOf(vm),
 		Mounts: strings.Join(mounts, ","), Networks: strings.Join(networksOf(vm), ","), Node: vm.GetStatus().GetNode(),
 	}
+}
+
+// OpenPorts is Ports, but returns none for a VM that has ended, because other VMs may use them.
+func OpenPorts(vm *blixardv1.VM) []Port {
+	if HasEnded(vm) {
+		return nil
+	}
+	return Ports(vm)
 }

@@ -59,7 +59,7 @@ func (c *PortCmd) Run(s *session.Session) error {
 		return err
 	}
 	var lines strings.Builder
-	for _, p := range docker.Ports(vm) {
+	for _, p := range docker.OpenPorts(vm) {
 		host := specfile.FormatHostPorts(&blixardv1.PortForward{Address: p.Address, HostPort: p.Host})
 		if c.Port == "" {
 			fmt.Fprintln(&lines, p.Guest, "->", host)

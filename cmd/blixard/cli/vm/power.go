@@ -57,14 +57,19 @@ func (c *StartCmd) Run(s *session.Session) error {
 // start requests the start of a VM. A VM of 'blixard create' stays stopped if no host can run it.
 func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM, awaitClient bool) (*blixardv1.VM, error) {
 	vm, err := s.API.VM.StartVM(s.Context(), &blixardv1.StartVMRequest{RequestId: requestID, Name: old.Name, NewDisks: c.NewDisks, AwaitClient: awaitClient})
-	if err != nil || !awaitClient || vm.Status.Node != "" {
-		return vm, err
+	if err == nil && awaitClient {
+		err = stopUnlessPlaced(s, vm)
 	}
+	return vm, err
+}
+
+// stopUnlessPlaced stops a started VM again if it gets no host, so that it doesn't start later unattended.
+func stopUnlessPlaced(s *session.Session, vm *blixardv1.VM) error {
 	if err := awaitHost(s, vm); err != nil {
 		_, stopErr := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid})
-		return nil, cmp.Or(stopErr, err)
+		return cmp.Or(stopErr, err)
 	}
-	return vm, nil
+	return nil
 }
 
 func (c *StartCmd) startAttached(s *session.Session) error {
@@ -165,8 +170,11 @@ func (c *RestartCmd) Run(s *session.Session) error {
 		if err != nil {
 			return nil, err
 		}
-		await := old.Status.Node != "" && canAwaitProgram(s, old)
+		await := (old.Status.Node != "" || docker.HasEnded(old)) && canAwaitProgram(s, old)
 		vm, err := s.API.VM.RestartVM(s.Context(), &blixardv1.RestartVMRequest{RequestId: id, Name: name, StopGrace: c.grace(s), AwaitClient: await})
+		if err == nil && await {
+			err = stopUnlessPlaced(s, vm)
+		}
 		if err != nil {
 			return nil, err
 		}

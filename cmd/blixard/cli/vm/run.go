@@ -307,7 +307,11 @@ func runInForeground(s *session.Session, vm *blixardv1.VM, o streams) error {
 		return &failure.Failure{What: "lost the connection to the program in " + vm.GetName(), Why: failure.AsFailure(err).Error(),
 			Next: fmt.Sprintf("see 'blixard logs %s'; if the VM still runs, use 'blixard attach %[1]s'", vm.GetName())}
 	}
-	endVM(s, vm, abandoned || notStarted && vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER)
+	policy := vm.GetEffectiveSpec().GetRestartPolicy()
+	mayRestart := policy != blixardv1.RestartPolicy_RESTART_POLICY_NEVER && (err != nil || policy != blixardv1.RestartPolicy_RESTART_POLICY_ON_FAILURE)
+	if stop := abandoned || notStarted && mayRestart; stop || !mayRestart {
+		endVM(s, vm, stop)
+	}
 	return err
 }
 
@@ -344,8 +348,6 @@ func finishVM(ctx context.Context, s *session.Session, vm *blixardv1.VM, stop bo
 		if _, err := s.API.VM.StopVM(ctx, &blixardv1.StopVMRequest{Name: vm.GetName(), Uid: vm.GetUid()}); err != nil {
 			return err
 		}
-	} else if vm.GetEffectiveSpec().GetRestartPolicy() != blixardv1.RestartPolicy_RESTART_POLICY_NEVER {
-		return nil
 	}
 	condition := session.VMStopped
 	if vm.GetSpec().GetDeleteAfterEnd() {

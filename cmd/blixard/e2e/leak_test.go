@@ -58,6 +58,8 @@ func TestNothingIsLeft(t *testing.T) {
 	// Warm up first, so that the baseline includes resources that are created only once.
 	l.runLifecycle("warm", rand.New(rand.NewPCG(seed, 0)), false)
 	if l.qemu {
+		// The first VM on a routed network starts the router of each host.
+		c.Must("vm", "create", "routed", "--kernel", "kernel", "--initrd", "guest", "--memory", "128", "--stop-grace", "500ms", "--network", "default")
 		l.runLifecycle("warmer", rand.New(rand.NewPCG(seed, 1)), true)
 	}
 	l.deleteAll()

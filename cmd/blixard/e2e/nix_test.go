@@ -257,9 +257,7 @@ func TestUserFlakeBuildsUpdatesAndFailsOver(t *testing.T) {
 	writeUserFlake(t, flake, "three'")
 	r = c.Fails(failure.ExitError, []string{"VM web continues with spec generation 2, because generation 3 could not be built", "vm logs --build web", "vm rollback web"},
 		"vm", "update", "web", "--flake", flake+"#web", "--restart")
-	if out := c.Must("vm", "logs", "--build", "web"); !strings.Contains(out, "failed: ") {
-		t.Errorf("the log of a build that failed: %q", out)
-	}
+	c.AwaitOutput("failed: ", "vm", "logs", "--build", "web") // the host may have begun the next try
 	if out := c.Must("vm", "get", "web"); !strings.Contains(out, "Running") || !strings.Contains(out, "Spec generation 3 could not be built; the VM runs with generation 2") {
 		t.Errorf("get: %s", out)
 	}

@@ -10,17 +10,17 @@ import (
 
 // admitStart gives a deallocated VM its ports, volumes, vCPUs and memory again, or returns a refusal. Each
 // operation that lets a VM run again must call it. The caller stores the modified vm, and adds its placement to the host.
-func admitStart(tx *tx, vm *logv1.VM) *logv1.Response {
+func admitStart(s *State, vm *logv1.VM, caller *logv1.Credential) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
 	if !vm.Deallocated {
 		return nil
 	}
 	vm.Deallocated = false
-	if resp := tx.attachInterfaces(vm, tx.cmd.Credential); resp != nil {
+	if resp := s.attachInterfaces(vm, caller); resp != nil {
 		return resp
 	}
 	for _, h := range vm.Volumes {
-		if by := blockingUser(tx.State, h.Uid, vm, h.ReadOnly); by != "" {
+		if by := blockingUser(s, h.Uid, vm, h.ReadOnly); by != "" {
 			return refuse(code, text.VolumeWritten, by, h.Volume)
 		}
 	}
@@ -28,11 +28,11 @@ func admitStart(tx *tx, vm *logv1.VM) *logv1.Response {
 	if p == nil {
 		return nil
 	}
-	h, need, stored := scheduleHost(tx.Node(p.NodeId), tx.vcpuOvercommit()), tx.vmNeed(vm), tx.vmNeed(tx.VM(vm.Name))
+	h, need, stored := scheduleHost(s.Node(p.NodeId), s.vcpuOvercommit()), s.vmNeed(vm), s.vmNeed(s.VM(vm.Name))
 	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
-	need.DiskMiB = max(tx.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
-	tx.fillTakenPorts(h, need, vm.Uid)
-	if why := reserve.Shortage(h, need, tx.placedOn(p.NodeId)); why != nil {
+	need.DiskMiB = max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
+	s.fillTakenPorts(h, need, vm.Uid)
+	if why := reserve.Shortage(h, need, s.placedOn(p.NodeId)); why != nil {
 		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
 	}
 	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, hostPorts(vm.Spec)

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -146,6 +147,9 @@ func TestVolumeOfStoppedVMCanBeUsedButNotDeletedOrMoved(t *testing.T) {
 	s.stopVM("db")
 	s.runVM("job", specWithVolumes("store"))
 	s.refuse(startOp("db"), codePrecondition, text.VolumeWritten, text.TheVM.With("job"), "store")
+	if e, _ := s.Explain("db"); !strings.HasSuffix(e.Summary, "a start would be refused now: the VM job uses the volume store") {
+		t.Error(e.Summary)
+	}
 	s.refuse(&logv1.MigrateVMOp{Name: "job"}, codePrecondition, text.CannotMove,
 		"job", " live", text.VolumeShared.With(text.TheVM.With("db"), "store"), text.OnlyOwnVolumesMove.With())
 

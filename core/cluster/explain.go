@@ -58,6 +58,9 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 	})
 	survival := copySite(s).Describe(vm, HostLossRisk(s, vm))
 	out.Summary = text.Sentence(s.explainPlacement(vm, fits, hosts) + survival + ipam.DescribeConflicts(out.Vm.PortConflicts))
+	if refusal := admitStart(s, copyVM(vm), nil); refusal != nil && !vm.Deleting {
+		out.Summary += "; " + text.Sentence(text.StartWouldFail.With(refusal.Error.Message))
+	}
 	return out, nil
 }
 

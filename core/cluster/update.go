@@ -213,7 +213,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 		return resp
 	}
 	if vm.Run && !HasFinished(vm) { // the new policy may restart a VM that has finished
-		if resp := admitStart(tx, vm); resp != nil {
+		if resp := admitStart(tx.State, vm, tx.cmd.Credential); resp != nil {
 			return resp
 		}
 	}

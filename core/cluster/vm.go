@@ -208,7 +208,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	}
 	vm = copyVM(vm)
 	if op.Run {
-		if resp := admitStart(tx, vm); resp != nil {
+		if resp := admitStart(tx.State, vm, tx.cmd.Credential); resp != nil {
 			return resp
 		}
 		if resp := tx.renewDisks(vm, op.NewDisks); resp != nil {

@@ -440,7 +440,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 		return refuse(no, text.SnapshotOfOtherSpec, vm.Name, vm.SpecGeneration, p.Name, p.SpecGeneration)
 	}
 	vm = copyVM(vm)
-	if resp := admitStart(tx, vm); resp != nil {
+	if resp := admitStart(tx.State, vm, tx.cmd.Credential); resp != nil {
 		return resp
 	}
 	vm.Run = true

@@ -262,6 +262,7 @@ var (
 	StoppedBeforePlaced   = define("StoppedBeforePlaced", "stopped by a user before it had a host", "")
 	StoppedForDisks       = define("StoppedForDisks", "the VM waits for its disks, and then starts by itself; see 'blixard vm explain %[1]s'", "")
 	StoppedMeanwhile      = define("StoppedMeanwhile", "the VM has been stopped, and gets a host when it is started", "")
+	StartWouldFail        = define("StartWouldFail", "a start would be refused now: %[1]s", "")
 	StoppedUnplaced       = define("StoppedUnplaced", "the VM is stopped and has no host", "")
 	StoppedUntilRestore   = define("StoppedUntilRestore", "this host is drained, and the VM stays stopped there until 'blixard node restore %[1]s'", "")
 	StoppingOn            = define("StoppingOn", "the VM is being stopped on %[1]s", "")

@@ -180,7 +180,7 @@ func TestKernelOfServerIsStoredIfNewerAndBootable(t *testing.T) {
 		}
 	}
 	c := upForImages(t, 1, func(o *options) { o.change = func(_ int, n *Node) { n.Env = append(n.Env, "BLIXARD_CACHE="+cache) } })
-	c.Fails(failure.ExitConflict, []string{"has no kernel", "install the package"}, "image", "pull", image)
+	c.Fails(failure.ExitConflict, []string{"has no kernel", "apt install linux-image"}, "image", "pull", image)
 	install("6.8", notKernel)
 	c.Fails(failure.ExitConflict, []string{"6.8 failed its test"}, "image", "pull", image)
 	install("6.9", kernel)

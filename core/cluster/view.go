@@ -152,8 +152,8 @@ func (s *State) placedOn(node uint64) (list []*logv1.VM) {
 	return list
 }
 
-// PlacedAs reports whether a host has the right to run a VM as that incarnation.
+// PlacedAs reports whether a host has the right to run a VM as that incarnation. A deallocated VM may not run.
 func (s *State) PlacedAs(node uint64, uid string, i *logv1.Incarnation) bool {
-	p := s.VMByUID(uid).GetPlacement()
-	return p != nil && p.NodeId == node && sameIncarnation(p.Incarnation, i)
+	vm := s.VMByUID(uid)
+	return vm.GetPlacement().GetNodeId() == node && sameIncarnation(vm.Placement.Incarnation, i) && !vm.Deallocated
 }

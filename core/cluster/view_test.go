@@ -59,3 +59,11 @@ func TestVMsAreListedByNameAndByHost(t *testing.T) {
 		s.PlacedAs(s.ant, web.Uid, own), s.PlacedAs(s.bee, web.Uid, own), s.PlacedAs(s.ant, web2.Uid, own), s.PlacedAs(s.ant, "3-4", own),
 	}, true, false, false, false)
 }
+
+// Seed 926002 of the profile copies: a restored cluster settled while a VM ran that was stopped in its backup.
+func TestHostHasNoRightToRunDeallocatedVM(t *testing.T) {
+	s := webScene(t, statefulSpec())
+	s.stopVM("web")
+	web := s.VM("web")
+	wantValues(t, []bool{web.Deallocated, s.PlacedAs(web.Placement.NodeId, web.Uid, web.Placement.Incarnation)}, true, false)
+}

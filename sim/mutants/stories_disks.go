@@ -300,6 +300,22 @@ func rebootAfterBackup(s *sim.Story) {
 	s.Wait(5 * time.Minute)
 }
 
+// A VM is stopped in the backup, and its guest runs through the restore.
+func startAfterBackup(s *sim.Story) {
+	s.MustDo(client.Cordon, "n1", nil)
+	s.MustDo(client.Create, "a", sim.WaitVM())
+	s.AwaitRunning("a")
+	s.MustDo(client.Stop, "a", nil)
+	s.Until("it is deallocated", time.Minute, func() bool { return s.View().VM("a").Deallocated })
+	s.RestoreAfter(func() {
+		s.MustDo(client.Start, "a", nil)
+		s.AwaitRunning("a")
+	})
+	s.Wait(5 * time.Second)
+	s.Clients.ConfirmOldHostsOff()
+	s.Wait(2 * time.Minute)
+}
+
 var shortestLeases = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 20_000, MaxVmLeaseMs: 15_000}}
 
 var shortLongLease = sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000}}

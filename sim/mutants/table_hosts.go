@@ -180,6 +180,10 @@ var hostBugs = []Mutant{
 		Caught: []string{tooLong}, Story: rebootAfterBackup, Config: shortLongLease,
 	},
 	{
+		Name: "StoppedInBackupRunsOn", What: "a restored cluster settles while a VM runs that its backup has deallocated",
+		Caught: []string{releasedEarly}, Story: startAfterBackup, Config: sim.Config{Servers: 1, Hosts: 1},
+	},
+	{
 		Name: "SettledTooSoon", What: "the wait after a restore ends with the first leader's short window",
 		Caught: []string{twoCopies, placed}, Story: ownLeaseAfterBackup, Config: shortLongLease,
 	},

@@ -259,7 +259,7 @@ func (ck *capacityChecker) checkReservations(w *env, v *cluster.State) {
 		if p == nil {
 			continue
 		}
-		if need := plainDiskMiB(vm.Spec); p.DiskMib < need && !(vm.Deallocated && vm.WrittenSpec.GetContainer() != nil) {
+		if need := plainDiskMiB(vm.Spec); p.DiskMib < need && !(vm.Deallocated && vm.Spec.GetImage().GetProgram() != nil) {
 			w.FailRun("what is accounted is what was asked", "VM %s has disks of %d MiB, accounted are %d", vm.Name, need, p.DiskMib)
 		}
 		if vm.Deallocated {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os/signal"
+	"strings"
 
 	"github.com/alecthomas/kong"
 
@@ -58,6 +59,10 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	t.Format, t.Yes = output.Format(root.Output), root.Yes
 	if _, writesDir := k.Selected().Target.Addr().Interface().(dirWriter); !writesDir && !t.Format.IsValid() {
+		if f := explainFlag(k.Selected(), "-o"); f != nil && strings.Contains(root.Output, "=") {
+			f.What = "-o " + root.Output + " is not supported"
+			return t.PrintError(f, "")
+		}
 		return t.PrintError(failure.Usagef("--output must be one of table, wide, json, yaml, name, not %q", root.Output), "")
 	}
 	if t.Format == output.FormatTable && k.Selected().Tag.Has("names") {
@@ -72,7 +77,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		}
 		return failure.ExitInterrupted
 	}
-	return printError(t, k.Selected(), adviseStale(k.Selected(), err), root.RequestID)
+	return printError(t, k.Selected(), adviseForce(k.Selected(), adviseStale(k.Selected(), err)), root.RequestID)
 }
 
 // Grammar returns the tree of all commands and flags.

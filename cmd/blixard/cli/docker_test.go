@@ -2,10 +2,12 @@ package cli
 
 import (
 	"bytes"
+	"os/exec"
 	"strings"
 	"testing"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func TestShortHelpHasCommonCommands(t *testing.T) {
@@ -66,4 +68,84 @@ func TestOnlyUnnamedVolumesAreDeletedWithoutQuestion(t *testing.T) {
 	c.want("volume ls -q", `\A(c-.*\n){2}(named-.\n){3}\z`)
 	c.want("volume prune --all -f")
 	c.want("volume ls -q", `\A(c-.*\n){2}named-c\n\z`)
+}
+
+func TestRefusalsNameWhatWorks(t *testing.T) {
+	for line, want := range map[string]string{
+		"system prune -af":               "'blixard container prune'",
+		"run --restart on-failure:x bb":  `"x" is not a number`,
+		"run --restart always:2 bb":      "only on-failure",
+		"run -m 536870912 bb":            "512m",
+		"volume create -o size=1g v":     "--size 1g",
+		"volume create --opt size=1g v":  "--size 1g",
+		"volume create --driver local v": "one kind of volume",
+	} {
+		var out bytes.Buffer
+		if code := Run(t.Context(), strings.Fields(line), nil, &out, &out); code == 0 || !strings.Contains(out.String(), want) {
+			t.Errorf("%s: exit code %d, want %s in: %s", line, code, want, &out)
+		}
+	}
+}
+
+func TestBuildScriptPrintsUsage(t *testing.T) {
+	if out, err := exec.Command("../../../scripts/build", "--help").Output(); err != nil || !strings.HasPrefix(string(out), "scripts/build [DIR]") {
+		t.Errorf("got %q, %v", out, err)
+	}
+}
+
+func TestCreateVolumeAcceptsExistingOne(t *testing.T) {
+	c := newCopyCluster(t, 2)
+	c.want("volume create v1 --size 16 --host n1 --label a=b --label rule=(x)", `\Av1\n\z`)
+	c.want("volume create v1", `\Av1\n\z`)
+	c.want("volume create v1 --size 16 --host n1 --copies 1 --format raw", `\Av1\n\z`)
+	c.want("volume create v1 --label a=c", "keeps its labels")
+	for flag, value := range map[string]string{"--size": "32", "--host": "n2", "--copies": "2", "--format": "qcow2"} {
+		c.match(c.run(failure.ExitConflict, &trigger{}, "volume create v1 "+flag+" "+value), flag+" differs")
+	}
+	c.want("volume inspect " + c.want("volume create", `\Avolume-\w{12}\n\z`))
+	c.want("volume ls -q -f label=a=b -f label=rule=(x)", `\Av1\n\z`)
+	c.match(c.run(failure.ExitError, &trigger{}, "volume prune -a"), "-f skips")
+}
+
+// reportNetwork lets the first host offer ports, except port 18080 of some VMs.
+func (c *copyCluster) reportNetwork(vms ...string) {
+	c.Lock()
+	defer c.Unlock()
+	n, network := c.State.Node(c.nodes[0].ID), &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOTLESS}
+	for _, name := range vms {
+		network.PortConflicts = append(network.PortConflicts, &logv1.PortConflict{VmUid: c.State.VM(name).Uid, Port: 18080, Program: "python3"})
+	}
+	c.Apply(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{
+		NodeId: n.Id, BootId: n.Host.BootId, Epoch: n.Host.Epoch, Network: network}}})
+}
+
+func TestStoppedVMIsExplained(t *testing.T) {
+	c := newCopyCluster(t, 1)
+	c.addImage()
+	c.reportNetwork()
+	c.want("create --name db --size 64m -p 18080:80 -v data:/data postgres:17")
+	c.want("run -d --name other --size 64m -v data:/data postgres:17")
+	c.want("volume ls", `db \(stopped\)`, `other`, `!other \(stopped\)`)
+	for _, verb := range []string{"start", "restart"} {
+		c.match(c.run(failure.ExitError, &trigger{}, verb+" db"), "can't "+verb+" db: ", "other uses the volume data")
+	}
+	c.match(c.run(failure.ExitConflict, &trigger{}, "vm backup db "+t.TempDir()+"/f"), "the VM other is running.* the volume data", "'blixard stop other'")
+	c.match(c.run(failure.ExitError, &trigger{}, "cp db:/etc -"), "'blixard start db'", "--volumes-from db")
+	c.match(c.run(failure.ExitNotRun, &trigger{}, "create --health-interval 2s postgres:17"), "--health-cmd")
+	c.want("container prune -f --filter until=2000-01-01", `\A\z`)
+	c.match(c.run(failure.ExitError, &trigger{}, "container prune --filter until=soon"), "want a time")
+	c.match(c.run(failure.ExitError, &trigger{}, "container prune --filter until=2999-01-01"), `\Adb\n`, "-f skips")
+}
+
+func TestStartExplainsPortsThatAreTaken(t *testing.T) {
+	c := newCopyCluster(t, 1)
+	c.addImage()
+	for _, name := range []string{"db", "rival"} {
+		c.want("create --name " + name + " --size 64m -p 18080:80 postgres:17")
+	}
+	c.reportNetwork("db")
+	for _, verb := range []string{"start", "restart"} {
+		c.want(verb+" db", `\AWarning: the host n1 does not offer port 18080/tcp, because python3 uses it there.\ndb\n\z`)
+	}
+	c.match(c.run(failure.ExitError, &trigger{}, "start rival"), "can't start rival: port 18080", "'blixard vm update rival -p HOST:GUEST'")
 }

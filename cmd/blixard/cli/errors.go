@@ -64,15 +64,32 @@ func adviseStale(command *kong.Node, err error) error {
 	return &f
 }
 
+// adviseForce recommends -f for the question of a command that has this flag of Docker.
+func adviseForce(command *kong.Node, err error) error {
+	f, ok := errors.AsType[*failure.Failure](err)
+	if ok && f.Next == output.SkipQuestion && command.Name == "prune" && slices.ContainsFunc(command.Flags, func(f *kong.Flag) bool { return f.Short == 'f' }) {
+		f.Next = "-f skips the question"
+	}
+	return err
+}
+
+// explainFlag returns why a command lacks a flag of Docker, or nil.
+func explainFlag(command *kong.Node, flag string) *failure.Failure {
+	if command.Parent != nil && command.Parent.Name == "volume" {
+		return docker.ExplainFlag("volume "+command.Name, flag)
+	}
+	return docker.ExplainFlag(command.Name, flag)
+}
+
 // usageError converts a parse error of kong to a failure, with a pointer to --help instead of the
 // full usage.
 func usageError(args []string, command *kong.Node, err error) *failure.Failure {
 	if m := unknownFlag.FindStringSubmatch(err.Error()); m != nil && command != nil {
-		if f := docker.ExplainFlag(command.Name, m[1]); f != nil {
+		if f := explainFlag(command, m[1]); f != nil {
 			return f
 		}
 	}
-	if f := docker.ExplainCommand(args[0]); f != nil {
+	if f := docker.ExplainCommand(args); f != nil {
 		return f
 	}
 	f := failure.Usagef("%s", err.Error())

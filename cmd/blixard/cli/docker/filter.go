@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/vmspec"
@@ -106,10 +107,23 @@ var VMFilters = Matchers[*blixardv1.VM]{
 	},
 }
 
+// PruneFilters returns the filters of 'blixard container prune'.
+func PruneFilters() Matchers[*blixardv1.VM] {
+	filters := maps.Clone(VMFilters)
+	filters["until"] = func(v *blixardv1.VM, value string) (bool, error) {
+		var until time.Time
+		if value == "" || ParseTime(&until, "", value) != nil {
+			return false, errors.New("want a time such as 2026-01-02T13:23:37Z, or a duration such as 1h")
+		}
+		return v.GetCreateTime().AsTime().Before(until), nil
+	}
+	return filters
+}
+
 // VolumeFilters are the filters of 'blixard volume list'.
 var VolumeFilters = Matchers[*blixardv1.Volume]{
 	"name":  func(v *blixardv1.Volume, value string) (bool, error) { return regexp.MatchString(value, v.GetName()) },
-	"label": func(v *blixardv1.Volume, value string) (bool, error) { return hasLabel(v.GetLabels(), value), nil },
+	"label": func(v *blixardv1.Volume, value string) (bool, error) { return hasLabel(labelsOf(v), value), nil },
 	"dangling": func(v *blixardv1.Volume, value string) (bool, error) {
 		return equalsBool(len(v.GetStatus().GetUsers()) == 0, value)
 	},

@@ -1,7 +1,6 @@
 package docker
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 )
 
@@ -42,6 +42,7 @@ type state struct {
 	Status                                 string
 	Running, Paused, Restarting, OOMKilled bool
 	ExitCode                               int32
+	StartedAt, FinishedAt                  time.Time
 	Health                                 *health `json:",omitempty"`
 }
 
@@ -85,10 +86,7 @@ func InspectVM(s *session.Session, name string) (any, error) {
 
 func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container {
 	st, spec, status := vm.Status, vm.EffectiveSpec, State(vm)
-	c := container{ID: vm.Name, Name: "/" + vm.Name, Created: vm.CreateTime.AsTime(), Image: ImageID(vm), Mounts: mountsOf(vm), RestartCount: st.FailureCount}
-	if st.ExitCode != nil && c.RestartCount > 0 { // the last failure has not led to a restart
-		c.RestartCount--
-	}
+	c := container{ID: vm.Name, Name: "/" + vm.Name, Created: vm.CreateTime.AsTime(), Image: ImageID(vm), Mounts: mountsOf(vm), RestartCount: restartCount(vm)}
 	if argv := Command(vm); len(argv) > 0 {
 		c.Path, c.Args = argv[0], argv[1:]
 	}
@@ -96,11 +94,18 @@ func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container 
 		Status: status, Running: status == "running" || status == "paused" || status == "restarting", Paused: status == "paused",
 		Restarting: status == "restarting", OOMKilled: st.Reason == "OutOfMemory" || st.Reason == "OOMKilled", ExitCode: st.GetExitCode(),
 	}
+	switch {
+	case st.ChangeTime == nil:
+	case st.ExitCode != nil:
+		c.State.FinishedAt = st.ChangeTime.AsTime()
+	case st.Phase == blixardv1.VMPhase_VM_PHASE_RUNNING:
+		c.State.StartedAt = st.ChangeTime.AsTime()
+	}
 	if h := healthOf(vm); h != "" {
 		c.State.Health = &health{h}
 	}
 	c.Config = vmConfig(vm, image)
-	c.HostConfig = hostConfig{AutoRemove: spec.DeleteAfterEnd, Memory: cmp.Or(vm.Spec.MemoryBytes, spec.MemoryBytes), NanoCpus: uint64(spec.Vcpus) * 1e9}
+	c.HostConfig = hostConfig{AutoRemove: spec.DeleteAfterEnd, Memory: vmview.SpecMemory(vm), NanoCpus: uint64(spec.Vcpus) * 1e9}
 	c.HostConfig.CpuShares, c.HostConfig.PidsLimit = spec.CpuShares, spec.GetBoot().GetProgram().GetGuest().GetPidsLimit()
 	policies := strings.NewReplacer("never", "no", "always", "unless-stopped") // a stopped VM stays stopped
 	c.HostConfig.RestartPolicy.Name = policies.Replace(output.KebabCase(spec.RestartPolicy.String(), "RESTART_POLICY_"))
@@ -119,6 +124,18 @@ func newContainer(vm *blixardv1.VM, image *blixardv1.ContainerConfig) container 
 		n.Networks[i.Network] = n.endpoint
 	}
 	return c
+}
+
+// restartCount returns how often the restart policy has restarted a VM in a row.
+func restartCount(vm *blixardv1.VM) uint32 {
+	st, spec := vm.Status, vm.EffectiveSpec
+	switch {
+	case HasEnded(vm) && spec.MaxRestarts > 0 && st.LastFailure != nil && st.LastFailure.Start == st.StartCount:
+		return min(spec.MaxRestarts, st.StartCount-1) // the host resets its count after a long run, and for a stop
+	case st.ExitCode != nil && st.FailureCount > 0: // the last failure has not led to a restart
+		return st.FailureCount - 1
+	}
+	return st.FailureCount
 }
 
 func vmConfig(vm *blixardv1.VM, image *blixardv1.ContainerConfig) config {
@@ -188,7 +205,7 @@ func InspectVolume(s *session.Session, name string) (any, error) {
 		Name, Driver, Scope string
 		CreatedAt           time.Time
 		Labels              map[string]string
-	}{v.Name, "local", "global", v.CreateTime.AsTime(), v.Labels}, nil
+	}{v.Name, "local", "global", v.CreateTime.AsTime(), labelsOf(v)}, nil
 }
 
 // ImageRow has the fields of 'blixard images --format'.

@@ -40,6 +40,10 @@ var refusedFlags = map[string][]refusal{
 		{"disable-content-trust", "Blixard does not verify the signatures of images", "name the image by its digest"},
 		fixedKeys,
 	},
+	"volume create": {
+		{"d driver", "Blixard has one kind of volume, which is a disk", "remove the flag; --size sets the size, and --copies the number of hosts"},
+		{"o opt", "a volume is a disk, and has no driver that takes options", "use --size for the size, as in --size 1g"},
+	},
 	"exec":    {fixedKeys},
 	"attach":  {fixedKeys},
 	"start":   {fixedKeys, {"checkpoint checkpoint-dir", "Blixard saves whole VMs as snapshots", "use 'blixard snapshot restore'"}},
@@ -76,8 +80,12 @@ func ExplainFlag(command, flag string) *failure.Failure {
 }
 
 // ExplainCommand returns why Blixard lacks a command of Docker, or nil if Docker has no such command.
-func ExplainCommand(command string) *failure.Failure {
-	return explain(refusedCommands, command, fmt.Sprintf("there is no command %q", command))
+func ExplainCommand(args []string) *failure.Failure {
+	if len(args) > 1 && args[0] == "system" && args[1] == "prune" {
+		return &failure.Failure{Code: failure.ExitUsage, What: `there is no command "system prune"`, Why: "each kind of resource has its own command",
+			Next: "use 'blixard container prune', 'blixard image prune' and 'blixard volume prune'"}
+	}
+	return explain(refusedCommands, args[0], fmt.Sprintf("there is no command %q", args[0]))
 }
 
 func explain(refusals []refusal, name, what string) *failure.Failure {

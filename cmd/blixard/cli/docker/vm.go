@@ -3,7 +3,6 @@ package docker
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -49,6 +48,8 @@ func State(vm *blixardv1.VM) string {
 // Status returns the column STATUS of 'blixard ps'.
 func Status(vm *blixardv1.VM) string {
 	switch st, phase := vm.GetStatus(), vmview.Phase(vm); {
+	case HasEnded(vm) && st.ExitCode != nil && st.Finished && st.ChangeTime != nil: // any report of the host changes the time of other VMs
+		return fmt.Sprintf("Exited (%d) %s ago", st.GetExitCode(), output.Age(st.ChangeTime))
 	case HasEnded(vm) && st.ExitCode != nil:
 		return fmt.Sprintf("Exited (%d)", st.GetExitCode())
 	case st.GetReason() == "Created":
@@ -64,16 +65,12 @@ func Status(vm *blixardv1.VM) string {
 	}
 }
 
+// healthOf returns Docker's word for the health of a VM, or "" without a check.
 func healthOf(vm *blixardv1.VM) string {
+	if vm.GetStatus().GetHealth() == blixardv1.HealthState_HEALTH_STATE_UNSPECIFIED {
+		return ""
+	}
 	return strings.Replace(output.KebabCase(vm.GetStatus().GetHealth().String(), "HEALTH_STATE_"), "unknown", "starting", 1)
-}
-
-// labelsOf returns the labels of Docker. Those with values that labels can't have are annotations.
-func labelsOf(vm *blixardv1.VM) map[string]string {
-	labels := map[string]string{}
-	maps.Copy(labels, vm.GetAnnotations())
-	maps.Copy(labels, vm.GetLabels())
-	return labels
 }
 
 func networksOf(vm *blixardv1.VM) (names []string) {
@@ -153,7 +150,7 @@ func mountsOf(vm *blixardv1.VM) []mount {
 	}
 	for _, path := range vm.GetEffectiveSpec().GetBoot().GetProgram().GetFilePaths() {
 		if !slices.ContainsFunc(mounts, func(m mount) bool { return m.Destination == path }) {
-			mounts = append(mounts, mount{Type: "bind", Destination: path})
+			mounts = append(mounts, mount{Type: "bind", Source: Sources(vm.Annotations)[path], Destination: path})
 		}
 	}
 	return mounts

@@ -35,6 +35,9 @@ func (t *Terminal) IsInteractive() bool { return IsTerminal(t.Err) && IsTerminal
 // CanConfirm reports whether Confirm gets a real answer, from -y or from the user.
 func (t *Terminal) CanConfirm() bool { return t.Yes || t.IsInteractive() }
 
+// SkipQuestion is the advice after a question that was not answered with yes.
+const SkipQuestion = "-y skips the question"
+
 // Confirm prompts the user, and returns an error unless the answer is yes. With -y or without a
 // terminal, it returns nil.
 func (t *Terminal) Confirm(what string) error {
@@ -49,7 +52,7 @@ func (t *Terminal) Confirm(what string) error {
 	if a := strings.ToLower(strings.TrimSpace(line)); a == "y" || a == "yes" {
 		return nil
 	}
-	return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Next: "-y skips the question"}
+	return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Next: SkipQuestion}
 }
 
 // RequireConsent lists some names and asks a question about them. Unlike Confirm, it fails if the user can't answer.
@@ -59,7 +62,7 @@ func (t *Terminal) RequireConsent(question string, names []string) error {
 	}
 	fmt.Fprintln(t.Err, strings.Join(names, "\n"))
 	if !t.IsInteractive() {
-		return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Why: "a question requires a terminal", Next: "-y skips the question"}
+		return &failure.Failure{Code: failure.ExitError, What: "nothing was changed", Why: "a question requires a terminal", Next: SkipQuestion}
 	}
 	return t.Confirm(question)
 }

@@ -3,6 +3,9 @@ package storage
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,7 +24,7 @@ import (
 
 // VolumeCmd is 'blixard volume'.
 type VolumeCmd struct {
-	Create  volumeCreateCmd  `cmd:"" names:"" help:"Create a volume."`
+	Create  volumeCreateCmd  `cmd:"" names:"" help:"Create a volume, unless it exists."`
 	Get     volumeGetCmd     `cmd:"" help:"Show a volume, its copies, and the VMs that use it."`
 	List    volumeListCmd    `cmd:"" aliases:"ls" help:"List volumes, including unknown volumes found on hosts."`
 	Grow    volumeGrowCmd    `cmd:"" help:"Enlarge a volume. A running VM sees the new size at its next start."`
@@ -34,11 +37,12 @@ type VolumeCmd struct {
 }
 
 type volumeCreateCmd struct {
-	Name   string         `arg:"" help:"Name of the volume."`
+	Name   string         `arg:"" optional:"" help:"Name of the volume (default: a random one)."`
 	Size   *specfile.Size `placeholder:"SIZE" help:"Size, such as 10GiB (default: that of the volumes of 'blixard run')."`
 	Format string         `placeholder:"FORMAT" help:"Disk format: raw or qcow2 (default raw)."`
 	Host   string         `placeholder:"NODE" help:"Host that stores the volume (default: the host of its first VM)." predictor:"node"`
 	Copies *uint32        `placeholder:"N" help:"Number of hosts that keep the volume, 1 to 3 (default 1)."`
+	Label  []string       `sep:"none" placeholder:"KEY[=VALUE]" help:"Label of the volume. Repeatable."`
 }
 
 func (c *volumeCreateCmd) Run(s *session.Session) error {
@@ -47,13 +51,45 @@ func (c *volumeCreateCmd) Run(s *session.Session) error {
 	if err := cmp.Or(draft.EnumFlag(&spec.Format, "--format", c.Format), draft.CopiesFlag(&spec.Copies, "--copies", c.Copies)); err != nil {
 		return err
 	}
+	request := &blixardv1.CreateVolumeRequest{Name: cmp.Or(c.Name, fmt.Sprintf("volume-%012x", rand.Uint64()>>16)), Spec: spec, Node: c.Host}
+	request.Labels, request.Annotations = docker.ParseLabels(c.Label)
 	return s.RunChange(func(id string) error {
-		r, err := s.API.Volume.CreateVolume(s.Context(), &blixardv1.CreateVolumeRequest{RequestId: id, Name: c.Name, Spec: spec, Node: c.Host})
+		request.RequestId = id
+		r, err := s.API.Volume.CreateVolume(s.Context(), request)
+		if connect.CodeOf(err) == connect.CodeAlreadyExists && c.Name != "" {
+			old, _ := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: c.Name})
+			if old != nil && old.GetStatus().GetPhase() != blixardv1.VolumePhase_VOLUME_PHASE_DELETING {
+				return c.showExisting(s, request, old)
+			}
+		}
 		if err != nil {
 			return err
 		}
 		return awaitCopiesAndShow(s, "create", r)
 	})
+}
+
+// showExisting prints a volume that has the requested name, or returns an error if it differs from a flag.
+func (c *volumeCreateCmd) showExisting(s *session.Session, want *blixardv1.CreateVolumeRequest, old *blixardv1.Volume) error {
+	refuse := func(why, next string) error {
+		return &failure.Failure{Code: failure.ExitConflict, What: "the volume " + c.Name + " already exists", Why: why, Next: next}
+	}
+	const rename = "choose another name, or remove the flag"
+	format, copies := cmp.Or(old.Spec.GetFormat(), blixardv1.VolumeFormat_VOLUME_FORMAT_RAW), cmp.Or(old.Spec.GetCopies(), 1)
+	switch size, host := old.Spec.GetSizeBytes(), old.Status.GetNode(); {
+	case c.Size != nil && want.Spec.SizeBytes != size:
+		return refuse("--size differs from its size, "+output.Size(size), rename+"; 'blixard volume grow "+c.Name+" --size SIZE' enlarges it")
+	case c.Copies != nil && *c.Copies != copies:
+		return refuse(fmt.Sprint("--copies differs from its copies, ", copies), fmt.Sprintf("blixard volume update %s --copies %d", c.Name, *c.Copies))
+	case c.Format != "" && want.Spec.Format != format:
+		return refuse("--format differs from its format, "+output.KebabCase(format.String(), "VOLUME_FORMAT_"), rename)
+	case c.Host != "" && c.Host != host:
+		return refuse("--host differs from its host, "+cmp.Or(host, "which is not chosen yet"), rename)
+	}
+	if len(c.Label) > 0 && !(maps.Equal(want.Labels, old.Labels) && maps.Equal(want.Annotations, old.Annotations)) {
+		fmt.Fprintf(s.Err, "Warning: the volume %s already exists, and keeps its labels.\n", c.Name)
+	}
+	return showVolume(s, old)
 }
 
 type volumeUpdateCmd struct {
@@ -204,7 +240,17 @@ func (c *volumeListCmd) Run(s *session.Session) error {
 	if c.Quiet {
 		s.Format = output.FormatName
 	}
-	tab := volumeTable(all.GetVolumes()...)
+	stopped := map[string]bool{}
+	if s.Format.IsTable() && slices.ContainsFunc(all.Volumes, func(v *blixardv1.Volume) bool { return len(v.GetStatus().GetUsers()) > 0 }) {
+		vms, err := s.ListVMs(nil, c.Stale)
+		if err != nil {
+			return err
+		}
+		for _, vm := range vms.Vms {
+			stopped[vm.Name] = docker.HasEnded(vm)
+		}
+	}
+	tab := volumeTable(stopped, all.GetVolumes()...)
 	for _, v := range all.GetUnknownVolumes() {
 		tab.Notes = append(tab.Notes, fmt.Sprintf("%s has an unknown volume: %s, named %s, %s. 'blixard disk attach %s NAME' adds it to the cluster",
 			v.GetNode(), v.GetId(), cmp.Or(v.GetName(), "?"), output.Size(v.GetSizeBytes()), v.GetId()))
@@ -283,7 +329,7 @@ func showVolume(s *session.Session, v *blixardv1.Volume) error {
 
 // volumeDetails returns a table of one volume with notes.
 func volumeDetails(v *blixardv1.Volume) output.Table {
-	t := volumeTable(v)
+	t := volumeTable(nil, v)
 	if m := v.GetStatus().GetMessage(); m != "" {
 		t.Notes = append(t.Notes, m)
 	}
@@ -295,7 +341,8 @@ func volumeDetails(v *blixardv1.Volume) output.Table {
 	return t
 }
 
-func volumeTable(list ...*blixardv1.Volume) output.Table {
+// volumeTable returns a table of volumes, and marks the users that are stopped.
+func volumeTable(stopped map[string]bool, list ...*blixardv1.Volume) output.Table {
 	t := output.Table{Head: []string{"NAME", "SIZE", "COPIES", "USED BY", "STATE", "AGE"}, Wide: []string{"FORMAT", "UID", "MESSAGE"}}
 	for _, v := range list {
 		var users []string
@@ -303,6 +350,9 @@ func volumeTable(list ...*blixardv1.Volume) output.Table {
 			text := u.GetVm()
 			if u.GetReadOnly() {
 				text += ":ro"
+			}
+			if stopped[u.GetVm()] {
+				text += " (stopped)"
 			}
 			users = append(users, text)
 		}

@@ -97,6 +97,11 @@ func (c *backupCmd) backupDisks(s *session.Session, vm *blixardv1.VM) error {
 	if err != nil {
 		return err
 	}
+	for _, d := range header.Disks { // before the images, which may be large
+		if _, err := checkWritersOf(s, vm, d.Volume); err != nil {
+			return err
+		}
+	}
 	err = backupfile.WriteVM(s.Context(), c.File, s.Out, header, 0, func(w *backupfile.Writer) (err error) {
 		if err := backupImages(s, header, w); err != nil {
 			return err
@@ -272,11 +277,20 @@ func captureDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBac
 // readDisks copies the disks of a VM that is paused or down.
 func readDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBackupDisk, w *backupfile.Writer) (moment *blixardv1.DiskMoment, err error) {
 	for _, d := range disks {
+		paused, err := checkWritersOf(s, vm, d.GetVolume())
+		if err != nil {
+			return nil, err
+		}
+		moment = cmp.Or(moment, paused)
 		r := &blixardv1.ReadDiskRequest{Volume: d.GetVolume()}
 		if r.Volume == "" {
 			r.Vm, r.Disk = vm.GetName(), d.GetDisk()
 		}
 		if err := readDisk(s, r, w); err != nil {
+			_, started := checkWritersOf(s, vm, d.GetVolume())
+			if f, ok := errors.AsType[*failure.Failure](started); ok {
+				return nil, f
+			}
 			return nil, fmt.Errorf("disk %s: %w", d.GetDisk(), err)
 		}
 	}
@@ -284,6 +298,48 @@ func readDisks(s *session.Session, vm *blixardv1.VM, disks []*blixardv1.VMBackup
 		moment = &blixardv1.DiskMoment{Reason: "the VM was paused"}
 	}
 	return moment, checkUnchanged(s, vm)
+}
+
+// checkWritersOf returns an error if another VM is writing to a volume of vm, and a moment if that VM is paused.
+// The name is empty for a disk of the VM itself.
+func checkWritersOf(s *session.Session, vm *blixardv1.VM, name string) (moment *blixardv1.DiskMoment, _ error) {
+	if name == "" || isRunning(vm) {
+		return nil, nil
+	}
+	volume, err := s.API.Volume.GetVolume(s.Context(), &blixardv1.GetVolumeRequest{Name: name})
+	if err != nil {
+		return nil, err
+	}
+	for _, user := range volume.GetStatus().GetUsers() {
+		if user.ReadOnly || user.Vm == vm.Name {
+			continue
+		}
+		other, err := s.GetVM(user.Vm)
+		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+			return nil, err
+		}
+		paused, err := checkWriter(vm.Name, name, other)
+		if err != nil {
+			return nil, err
+		}
+		moment = cmp.Or(moment, paused)
+	}
+	return moment, nil
+}
+
+// checkWriter is checkWritersOf for one other VM, which may be nil.
+func checkWriter(vm, volume string, other *blixardv1.VM) (*blixardv1.DiskMoment, error) {
+	switch other.GetStatus().GetPhase() {
+	case blixardv1.VMPhase_VM_PHASE_PAUSED:
+		return &blixardv1.DiskMoment{Reason: fmt.Sprintf("the VM %s, which writes to the volume %s, was paused", other.Name, volume)}, nil
+	case blixardv1.VMPhase_VM_PHASE_STARTING, blixardv1.VMPhase_VM_PHASE_RUNNING, blixardv1.VMPhase_VM_PHASE_STOPPING:
+		return nil, &failure.Failure{
+			Code: failure.ExitConflict, What: fmt.Sprintf("VM %s cannot be backed up", vm),
+			Why:  fmt.Sprintf("the VM %s is running, and may write to the volume %s", other.Name, volume),
+			Next: "run 'blixard stop " + other.Name + "', and repeat the command",
+		}
+	}
+	return nil, nil
 }
 
 func backupImages(s *session.Session, h *blixardv1.VMBackup, w *backupfile.Writer) error {

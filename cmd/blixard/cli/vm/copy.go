@@ -11,6 +11,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -42,9 +43,26 @@ func (c *CopyCmd) Run(s *session.Session) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if fromVM != "" {
-		return c.copyFromVM(ctx, s, fromVM, from, to)
+		return adviseStart(s, fromVM, c.copyFromVM(ctx, s, fromVM, from, to))
 	}
-	return c.copyToVM(ctx, s, from, toVM, to)
+	return adviseStart(s, toVM, c.copyToVM(ctx, s, from, toVM, to))
+}
+
+// adviseStart explains the refusal of a copy if the VM has ended.
+func adviseStart(s *session.Session, name string, err error) error {
+	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
+		return err
+	}
+	vm, _ := s.GetVM(name)
+	if !docker.HasEnded(vm) {
+		return err
+	}
+	f := &failure.Failure{Code: failure.ExitConflict, What: "the VM " + name + " is not running",
+		Why: "only the guest reads the files of a VM", Next: "start it with 'blixard start " + name + "'"}
+	if len(vm.EffectiveSpec.GetVolumes()) > 0 {
+		f.Next += ", or use its volumes with 'blixard run --rm --volumes-from " + name + " IMAGE COMMAND'"
+	}
+	return f
 }
 
 // splitGuestPath splits VM:PATH. The VM of a local path is empty.

@@ -136,7 +136,7 @@ func (c *RmCmd) Run(s *session.Session) error {
 // PruneCmd is 'blixard container prune'.
 type PruneCmd struct {
 	Force  bool     `short:"f" help:"Do not ask."`
-	Filter []string `sep:"none" placeholder:"KEY=VALUE" help:"Only VMs that match, as in 'blixard ps'. Repeatable."`
+	Filter []string `sep:"none" placeholder:"KEY=VALUE" help:"Only VMs that match as in 'blixard ps', or are older than until=1h. Repeatable."`
 }
 
 func (c *PruneCmd) Run(s *session.Session) error {
@@ -145,7 +145,7 @@ func (c *PruneCmd) Run(s *session.Session) error {
 		return err
 	}
 	isKept := func(vm *blixardv1.VM) bool { return !docker.HasEnded(vm) || vm.Spec.GetImage() == nil }
-	ended, err := docker.VMFilters.Filter(slices.DeleteFunc(all.Vms, isKept), c.Filter)
+	ended, err := docker.PruneFilters().Filter(slices.DeleteFunc(all.Vms, isKept), c.Filter)
 	if err != nil || len(ended) == 0 {
 		return err
 	}

@@ -169,8 +169,10 @@ func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err erro
 func applyRestartPolicy(s *blixardv1.VMSpec, flag, text string) error {
 	policy, count, hasCount := strings.Cut(text, ":")
 	n, err := strconv.ParseUint(count, 10, 32)
-	if hasCount && (err != nil || policy != "on-failure") {
+	if hasCount && policy != "on-failure" {
 		return failure.Usagef("%s %s: only on-failure has a count, as in on-failure:3", flag, text)
+	} else if hasCount && err != nil {
+		return failure.Usagef("%s %s: the count %q is not a number of restarts, as in on-failure:3", flag, text, count)
 	}
 	if text != "" {
 		s.MaxRestarts = uint32(n)

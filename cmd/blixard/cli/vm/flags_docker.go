@@ -41,6 +41,9 @@ type DockerFlags struct {
 	MemoryReservation specfile.Size `hidden:"" help:"The host reserves all memory of a VM, so this is the least value of --memory."`
 }
 
+// leastDockerMemory is the smallest value of --memory that Docker accepts, in bytes.
+const leastDockerMemory = 6 << 20
+
 // translateFlags replaces the flags that are other ways to write another flag.
 func (c *RunCmd) translateFlags() error {
 	if c.StopTimeout != nil {
@@ -62,6 +65,10 @@ func (c *RunCmd) translateFlags() error {
 		if err := c.translateMount(text); err != nil {
 			return err
 		}
+	}
+	if n := max(c.Memory, c.MemoryReservation).MiB(); n >= leastDockerMemory {
+		return &failure.Failure{Code: failure.ExitUsage, What: fmt.Sprintf("%d MiB of memory are too much", n),
+			Why: "a number without a unit means MiB, and not bytes as in Docker", Next: fmt.Sprintf("write %dm for %d bytes", (n+1<<20-1)>>20, n)}
 	}
 	if c.MemorySwap != nil && *c.MemorySwap != c.Memory {
 		return &failure.Failure{Code: failure.ExitUsage, What: "--memory-swap differs from --memory",
@@ -144,17 +151,7 @@ func (c *RunCmd) applyDockerFlags(d *draft.VM) error {
 	if err != nil {
 		return err
 	}
-	d.Labels, d.Annotations = map[string]string{}, map[string]string{}
-	for _, label := range append(labels, c.Label...) {
-		key, value, _ := strings.Cut(label, "=")
-		delete(d.Labels, key)
-		delete(d.Annotations, key)
-		if vmspec.ValidateLabels("", map[string]string{key: value}) == nil {
-			d.Labels[key] = value
-		} else { // Docker allows any value
-			d.Annotations[key] = value
-		}
-	}
+	d.Labels, d.Annotations = docker.ParseLabels(append(labels, c.Label...))
 	if _, err := parsePorts(withHostPorts(c.Expose, nil)); err != nil {
 		return err
 	}
@@ -184,6 +181,10 @@ func (c *RunCmd) completeDraft(s *session.Session, d *draft.VM) error {
 	image, err := findImage(s, written, blixardv1.PullPolicy(blixardv1.PullPolicy_value["PULL_POLICY_"+strings.ToUpper(c.Pull)]))
 	if err != nil {
 		return err
+	}
+	if h := d.Spec.Health; h != nil && h.Probe == nil && image.GetSpec().GetContainer().GetHealth() == nil {
+		return &failure.Failure{Code: failure.ExitUsage, What: "the flags set the timing of a health check, but the VM has no check",
+			Why: "the image " + written.Reference + " has no HEALTHCHECK", Next: "add --health-cmd COMMAND, or remove the flags"}
 	}
 	if err := c.addVolumesOfVMs(s, d); err != nil {
 		return err

@@ -29,3 +29,12 @@ func TestAdviceFitsReasonOfHost(t *testing.T) {
 		}
 	}
 }
+
+func TestAdviceForExistingVMNamesUpdateForEachFlag(t *testing.T) {
+	for _, r := range remedies {
+		got := adviseUpdate("db", r.advice)
+		if strings.Contains(regexp.MustCompile(`'blixard (vm update db|create) [^']+'`).ReplaceAllString(got, ""), "--") {
+			t.Errorf("%s: got %q", r.reason, got)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package vm
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -17,6 +18,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -60,12 +62,35 @@ func (c *StartCmd) start(s *session.Session, requestID string, old *blixardv1.VM
 	if err == nil && awaitClient {
 		err = stopUnlessPlaced(s, vm)
 	}
-	return vm, err
+	return vm, explainRefusedStart("start", old.Name, err)
 }
+
+// explainRefusedStart adds the name of the VM to a refusal, and removes the field of its spec, which the command line lacks.
+func explainRefusedStart(what, name string, err error) error {
+	detail := client.ErrorDetail(err)
+	namesVM := slices.Contains(strings.Fields(strings.ReplaceAll(detail.GetMessage(), ":", "")), name)
+	if detail == nil || !strings.HasPrefix(detail.Field, "spec.") && (namesVM || connect.CodeOf(err) != connect.CodeFailedPrecondition) {
+		return err
+	}
+	f := *failure.AsFailure(err)
+	f.What = fmt.Sprintf("can't %s %s: %s", what, name, detail.Message)
+	if isPortRefusal(err) {
+		f.Next = otherPortAdvice.ReplaceAllString(f.Next, "$0 with 'blixard vm update "+name+" -p HOST:GUEST'")
+	}
+	return &f
+}
+
+// isPortRefusal reports whether the cluster has refused a published port of a spec.
+func isPortRefusal(err error) bool {
+	return strings.Contains(client.ErrorDetail(err).GetField(), ".ports[")
+}
+
+// otherPortAdvice is the beginning of the cluster's advice for a refused port.
+var otherPortAdvice = regexp.MustCompile(`^use (another|a higher) port`)
 
 // stopUnlessPlaced stops a started VM again if it gets no host, so that it doesn't start later unattended.
 func stopUnlessPlaced(s *session.Session, vm *blixardv1.VM) error {
-	if err := awaitHost(s, vm); err != nil {
+	if err := awaitHost(s, vm, true); err != nil {
 		_, stopErr := s.API.VM.StopVM(s.Context(), &blixardv1.StopVMRequest{Name: vm.Name, Uid: vm.Uid})
 		return cmp.Or(stopErr, err)
 	}
@@ -92,6 +117,7 @@ func (c *StartCmd) startAttached(s *session.Session) error {
 	if vm, err = s.AwaitVM("start", vm, session.VMStarted); err != nil {
 		return err
 	}
+	warnAboutNetwork(s, vm, "")
 	return runInForeground(s, vm, streams{input: c.Interactive})
 }
 
@@ -114,10 +140,28 @@ func canAwaitProgram(s *session.Session, vm *blixardv1.VM) bool {
 
 func startChange(s *session.Session, what string, vm *blixardv1.VM, several, awaitsClient bool) *session.Change {
 	change := s.NewVMChange(what, vm, several, session.VMStarted)
-	if awaitsClient {
-		change.Finish = func() error { return awaitProgram(s, vm) }
+	change.Finish = func() error {
+		if awaitsClient {
+			if err := awaitProgram(s, vm); err != nil {
+				return err
+			}
+		}
+		now, _ := s.GetVM(vm.Name) // the hosts report their ports only after the request
+		if several {
+			warnAboutNetwork(s, now, vm.Name+": ")
+		} else if !s.Format.IsTable() { // the table of one VM has these notes
+			warnAboutNetwork(s, now, "")
+		}
+		return nil
 	}
 	return change
+}
+
+// warnAboutNetwork prints the network warnings of a VM, which may be nil.
+func warnAboutNetwork(s *session.Session, vm *blixardv1.VM, prefix string) {
+	for _, note := range vmview.NetworkWarnings(vm) {
+		fmt.Fprintf(s.Err, "Warning: %s%s.\n", prefix, note)
+	}
 }
 
 // GraceFlag is the flag of the commands that shut down a guest.
@@ -176,7 +220,7 @@ func (c *RestartCmd) Run(s *session.Session) error {
 			err = stopUnlessPlaced(s, vm)
 		}
 		if err != nil {
-			return nil, err
+			return nil, explainRefusedStart("restart", name, err)
 		}
 		return startChange(s, "restart", vm, len(c.Names) > 1, await), nil
 	})

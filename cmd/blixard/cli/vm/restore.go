@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -17,6 +18,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
 
 type restoreCmd struct {
@@ -46,7 +48,23 @@ func (c *restoreCmd) Run(s *session.Session) error {
 		}
 	}
 	s.ExtendTimeout(session.BuildTimeout)
-	return s.WithClusterSession(func(id uint64) error { return c.runRestore(s, id, header, f) })
+	err = s.WithClusterSession(func(id uint64) error { return c.runRestore(s, id, header, f) })
+	return explainRefusedRestore(cmp.Or(c.Name, header.GetName()), err)
+}
+
+// explainRefusedRestore replaces the advice to use another port, because a restored VM has the ports of its backup.
+func explainRefusedRestore(name string, err error) error {
+	if !isPortRefusal(err) {
+		return err
+	}
+	f := *failure.AsFailure(err)
+	f.What = "can't restore " + name + ": " + client.ErrorDetail(err).Message
+	if rest := otherPortAdvice.ReplaceAllString(f.Next, ""); strings.HasPrefix(rest, ", or ") {
+		f.Next = fmt.Sprintf("%s; after the restore, 'blixard vm update %s --restart -p HOST:GUEST' changes the port", rest[len(", or "):], name)
+	} else {
+		f.Next = "change the port of the original VM with 'blixard vm update NAME --restart -p HOST:GUEST', and back it up again"
+	}
+	return &f
 }
 
 // openBackup returns the file, and its name for errors. Standard input is stored first, because its checksum is at the end.
@@ -251,7 +269,7 @@ func (c *restoreCmd) restoreWithMemory(s *session.Session, sessionID uint64, nam
 
 // adviseNoMemory adds the advice to use --no-memory to a FailedPrecondition error.
 func (c *restoreCmd) adviseNoMemory(err error) error {
-	if connect.CodeOf(err) != connect.CodeFailedPrecondition {
+	if connect.CodeOf(err) != connect.CodeFailedPrecondition || isPortRefusal(err) {
 		return err
 	}
 	f := *failure.AsFailure(err)

@@ -88,9 +88,7 @@ func (c *RunCmd) Run(t *output.Terminal, open session.Opener) error {
 	if err != nil {
 		return err
 	}
-	for _, note := range vmview.NetworkWarnings(vm) {
-		fmt.Fprintf(s.Err, "Warning: %s.\n", note)
-	}
+	warnAboutNetwork(s, vm, "")
 	warnWithoutCPUWeights(s, vm)
 	s.WarnWithoutFailover(vm.GetEffectiveSpec().GetCopies())
 	if !c.Detach {

@@ -103,8 +103,8 @@ func deleteUnusedVolumes(ctx context.Context, s *session.Session, volumes []*bli
 // placementTimeout is how long run waits for a suitable host, which may be starting. 'vm create' waits longer.
 const placementTimeout = 10 * time.Second
 
-// awaitHost returns an error if a VM that should run does not get a host soon.
-func awaitHost(s *session.Session, vm *blixardv1.VM) (err error) {
+// awaitHost returns an error if a VM that should run does not get a host soon. isOld means that the command has not created the VM.
+func awaitHost(s *session.Session, vm *blixardv1.VM, isOld bool) (err error) {
 	now := vm
 	for end := time.Now().Add(placementTimeout); err == nil && now.GetStatus().GetNode() == "" && time.Now().Before(end); {
 		now, _, err = s.CheckCondition(vm, session.VMStarted, time.Second)
@@ -113,12 +113,16 @@ func awaitHost(s *session.Session, vm *blixardv1.VM) (err error) {
 		return nil // the next wait reports an error
 	}
 	why := explainRejections(s, now)
-	return &failure.Failure{Code: failure.ExitConflict, What: "no host can run the VM", Why: why, Next: adviseOnRejections(why)}
+	f := &failure.Failure{Code: failure.ExitConflict, What: "no host can run the VM", Why: why, Next: adviseOnRejections(why)}
+	if isOld {
+		f.What, f.Next = f.What+" "+vm.Name, adviseUpdate(vm.Name, f.Next)
+	}
+	return f
 }
 
 // awaitBoot waits until the guest of a new VM runs.
 func awaitBoot(s *session.Session, vm *blixardv1.VM) (*blixardv1.VM, error) {
-	if err := awaitHost(s, vm); err != nil {
+	if err := awaitHost(s, vm, false); err != nil {
 		return nil, err
 	}
 	now, err := s.AwaitVM("start", vm, session.VMStarted)
@@ -166,6 +170,19 @@ func adviseOnRejections(why string) string {
 		}
 	}
 	return "'blixard node list' shows the state of the hosts"
+}
+
+// adviseUpdate replaces the flags of 'blixard run' in a remedy with the command that changes an existing VM.
+func adviseUpdate(name, advice string) string {
+	with := func(flag string) string { return " with 'blixard vm update " + name + " " + flag + "'" }
+	return strings.NewReplacer(
+		"a smaller --memory", "less memory"+with("--memory SIZE"),
+		"fewer --cpus", "fewer vCPUs"+with("--vcpus N"),
+		"a smaller --size", "a new VM with 'blixard create --size SIZE IMAGE'",
+		"another port", "another port"+with("-p HOST:GUEST"),
+		"change --require", "change the labels"+with("--require KEY=VALUE"),
+		"--hypervisor qemu", "QEMU"+with("--hypervisor qemu"),
+	).Replace(advice)
 }
 
 // findFailure returns why a VM has failed, or "". The events remain when --rm has deleted the VM.

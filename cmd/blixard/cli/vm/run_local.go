@@ -14,6 +14,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -83,6 +84,7 @@ func addLocalMounts(s *session.Session, d *draft.VM, mounts []localMount) error 
 		}
 		// An existing volume needs the files, too: its first VM may have failed before it was filled.
 		files = append(files, &blixardv1.MountedFiles{Source: d.Refer("--volume", m.source, draft.Files), MountPoint: m.target})
+		docker.RecordSource(d.Annotations, m.target, m.source)
 	}
 	d.Spec.GetImage().Files = append(d.Spec.GetImage().Files, files...)
 	return d.ResolveImages(s)
@@ -103,6 +105,7 @@ func (c *RunCmd) addLocalMountsOf(other *blixardv1.VM, d *draft.VM, readOnly boo
 	for _, files := range other.Spec.GetImage().GetFiles() {
 		if isFree(files.MountPoint) {
 			d.Spec.GetImage().Files = append(d.Spec.GetImage().Files, files)
+			docker.RecordSource(d.Annotations, files.MountPoint, docker.Sources(other.Annotations)[files.MountPoint])
 		}
 	}
 }

@@ -120,7 +120,7 @@ func PortConflicts(vm *blixardv1.VM) (notes []string) {
 
 // memoryNotes returns notes if the memory of a guest differs from its spec.
 func memoryNotes(v *blixardv1.VM) (notes []string) {
-	if program, all := specMemory(v), v.GetEffectiveSpec().GetMemoryBytes(); program < all {
+	if program, all := SpecMemory(v), v.GetEffectiveSpec().GetMemoryBytes(); program < all {
 		notes = append(notes, fmt.Sprintf("Memory: %s for the program, and %s for its kernel and agent", output.Size(program), output.Size(all-program)))
 	}
 	if m := v.GetStatus().GetMemoryMessage(); m != "" {
@@ -129,8 +129,8 @@ func memoryNotes(v *blixardv1.VM) (notes []string) {
 	return notes
 }
 
-// specMemory returns the memory that a user has asked for. With a container image, that is the part of the program.
-func specMemory(v *blixardv1.VM) uint64 {
+// SpecMemory returns the memory that a user has asked for. With a container image, that is the part of the program.
+func SpecMemory(v *blixardv1.VM) uint64 {
 	if v.GetSpec().GetImage() != nil {
 		return cmp.Or(v.GetSpec().GetMemoryBytes(), 512<<20)
 	}

@@ -17,7 +17,7 @@ func Table(vms ...*blixardv1.VM) output.Table {
 	for _, v := range vms {
 		t.AddRow(v.GetName(),
 			v.GetName(), v.GetStatus().GetNode(), Phase(v), healthText(v), hypervisorText(v),
-			fmt.Sprint(v.GetEffectiveSpec().GetVcpus()), output.Size(specMemory(v)), output.Age(v.GetCreateTime()),
+			fmt.Sprint(v.GetEffectiveSpec().GetVcpus()), output.Size(SpecMemory(v)), output.Age(v.GetCreateTime()),
 			v.GetUid(), fmt.Sprint(v.GetStatus().GetStartCount()), output.Labels(v.GetLabels()),
 			v.GetStatus().GetReason(), output.FirstLine(v.GetStatus().GetMessage()),
 		)

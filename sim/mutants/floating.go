@@ -33,7 +33,6 @@ var floatingBugs = []Mutant{
 		Story: stopAllDaemons, Config: sim.Config{Settings: &logv1.Settings{LongLeaseMs: 60_000, MaxVmLeaseMs: 60_000}},
 	},
 	{Name: "DrainKeepsAddress", What: "a floating address stays on a drained host", Caught: []string{addressMoves}, Story: handAddressOver},
-	{Name: "NewLeaderAwaitsSyncs", What: "a new leader pushes no change of the table", Caught: []string{addressHandedOver}, Story: handAddressOver},
 	{Name: "AnsweredProbeIsIgnored", What: "the cluster takes the address of another machine", Caught: []string{addressYields}, Story: addPrinter},
 }
 

@@ -173,11 +173,13 @@ func cancelAfterHandover(s *sim.Story) {
 	s.AwaitRunning("a")
 }
 
-// A migration is cancelled. The target learns that late, and keeps reporting its progress.
+// A migration is cancelled. Both hosts learn that late, and the target keeps reporting its progress.
 func cancelMigration(s *sim.Story) {
-	_, to := beginMigration(s)
+	from, to := beginMigration(s)
 	awaitSending(s)
-	delayIncoming(s, to, 5*time.Second)
+	s.Wait(20 * time.Millisecond) // until the source has the order
+	s.Inject(fault.Clog{From: s.Leader().Number(), To: from.Number(), For: 5 * time.Second})
+	s.Inject(fault.Clog{From: s.Leader().Number(), To: to.Number(), For: 10 * time.Second})
 	s.MustDo(client.CancelMigration, "a", nil)
 	s.Wait(20 * time.Second)
 	s.AwaitRunning("a")

@@ -452,7 +452,7 @@ var hostBugs = []Mutant{
 	},
 	{
 		Name: "FinishedIsRepeated", What: "a VM that has ended runs again when its host is lost",
-		Caught: []string{policy}, Story: loseHostOfFinishedVM,
+		Caught: []string{policy, asked}, Story: loseHostOfFinishedVM,
 	},
 	{
 		Name: "LoadIsIgnored", What: "a VM goes to the host with the fewest VMs",

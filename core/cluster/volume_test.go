@@ -482,7 +482,7 @@ func TestNewVolumeIsOrderedFromItsHost(t *testing.T) {
 	v := s.addVolume("later", 20, "")
 	wantProto(t, v, &logv1.ClusterVolume{
 		OvercommitMilli: 1000,
-		Name: "later", Uid: s.newUID(), Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatRaw}, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
+		Name:            "later", Uid: s.newUID(), Spec: &logv1.VolumeSpec{SizeMib: 20, Format: formatRaw}, CreateTime: s.wallTime(), Revision: s.index, ChangeRevision: s.index,
 		Status: &logv1.VolumeStatus{Phase: volumeWaiting, Message: text.VolumeUnplaced.With()},
 	})
 	s.wantEvents(event{"VolumeCreated", "", "", text.VolumeCreated.With("later", 20)})

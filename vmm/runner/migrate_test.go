@@ -314,6 +314,7 @@ func TestMigrationNeverRunsGuestTwice(t *testing.T) {
 
 // After each failure, the guest continues on the source without a gap. A later migration succeeds.
 func TestFailedMigrationKeepsGuestOnSource(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := newMigrationFixture(t, "blixard.tick=50ms")
 	start := r.from.readConsole(migratingUID)

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/shim/shims"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 func TestPowerCutIsReportedAsHostRestarted(t *testing.T) {
@@ -69,6 +70,7 @@ func TestPowerCutKeepsEarlierExit(t *testing.T) {
 
 // QEMU can exit with code 1 and a message after its guest has run, just as after a failed boot.
 func TestGuestThatRanIsNotReportedAsNeverRun(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	for name, watched := range map[string]bool{"with a daemon": true, "without a daemon": false} {
 		t.Run(name, func(t *testing.T) {

@@ -21,6 +21,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim/vmdir"
 	"github.com/blixard/blixard/vmm/storage"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // A snapshot captures memory and disk at one moment, and the guest continues. A restore resumes both
@@ -242,6 +243,7 @@ var savers = []struct {
 
 // The snapshot fails, and the guest continues.
 func TestFullDiskFailsSnapshot(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	for _, s := range savers {
 		t.Run(s.name, func(t *testing.T) {
@@ -300,6 +302,7 @@ func (b *bench) assertRestoreFails(i *shim.Instance, a *logv1.Assignment, word s
 
 // A damaged or incompatible snapshot is rejected, and the VM keeps its disks.
 func TestDamagedSnapshotIsNotRestored(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	for _, s := range savers {
 		t.Run(s.name, func(t *testing.T) {

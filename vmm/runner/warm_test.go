@@ -20,6 +20,7 @@ import (
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 	"github.com/blixard/blixard/vmm/storage"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // awaitSavedBoot waits until the VM's boot is saved, and returns its manifest.
@@ -102,6 +103,7 @@ func TestWarmStartResumesSavedBoot(t *testing.T) {
 // A daemon exit during a warm start leaves a QEMU that still waits, or has exited. The next daemon
 // reports Interrupted, and starts the VM cold despite the saved boot.
 func TestInterruptedWarmStartRestartsCold(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	r := qemuRig(t)
 	i, a := newInstance("1-1", 1), r.vm("1-1", "")

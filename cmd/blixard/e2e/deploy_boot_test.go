@@ -27,6 +27,7 @@ func (c *nixCluster) expectStarts(want string, names ...string) {
 }
 
 func TestDeployRollsBackGuestInEmergencyMode(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	good := c.fleetFlake(guestLine("a", "booted", "")+guestLine("b", "booted", ""), sleepingLines...)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/vmm/network/links"
+	"github.com/blixard/blixard/vmm/testtier"
 )
 
 // freeSubnet returns the prefix of a /24 in which this machine has no address. A killed test may
@@ -34,6 +35,7 @@ func freeSubnet(t testing.TB, base string) string {
 // Two real VMs on a network reach each other. The host reaches them directly and through a forwarded
 // port. Killing the daemon disturbs none of that, and deleting the VMs removes all links.
 func TestNetworkConnectsVMsAndHost(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	guestFiles(t)
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make taps and bridges")

@@ -38,6 +38,7 @@ func echoTo(address string) error {
 }
 
 func TestOverlayWithoutRoot(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
 	t.Parallel()
 	o, port := startRootless(t, 2), fmt.Sprint(freePort(t))
 	o.run(o.Node(1), "db", "-p", port+":7", "--health", "tcp://:7")

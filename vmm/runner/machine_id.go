@@ -9,6 +9,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/blixard/blixard/vmm/network/links"
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
@@ -29,8 +30,8 @@ func machineIDs(root string) []string {
 		readSerial("dmi", filepath.Join(root, "sys/class/dmi/id/product_uuid")),
 		readSerial("tree", filepath.Join(root, "proc/device-tree/serial-number")),
 	)
-	links, _ := netlink.LinkList() // without the list, a machine has no such identity
-	for _, l := range links {
+	all, _ := links.Dump(netlink.LinkList) // without the list, a machine has no such identity
+	for _, l := range all {
 		bus, _ := os.Readlink(filepath.Join(root, "sys/class/net", l.Attrs().Name, "device/subsystem"))
 		if isBuiltInMAC(l.Attrs().PermHWAddr, filepath.Base(bus)) {
 			ids = append(ids, hashIdentity("mac", l.Attrs().PermHWAddr.String()))

@@ -101,7 +101,7 @@ var dockerBridge = regexp.MustCompile(`^(docker0|docker_gwbridge|br-[0-9a-f]{12}
 func (f *forwarding) contents() contents {
 	c := contents{guarded: {}, bridges: {}, containers: {}}
 	filtersBridges := sysctl("bridge/bridge-nf-call-iptables").get() != ""
-	all, _ := netlink.LinkList() // the next repair tries again
+	all, _ := links.Dump(netlink.LinkList) // the next repair tries again
 	for _, link := range all {
 		name, isBridge := nameBytes(link.Attrs().Name), link.Type() == "bridge"
 		if isBridge && filtersBridges {

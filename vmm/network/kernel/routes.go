@@ -9,6 +9,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/blixard/blixard/vmm/network/links"
 )
 
 // routeTable is the number of Blixard's routing table, and rulePriority that of the rule which looks it up. The
@@ -30,7 +32,9 @@ func routeFamilies() []int {
 
 // listRoutes returns the routes in Blixard's table.
 func listRoutes() (routes, error) {
-	list, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Table: routeTable}, netlink.RT_FILTER_TABLE)
+	list, err := links.Dump(func() ([]netlink.Route, error) {
+		return netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Table: routeTable}, netlink.RT_FILTER_TABLE)
+	})
 	found := routes{}
 	for _, r := range list {
 		if r.Dst != nil {
@@ -76,7 +80,7 @@ func setRules(wanted bool) error {
 		rule := netlink.NewRule()
 		// systemd-networkd deletes the rules and routes of other programs, but not those of the kernel.
 		rule.Family, rule.Table, rule.Priority, rule.Protocol = family, routeTable, rulePriority, unix.RTPROT_KERNEL
-		all, err := netlink.RuleList(family)
+		all, err := links.Dump(func() ([]netlink.Rule, error) { return netlink.RuleList(family) })
 		exists := slices.ContainsFunc(all, func(r netlink.Rule) bool { return r.Table == routeTable && r.Priority == rulePriority })
 		switch {
 		case err != nil:

@@ -111,7 +111,7 @@ func (b *Backend) closeTunnel() {
 
 // deleteOldAddresses deletes the tunnel addresses that the host had in another cluster.
 func (b *Backend) deleteOldAddresses(link netlink.Link) error {
-	all, err := netlink.AddrList(link, netlink.FAMILY_ALL)
+	all, err := links.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(link, netlink.FAMILY_ALL) })
 	for _, a := range all {
 		if own := addressOf(a.IP); own != b.self.Address && own != b.self.Address6 {
 			err = errors.Join(err, netlink.AddrDel(link, &a))

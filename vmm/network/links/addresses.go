@@ -11,7 +11,7 @@ import (
 // Addresses returns the machine's addresses with their prefix lengths, IPv4 first. Loopback, link-local and floating
 // addresses are left out, and so are those of Blixard's own interfaces.
 func Addresses() (list []netip.Prefix, err error) {
-	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	all, err := allAddresses(netlink.FAMILY_ALL)
 	if err != nil {
 		return nil, err
 	}
@@ -32,7 +32,7 @@ func Addresses() (list []netip.Prefix, err error) {
 // Uplinks returns the names of at most limit interfaces that others can attach to, sorted. Those of guests and
 // containers are left out, because they come and go.
 func Uplinks(limit int) (names []string, err error) {
-	all, err := netlink.LinkList()
+	all, err := Dump(netlink.LinkList)
 	for _, link := range all {
 		a := link.Attrs()
 		if !slices.Contains([]string{"tuntap", "macvtap", "ifb"}, link.Type()) && (link.Type() != "veth" || a.MasterIndex == 0) && a.Name != "lo" {
@@ -46,12 +46,12 @@ func Uplinks(limit int) (names []string, err error) {
 // Routes returns the destinations in the main routing table, sorted as strings. Default routes, link-local and
 // multicast ranges, and the bridges that this package has created are left out.
 func Routes() (list []string, err error) {
-	all, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
+	all, err := Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, err
 	}
 	own := map[int]bool{}
-	links, err := netlink.LinkList()
+	links, err := Dump(netlink.LinkList)
 	for _, link := range links {
 		own[link.Attrs().Index] = isMarked(link)
 	}

@@ -34,7 +34,7 @@ func IsFloating(ip net.IP) bool {
 
 // FloatingAddresses returns the floating addresses that the machine holds, with the indexes of their links.
 func FloatingAddresses() (map[netip.Addr]int, error) {
-	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	all, err := allAddresses(netlink.FAMILY_ALL)
 	held := map[netip.Addr]int{}
 	for _, a := range all {
 		if isFloating(a) {
@@ -47,7 +47,7 @@ func FloatingAddresses() (map[netip.Addr]int, error) {
 // LinkFor returns the link whose subnet contains a floating address. The narrowest subnet wins. The machine must not
 // have the address as its own.
 func LinkFor(floating netip.Addr) (*net.Interface, error) {
-	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	all, err := allAddresses(netlink.FAMILY_ALL)
 	if err != nil {
 		return nil, err
 	}

@@ -127,7 +127,7 @@ func (l *Links) Sweep(uids []string) error {
 		for _, uid := range uids {
 			known[l.tapNamePrefix(uid)] = true
 		}
-		all, err := netlink.LinkList()
+		all, err := Dump(netlink.LinkList)
 		if err != nil {
 			return err
 		}
@@ -262,7 +262,7 @@ func addAddress(link netlink.Link, text string) error {
 	if err != nil {
 		return err
 	}
-	all, err := netlink.AddrList(nil, netlink.FAMILY_V4)
+	all, err := allAddresses(netlink.FAMILY_V4)
 	if err != nil {
 		return err
 	}
@@ -341,7 +341,7 @@ func (l *Links) removeTaps(uid string) error {
 
 // removeUnusedBridges removes the marked bridges that have no ports.
 func (l *Links) removeUnusedBridges() error {
-	all, err := netlink.LinkList()
+	all, err := Dump(netlink.LinkList)
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -46,7 +47,7 @@ func (tx *tx) addSnapshot(op *logv1.AddSnapshotOp) *logv1.Response {
 		NodeId: node.Id, Node: node.Name, State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: op.Hypervisor,
 		DiskMib: vmspec.SnapshotMiB(spec), CreateTime: tx.wallTime(),
 	}
-	tx.addReferences(specArtifacts(spec), +1)
+	tx.addReferences(records.SpecArtifacts(spec), +1)
 	tx.accountSnapshot(node, p, +1)
 	tx.markKeepListChanged(node)
 	tx.putRecord(nodeKey(node.Id), node)

@@ -3,6 +3,8 @@ package cluster
 import (
 	"strings"
 
+	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -28,14 +30,14 @@ func admitStart(s *State, vm *logv1.VM, caller *logv1.Credential) *logv1.Respons
 	if p == nil {
 		return nil
 	}
-	h, need, stored := scheduleHost(s.Node(p.NodeId), s.vcpuOvercommit()), s.vmNeed(vm), s.vmNeed(s.VM(vm.Name))
+	h, need, stored := candidate.Host(s.Node(p.NodeId), s.vcpuOvercommit()), s.vmNeed(vm), s.vmNeed(s.VM(vm.Name))
 	need.MilliCPU, need.MemoryMiB = max(need.MilliCPU, stored.MilliCPU), max(need.MemoryMiB, stored.MemoryMiB) // an update may fall back
 	need.DiskMiB = max(s.specNeed(vm.Spec).DiskMiB, p.DiskMib) - p.DiskMib
 	s.fillTakenPorts(h, need, vm.Uid)
 	if why := reserve.Shortage(h, need, s.placedOn(p.NodeId)); why != nil {
 		return refuse(code, text.StartDoesNotFit, p.Node, vm.Name, strings.Join(why, ", "))
 	}
-	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, hostPorts(vm.Spec)
+	p.Vcpus, p.MemoryMib, p.DiskMib, p.Ports = uint32(need.MilliCPU/1000), need.MemoryMiB, p.DiskMib+need.DiskMiB, records.HostPorts(vm.Spec)
 	return nil
 }
 
@@ -49,5 +51,7 @@ func reaccount(s *State, vm *logv1.VM) *logv1.Node {
 
 // blockingUser describes a VM that keeps vm from having a volume, or returns "".
 func blockingUser(s *State, volumeUID string, vm *logv1.VM, readOnly bool) string {
-	return describeUser(s, volumeUID, func(o *logv1.VM, reads bool) bool { return reserve.Blocks(o, vm, readOnly && reads, isMigrating(o)) })
+	return describeUser(s, volumeUID, func(o *logv1.VM, reads bool) bool {
+		return reserve.Blocks(o, vm, readOnly && reads, records.IsMigrating(o))
+	})
 }

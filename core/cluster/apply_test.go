@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -289,7 +290,7 @@ func (d *driver) randomStep(t *rapid.T) {
 func (d *driver) checkDrainLimit(t *rapid.T, before []string) {
 	fresh := map[uint64]bool{}
 	d.idx.LeavingVMs.Scan(func(k, name string) bool {
-		if !slices.Contains(before, k) && !isMigratingOffline(d.VM(name)) {
+		if !slices.Contains(before, k) && !records.IsMigratingOffline(d.VM(name)) {
 			fresh[d.VM(name).Placement.NodeId] = true
 		}
 		return true

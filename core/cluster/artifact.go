@@ -4,40 +4,15 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/vmm/bootspec"
 )
 
 // unusedGrace is how long an artifact that nothing needs is kept, in
 // nanoseconds of logged time: long enough to upload it and then create a VM.
 const unusedGrace = 3600 * 1e9
-
-// specArtifacts returns the artifacts that a spec refers to.
-func specArtifacts(spec *logv1.VMSpec) (list []*logv1.Artifact) {
-	img := spec.GetImage()
-	for _, a := range []*logv1.Artifact{img.GetKernel(), img.GetInitrd()} {
-		if a != nil {
-			list = append(list, a)
-		}
-	}
-	for _, d := range img.GetDisks() {
-		if d.Source != nil {
-			list = append(list, d.Source)
-		}
-	}
-	return append(list, bootspec.NixArtifacts(spec)...)
-}
-
-// inputArtifacts returns the artifacts of a spec and the lock file of its pins.
-func inputArtifacts(spec *logv1.VMSpec, pins *logv1.Pins) []*logv1.Artifact {
-	list := specArtifacts(spec)
-	if pins.GetLock() != nil {
-		list = append(list, pins.Lock)
-	}
-	return list
-}
 
 // checkArtifacts returns a refusal if the cluster lacks one of the artifacts.
 func (s *State) checkArtifacts(list []*logv1.Artifact) *logv1.Response {
@@ -52,7 +27,7 @@ func (s *State) checkArtifacts(list []*logv1.Artifact) *logv1.Response {
 // checkImages refuses a spec that needs an artifact that the cluster doesn't have, or has
 // a disk that is smaller than its image.
 func (s *State) checkImages(spec *logv1.VMSpec) *logv1.Response {
-	if resp := s.checkArtifacts(specArtifacts(spec)); resp != nil {
+	if resp := s.checkArtifacts(records.SpecArtifacts(spec)); resp != nil {
 		return resp
 	}
 	for i, d := range spec.GetImage().GetDisks() {

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -25,24 +27,24 @@ func (s *State) Assignments(node, from uint64) (to uint64, list []*logv1.Assignm
 
 // assignmentFor builds the assignment of a VM for a host on which it has a placement.
 func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
-	p := placementOn(vm, node)
+	p := records.PlacementOn(vm, node)
 	a := &logv1.Assignment{
 		Uid: vm.Uid, Name: vm.Name, Incarnation: p.Incarnation, Revision: vm.AssignmentRevision,
-		Spec: vm.Spec, Run: vm.Run && !HasFinished(vm) && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts,
+		Spec: vm.Spec, Run: vm.Run && !records.HasFinished(vm) && !p.Held && !vm.Searching, RunGeneration: vm.RunGeneration + p.Starts,
 		Remove: isBeingRemoved(vm), Lease: p.TargetLease, LeaseMs: p.TargetLeaseMs,
 		Hypervisor: p.Hypervisor, PowerOrder: vm.PowerOrder,
 	}
-	if isStandbyOn(vm, node) {
-		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !isMigrating(vm)
+	if records.IsStandbyOn(vm, node) {
+		a.Revision, a.Remove = vm.Migration.AssignmentRevision, !records.IsMigrating(vm)
 		a.Run = false
 	}
 	if a.Remove {
-		a.Disposal, a.UnlessRun = removalOf(vm, node), !isStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
+		a.Disposal, a.UnlessRun = owndisk.Disposal(vm, node), !records.IsStandbyOn(vm, node) && !vm.Deleting && p.UnlessRun
 		if !a.UnlessRun { // with UnlessRun the VM may stay, so the host needs the rest
 			return a
 		}
 	}
-	if isMigrating(vm) {
+	if records.IsMigrating(vm) {
 		a.Migration = s.migrationOrder(vm, node)
 		a.Run = a.Run && !StoppedForMigration(vm)
 	}
@@ -57,15 +59,15 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 		}
 	}
 	a.Fallback = s.fallbackGeneration(vm)
-	a.Disks, a.Continues = s.diskOrders(vm, node, vm.Spec, a.Fallback.GetSpec()), continuedIncarnation(vm, node)
+	a.Disks, a.Continues = s.diskOrders(vm, node, vm.Spec, a.Fallback.GetSpec()), owndisk.ContinuedIncarnation(vm, node)
 	if a.Runner = vm.Runner; a.Runner == nil {
 		a.RunnerAddresses = s.runnerAddresses(a.Fallback.GetRunner(), node)
 	} else {
 		a.RunnerAddresses = s.runnerAddresses(a.Runner, node)
 	}
-	needs := inputArtifacts(vm.Spec, vm.Pins)
+	needs := records.InputArtifacts(vm.Spec, vm.Pins)
 	if a.Fallback != nil {
-		needs = append(needs, inputArtifacts(a.Fallback.Spec, a.Fallback.Pins)...)
+		needs = append(needs, records.InputArtifacts(a.Fallback.Spec, a.Fallback.Pins)...)
 	}
 	a.Sources = artifactSources(s, needs)
 	return a
@@ -92,7 +94,7 @@ func (s *State) migrationOrder(vm *logv1.VM, node uint64) *logv1.MigrationOrder 
 		Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_SOURCE, PeerNodeId: m.Other.NodeId,
 		Attempt: m.Attempt, Send: m.State >= logv1.MigrationState_MIGRATION_STATE_SENDING,
 	}
-	if isStandbyOn(vm, node) {
+	if records.IsStandbyOn(vm, node) {
 		o = &logv1.MigrationOrder{Id: m.Id, Role: logv1.MigrationRole_MIGRATION_ROLE_TARGET, PeerNodeId: vm.Placement.NodeId}
 		o.Send = m.Offline && m.State == logv1.MigrationState_MIGRATION_STATE_HANDED_OVER
 	}

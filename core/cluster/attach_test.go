@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -131,8 +132,8 @@ func TestHostPortsAreSortedAndUnique(t *testing.T) {
 	const tcp, udp = logv1.Protocol_PROTOCOL_TCP, logv1.Protocol_PROTOCOL_UDP
 	want := []*logv1.HostPort{{Port: 53, Protocol: tcp}, {Port: 90, Protocol: tcp}, {Port: 53, Protocol: udp}}
 	ports := []*logv1.PortForward{{HostPort: 90, GuestPort: 9}, {HostPort: 53, Protocol: udp}, {HostPort: 53}}
-	wantList(t, hostPorts(flakeSpec(&logv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)
-	wantList(t, unionPorts(want[1:], want[:2]), want...)
+	wantList(t, records.HostPorts(flakeSpec(&logv1.MicrovmConfig{Ports: slices.Repeat(ports, 2)})), want...)
+	wantList(t, records.UnionPorts(want[1:], want[:2]), want...)
 }
 
 func TestHostsSharePortsWithinTheirPortSpace(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -32,7 +33,7 @@ func TestRebootKeepsIncarnation(t *testing.T) {
 	d.fenceHost(FirstID, false)
 	d.bootAs(FirstID, "b2", "m")
 	after := d.VM("a").Placement
-	if after.Epoch != 2 || !sameIncarnation(before.Incarnation, after.Incarnation) {
+	if after.Epoch != 2 || !records.SameIncarnation(before.Incarnation, after.Incarnation) {
 		t.Fatalf("before %v, after %v", before, after)
 	}
 }

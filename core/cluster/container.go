@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -31,7 +32,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 		reference, _ := vmspec.ImageReference("", c.Reference)
 		image = s.Image(reference)
 	}
-	if was := WrittenSpec(old).GetContainer(); was != nil {
+	if was := records.WrittenSpec(old).GetContainer(); was != nil {
 		if !slices.Equal(was.Volumes, c.Volumes) {
 			return nil, refuseField("spec.container.volumes", text.UnnamedVolumesChanged)
 		}
@@ -51,7 +52,7 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 		return nil, refuseField("spec.container", text.GuestKernelMissing)
 	}
 	next := vmspec.WithImage(spec, &logv1.Artifact{Digest: image.Digest, Size: image.Size}, image.Container, kernel[0])
-	for _, m := range imageMounts(old) {
+	for _, m := range records.ImageMounts(old) {
 		vmspec.AddImageMount(next, m)
 	}
 	if len(next.GetImage().Program.Argv) == 0 {
@@ -163,9 +164,9 @@ func (tx *tx) forgetArtifact(a *logv1.ArtifactRecord) {
 func (s *State) ImageUsers(most int) map[string][]string {
 	users := map[string][]string{}
 	s.VMs("", func(vm *logv1.VM) bool {
-		needed := inputArtifacts(vm.Spec, vm.Pins)
+		needed := records.InputArtifacts(vm.Spec, vm.Pins)
 		for _, g := range s.History(vm.Name) {
-			needed = append(needed, inputArtifacts(g.Spec, g.Pins)...)
+			needed = append(needed, records.InputArtifacts(g.Spec, g.Pins)...)
 		}
 		for _, a := range needed {
 			if names := users[a.Digest]; len(names) < most && !slices.Contains(names, vm.Name) {

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -36,19 +35,4 @@ func (tx *tx) addImageVolumes(vm *logv1.VM) (volumes []*logv1.ClusterVolume, _ *
 		return nil, &logv1.Response{Error: err}
 	}
 	return volumes, nil
-}
-
-// imageMounts returns the volumes that a VM has because of its image.
-func imageMounts(vm *logv1.VM) (mounts []*logv1.VolumeMount) {
-	for _, m := range vm.GetSpec().GetVolumes() {
-		if !m.Own && isImageVolume(vm, m.Volume) {
-			mounts = append(mounts, m)
-		}
-	}
-	return mounts
-}
-
-// isImageVolume reports whether a volume of a VM's spec is there because of its image.
-func isImageVolume(vm *logv1.VM, name string) bool {
-	return vm.WrittenSpec.GetContainer() != nil && !slices.ContainsFunc(vm.WrittenSpec.Volumes, func(m *logv1.VolumeMount) bool { return m.Volume == name })
 }

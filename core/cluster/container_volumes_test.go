@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -19,7 +20,7 @@ func TestImageVolumeIsNamedAfterItsVM(t *testing.T) {
 		s.wantEvent("VolumeCreated", "", "", text.VolumeCreated.With(name, mib))
 		wantList(t, vm.Spec.Volumes, &logv1.VolumeMount{Volume: name, Disk: "image-volume-1", MountPoint: "/data"})
 		wantList(t, vm.Volumes, &logv1.VolumeHold{Volume: name, Uid: uid})
-		wantEqual(t, waitsForHost(vm), true)
+		wantEqual(t, owndisk.WaitsForHost(vm), true)
 		wantFields(t, s.Volume(name), fields{"Uid": uid, "Spec.SizeMib": mib, "Node": "ant"})
 
 		// A volume that the user has mounted belongs to the user from then on.

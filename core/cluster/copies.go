@@ -5,7 +5,9 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -23,7 +25,7 @@ const maxRepairs = 64
 func copySite(s *State) copies.Site {
 	return copies.Site{
 		Generation: s.meta.Generation, Index: s.meta.Applied, Now: s.meta.LoggedTime, Settings: s.meta.Settings,
-		Node: s.Node, Volume: s.VolumeByUID, Labels: LabelsOf, Unsettled: s.meta.Unsettled,
+		Node: s.Node, Volume: s.VolumeByUID, Labels: candidate.Labels, Unsettled: s.meta.Unsettled,
 		HasAllReports: func() bool {
 			return !slices.ContainsFunc(slices.Collect(s.Nodes), func(n *logv1.Node) bool { return n.Host.GetUnsearched() })
 		},
@@ -39,7 +41,7 @@ func usersOf(s *State, v *logv1.ClusterVolume) (writer *logv1.VM, isInUse bool) 
 func groupOf(s *State, v *logv1.ClusterVolume) (copies.Group, *logv1.VM) {
 	vm, _ := usersOf(s, v)
 	g := copySite(s).NewGroup(v, vm, s.VolumeUses)
-	if isMigrating(vm) {
+	if records.IsMigrating(vm) {
 		g.Target = vm.Migration.Other.NodeId
 	}
 	g.IsRestoring = copies.IsRestoring(vm, s.Snapshot(vm.GetRestore().GetName()))
@@ -210,7 +212,7 @@ func followCopies(tx *tx, old *logv1.VM) {
 	mustLeave := copySite(tx.State).MustLeave(vm)
 	mayFailOver := copies.Survives(vm) || len(vm.CopyNodes) > 0 && node.Host.EpochState == logv1.EpochState_EPOCH_STATE_OFF
 	switch target := vm.GetMigration().GetOther(); {
-	case isMigrating(vm):
+	case records.IsMigrating(vm):
 		hasMirrors := !slices.ContainsFunc(volumes, func(v *logv1.ClusterVolume) bool { return copies.On(v, target.NodeId).GetMirror() == nil })
 		isPreparing := vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_PREPARING
 		if isCurrent := copySite(tx.State).HasCopiesOn(vm, target.NodeId); mustLeave || !hasMirrors || !isCurrent && !isPreparing {
@@ -281,6 +283,6 @@ func observeCopy(s *State, node uint64, r *logv1.VolumeReport, revision uint64) 
 func replicationOrder(s *State, v *logv1.ClusterVolume, node uint64) *logv1.ReplicationOrder {
 	return copySite(s).Order(v, node, func() []*logv1.ArtifactSource {
 		vm, _ := usersOf(s, v)
-		return artifactSources(s, inputArtifacts(vm.GetSpec(), vm.GetPins()))
+		return artifactSources(s, records.InputArtifacts(vm.GetSpec(), vm.GetPins()))
 	})
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -79,7 +81,7 @@ func planVolumeCopies(tx *tx, vm, old *logv1.VM) (edits []*copies.Edit, created 
 	for _, m := range vm.Spec.Volumes {
 		v, size := tx.Volume(m.Volume), vmspec.SizeOfOwn(vm.Spec, m)
 		switch {
-		case m.Own && v == nil && old != nil && (copies.AwaitsDisks(old) || len(missingDisks(old)) > 0):
+		case m.Own && v == nil && old != nil && (copies.AwaitsDisks(old) || len(owndisk.Missing(old)) > 0):
 			return nil, nil, refuseField("spec.copies", text.CopiesNeedDisks, vm.Name)
 		case m.Own && v.GetDeleting():
 			return nil, nil, refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeDeleting, v.Name)
@@ -121,7 +123,7 @@ func storeVolumeCopies(tx *tx, vm *logv1.VM, edits []*copies.Edit, created []*lo
 
 // checkReplicable refuses a change that gives copies to a volume which can't have them now.
 func checkReplicable(v, old *logv1.ClusterVolume) *logv1.Response {
-	if v.Replication != nil && isVolumeMigrating(old) {
+	if v.Replication != nil && records.IsVolumeMigrating(old) {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
 	}
 	if err := vmspec.ValidateVolume("a", v.Spec); err != nil {

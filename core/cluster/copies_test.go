@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -370,7 +371,7 @@ func TestDefaultCopiesSkipVMsWhoseHostsCannotKeepThem(t *testing.T) {
 	s.addHost("cat", func(h *logv1.HostFacts) {
 		h.Labels = map[string]string{"rootless": "yes"}
 		for _, v := range h.Hypervisors {
-			v.Capabilities = (capabilitiesOf(v) &^ vmspec.Copies).List()
+			v.Capabilities = (candidate.Capabilities(v) &^ vmspec.Copies).List()
 		}
 	})
 	spec := specWithDisks(&logv1.Disk{Name: "root", SizeMib: 10})

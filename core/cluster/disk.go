@@ -6,7 +6,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -30,7 +33,7 @@ import (
 // names keeps its record and its file.
 func (tx *tx) recordDisks(vm *logv1.VM) {
 	for _, name := range vmspec.OwnDisks(vm.Spec) {
-		if diskOf(vm, name) == nil {
+		if owndisk.Find(vm, name) == nil {
 			d := tx.newDisk(vm, name)
 			if p := vm.Placement; p != nil {
 				d.NodeId, d.Node = p.NodeId, p.Node
@@ -39,12 +42,12 @@ func (tx *tx) recordDisks(vm *logv1.VM) {
 		}
 	}
 	for _, d := range vm.Disks { // loseStranded has skipped a VM that began to wait for its host only now
-		if waitsForHost(vm) && tiedToHost(d) && d.Missing == "" && tx.Node(d.NodeId).GetHost() == nil {
-			loseDisks(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
+		if owndisk.WaitsForHost(vm) && owndisk.TiedToHost(d) && d.Missing == "" && tx.Node(d.NodeId).GetHost() == nil {
+			owndisk.Lose(vm, &logv1.Node{Id: d.NodeId, Name: d.Node})
 		}
 	}
-	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk { // bindDisks would replace a disk that the lost host has not reported
-		if waitsForHost(vm) && vm.Placement == nil && vm.HostLoss != nil && d.NodeId != 0 && !tiedToHost(d) {
+	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk { // bindDisks would replace a disk that the lost host has not reported
+		if owndisk.WaitsForHost(vm) && vm.Placement == nil && vm.HostLoss != nil && d.NodeId != 0 && !owndisk.TiedToHost(d) {
 			d.Made, d.Missing = true, text.LostBeforeReport.With(d.Node)
 		}
 		return d
@@ -67,13 +70,10 @@ func (s *State) recordTakeOver(vm *logv1.VM, t *logv1.TakeOver) *logv1.Response 
 	case n.Host == nil:
 		return refuseField("take_over.node", text.TargetNotHost, t.Node)
 	}
-	d := diskOf(vm, vmspec.Directory)
+	d := owndisk.Find(vm, vmspec.Directory)
 	d.TakeOver, d.NodeId, d.Node = directory, n.Id, n.Name
 	return nil
 }
-
-// tiedToHost reports whether a disk has content, or gets it from a directory of its host.
-func tiedToHost(d *logv1.VMDisk) bool { return hasContent(d) || d.TakeOver != "" }
 
 // newDisk returns the record of an empty disk. One entry can replace disks of the same name in several VMs.
 func (tx *tx) newDisk(vm *logv1.VM, name string) *logv1.VMDisk {
@@ -84,43 +84,6 @@ func (tx *tx) newDisk(vm *logv1.VM, name string) *logv1.VMDisk {
 	return &logv1.VMDisk{Name: name, Uid: origin + "/" + name}
 }
 
-// hasContent reports whether a VM has written a disk. After a live migration, a disk counts as made
-// only when the new host has reported it.
-func hasContent(d *logv1.VMDisk) bool { return d.Made || d.WrittenBy != nil }
-
-// holdsData reports whether a VM may have written data to its host, under its current spec or an
-// earlier one.
-func holdsData(vm *logv1.VM) bool {
-	return vmspec.KeepsData(vm.Spec) || slices.ContainsFunc(vm.Disks, hasContent)
-}
-
-// waitsForHost reports whether a VM stays on its host when the host is lost. If on_host_loss is not
-// set, a VM stays if it holds data that no other host has.
-func waitsForHost(vm *logv1.VM) bool {
-	if how := vm.Spec.GetOnHostLoss(); how != logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
-		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
-	}
-	return holdsData(vm) && len(vm.CopyNodes) == 0
-}
-
-func diskOf(vm *logv1.VM, name string) *logv1.VMDisk {
-	for _, d := range vm.GetDisks() {
-		if d.Name == name {
-			return d
-		}
-	}
-	return nil
-}
-
-// changeDisks replaces each disk record of vm with the result of f, which gets a copy.
-func changeDisks(vm *logv1.VM, f func(*logv1.VMDisk) *logv1.VMDisk) {
-	disks := make([]*logv1.VMDisk, 0, len(vm.Disks))
-	for _, d := range vm.Disks {
-		disks = append(disks, f(clone(d)))
-	}
-	vm.Disks = disks
-}
-
 // addDiskNeeds restricts an unplaced VM to the host with its disks. A VM that allows new disks is
 // not restricted while that host is unschedulable, unless the host is about to get its lease.
 func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
@@ -128,7 +91,7 @@ func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 		return // a placed VM that moves leaves its disks behind or takes them along
 	}
 	for _, d := range vm.Disks {
-		if !tiedToHost(d) || !waitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) && !s.isAboutToGetLease(s.Node(d.NodeId)) {
+		if !owndisk.TiedToHost(d) || !owndisk.WaitsForHost(vm) && !s.fitsNode(*n, s.Node(d.NodeId)) && !s.isAboutToGetLease(s.Node(d.NodeId)) {
 			continue
 		}
 		local := schedule.Local{Host: d.NodeId, What: text.DiskNamed.With(d.Name), Where: d.Node}
@@ -140,10 +103,10 @@ func (s *State) addDiskNeeds(n *schedule.Need, vm *logv1.VM) {
 
 // fitsNode reports whether a VM with a need can be placed on a node now.
 func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
-	if !isSchedulable(node) {
+	if !candidate.IsSchedulable(node) {
 		return false
 	}
-	h := scheduleHost(node, s.vcpuOvercommit())
+	h := candidate.Host(node, s.vcpuOvercommit())
 	s.fillPortsAndDevices(h, n, "")
 	return len(schedule.Obstacles(nil, h, n)) == 0
 }
@@ -157,10 +120,10 @@ func (s *State) fitsNode(n schedule.Need, node *logv1.Node) bool {
 func (tx *tx) bindDisks(vm *logv1.VM) {
 	p := vm.Placement
 	var replaced []string
-	unreported := continuedIncarnation(vm, p.NodeId) == nil && (!waitsForHost(vm) || vm.HostLoss != nil)
+	unreported := owndisk.ContinuedIncarnation(vm, p.NodeId) == nil && (!owndisk.WaitsForHost(vm) || vm.HostLoss != nil)
 	vm.Searching = false
-	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		if d.NodeId != 0 && (d.NodeId != p.NodeId || unreported && !tiedToHost(d)) || d.Missing != "" {
+	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		if d.NodeId != 0 && (d.NodeId != p.NodeId || unreported && !owndisk.TiedToHost(d)) || d.Missing != "" {
 			replaced = append(replaced, d.Name)
 			old := d
 			d = tx.newDisk(vm, d.Name)
@@ -184,15 +147,15 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 	if needsHostToLeave(vm) && node.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 		return // released by a fence
 	}
-	if vm.Searching && !waitsForHost(vm) {
+	if vm.Searching && !owndisk.WaitsForHost(vm) {
 		return // the VM may have left after the backup, and its next host may still report disks
 	}
 	var left []string
-	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if vm.Placement.UnlessRun {
 			return tx.newDisk(vm, d.Name)
 		}
-		if hasContent(d) {
+		if owndisk.HasContent(d) {
 			left = append(left, d.Name)
 			return tx.newDisk(vm, d.Name)
 		}
@@ -205,22 +168,11 @@ func (tx *tx) leaveDisks(vm *logv1.VM, node *logv1.Node) {
 	}
 }
 
-// loseDisks marks the disks of vm on a permanently lost host as missing. Unreported disks are
-// included, because they may have been written too.
-func loseDisks(vm *logv1.VM, node *logv1.Node) {
-	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		if d.NodeId == node.Id {
-			d.Made, d.Missing = true, text.HostLostPermanently.With(node.Name)
-		}
-		return d
-	})
-}
-
 // strandedOn returns the unplaced VMs that wait for a node because it has their disks.
 func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 	s.VMs("", func(vm *logv1.VM) bool {
-		if vm.Placement == nil && waitsForHost(vm) &&
-			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && tiedToHost(d) }) {
+		if vm.Placement == nil && owndisk.WaitsForHost(vm) &&
+			slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.NodeId == node && d.Missing == "" && owndisk.TiedToHost(d) }) {
 			list = append(list, vm)
 		}
 		return true
@@ -232,45 +184,29 @@ func (s *State) strandedOn(node uint64) (list []*logv1.VM) {
 func (tx *tx) loseStranded(n *logv1.Node) {
 	for _, vm := range tx.strandedOn(n.Id) {
 		vm = copyVM(vm)
-		loseDisks(vm, n)
+		owndisk.Lose(vm, n)
 		tx.putRecord(vmKey(vm.Name), vm)
-		tx.addEvent("DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, diskAdvice(vm, missingDisks(vm))))
+		tx.addEvent("DiskMissing", vm.Name, n.Name, text.DisksLostWithHost.With(n.Name, owndisk.Advice(vm, owndisk.Missing(vm))))
 		tx.retryPending()
 	}
-}
-
-// moveDisks records that a VM's disks are on its new host after a live migration. The old host
-// keeps its copies until the new one has reported the disks. A disk that the spec does not
-// name has stayed behind.
-func moveDisks(vm *logv1.VM, from *logv1.Node) {
-	names, p := vmspec.OwnDisks(vm.Spec), vm.Placement
-	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
-		switch {
-		case slices.Contains(names, d.Name):
-			d.NodeId, d.Node, d.WrittenBy, d.Made = p.NodeId, p.Node, p.Incarnation, false
-		case d.Made && d.Missing == "":
-			d.Missing = text.DiskStayed.With(from.Name)
-		}
-		return d
-	})
 }
 
 // observeDisks updates the disk records of a VM from its host's observation. The caller must store
 // the modified vm and n.
 func (tx *tx) observeDisks(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
-	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return changesDiskRecord(vm, d, o) }) {
+	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return owndisk.ChangesRecord(vm, d, o) }) {
 		return
 	}
 	tx.renewRemoval(vm, n)
-	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch {
-		case !changesDiskRecord(vm, d, o):
+		case !owndisk.ChangesRecord(vm, d, o):
 		case slices.Contains(o.Disks, d.Uid):
 			if d.Missing != "" {
 				tx.addEvent("DiskFound", vm.Name, n.Name, text.DiskFound.With(d.Name))
 			}
 			d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = true, "", n.Id, n.Name, vm.Placement.Incarnation
-			d.Started = d.Started || isFirstRun(d, o)
+			d.Started = d.Started || owndisk.IsFirstRun(d, o)
 		default:
 			d.Made, d.Missing = true, text.HostLacksIt.With(n.Name)
 			tx.addEvent("DiskMissing", vm.Name, n.Name, text.DiskMissing.With(d.Name, d.Missing))
@@ -279,7 +215,7 @@ func (tx *tx) observeDisks(n *logv1.Node, vm *logv1.VM, o *logv1.Observation) {
 	})
 }
 
-// renewRemoval sends removalOf again to the host that a VM has moved from, which may still keep the
+// renewRemoval sends owndisk.Disposal again to the host that a VM has moved from, which may still keep the
 // disks. The VM is the caller's own copy; own is as of tell.
 func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 	if m := vm.Migration; m.GetState() == logv1.MigrationState_MIGRATION_STATE_SWITCHED && m.Other != nil {
@@ -287,34 +223,6 @@ func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 		vm.Migration.AssignmentRevision = tx.index
 		tx.notifyHost(m.Other.NodeId, own)
 	}
-}
-
-// changesDiskRecord reports whether an observation changes the record of a disk.
-func changesDiskRecord(vm *logv1.VM, d *logv1.VMDisk, o *logv1.Observation) bool {
-	if slices.Contains(o.Disks, d.Uid) {
-		return !d.Made || isFirstRun(d, o) || d.Missing != "" && !vm.Searching || !sameIncarnation(d.WrittenBy, vm.Placement.Incarnation)
-	}
-	return slices.Contains(o.MissingDisks, d.Uid) && d.Missing == ""
-}
-
-// isFirstRun reports whether an observation is the first to show that a guest has run with a disk
-// that replaces another. The files of a VM also exist after a start that has failed.
-func isFirstRun(d *logv1.VMDisk, o *logv1.Observation) bool {
-	ran := o.Phase == logv1.Phase_PHASE_RUNNING || o.Phase == logv1.Phase_PHASE_PAUSED || o.Finished && !o.NeverRun
-	return d.Replaces != "" && !d.Started && ran
-}
-
-// missingDisks returns the disks that a VM needs for its next start and that are missing.
-func missingDisks(vm *logv1.VM) (list []*logv1.VMDisk) {
-	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" }) {
-		return nil
-	}
-	for _, name := range vmspec.OwnDisks(vmspec.WithoutOwnMounts(vm.Spec)) {
-		if d := diskOf(vm, name); d.GetMissing() != "" {
-			list = append(list, d)
-		}
-	}
-	return list
 }
 
 // whyDisksBlock returns the status of a VM that can't be placed because its disks are missing, or
@@ -330,26 +238,17 @@ func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
 		})
 		return "DisksSearched", text.DisksSearched.With(describe.Names(silent))
 	}
-	if missing := missingDisks(vm); len(missing) > 0 && !vm.Searching && waitsForHost(vm) {
-		return "DiskMissing", text.DiskMissingWhy.With(missing[0].Name, missing[0].Missing, diskAdvice(vm, missing))
+	if missing := owndisk.Missing(vm); len(missing) > 0 && !vm.Searching && owndisk.WaitsForHost(vm) {
+		return "DiskMissing", text.DiskMissingWhy.With(missing[0].Name, missing[0].Missing, owndisk.Advice(vm, missing))
 	}
 	return "", ""
-}
-
-// diskAdvice returns the remedy for a VM with missing disks.
-func diskAdvice(vm *logv1.VM, missing []*logv1.VMDisk) string {
-	var names []string
-	for _, d := range missing {
-		names = append(names, d.Name)
-	}
-	return text.DiskChoices.With(vm.Name, strings.Join(names, ","))
 }
 
 // renewDisks replaces the named missing disks of vm with new ones. The start is refused if another
 // disk is missing too, or if a named disk is not missing.
 func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	const code = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
-	missing := missingDisks(vm)
+	missing := owndisk.Missing(vm)
 	if vm.Searching { // the disks may still be found
 		missing = nil
 	}
@@ -360,13 +259,13 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 	}
 	for _, d := range missing {
 		if !slices.Contains(names, d.Name) {
-			return refuse(code, text.StartWithoutDisk, vm.Name, d.Name, d.Missing, diskAdvice(vm, missing))
+			return refuse(code, text.StartWithoutDisk, vm.Name, d.Name, d.Missing, owndisk.Advice(vm, missing))
 		}
 	}
 	if len(names) == 0 {
 		return nil
 	}
-	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		if slices.Contains(names, d.Name) {
 			d = tx.newDisk(vm, d.Name)
 			d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
@@ -382,50 +281,13 @@ func (tx *tx) renewDisks(vm *logv1.VM, names []string) *logv1.Response {
 func (s *State) diskOrders(vm *logv1.VM, node uint64, specs ...*logv1.VMSpec) (list []*logv1.DiskOrder) {
 	for _, d := range vm.Disks {
 		if slices.ContainsFunc(specs, func(spec *logv1.VMSpec) bool { return slices.Contains(vmspec.OwnDisks(spec), d.Name) }) {
-			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: hasContent(d) && d.NodeId == node})
-			if !hasContent(d) {
+			list = append(list, &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.HasContent(d) && d.NodeId == node})
+			if !owndisk.HasContent(d) {
 				list[len(list)-1].TakeOver = d.TakeOver
 			}
 		}
 	}
 	return list
-}
-
-// continuedIncarnation returns the earlier incarnation whose files the VM reuses on a host, or nil.
-func continuedIncarnation(vm *logv1.VM, node uint64) *logv1.Incarnation {
-	p := placementOn(vm, node)
-	for _, d := range vm.Disks {
-		if d.Made && d.NodeId == node && d.WrittenBy != nil && !sameIncarnation(d.WrittenBy, p.Incarnation) {
-			return d.WrittenBy
-		}
-	}
-	return nil
-}
-
-// removalOf returns which files a host may delete when it removes a VM. nil means that the host must
-// keep them for now.
-func removalOf(vm *logv1.VM, node uint64) *logv1.Disposal {
-	d := &logv1.Disposal{Uid: vm.Uid, Incarnation: placementOn(vm, node).Incarnation}
-	switch {
-	case vm.Deleting:
-		d.All = true
-	case !isStandbyOn(vm, node) && vm.Placement.UnlessRun: // no guest has written anything
-		d.All = true
-	case !isStandbyOn(vm, node): // the VM leaves, and its disks stay behind
-	case vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED:
-		for _, disk := range vm.Disks {
-			switch {
-			case disk.Missing != "": // may be the last copy
-			case disk.NodeId != node && disk.Made:
-				d.Disks = append(d.Disks, disk.Uid)
-			case disk.NodeId != node && disk.WrittenBy != nil:
-				return nil
-			}
-		}
-	default: // partial data of a cancelled migration
-		d.All = true
-	}
-	return d
 }
 
 // Disposals decides the fate of VM files that a host has found without a matching assignment.
@@ -449,10 +311,10 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 		return &logv1.Disposal{All: true}
 	case vm.Searching, s.Unsettled(vm):
 		return nil
-	case sameIncarnation(placementOn(vm, node).GetIncarnation(), f.Incarnation): // the host has not received the assignment yet
+	case records.SameIncarnation(records.PlacementOn(vm, node).GetIncarnation(), f.Incarnation): // the host has not received the assignment yet
 		return nil
 	case f.Arriving: // after a restore, this may be the last copy
-		return &logv1.Disposal{All: len(missingDisks(vm)) == 0}
+		return &logv1.Disposal{All: len(owndisk.Missing(vm)) == 0}
 	}
 	d := &logv1.Disposal{}
 	for _, uid := range f.Disks {
@@ -466,20 +328,15 @@ func (s *State) disposalOf(node uint64, f *logv1.FoundVM) *logv1.Disposal {
 		needed := here || !superseded
 		switch {
 		case disk.Missing != "", // may be the last copy
-			disk.NodeId == node && disk.Uid != uid && !superseded,       // the VM has returned: its new disk needs the place
-			here && disk.Made && isNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
+			disk.NodeId == node && disk.Uid != uid && !superseded,               // the VM has returned: its new disk needs the place
+			here && disk.Made && records.IsNewer(disk.WrittenBy, f.Incarnation): // the host's files were replaced by older ones
 		case needed:
 			return nil
-		case disk.Uid != uid, isNewer(disk.WrittenBy, f.Incarnation):
+		case disk.Uid != uid, records.IsNewer(disk.WrittenBy, f.Incarnation):
 			d.Disks = append(d.Disks, uid)
 		}
 	}
 	return d
-}
-
-// isNewer reports whether incarnation a is later than b.
-func isNewer(a, b *logv1.Incarnation) bool {
-	return a.GetGeneration() > b.GetGeneration() || a.GetGeneration() == b.GetGeneration() && a.GetIndex() > b.GetIndex()
 }
 
 // isKnownUID reports whether a uid was issued within this state's history. If such a VM has no

@@ -7,7 +7,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -103,7 +106,7 @@ func (tx *tx) restoreNode(op *logv1.RestoreNodeOp) *logv1.Response {
 		tx.addEvent("NodeRestored", "", n.Name, text.NodeRestored.With())
 	}
 	for _, vm := range tx.placedByPriority(n.Id) {
-		if isStandbyOn(vm, n.Id) || !vm.Placement.Held {
+		if records.IsStandbyOn(vm, n.Id) || !vm.Placement.Held {
 			continue
 		}
 		vm = copyVM(vm)
@@ -153,7 +156,7 @@ func (tx *tx) evacuateHost(n *logv1.Node, r *room) {
 	for _, vm := range tx.placedByPriority(n.Id) {
 		stopped := vm.Status.GetPhase() == logv1.Phase_PHASE_PENDING && vm.Status.GetReason() == hostShutdown
 		busy := isBeingRemoved(vm) || vm.Restore != nil || vm.GetMigration().GetOther() != nil
-		if !stopped || busy || !vm.Run || holdsData(vm) && len(vm.CopyNodes) == 0 || waitsForHost(vm) {
+		if !stopped || busy || !vm.Run || owndisk.HoldsData(vm) && len(vm.CopyNodes) == 0 || owndisk.WaitsForHost(vm) {
 			continue
 		}
 		if _, _, ok := r.claimHost(vm); ok {
@@ -171,7 +174,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 	placed := tx.placedByPriority(n.Id)
 	leaving, left := tx.countLeaving(n.Id), 0
 	for _, vm := range placed {
-		if isMigrating(vm) && isStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
+		if records.IsMigrating(vm) && records.IsStandbyOn(vm, n.Id) && vm.Migration.State != logv1.MigrationState_MIGRATION_STATE_HANDED_OVER {
 			// Cancel a migration to this node.
 			vm = copyVM(vm)
 			tx.abortMigration(vm, nil, text.IsDrained.With(n.Name))
@@ -194,7 +197,7 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 				leaving++
 				continue
 			}
-			if waitsForHost(vm) { // such a VM can only migrate live
+			if owndisk.WaitsForHost(vm) { // such a VM can only migrate live
 				if left--; n.Drain.StopLocal {
 					tx.holdStopped(n, vm)
 				}
@@ -266,9 +269,9 @@ func (s *State) drainStep(n *logv1.Node, vm *logv1.VM, stopLocal bool) logv1.Dra
 	switch {
 	case vm.Deleting, p.GetLeaving(), vm.GetMigration().GetOther() != nil:
 		return logv1.DrainStep_DRAIN_STEP_MOVING
-	case p.Held && phase == logv1.Phase_PHASE_STOPPED && waitsForHost(vm), HasFinished(vm):
+	case p.Held && phase == logv1.Phase_PHASE_STOPPED && owndisk.WaitsForHost(vm), records.HasFinished(vm):
 		return logv1.DrainStep_DRAIN_STEP_STOPPED
-	case !waitsForHost(vm), s.canDrainLive(n, vm):
+	case !owndisk.WaitsForHost(vm), s.canDrainLive(n, vm):
 		return logv1.DrainStep_DRAIN_STEP_NEXT
 	case vm.Run && (stopLocal || p.Held):
 		return logv1.DrainStep_DRAIN_STEP_STOPPING
@@ -441,7 +444,7 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 				list = append(list, m)
 				continue
 			}
-			if waitsForHost(vm) {
+			if owndisk.WaitsForHost(vm) {
 				whyUnfit := func(to *logv1.Node) string { return s.whyUnfitTarget(vm, n, to) }
 				m.Step, noRoom = logv1.DrainStep_DRAIN_STEP_STAYS, text.NotLive.With(r.whyNoHost(beside, s.liveNeed(vm), whyUnfit))
 				if stopLocal || n.GetDrain().GetStopLocal() {
@@ -454,11 +457,11 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 			switch {
 			case vm.Deleting:
 				m.Message = text.PlanDeleting.With(lost)
-			case vm.GetMigration().GetOther() != nil && isStandbyOn(vm, n.Id):
+			case vm.GetMigration().GetOther() != nil && records.IsStandbyOn(vm, n.Id):
 				m.Message = text.PlanLeftovers.With(lost)
-			case vm.GetMigration().GetOther() != nil && !isMigrating(vm): // migrated to n; the source is still cleaning up
+			case vm.GetMigration().GetOther() != nil && !records.IsMigrating(vm): // migrated to n; the source is still cleaning up
 				m.Message = text.SourceCleansUp.With(s.Node(vm.Migration.Other.NodeId).GetName())
-			case isMigrating(vm) && vm.Migration.Offline:
+			case records.IsMigrating(vm) && vm.Migration.Offline:
 				m.Node, m.Message = vm.Migration.To, vm.Migration.Message+lost
 			case vm.GetMigration().GetOther() != nil:
 				m.Node, m.Message = vm.Migration.To, text.PlanLive.With(vm.Migration.To, lost)
@@ -482,7 +485,7 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 			m.Message = text.PlanStopLocal.With(n.Name, s.notLiveClause(vm, noRoom), lost)
 		case logv1.DrainStep_DRAIN_STEP_STOPPED:
 			m.Message = text.PlanHeld.With()
-			if HasFinished(vm) {
+			if records.HasFinished(vm) {
 				m.Message = text.PlanEnded.With()
 			}
 		}
@@ -523,9 +526,9 @@ func (r *room) whyNoHost(beside []uint64, need schedule.Need, unfit func(*logv1.
 		}
 		h := left[n.Id]
 		if h == nil {
-			h = scheduleHost(n, r.s.vcpuOvercommit())
+			h = candidate.Host(n, r.s.vcpuOvercommit())
 		}
-		why = append(why, n.Name+" "+strings.Join(obstacleTexts(h, need, n, unfit), ", "))
+		why = append(why, n.Name+" "+strings.Join(candidate.ObstacleTexts(h, need, n, unfit), ", "))
 		return true
 	})
 	if others == 0 {

@@ -1,8 +1,11 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -27,9 +30,9 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 			return true
 		}
 		hosts++
-		h := scheduleHost(node, s.vcpuOvercommit())
+		h := candidate.Host(node, s.vcpuOvercommit())
 		v := &logv1.Verdict{NodeId: node.Id, Node: node.Name, Load: h.Load(), Chosen: vm.Placement.GetNodeId() == node.Id}
-		if p := placementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
+		if p := records.PlacementOn(vm, node.Id); p != nil { // the VM's own reservation is not an obstacle
 			h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 			h.Used.MemoryMiB -= p.MemoryMib
 			h.Used.DiskMiB -= p.DiskMib
@@ -38,7 +41,7 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 		for _, o := range schedule.Obstacles(nil, h, n) {
 			v.Reasons = append(v.Reasons, o.String())
 		}
-		if len(v.Reasons) > 0 && (NeedsHost(vm) || vm.Deallocated && v.Chosen) {
+		if len(v.Reasons) > 0 && (records.NeedsHost(vm) || vm.Deallocated && v.Chosen) {
 			if users := reserve.LargestUsers(h, n, s.placedOn(node.Id)); users != "" {
 				v.Reasons = append(v.Reasons, text.Sentence(users))
 			}
@@ -47,7 +50,7 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 			v.Reasons = append(v.Reasons, why)
 		}
 		if home := s.Node(vm.Placement.GetNodeId()); home.GetHost() != nil && home.Id != node.Id &&
-			isUnresponsive(home) && waitsForHost(vm) && len(vm.Disks) > 0 {
+			isUnresponsive(home) && owndisk.WaitsForHost(vm) && len(vm.Disks) > 0 {
 			v.Reasons = append(v.Reasons, text.Sentence(text.LocalElsewhere.With("disks", home.Name)))
 		}
 		if v.Fits = len(v.Reasons) == 0; v.Fits {
@@ -72,7 +75,7 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		if o := vm.GetMigration().GetOther(); o != nil && vm.Deleting {
 			return text.DeletingBecause.With(s.describeDeletion(vm))
 		}
-		if !NeedsHost(vm) {
+		if !records.NeedsHost(vm) {
 			return text.StoppedUnplaced.With()
 		}
 		if s.Unsettled(vm) {
@@ -108,9 +111,9 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why = s.explainHostWait(vm, node)
 	case lacksData != "":
 		why += "; " + text.But.With(lacksData)
-	case isMigrating(vm):
+	case records.IsMigrating(vm):
 		why += "; " + text.BeingMigrated.With(describe.Migration(vm), vm.Migration.Message)
-	case isMigratingOffline(vm) && p.Leaving, p.Evacuated:
+	case records.IsMigratingOffline(vm) && p.Leaving, p.Evacuated:
 		why += "; " + text.LeavesIt.With()
 	case p.Leaving && p.UnlessRun:
 		why += "; " + text.TriedElsewhere.With()

@@ -2,7 +2,9 @@ package cluster
 
 import (
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -49,7 +51,7 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 		tx.addEvent("HostFenced", "", n.Name, text.HostFenced.With(n.Host.Epoch))
 	}
 	for _, vm := range tx.placedOn(n.Id) {
-		if isMigrating(vm) {
+		if records.IsMigrating(vm) {
 			vm = copyVM(vm)
 			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -71,16 +73,16 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 	for _, vm := range tx.placedOn(n.Id) {
 		switch {
-		case isStandbyOn(vm, n.Id):
+		case records.IsStandbyOn(vm, n.Id):
 			if tx.isFencedFor(n, vm) {
 				tx.releaseStandby(copyVM(vm), n, text.HostLost.With(n.Name))
 			}
-		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !waitsForHost(vm):
+		case vm.Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT, op.Off && !owndisk.WaitsForHost(vm):
 			vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
 			tx.releasePlacement(vm, n, text.HostLost.With(n.Name))
 		case tx.isFencedFor(n, vm) && isBeingRemoved(vm) && !needsHostToLeave(vm):
 			tx.releasePlacement(vm, n, text.HostLostDeleting.With(n.Name))
-		case !vm.Deleting && !op.Long && !n.Host.Shutdown.GetComplete() && !HasFinished(vm):
+		case !vm.Deleting && !op.Long && !n.Host.Shutdown.GetComplete() && !records.HasFinished(vm):
 			vm = clone(vm)
 			vm.HostLoss = lossOf(vm, n)
 			if vm.HostLoss != nil {
@@ -101,7 +103,7 @@ func (tx *tx) releaseFenced(n *logv1.Node, op *logv1.FenceOp) {
 
 // isFencedFor reports whether a fence guarantees that a VM no longer runs on a host where it is placed.
 func (s *State) isFencedFor(n *logv1.Node, vm *logv1.VM) bool {
-	switch enforcedLease(vm, n) {
+	switch records.EnforcedLease(vm, n) {
 	case logv1.LeaseClass_LEASE_CLASS_SHORT:
 		return n.Host.EpochState >= logv1.EpochState_EPOCH_STATE_FENCED
 	case logv1.LeaseClass_LEASE_CLASS_LONG:
@@ -130,7 +132,7 @@ func (s *State) LeastWindow(long bool) int64 {
 func (s *State) WindowOf(n *logv1.Node, long bool) int64 {
 	longest := s.baseLeaseMs(long)
 	s.Placed(n.Id, func(vm *logv1.VM) bool {
-		if p := placementOn(vm, n.Id); long || p.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
+		if p := records.PlacementOn(vm, n.Id); long || p.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT {
 			longest = max(longest, p.LeaseMs)
 		}
 		return true

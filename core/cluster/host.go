@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/epoch"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -65,7 +66,7 @@ func (s *State) previousEpoch(n *logv1.Node) epoch.Previous {
 		Node: n, VMs: map[logv1.LeaseClass]string{}, OnlyVoter: slices.Equal(s.meta.Voters, []uint64{n.Id}), LongWindowEnd: s.windowEndClause(n, true),
 	}
 	for _, vm := range s.placedOn(n.Id) {
-		p.VMs[enforcedLease(vm, n)] = vm.Name
+		p.VMs[records.EnforcedLease(vm, n)] = vm.Name
 	}
 	return p
 }
@@ -150,10 +151,10 @@ func (tx *tx) recordRefusedBoot(old *logv1.Node, kind string, op *logv1.HostBoot
 // the count of attempts.
 func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 	for _, vm := range tx.placedOn(n.Id) {
-		if vm = clone(vm); isMigrating(vm) { // the previous epoch has ended without a fence
+		if vm = clone(vm); records.IsMigrating(vm) { // the previous epoch has ended without a fence
 			tx.abortMigration(vm, n, text.WasLost.With(n.Name))
 		}
-		p := placementOn(vm, n.Id)
+		p := records.PlacementOn(vm, n.Id)
 		p.Epoch = n.Host.Epoch
 		if reboot {
 			if !epoch.MayPredateRestore(p, tx.meta.Generation) {
@@ -161,12 +162,12 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 			}
 			tx.setTargetLease(vm, p, n)
 		}
-		if isStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left
+		if records.IsStandbyOn(vm, n.Id) { // the migration has ended, so only the removal is left
 			vm.Migration.AssignmentRevision = tx.index
 			tx.putRecord(vmKey(vm.Name), vm)
 			continue
 		}
-		if !vm.Deleting && !HasFinished(vm) {
+		if !vm.Deleting && !records.HasFinished(vm) {
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "HostReturned", text.NewEpochUnreported.With())
 		}
 		tx.putAssignment(vm, nil)

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -30,5 +31,5 @@ func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 
 // RunsOn reports whether a node runs a VM, or is the target of its move.
 func RunsOn(vm *logv1.VM, node uint64) bool {
-	return placementOn(vm, node) != nil && (!isStandbyOn(vm, node) || isMigrating(vm))
+	return records.PlacementOn(vm, node) != nil && (!records.IsStandbyOn(vm, node) || records.IsMigrating(vm))
 }

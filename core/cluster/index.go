@@ -3,7 +3,9 @@ package cluster
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/nettable"
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -131,7 +133,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 				s.idx.Assignments.Delete(sortKey(at.p.NodeId) + sortKey(at.revision) + o.Uid)
 			}
 		}
-		if NeedsHost(o) {
+		if records.NeedsHost(o) {
 			s.idx.PendingVMs.Delete(pendingKey(o))
 		}
 		if o.GetPlacement().GetLeaving() {
@@ -157,7 +159,7 @@ func (s *State) reindexVM(o, n *logv1.VM) {
 				s.idx.Assignments.Set(sortKey(at.p.NodeId)+sortKey(at.revision)+n.Uid, n.Name)
 			}
 		}
-		if NeedsHost(n) {
+		if records.NeedsHost(n) {
 			s.idx.PendingVMs.Set(pendingKey(n), n.Name)
 		}
 		if n.GetPlacement().GetLeaving() {
@@ -233,21 +235,16 @@ func (s *State) reindexNode(o, n *logv1.Node) {
 
 // loadKey returns a node's key in hostsByLoad, or "" if the node is not schedulable.
 func (s *State) loadKey(n *logv1.Node) string {
-	if n == nil || !isSchedulable(n) {
+	if n == nil || !candidate.IsSchedulable(n) {
 		return ""
 	}
-	h := loadOf(n, s.vcpuOvercommit())
+	h := candidate.Load(n, s.vcpuOvercommit())
 	return h.Key()
 }
 
 // isUnused reports whether an artifact has no user and no name, so that it can be collected.
 func isUnused(a *logv1.ArtifactRecord) bool {
 	return a != nil && a.UnusedSince != 0 && a.Name == "" && len(a.GetContainer().GetReferences()) == 0
-}
-
-// NeedsHost reports whether a VM waits to be placed.
-func NeedsHost(vm *logv1.VM) bool {
-	return vm.Placement == nil && vm.Run && !vm.Deleting && !HasFinished(vm)
 }
 
 // pendingKey returns a key that sorts VMs by highest priority, then oldest first.

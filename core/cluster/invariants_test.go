@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text/texttest"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -190,7 +191,7 @@ func (d *driver) checkResponse(cmd *logv1.Command, resp *logv1.Response) string 
 func (d *driver) checkReferences() string {
 	uses := map[string]uint32{}
 	add := func(spec *logv1.VMSpec, pins *logv1.Pins) {
-		for _, a := range inputArtifacts(spec, pins) {
+		for _, a := range records.InputArtifacts(spec, pins) {
 			uses[a.Digest]++
 		}
 	}
@@ -391,7 +392,7 @@ func (d *driver) checkQueries() string {
 			return false
 		}
 		for _, v := range e.Verdicts {
-			waits := NeedsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
+			waits := records.NeedsHost(vm) && vm.Status.GetReason() == "NoHostFits" && !d.meta.PlaceMore && vm.GetMigration().GetOther() == nil
 			if v.Chosen != (vm.Placement.GetNodeId() == v.NodeId) || v.Fits && waits || strings.Contains(strings.Join(v.Reasons, ""), "%!") {
 				why = fmt.Sprintf("%s is %v on %v, and %s is said to be %v", vm.Name, vm.Status, vm.Placement, v.Node, v)
 			}

@@ -7,6 +7,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -91,7 +93,7 @@ func (tx *tx) loseNode(n *logv1.Node, off bool) {
 	tx.raiseLevel()
 	tx.propagateNodeName(n)
 	for _, vm := range tx.placedOn(n.Id) {
-		if isMigrating(vm) && isStandbyOn(vm, n.Id) { // the migration must not switch to this node
+		if records.IsMigrating(vm) && records.IsStandbyOn(vm, n.Id) { // the migration must not switch to this node
 			vm = copyVM(vm)
 			tx.abortMigration(vm, n, text.RemovedAsLost.With(n.Name))
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -112,15 +114,15 @@ func (tx *tx) releaseLost(n *logv1.Node) {
 		}
 		vm, _ = tx.cancelRestore(vm, n, text.LostWithHost.With())
 		why := text.GoneWithHost.With(n.Name)
-		if isStandbyOn(vm, n.Id) {
+		if records.IsStandbyOn(vm, n.Id) {
 			tx.releaseStandby(copyVM(vm), n, why)
 			continue
 		}
-		if !vm.Deleting && waitsForHost(vm) && len(vm.CopyNodes) == 0 {
+		if !vm.Deleting && owndisk.WaitsForHost(vm) && len(vm.CopyNodes) == 0 {
 			vm = clone(vm)
 			vm.Run = false
 			clearPause(vm)
-			loseDisks(vm, n)
+			owndisk.Lose(vm, n)
 			why += ", " + text.DataLostToo.With(vm.Name)
 		}
 		tx.releasePlacement(vm, n, why)
@@ -181,12 +183,12 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	if n.Lost {
 		why += ", " + text.AndRemovedAsLost.With()
 	}
-	lease := enforcedLease(vm, n)
+	lease := records.EnforcedLease(vm, n)
 	confirm := "; " + text.ConfirmOffEndsWait.With(n.Name)
 	switch {
 	case n.Host.Off:
 		return text.ConfirmedOff.With(why)
-	case !n.Lost && waitsForHost(vm):
+	case !n.Lost && owndisk.WaitsForHost(vm):
 		why += "; " + text.DisksKeepItThere.With()
 		if s.isFencedFor(n, vm) {
 			return why
@@ -199,7 +201,7 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 	}
 	long := lease == logv1.LeaseClass_LEASE_CLASS_LONG
 	why += "; " + text.MayRunUntilLease.With() + s.windowEndClause(n, long)
-	if waitsForHost(vm) {
+	if owndisk.WaitsForHost(vm) {
 		return text.ThenStopped.With(why, confirm)
 	}
 	return text.ThenElsewhere.With(why, confirm)

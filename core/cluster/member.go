@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/nettable"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -173,7 +174,7 @@ func (tx *tx) resendAddresses() {
 	}
 	tx.notifyPrebuildHosts(preparing)
 	for _, key := range tx.idx.PlacedVMs.Keys() {
-		if vm := tx.VMByUID(key[8:]); isMigrating(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
+		if vm := tx.VMByUID(key[8:]); records.IsMigrating(vm) || vm.Status.GetBuiltGeneration() != vm.SpecGeneration {
 			tx.putAssignmentOn(clone(vm), copyNode(tx.Node(binary.BigEndian.Uint64([]byte(key)))))
 		}
 	}

@@ -5,8 +5,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
-	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -42,40 +44,6 @@ const (
 	minMigrationMs     = 1000
 	maxMigrationMs     = 86_400_000
 )
-
-// isMigrating reports whether a VM has a live migration that has not yet switched or been
-// cancelled.
-func isMigrating(vm *logv1.VM) bool {
-	m := vm.GetMigration()
-	switch m.GetState() {
-	case logv1.MigrationState_MIGRATION_STATE_PREPARING, logv1.MigrationState_MIGRATION_STATE_SENDING, logv1.MigrationState_MIGRATION_STATE_HANDED_OVER:
-		return true
-	}
-	return false
-}
-
-// isMigratingOffline reports whether an offline move is in progress.
-func isMigratingOffline(vm *logv1.VM) bool {
-	return vm.GetMigration().GetState() == logv1.MigrationState_MIGRATION_STATE_LEAVING
-}
-
-// placementOn returns the VM's active or standby placement on a node, or nil.
-func placementOn(vm *logv1.VM, node uint64) *logv1.Placement {
-	if p := vm.GetPlacement(); p != nil && p.NodeId == node {
-		return p
-	}
-	if p := vm.GetMigration().GetOther(); p != nil && p.NodeId == node {
-		return p
-	}
-	return nil
-}
-
-// isStandbyOn reports whether node has the VM's standby placement, which has no right to run. The
-// standby is a migration's target before the switch, and its source afterwards.
-func isStandbyOn(vm *logv1.VM, node uint64) bool {
-	p := vm.GetMigration().GetOther()
-	return p != nil && p.NodeId == node
-}
 
 // Migrating calls f for every VM that has a migration under way, by ascending name.
 func (s *State) Migrating(f func(*logv1.VM) bool) {
@@ -126,7 +94,7 @@ func (tx *tx) migrateVM(op *logv1.MigrateVMOp) *logv1.Response {
 	if why != "" {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.CannotMove, op.Name, map[bool]string{false: " live"}[op.Offline], why, advice)
 	}
-	if op.Offline && copiesDisks(vm) {
+	if op.Offline && owndisk.AreCopiedOffline(vm) {
 		return tx.migrateWithDisks(vm, to, op)
 	}
 	if op.Offline {
@@ -152,11 +120,11 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 		return text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With()
 	case len(s.snapshotOrders(vm)) > 0:
 		return text.IsBeingSnapshotted.With(), text.WaitForSnapshot.With(vm.Name)
-	case isMigrating(vm), vm.GetMigration().GetOther() != nil, isMigratingOffline(vm):
+	case records.IsMigrating(vm), vm.GetMigration().GetOther() != nil, records.IsMigratingOffline(vm):
 		return text.IsBeingMigrated.With(describe.Migration(vm)), text.WatchOrCancelMove.With(vm.Name)
-	case NeedsHost(vm):
+	case records.NeedsHost(vm):
 		return text.HasNoHost.With(), text.SeeExplain.With(vm.Name)
-	case p == nil, !vm.Run, HasFinished(vm):
+	case p == nil, !vm.Run, records.HasFinished(vm):
 		return text.IsStopped.With(), text.StartFirst.With(vm.Name)
 	case p.Leaving:
 		return text.IsLeavingHost.With(p.Node, describe.WhyLeft(vm)), ""
@@ -173,38 +141,24 @@ func (s *State) whyNotMigratable(vm *logv1.VM) (why, advice string) {
 // whyNotOffline returns why a VM cannot be stopped on its host and started on another, and how to
 // take its data there.
 func (s *State) whyNotOffline(vm *logv1.VM) (why, advice string) {
-	if !staysWithData(vm) {
+	if !owndisk.StaysWithData(vm) {
 		return "", ""
 	}
-	if copiesDisks(vm) {
-		return whyDisksStay(vm)
+	if owndisk.AreCopiedOffline(vm) {
+		return owndisk.WhyTheyStay(vm)
 	}
 	why = text.DisksOnHost.With(vm.Placement.Node)
 	if obstacle, _ := s.whyNotLive(vm); obstacle == "" {
 		return why, text.MoveLiveWithDisks.With(vm.Name)
 	}
-	return why, offlineAdvice(vm)
-}
-
-// staysWithData reports whether a VM has disks that it would lack on another host.
-func staysWithData(vm *logv1.VM) bool { return waitsForHost(vm) && holdsData(vm) }
-
-// offlineAdvice returns advice on moving a VM that can't migrate live.
-func offlineAdvice(vm *logv1.VM) string {
-	switch why, _ := whyDisksStay(vm); {
-	case !staysWithData(vm), copiesDisks(vm) && why == "":
-		return text.MoveOffline.With(vm.Name)
-	case vm.Spec.GetImage() != nil:
-		return text.CopyByBackup.With(vm.Name)
-	}
-	return text.CreateElsewhereAndCopy.With()
+	return why, owndisk.OfflineAdvice(vm)
 }
 
 // whyNotLive returns why a VM can't migrate live to any host, and the remedy. why is "" if it can.
 func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
-	offline := offlineAdvice(vm)
+	offline := owndisk.OfflineAdvice(vm)
 	p, st := vm.Placement, vm.GetStatus()
-	kind := hypervisor.Get(hypervisorOf(vm))
+	kind := hypervisor.Get(records.HypervisorOf(vm))
 	why, advice = vmspec.WhyNixNotLive(vm)
 	switch {
 	case kind == nil:
@@ -229,22 +183,12 @@ func (s *State) whyNotLive(vm *logv1.VM) (why, advice string) {
 	return s.whyVolumesStay(vm)
 }
 
-// hypervisorFact returns a host's facts about a hypervisor, or nil.
-func hypervisorFact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact {
-	for _, f := range n.GetHost().GetFacts().GetHypervisors() {
-		if f.Hypervisor == kind {
-			return f
-		}
-	}
-	return nil
-}
-
 func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
-	f := hypervisorFact(n, hypervisorOf(vm))
+	f := records.HypervisorFact(n, records.HypervisorOf(vm))
 	if f == nil {
 		return vmspec.NixBuilt(vm.Spec) // a Nix runner includes its hypervisor
 	}
-	return capabilitiesOf(f).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
+	return candidate.Capabilities(f).Has(hypervisor.Of(logv1.Capability_CAPABILITY_MIGRATE))
 }
 
 // liveNeed returns the requirements for the target of a live migration: the VM's current resources,
@@ -252,48 +196,18 @@ func (s *State) hostCanMigrate(n *logv1.Node, vm *logv1.VM) bool {
 func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 	n, p := s.specNeed(vm.Spec), vm.Placement
 	n.MilliCPU, n.MemoryMiB, n.DiskMiB = uint64(p.Vcpus)*1000, p.MemoryMib, p.DiskMib+s.volumesSize(vm)
-	if k := hypervisor.Get(hypervisorOf(vm)); k != nil {
-		n.Accept = []schedule.Choice{hypervisorChoice(k)}
+	if k := hypervisor.Get(records.HypervisorOf(vm)); k != nil {
+		n.Accept = []schedule.Choice{candidate.Choice(k)}
 	}
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
 	n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
 	return n
 }
 
-// whyIncompatible returns the difference in hypervisor version, KVM or networking that prevents a live
-// migration between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
-func whyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
-	a, b := hypervisorFact(from, vm.Placement.Hypervisor), hypervisorFact(to, vm.Placement.Hypervisor)
-	name := hypervisor.NameOf(vm.Placement.Hypervisor)
-	ka, kb := from.GetHost().GetFacts().GetKvm(), to.GetHost().GetFacts().GetKvm()
-	ownHypervisor := vmspec.NixBuilt(vm.Spec)
-	switch {
-	case slices.ContainsFunc(vm.Attachments, ipam.IsRouted) && from.Host.GetNetwork().GetMode() != to.Host.GetNetwork().GetMode():
-		return text.RootDiffers.With(from.Name) // a guest on a tap uses offloads that a socket lacks
-	case (a == nil || b == nil) && !ownHypervisor:
-		return ""
-	case !ownHypervisor && a.Version != b.Version:
-		return text.VersionsDiffer.With(name, b.Version, from.Name, a.Version)
-	case !ownHypervisor && a.Kvm != b.Kvm, ka != nil && kb != nil && ka.Usable != kb.Usable:
-		return text.KVMDiffers.With(from.Name)
-	}
-	return ""
-}
-
 // whyUnfitTarget returns why to can't be the target of the VM's live migration, ignoring capacity,
 // or "".
 func (s *State) whyUnfitTarget(vm *logv1.VM, from, to *logv1.Node) string {
-	return cmp.Or(whyIncompatible(vm, from, to), s.whyCopyConflicts(vm, to), whyPortsConflict(vm, from, to))
-}
-
-// whyPortsConflict returns a reason if the VM forwards ports and both nodes share a port space, or
-// "". The target would need the ports while the source still uses them.
-func whyPortsConflict(vm *logv1.VM, from, to *logv1.Node) string {
-	space, ports := from.GetHost().GetFacts().GetPortSpace(), vm.Placement.Ports
-	if len(ports) == 0 || space == "" || space != to.GetHost().GetFacts().GetPortSpace() {
-		return ""
-	}
-	return text.PortStillForwarded.With(from.Name, schedulePort(ports[0]).String())
+	return cmp.Or(candidate.WhyIncompatible(vm, from, to), s.whyCopyConflicts(vm, to), candidate.WhyPortsConflict(vm, from, to))
 }
 
 // liveTarget chooses the target of a live migration and claims its capacity in r. If to is not nil,
@@ -327,33 +241,19 @@ func (s *State) refuseNoTarget(vm *logv1.VM, to *logv1.Node, r *room, need sched
 	advice := text.FreeResources.With(vm.Name)
 	var unfit func(*logv1.Node) string
 	if live {
-		advice += "; " + offlineAdvice(vm)
+		advice += "; " + owndisk.OfflineAdvice(vm)
 		unfit = func(n *logv1.Node) string { return s.whyUnfitTarget(vm, from, n) }
 	}
 	if to == nil {
 		return refuse(code, text.NoHostForMove, vm.Name, r.whyNoHost([]uint64{from.Id}, need, unfit), advice)
 	}
-	h := scheduleHost(to, s.vcpuOvercommit())
+	h := candidate.Host(to, s.vcpuOvercommit())
 	s.fillPortsAndDevices(h, need, vm.Uid)
-	why := obstacleTexts(h, need, to, unfit)
+	why := candidate.ObstacleTexts(h, need, to, unfit)
 	if len(why) == 0 { // leaving VMs have claimed the capacity
 		why = append(why, text.RoomReserved.With())
 	}
 	return refuse(code, text.HostUnfitForMove, to.Name, vm.Name, strings.Join(why, ", "), advice)
-}
-
-// obstacleTexts returns the reasons why a host can't satisfy need, including the one from the
-// optional unfit.
-func obstacleTexts(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit func(*logv1.Node) string) (why []string) {
-	for _, o := range schedule.Obstacles(nil, h, need) {
-		why = append(why, o.Text())
-	}
-	if unfit != nil {
-		if text := unfit(n); text != "" {
-			why = append(why, text)
-		}
-	}
-	return why
 }
 
 // startLiveMigration gives a VM a standby placement on the target, and returns the updated VM. If
@@ -424,9 +324,9 @@ func (tx *tx) cancelMigration(op *logv1.CancelMigrationOp) *logv1.Response {
 	switch {
 	case op.Id != 0 && m.GetId() != op.Id:
 		return refuse(code, text.MoveEnded, op.Name)
-	case isMigratingOffline(vm):
+	case records.IsMigratingOffline(vm):
 		return refuse(code, text.MoveTooLateOffline, op.Name, m.From)
-	case !isMigrating(vm):
+	case !records.IsMigrating(vm):
 		return refuse(code, text.NotMoving, op.Name)
 	case op.Expired:
 		if tx.meta.LoggedTime < m.Deadline {
@@ -501,7 +401,7 @@ func (tx *tx) observeMigration(n *logv1.Node, vm *logv1.VM, o *logv1.Observation
 		tx.addEvent("VMMigrated", vm.Name, n.Name, text.VMMigrated.With(n.Name, m.DowntimeMs))
 		return
 	}
-	if r == nil || !isMigrating(vm) || r.Id != m.Id {
+	if r == nil || !records.IsMigrating(vm) || r.Id != m.Id {
 		return
 	}
 	switch r.Step {
@@ -536,13 +436,13 @@ func (tx *tx) observeStandby(n *logv1.Node, old *logv1.VM, o *logv1.Observation)
 	m := clone(vm.Migration)
 	vm.Migration = m
 	if o.Removed {
-		if o.AssignmentRevision >= m.AssignmentRevision && !isMigrating(vm) {
+		if o.AssignmentRevision >= m.AssignmentRevision && !records.IsMigrating(vm) {
 			tx.releaseStandby(vm, n, text.HostDeletedIt.With())
 		}
 		return
 	}
 	tightenLease(m.Other, m.AssignmentRevision, o)
-	if r := o.Migration; isMigrating(vm) && r.GetId() == m.Id {
+	if r := o.Migration; records.IsMigrating(vm) && r.GetId() == m.Id {
 		switch r.Step {
 		case logv1.MigrationStep_MIGRATION_STEP_FAILED:
 			tx.abortMigration(vm, n, r.Message)
@@ -587,7 +487,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 	m.State, m.AssignmentRevision, m.Message = logv1.MigrationState_MIGRATION_STATE_SWITCHED, tx.index, text.SourceCleansUp.With(from.Name)
 	tx.switchVolumes(vm, to)
 	promoteVolumes(tx, vm, to.Id)
-	moveDisks(vm, from)
+	owndisk.Move(vm, from)
 	vm.Migration, vm.HostLoss = m, nil
 	st := clone(vm.Status)
 	st.Phase, st.Reason, st.Message, st.ChangeTime = logv1.Phase_PHASE_STARTING, "Switched", text.ResumesOn.With(to.Name), tx.wallTime()
@@ -608,7 +508,7 @@ func (tx *tx) switchOver(op *logv1.SwitchOp) *logv1.Response {
 // refuseIfMigrating returns a refusal if the VM is migrating live. what names the operation, such as
 // "paused".
 func (s *State) refuseIfMigrating(vm *logv1.VM, what string) *logv1.Response {
-	if !isMigrating(vm) {
+	if !records.IsMigrating(vm) {
 		return nil
 	}
 	return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.BusyMoving, vm.Name, describe.Migration(vm), what)

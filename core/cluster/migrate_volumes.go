@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -22,11 +23,6 @@ import (
 // Both hosts reserve the space until the copy is reported as gone. The host in the record always has
 // the complete data. A copy is removed only by an order with the id of the migration that brought
 // it. Unlike instances, copies survive a fence, and are dropped when their host is permanently lost.
-
-// isVolumeMigrating reports whether a volume is being copied to another host.
-func isVolumeMigrating(v *logv1.ClusterVolume) bool {
-	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
-}
 
 // CopiesOn calls f for every volume copy on a host, until f returns false. f must not modify its
 // arguments.
@@ -158,7 +154,7 @@ func (s *State) whyVolumesStay(vm *logv1.VM) (why, advice string) {
 			return text.ItsVolumeGrowing.With(v.Name), text.RestartFirst.With(vm.Name)
 		case v.Replication != nil && len(v.Replication.SessionKey) == 0:
 			return text.RunsOlderSpec.With(), text.RestartFirst.With(vm.Name)
-		case isVolumeMigrating(v):
+		case records.IsVolumeMigrating(v):
 			return text.ItsVolumeMoving.With(v.Name), text.WaitUntilEnded.With()
 		}
 	}

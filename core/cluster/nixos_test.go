@@ -3,6 +3,7 @@ package cluster
 import (
 	"testing"
 
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -30,10 +31,10 @@ func TestNixosNeedsRoomAndFiles(t *testing.T) {
 	if got := New().specNeed(s).DiskMiB; got != 164 {
 		t.Errorf("needs %d MiB", got)
 	}
-	if a := specArtifacts(s); len(a) != 1 || a[0].Digest != digest {
+	if a := records.SpecArtifacts(s); len(a) != 1 || a[0].Digest != digest {
 		t.Errorf("artifacts %v", a)
 	}
-	if a := specArtifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","size":"1"}}}`)); len(a) != 1 {
+	if a := records.SpecArtifacts(specOf(t, `{"flake":{"packed":{"digest":"`+digest+`","size":"1"}}}`)); len(a) != 1 {
 		t.Errorf("artifacts %v", a)
 	}
 }

@@ -7,7 +7,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -16,64 +19,6 @@ import (
 	"github.com/blixard/blixard/vmm/bootspec"
 	"github.com/blixard/blixard/vmm/hypervisor"
 )
-
-// scheduleHost converts a node's record to the scheduler's form.
-func scheduleHost(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
-	h := n.GetHost()
-	f := h.GetFacts()
-	host := loadOf(n, overcommitMilli)
-	host.Labels, host.Nix, host.Links, host.BridgeHelper = LabelsOf(n), f.GetNix(), f.GetLinks(), f.GetBridgeHelper()
-	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect(), h.GetShutdown() != nil
-	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil
-	host.NoKVM, host.DiskFiles = f.GetKvm() != nil && !f.Kvm.Usable, f.GetDiskFiles()
-	if d := f.GetDiskShortage(); d != nil {
-		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
-	}
-	host.Bridges, host.Shares, host.SharesWhy, host.Directories = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
-	host.Networking = schedule.Networking(h.GetNetwork().GetMode())
-	for _, hv := range f.GetHypervisors() {
-		host.Hypervisors = append(host.Hypervisors, schedule.Hypervisor{ID: int32(hv.Hypervisor), Can: uint64(capabilitiesOf(hv))})
-	}
-	return &host
-}
-
-// capabilitiesOf returns the capabilities that a host reports for a hypervisor, or else the defaults
-// of its kind.
-func capabilitiesOf(f *logv1.HypervisorFact) hypervisor.Set {
-	if len(f.GetCapabilities()) > 0 {
-		return hypervisor.Of(f.Capabilities...)
-	}
-	if k := hypervisor.Get(f.GetHypervisor()); k != nil {
-		return k.Can()
-	}
-	return 0
-}
-
-// loadOf returns a schedule.Host with only the node's capacity and usage.
-func loadOf(n *logv1.Node, overcommitMilli uint64) schedule.Host {
-	h := n.GetHost()
-	used, capacity := h.GetAllocated(), h.GetFacts().GetCapacity()
-	return schedule.Host{
-		ID: n.Id,
-		Capacity: schedule.Resources{
-			MilliCPU:  uint64(capacity.GetVcpus()) * overcommitMilli,
-			MemoryMiB: capacity.GetMemoryMib(),
-			DiskMiB:   capacity.GetDiskMib(),
-		},
-		Used: schedule.Resources{
-			MilliCPU:  uint64(used.GetVcpus()) * 1000,
-			MemoryMiB: used.GetMemoryMib(),
-			DiskMiB:   used.GetDiskMib(),
-		},
-		Instances: h.GetInstances(),
-	}
-}
-
-func isSchedulable(n *logv1.Node) bool {
-	h := n.GetHost()
-	return h != nil && h.Facts != nil && h.Shutdown == nil && !n.Cordoned && !n.Lost && !h.Suspect &&
-		h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
-}
 
 // specNeed returns a spec's requirements for a host.
 func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
@@ -96,8 +41,8 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 	n.DiskMiB += vmspec.PlainNixMiB(spec)
 	n.Interfaces, n.Devices, n.DiskFiles = vmspec.HostInterfaces(spec), reserve.NeededDevices(spec), vmspec.NeedsDiskFiles(spec)
 	n.Links, n.BridgeHelper = spec.GetFlake().GetConfig().GetHostLinks(), spec.GetFlake().GetConfig().GetNeedsBridgeHelper()
-	for _, p := range hostPorts(spec) {
-		n.Ports = append(n.Ports, schedulePort(p))
+	for _, p := range records.HostPorts(spec) {
+		n.Ports = append(n.Ports, candidate.Port(p))
 	}
 	for _, w := range spec.GetNetworks() {
 		if network := s.Network(w.GetNetwork()); network.GetSpec().GetBridge() != "" {
@@ -112,19 +57,12 @@ func (s *State) specNeed(spec *logv1.VMSpec) schedule.Need {
 		n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(c)), Name: hypervisor.Name(c)})
 	}
 	for _, k := range vmspec.Kinds(spec, wants) {
-		n.Accept = append(n.Accept, hypervisorChoice(k))
+		n.Accept = append(n.Accept, candidate.Choice(k))
 	}
 	if len(n.Accept) == 0 { // a flake chooses its own hypervisor
 		n.Accept = []schedule.Choice{{ID: int32(spec.GetHypervisor())}}
 	}
 	return n
-}
-
-func hypervisorChoice(k *hypervisor.Kind) schedule.Choice {
-	return schedule.Choice{
-		ID: int32(k.Hypervisor), Name: k.Name, KVM: k.Answer(logv1.Capability_CAPABILITY_EMULATION) != hypervisor.Yes,
-		Taps: k.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU,
-	}
 }
 
 // vmNeed returns a VM's requirements for a host, including the location of its data. Until the spec
@@ -135,7 +73,7 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 	s.addDiskNeeds(&n, vm)
 	n.Only = vm.Restore.GetNodeId()
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
-		n.Accept = []schedule.Choice{hypervisorChoice(k)}
+		n.Accept = []schedule.Choice{candidate.Choice(k)}
 		if vm.Runner.NeedsKvm {
 			n.Accept[0].KVM, n.Accept[0].Name = true, text.RunnerWithoutCPU.With()
 		}
@@ -158,7 +96,7 @@ func (s *State) emptiestFirst(n schedule.Need) iter.Seq[*schedule.Host] {
 			if n.Excludes(id) {
 				return true
 			}
-			h := scheduleHost(s.Node(id), overcommit)
+			h := candidate.Host(s.Node(id), overcommit)
 			s.fillPortsAndDevices(h, n, "")
 			return yield(h)
 		})
@@ -189,10 +127,6 @@ func (s *State) findTakenInterfaces(h *schedule.Host, n schedule.Need, uid strin
 			return true
 		})
 	}
-}
-
-func schedulePort(p *logv1.HostPort) schedule.Port {
-	return schedule.Port{Number: uint16(p.Port), UDP: p.Protocol == logv1.Protocol_PROTOCOL_UDP}
 }
 
 // fillTakenPorts adds to h.Taken the ports of n that VMs other than uid use in the host's port
@@ -235,9 +169,9 @@ func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, 
 			}
 		}
 	}
-	if isMigratingOffline(vm) { // prefer the requested host, then any except the previous one
-		if w := s.Node(vm.Migration.Wanted); w != nil && isSchedulable(w) {
-			h := scheduleHost(w, s.vcpuOvercommit())
+	if records.IsMigratingOffline(vm) { // prefer the requested host, then any except the previous one
+		if w := s.Node(vm.Migration.Wanted); w != nil && candidate.IsSchedulable(w) {
+			h := candidate.Host(w, s.vcpuOvercommit())
 			s.fillPortsAndDevices(h, n, "")
 			if id, hv, ok = schedule.Choose(slices.Values([]*schedule.Host{h}), n); ok {
 				return id, hv, ok
@@ -311,12 +245,12 @@ func (tx *tx) placeVM(vm *logv1.VM) bool {
 		Incarnation: &logv1.Incarnation{Generation: tx.meta.Generation, Index: tx.index},
 		Hypervisor:  logv1.Hypervisor(hv),
 		Vcpus:       uint32(n.MilliCPU / 1000), MemoryMib: n.MemoryMiB, DiskMib: n.DiskMiB,
-		Ports: hostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
+		Ports: records.HostPorts(vm.Spec), Devices: tx.allocateDevices(vm.Spec, node, nil),
 	}
 	tx.bindDisks(vm)
-	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, tiedToHost)
+	vm.Placement.HasDisks = slices.ContainsFunc(vm.Disks, owndisk.TiedToHost)
 	tx.setTargetLease(vm, vm.Placement, node)
-	if isMigratingOffline(vm) {
+	if records.IsMigratingOffline(vm) {
 		tx.endOffline(vm, node)
 	}
 	vm.AssignmentRevision = tx.index
@@ -379,7 +313,7 @@ func (s *State) whyNoHostCan(n schedule.Need) string {
 
 // asEmptyHost returns a host as if nothing ran there, except that other VMs keep their ports.
 func (s *State) asEmptyHost(node *logv1.Node, n schedule.Need) *schedule.Host {
-	h := scheduleHost(node, s.vcpuOvercommit())
+	h := candidate.Host(node, s.vcpuOvercommit())
 	h.Empty, h.Used, h.Devices = true, schedule.Resources{}, map[string]int{}
 	for _, d := range n.Devices {
 		h.Devices[d.Kind] = len(reserve.OfKind(node.GetHost().GetFacts().GetDevices(), d.Kind))
@@ -394,18 +328,10 @@ func (s *State) leaseFor(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
 	switch {
 	case s.hostCount <= 1:
 		return logv1.LeaseClass_LEASE_CLASS_NONE
-	case vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) || waitsForHost(vm):
+	case vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) || owndisk.WaitsForHost(vm):
 		return logv1.LeaseClass_LEASE_CLASS_LONG
 	}
 	return logv1.LeaseClass_LEASE_CLASS_SHORT
-}
-
-// enforcedLease returns the class of the lease that certainly ends a VM on a host where it is placed.
-func enforcedLease(vm *logv1.VM, node *logv1.Node) logv1.LeaseClass {
-	if vmspec.MayOutliveShim(vm.Spec, node.GetHost().GetFacts()) && !isStandbyOn(vm, node.Id) { // the guest of a standby never runs
-		return logv1.LeaseClass_LEASE_CLASS_NONE
-	}
-	return placementOn(vm, node.Id).Lease
 }
 
 // leaseMs returns the length of a VM's lease in the given class, or 0 for NONE.
@@ -438,12 +364,12 @@ func (tx *tx) updateLeases() {
 // updateLease recomputes the target lease of a VM's placement on a host, if there is one.
 func updateLease(tx *tx, vm *logv1.VM, id uint64) {
 	node := tx.Node(id)
-	want, p := tx.leaseFor(vm, node), placementOn(vm, id)
+	want, p := tx.leaseFor(vm, node), records.PlacementOn(vm, id)
 	if p == nil || want == p.TargetLease && tx.leaseMs(vm, want) == p.TargetLeaseMs {
 		return
 	}
 	vm, node = clone(vm), clone(node)
-	tx.setTargetLease(vm, placementOn(vm, id), node)
+	tx.setTargetLease(vm, records.PlacementOn(vm, id), node)
 	tx.putAssignmentOn(vm, node)
 }
 
@@ -484,7 +410,7 @@ func (tx *tx) putAssignment(vm *logv1.VM, node *logv1.Node) {
 
 // putAssignmentOn is like putAssignment, but node may also be the host of the standby placement.
 func (tx *tx) putAssignmentOn(vm *logv1.VM, node *logv1.Node) {
-	if !isStandbyOn(vm, node.Id) {
+	if !records.IsStandbyOn(vm, node.Id) {
 		tx.putAssignment(vm, node)
 		return
 	}
@@ -509,8 +435,8 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 	}
 	tx.renewRemoval(vm, node)
 	vm.HostLoss = lossOf(vm, node)
-	vm.Placement, vm.Deallocated = nil, !vm.Run || HasFinished(vm)
-	if isMigratingOffline(vm) && !vm.Run {
+	vm.Placement, vm.Deallocated = nil, !vm.Run || records.HasFinished(vm)
+	if records.IsMigratingOffline(vm) && !vm.Run {
 		tx.endOffline(vm, nil)
 	}
 	dropOldHolds(vm)
@@ -530,7 +456,7 @@ func (tx *tx) releasePlacement(vm *logv1.VM, node *logv1.Node, why string) {
 		vm.Status.Phase = logv1.Phase_PHASE_DELETING
 	case !vm.Run:
 		vm.Status.Phase = logv1.Phase_PHASE_STOPPED
-	case HasFinished(vm):
+	case records.HasFinished(vm):
 		vm.Status, vm.RestartMark = last, nil
 	}
 	tx.putRecord(vmKey(vm.Name), vm)

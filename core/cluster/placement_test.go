@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -106,7 +107,7 @@ func TestPlacementRecordsHostResourcesAndLease(t *testing.T) {
 
 func TestSchedulerSeesEachFactOfHost(t *testing.T) {
 	n := webScene(t, statelessSpec()).NodeByName("ant")
-	h := scheduleHost(edited(n, fields{"Host.Facts.SharesWhy": "why", "Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 9}}), 2500)
+	h := candidate.Host(edited(n, fields{"Host.Facts.SharesWhy": "why", "Host.Facts.DiskShortage": &logv1.DiskShortage{FreeMib: 5, NeededMib: 9}}), 2500)
 	wantEqual(t, h.Capacity, schedule.Resources{MilliCPU: 20_000, MemoryMiB: 8192, DiskMiB: 50_000})
 	wantEqual(t, h.Used, schedule.Resources{MilliCPU: 3000, MemoryMiB: 300, DiskMiB: 70})
 	wantEqual(t, *h.Full, schedule.Shortage{FreeMiB: 5, NeededMiB: 9})
@@ -117,15 +118,15 @@ func TestSchedulerSeesEachFactOfHost(t *testing.T) {
 		"Cordoned": {"Cordoned": true}, "Suspect": {"Host.Suspect": true}, "Away": {"Host.Facts": nil}, "NoKVM": {"Host.Facts.Kvm.Usable": false},
 		"Nix": {"Host.Facts.Nix": true}, "Bridges": {"Host.Facts.Bridges": true}, "Shares": {"Host.Facts.Shares": true},
 	} {
-		h := scheduleHost(edited(n, change), 1000)
+		h := candidate.Host(edited(n, change), 1000)
 		for flag, set := range map[string]bool{"Cordoned": h.Cordoned, "Suspect": h.Suspect, "Away": h.Away, "NoKVM": h.NoKVM, "Nix": h.Nix, "Bridges": h.Bridges, "Shares": h.Shares} {
 			if set != (flag == want) {
 				t.Errorf("%v: %s is %t", change, flag, set)
 			}
 		}
-		wantEqual(t, isSchedulable(edited(n, change)), !h.Cordoned && !h.Suspect && !h.Away)
+		wantEqual(t, candidate.IsSchedulable(edited(n, change)), !h.Cordoned && !h.Suspect && !h.Away)
 	}
-	wantEqual(t, capabilitiesOf(&logv1.HypervisorFact{Hypervisor: 99}), 0)
+	wantEqual(t, candidate.Capabilities(&logv1.HypervisorFact{Hypervisor: 99}), 0)
 }
 
 func TestNoHostCanGroupsHostsByObstacle(t *testing.T) {

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/blixard/blixard/core/vmspec"
@@ -10,14 +9,6 @@ import (
 
 // A flake's microvm.forwardPorts are open on its own host only, so placement accounts them for each host. Package
 // ipam accounts the ports that networks publish on all hosts.
-
-// hostPorts returns the host ports that the flake of a spec forwards, sorted.
-func hostPorts(spec *logv1.VMSpec) (list []*logv1.HostPort) {
-	for _, p := range spec.GetFlake().GetConfig().GetPorts() {
-		list = append(list, &logv1.HostPort{Port: p.HostPort, Protocol: vmspec.ProtocolOf(p)})
-	}
-	return unionPorts(list)
-}
 
 func portKey(node uint64, p *logv1.HostPort) string {
 	return sortKey(node) + sortKey(uint64(vmspec.PortNumber(p)))[4:]
@@ -53,13 +44,6 @@ func (s *State) reindexPortSpaces(o, n *logv1.Node) {
 	if is != "" {
 		s.idx.PortSpaces.Set(is+"/"+sortKey(n.Id), n.Id)
 	}
-}
-
-// unionPorts returns each port of the lists once, sorted.
-func unionPorts(lists ...[]*logv1.HostPort) []*logv1.HostPort {
-	all := slices.Concat(lists...)
-	slices.SortFunc(all, func(a, b *logv1.HostPort) int { return int(vmspec.PortNumber(a)) - int(vmspec.PortNumber(b)) })
-	return slices.CompactFunc(all, func(a, b *logv1.HostPort) bool { return vmspec.PortNumber(a) == vmspec.PortNumber(b) })
 }
 
 // reindexPorts updates portOwners when a VM changes from o to n.

@@ -3,6 +3,7 @@ package cluster
 import (
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/epoch"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -58,11 +59,11 @@ func (tx *tx) updateLeasesForFacts(old *logv1.Node, facts *logv1.HostFacts) {
 // observeVM applies one observation to its VM. The caller must store the modified n.
 func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	vm := tx.VMByUID(o.Uid)
-	p := placementOn(vm, n.Id)
-	if p == nil || p.Epoch != n.Host.Epoch || !sameIncarnation(p.Incarnation, o.Incarnation) {
+	p := records.PlacementOn(vm, n.Id)
+	if p == nil || p.Epoch != n.Host.Epoch || !records.SameIncarnation(p.Incarnation, o.Incarnation) {
 		return
 	}
-	if isStandbyOn(vm, n.Id) {
+	if records.IsStandbyOn(vm, n.Id) {
 		tx.observeStandby(n, vm, o)
 		return
 	}
@@ -99,7 +100,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	if o.SpecGeneration == vm.SpecGeneration && vm.Status.GetSpecGeneration() != vm.SpecGeneration {
 		tx.shrinkPlacement(vm, n)
 	}
-	if current && !vm.Deallocated && (!vm.Run || HasFinished(vm)) &&
+	if current && !vm.Deallocated && (!vm.Run || records.HasFinished(vm)) &&
 		o.Phase == logv1.Phase_PHASE_STOPPED {
 		dropOldHolds(vm) // the next start uses the newest spec
 		reserve.Deallocate(vm, n)
@@ -107,11 +108,11 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	}
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
-	describe.Stop(st, vm, isMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || copySite(tx.State).AwaitsWriter(vm))
+	describe.Stop(st, vm, records.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || copySite(tx.State).AwaitsWriter(vm))
 	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil || n.Host.Shutdown != nil {
 		tx.retryDrains() // a running VM can migrate live, and one that a shutdown has stopped can leave
 	}
-	if HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
+	if records.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)
 		st.Sequence, st.AssignmentRevision = o.Sequence, o.AssignmentRevision
 	}
@@ -130,7 +131,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 // recordFinished records that the current run of vm is over, and orders its host not to start it again. A host
 // may forget an exit, so the VM is deallocated only after that order. The caller must store the modified n and vm.
 func (tx *tx) recordFinished(n *logv1.Node, vm *logv1.VM) {
-	if isMigrating(vm) {
+	if records.IsMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasStopped.With())
 	}
 	vm.FinishedRun, vm.AssignmentRevision, n.Host.Revision = vm.RunGeneration, tx.index, tx.index
@@ -151,17 +152,13 @@ func (tx *tx) shrinkPlacement(vm *logv1.VM, n *logv1.Node) {
 // the modified vm and n.
 func (tx *tx) deleteAfterEnd(n *logv1.Node, vm *logv1.VM) {
 	st := vm.Status
-	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !HasFinished(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
+	if !vm.Spec.GetDeleteAfterEnd() || vm.Deleting || st.Attempt == 0 || !records.HasFinished(vm) && (vm.Run || st.Phase != logv1.Phase_PHASE_STOPPED) {
 		return
 	}
 	vm.Deleting, vm.Run = true, false
 	st.Reason, st.Message = "Deleting", text.DeletedAfterEnd.With(st.Message)
-	if isMigrating(vm) {
+	if records.IsMigrating(vm) {
 		tx.abortMigration(vm, n, text.WasDeleted.With())
 	}
 	vm.AssignmentRevision, n.Host.Revision = tx.index, tx.index
-}
-
-func sameIncarnation(a, b *logv1.Incarnation) bool {
-	return a.GetGeneration() == b.GetGeneration() && a.GetIndex() == b.GetIndex()
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -209,23 +210,13 @@ func (tx *tx) tagOnly(op *logv1.TagOnlyOp) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NotFound, op.GetName())
 }
 
-// LabelsOf returns the labels of a node: those that users have set, and those that the host
-// was started with.
-func LabelsOf(n *logv1.Node) map[string]string {
-	facts, set := n.GetHost().GetFacts().GetLabels(), n.GetTags().GetLabels()
-	if len(set) == 0 {
-		return facts
-	}
-	return command.PatchMap(facts, nil, set)
-}
-
 // mergeUpdate converts an update of some fields into an update of the whole spec.
 func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.UpdateVMOp, *logv1.Response) {
 	vm := s.VM(op.Name)
 	if vm == nil {
 		return nil, noVM(op.Name)
 	}
-	old := WrittenSpec(vm)
+	old := records.WrittenSpec(vm)
 	spec, replaces, err := vmspec.Merge(old, op.Spec, op.Fields)
 	if err == nil && replaces && ifRevision == 0 {
 		err = invalidField("revision", text.RevisionMissing)
@@ -237,14 +228,6 @@ func (s *State) mergeUpdate(op *logv1.UpdateVMOp, ifRevision uint64) (*logv1.Upd
 	return &logv1.UpdateVMOp{
 		Name: op.Name, Spec: spec, ValidateOnly: op.ValidateOnly, Restart: op.Restart, Uid: op.Uid, SpecGeneration: op.SpecGeneration,
 	}, nil
-}
-
-// WrittenSpec returns a VM's spec as its user wrote it, without defaults.
-func WrittenSpec(vm *logv1.VM) *logv1.VMSpec {
-	if vm.GetWrittenSpec() != nil {
-		return vm.WrittenSpec
-	}
-	return vm.GetSpec()
 }
 
 // syncSpecLabels applies the difference between old and the labels in the VM's spec to the VM's

@@ -7,6 +7,7 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -100,12 +101,12 @@ func (tx *tx) resetVMsAfterRestore() {
 	})
 	for _, vm := range all {
 		vm = copyVM(vm)
-		if HasFinished(vm) {
+		if records.HasFinished(vm) {
 			vm.FinishedRun += generationGap
 		}
 		vm.RunGeneration += generationGap
 		vm.SpecGeneration += generationGap
-		if isMigrating(vm) {
+		if records.IsMigrating(vm) {
 			tx.abortMigration(vm, nil, text.ClusterWasRestored.With())
 			vm.Migration.OutcomeUnknown = true
 		}
@@ -124,7 +125,7 @@ func (tx *tx) resetVMsAfterRestore() {
 func (tx *tx) propagateNodeName(n *logv1.Node) {
 	for _, vm := range tx.placedOn(n.Id) {
 		vm = clone(vm)
-		placementOn(vm, n.Id).Node = n.Name
+		records.PlacementOn(vm, n.Id).Node = n.Name
 		tx.putRecord(vmKey(vm.Name), vm)
 	}
 	for _, v := range tx.volumesOf(n.Id) {

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 
+	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -11,14 +13,6 @@ import (
 
 // A runner is the result of a VM's Nix build, and is built only once. The first host reports its
 // store path. Hosts that later run or prebuild the VM fetch it from a host that has it.
-
-// hypervisorOf returns the hypervisor of a placed VM. A Nix runner's hypervisor takes precedence.
-func hypervisorOf(vm *logv1.VM) logv1.Hypervisor {
-	if h := vm.GetRunner().GetHypervisor(); vmspec.NixBuilt(vm.Spec) && h != logv1.Hypervisor_HYPERVISOR_UNSPECIFIED {
-		return h
-	}
-	return vm.Placement.GetHypervisor()
-}
 
 // pinsFor returns the cluster's current pins for a NixOS spec, and otherwise nil.
 func (s *State) pinsFor(spec *logv1.VMSpec) *logv1.Pins {
@@ -32,11 +26,11 @@ func (tx *tx) setPins(op *logv1.SetPinsOp) *logv1.Response {
 	if err := vmspec.ValidatePins(op.Pins); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := tx.checkArtifacts(inputArtifacts(nil, op.Pins)); resp != nil {
+	if resp := tx.checkArtifacts(records.InputArtifacts(nil, op.Pins)); resp != nil {
 		return resp
 	}
-	tx.addReferences(inputArtifacts(nil, op.Pins), +1)
-	tx.addReferences(inputArtifacts(nil, tx.meta.Pins), -1)
+	tx.addReferences(records.InputArtifacts(nil, op.Pins), +1)
+	tx.addReferences(records.InputArtifacts(nil, tx.meta.Pins), -1)
 	tx.meta.Pins = op.Pins
 	tx.addEvent("PinsSet", "", "", text.PinsSet.With())
 	return nil
@@ -157,8 +151,8 @@ func (s *State) runnerAddresses(r *logv1.Runner, besides uint64) (list []string)
 func (s *State) hostsWithRunner(vm *logv1.VM, need schedule.Need) []*schedule.Host {
 	var hosts []*schedule.Host
 	for _, id := range vm.GetRunner().GetNodes() {
-		if n := s.Node(id); n != nil && isSchedulable(n) {
-			h := scheduleHost(n, s.vcpuOvercommit())
+		if n := s.Node(id); n != nil && candidate.IsSchedulable(n) {
+			h := candidate.Host(n, s.vcpuOvercommit())
 			s.fillPortsAndDevices(h, need, "")
 			hosts = append(hosts, h)
 		}

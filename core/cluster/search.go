@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -35,7 +37,7 @@ var (
 // startDiskSearch marks the disks of vm as missing, so that it waits until a host reports them.
 func startDiskSearch(vm *logv1.VM) {
 	if vm.Searching = len(vm.Disks)+len(vm.Volumes) > 0; vm.Searching {
-		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Missing = notFound
 			return d
 		})
@@ -89,7 +91,7 @@ func (s *State) recordWhetherRun(vm *logv1.VM, f *logv1.FoundVM) {
 	case f.Arriving || f.NeverRun: // the incarnation on a target is the id of its move
 		vm.FailedMigration = max(vm.FailedMigration, index)
 	case index > s.meta.Restored-RestoreGap: // a start after the backup has created all disks
-		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			d.Made = d.Made || d.Missing == notFound
 			return d
 		})
@@ -102,7 +104,7 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 	if !vm.Searching && !tx.meta.Unsettled || !hasNewestFiles(vm, n.Id, f) {
 		return
 	}
-	if isStandbyOn(vm, n.Id) { // the backup was made before its move had ended
+	if records.IsStandbyOn(vm, n.Id) { // the backup was made before its move had ended
 		to := copyNode(tx.Node(n.Id)) // an earlier VM of the report may have changed the node
 		tx.releaseStandby(vm, to, text.MovedBeforeRestore.With(n.Name))
 		tx.putRecord(nodeKey(to.Id), to)
@@ -122,11 +124,11 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 		vm.Restore = nil
 	}
 	tx.foundVolumes(vm, n.Id, f)
-	changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+	owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 		switch uid := reportedUID(d, f); {
 		case uid != "":
 			d.Uid, d.Made, d.Missing, d.NodeId, d.Node, d.WrittenBy = uid, true, "", n.Id, n.Name, f.Incarnation
-		case !tiedToHost(d) && f.HandedOver == 0: // the disk was never created
+		case !owndisk.TiedToHost(d) && f.HandedOver == 0: // the disk was never created
 			d.Missing, d.NodeId, d.Node = "", n.Id, n.Name
 		}
 		return d
@@ -145,11 +147,11 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 func hasNewestFiles(vm *logv1.VM, node uint64, f *logv1.FoundVM) bool {
 	p := vm.Placement
 	switch {
-	case isNewer(vm.Found, f.Incarnation),
-		p.GetNodeId() != node && isNewer(p.GetIncarnation(), f.Incarnation),
-		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return isNewer(d.WrittenBy, f.Incarnation) }):
+	case records.IsNewer(vm.Found, f.Incarnation),
+		p.GetNodeId() != node && records.IsNewer(p.GetIncarnation(), f.Incarnation),
+		slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return records.IsNewer(d.WrittenBy, f.Incarnation) }):
 		return false
-	case len(vm.Disks) == 0, len(vm.Volumes) > 0, sameIncarnation(p.GetIncarnation(), f.Incarnation):
+	case len(vm.Disks) == 0, len(vm.Volumes) > 0, records.SameIncarnation(p.GetIncarnation(), f.Incarnation):
 		return true
 	}
 	// A host without any of the disks has only built the VM, or has disks that were replaced.
@@ -160,7 +162,7 @@ func hasNewestFiles(vm *logv1.VM, node uint64, f *logv1.FoundVM) bool {
 // after the backup has the same name and a later uid.
 func reportedUID(d *logv1.VMDisk, f *logv1.FoundVM) string {
 	for _, uid := range f.Disks {
-		if _, name, _ := strings.Cut(uid, "/"); uid == d.Uid || name == d.Name && isNewer(originOf(uid), originOf(d.Uid)) {
+		if _, name, _ := strings.Cut(uid, "/"); uid == d.Uid || name == d.Name && records.IsNewer(originOf(uid), originOf(d.Uid)) {
 			return uid
 		}
 	}
@@ -255,7 +257,7 @@ func (tx *tx) setVolumesAside(vm *logv1.VM) {
 // awaitsAllHosts reports whether the search for a VM's disks needs the report of each host. A VM that
 // allows new disks needs them only if it has left the host on which its disks were found.
 func awaitsAllHosts(vm *logv1.VM) bool {
-	return waitsForHost(vm) || vm.Found != nil && len(vm.Disks) > 0
+	return owndisk.WaitsForHost(vm) || vm.Found != nil && len(vm.Disks) > 0
 }
 
 // endSearch ends the search for disks once all hosts have reported. A VM that allows new disks waits
@@ -280,17 +282,17 @@ func (tx *tx) endSearch() {
 	for _, vm := range list {
 		vm = copyVM(tx.VM(vm.Name)) // an earlier VM may have set a shared volume aside
 		vm.Searching = false
-		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			if d.Missing == "" && d.Made && vm.Found != nil && mayHaveMigratedAway(vm) {
 				d.Missing = olderCopy
 			}
 			switch {
 			case d.Missing == "":
-			case d.Missing == olderCopy && waitsForHost(vm): // a new uid makes the host set the outdated copy aside
+			case d.Missing == olderCopy && owndisk.WaitsForHost(vm): // a new uid makes the host set the outdated copy aside
 				was := d
 				d = tx.newDisk(vm, was.Name)
 				d.Made, d.Missing, d.NodeId, d.Node = true, was.Missing, was.NodeId, was.Node
-			case !waitsForHost(vm):
+			case !owndisk.WaitsForHost(vm):
 				d = tx.newDisk(vm, d.Name)
 				d.NodeId, d.Node = vm.GetPlacement().GetNodeId(), vm.GetPlacement().GetNode()
 			case !d.Made: // the disk was never created, or a host would have it
@@ -301,7 +303,7 @@ func (tx *tx) endSearch() {
 		if mayHaveMigratedAway(vm) && !vm.Deleting {
 			tx.setVolumesAside(vm)
 		}
-		for _, d := range missingDisks(vm) {
+		for _, d := range owndisk.Missing(vm) {
 			tx.addEvent("DiskMissing", vm.Name, d.Node, text.DiskMissing.With(d.Name, d.Missing))
 		}
 		if vm.Placement == nil {
@@ -328,7 +330,7 @@ func (tx *tx) loseUnsearched() {
 	for _, vm := range list {
 		vm = copyVM(vm)
 		vm.SearchIncomplete = true
-		changeDisks(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		owndisk.Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
 			if d.Missing == notFound {
 				d.Made, d.Missing = true, maybeLost
 			}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/policy"
@@ -60,7 +61,7 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LeasesTooLong, describe.Names(long), text.Millis(next.MaxVmLeaseMs))
 	}
 	s.Nodes(func(n *logv1.Node) bool {
-		h := loadOf(n, uint64(next.VcpuOvercommitMilli))
+		h := candidate.Load(n, uint64(next.VcpuOvercommitMilli))
 		if n.Host != nil && h.Used.MilliCPU > h.Capacity.MilliCPU && next.VcpuOvercommitMilli < s.meta.Settings.GetVcpuOvercommitMilli() {
 			full = append(full, n.Name)
 		}
@@ -76,8 +77,8 @@ func (s *State) checkSettings(next *logv1.Settings) *logv1.Response {
 // rekeyHosts re-sorts hostsByLoad after a change of the vCPU overcommit.
 func (s *State) rekeyHosts(old *logv1.Settings) {
 	s.Nodes(func(n *logv1.Node) bool {
-		if isSchedulable(n) {
-			was, is := loadOf(n, uint64(old.VcpuOvercommitMilli)), loadOf(n, s.vcpuOvercommit())
+		if candidate.IsSchedulable(n) {
+			was, is := candidate.Load(n, uint64(old.VcpuOvercommitMilli)), candidate.Load(n, s.vcpuOvercommit())
 			s.idx.HostsByLoad.Delete(was.Key())
 			s.idx.HostsByLoad.Set(is.Key(), n.Id)
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -157,7 +158,7 @@ func (tx *tx) loosenOldLeases() {
 	for _, old := range slices.Concat(silent, responding) {
 		for _, vm := range tx.placedOn(old.Id) {
 			vm = clone(vm)
-			p := placementOn(vm, old.Id)
+			p := records.PlacementOn(vm, old.Id)
 			p.Lease, p.LeaseMs = logv1.LeaseClass_LEASE_CLASS_NONE, max(p.LeaseMs, tx.meta.OldLeaseMs)
 			tx.putAssignmentOn(vm, copyNode(tx.Node(old.Id)))
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -67,7 +68,7 @@ func TestVMThatNeverStartedIsTriedOnOtherHosts(t *testing.T) {
 			t.Fatalf("after %v it is placed on %v", tried, vm.Placement)
 		}
 		for _, disk := range vm.Disks {
-			if hasContent(disk) || disk.Missing != "" {
+			if owndisk.HasContent(disk) || disk.Missing != "" {
 				t.Errorf("a disk that no guest has written is kept: %v", disk)
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -181,7 +182,7 @@ func TestEvictedHostKeepsItsVMsUntilTheFence(t *testing.T) {
 	if d.Member("a") != nil || d.VM("web").Placement.NodeId != id {
 		t.Fatalf("%v, %v", d.Member("a"), d.VM("web").Placement)
 	}
-	if d.requestCordon("a-lost", false); isSchedulable(d.Node(id)) {
+	if d.requestCordon("a-lost", false); candidate.IsSchedulable(d.Node(id)) {
 		t.Error("the evicted host gets new VMs")
 	}
 	if d.fenceHost(id, false); d.Node(id) != nil || d.VM("web").Placement.NodeId == id {

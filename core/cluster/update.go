@@ -6,6 +6,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -172,7 +174,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	vm := clone(old)
 	vm.WrittenSpec = next.WrittenSpec
 	if !c.fresh && proto.Equal(old.Spec, next.Spec) && proto.Equal(old.Pins, next.Pins) {
-		if !c.validateOnly && !proto.Equal(WrittenSpec(old), WrittenSpec(vm)) { // only the written form differs, as with an explicit default
+		if !c.validateOnly && !proto.Equal(records.WrittenSpec(old), records.WrittenSpec(vm)) { // only the written form differs, as with an explicit default
 			old = copyVM(vm)
 			tx.putRecord(vmKey(old.Name), old)
 		}
@@ -212,7 +214,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	if resp := tx.holdVolumes(vm); resp != nil {
 		return resp
 	}
-	if vm.Run && !HasFinished(vm) { // the new policy may restart a VM that has finished
+	if vm.Run && !records.HasFinished(vm) { // the new policy may restart a VM that has finished
 		if resp := admitStart(tx.State, vm, tx.cmd.Credential); resp != nil {
 			return resp
 		}
@@ -231,13 +233,13 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	history = append(history, &logv1.Generation{
 		SpecGeneration: old.SpecGeneration, Spec: old.Spec, Pins: old.Pins, Runner: old.Runner, CreateTime: tx.wallTime(), WrittenSpec: old.WrittenSpec,
 	})
-	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), +1)
+	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), +1)
 	tx.setHistory(vm.Name, history[max(0, len(history)-keptGenerations):])
-	tx.addReferences(inputArtifacts(old.Spec, old.Pins), -1)
+	tx.addReferences(records.InputArtifacts(old.Spec, old.Pins), -1)
 	tx.addEvent(c.event, vm.Name, node.GetName(), text.SpecGeneration.With(vm.SpecGeneration))
 	if node == nil {
 		tx.choosePrebuildHosts(vm) // the VM may stay unplaced for long, and prebuilt runners are outdated now
-		if NeedsHost(vm) {
+		if records.NeedsHost(vm) {
 			tx.placeVM(vm)
 		} else {
 			tx.putRecord(vmKey(vm.Name), vm)
@@ -266,14 +268,14 @@ func (s *State) resizePlacement(vm *logv1.VM, atLeast *logv1.Placement) {
 	if p.Devices = reserve.DevicesForSpec(vm); atLeast != nil {
 		p.Devices = s.allocateDevices(vm.Spec, s.Node(p.NodeId), atLeast.Devices)
 	}
-	if p.Ports = unionPorts(hostPorts(vm.Spec), atLeast.GetPorts()); vm.Deallocated {
+	if p.Ports = records.UnionPorts(records.HostPorts(vm.Spec), atLeast.GetPorts()); vm.Deallocated {
 		reserve.Trim(vm)
 	}
 }
 
 // checkUpdateFits returns a refusal if spec would not fit on the VM's host in place of the old one.
 func (s *State) checkUpdateFits(vm *logv1.VM, node *logv1.Node, spec *logv1.VMSpec) *logv1.Response {
-	h := scheduleHost(node, s.vcpuOvercommit())
+	h := candidate.Host(node, s.vcpuOvercommit())
 	p := vm.Placement
 	h.Used.MilliCPU -= uint64(p.Vcpus) * 1000
 	h.Used.MemoryMiB -= p.MemoryMib
@@ -306,7 +308,7 @@ func (s *State) History(name string) []*logv1.Generation {
 func (tx *tx) setHistory(name string, list []*logv1.Generation) {
 	before := tx.History(name)
 	for _, g := range list {
-		tx.addReferences(inputArtifacts(g.Spec, g.Pins), +1)
+		tx.addReferences(records.InputArtifacts(g.Spec, g.Pins), +1)
 	}
 	if len(list) > 0 {
 		tx.putRecord(historyKey(name), &logv1.History{Vm: name, Generations: list})
@@ -314,7 +316,7 @@ func (tx *tx) setHistory(name string, list []*logv1.Generation) {
 		tx.deleteRecord(historyKey(name))
 	}
 	for _, g := range before {
-		tx.addReferences(inputArtifacts(g.Spec, g.Pins), -1)
+		tx.addReferences(records.InputArtifacts(g.Spec, g.Pins), -1)
 	}
 }
 

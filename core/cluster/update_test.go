@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -363,7 +364,7 @@ func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
 		} {
 			old := s.reportBuilt(s.VM("web"), fmt.Sprint("/nix/store/", i))
 			vm := s.accept(step.op).GetVm()
-			wantFields(t, vm, fields{"WrittenSpec": step.spec, "SpecRevision": s.index})
+			wantFields(t, vm, fields{"records.WrittenSpec": step.spec, "SpecRevision": s.index})
 			wantFields(t, s.wantAssigned("web"), fields{
 				"Spec": s.withDefaults(step.spec), "SpecGeneration": i + 2, "Pins": step.pins,
 				"Fresh": step.event == "VMRefreshed", "RestartWhenBuilt": c.asked || c.policy != 0,
@@ -384,7 +385,7 @@ func TestIdenticalSpecCreatesNoGeneration(t *testing.T) {
 	wantProto(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: imageSpec(defaultInterface()), Restart: true}).GetVm(), vm)
 	wantAccepted(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: vm.Spec, ValidateOnly: true}))
 	s.accept(updateCmd("web", vm.Spec))
-	wantFields(t, s.VM("web"), fields{"WrittenSpec": vm.Spec, "SpecGeneration": 1, "AssignmentRevision": vm.AssignmentRevision})
+	wantFields(t, s.VM("web"), fields{"records.WrittenSpec": vm.Spec, "SpecGeneration": 1, "AssignmentRevision": vm.AssignmentRevision})
 
 	// A repeated update can add the restart for a spec that does not run yet.
 	s.accept(updateCmd("web", snapshotSpec()))
@@ -438,7 +439,7 @@ func TestPlacementCoversBothSpecsUntilTheNewOneRuns(t *testing.T) {
 	s.runVM("web", large)
 	wantFields(t, s.accept(updateCmd("web", small)).GetVm().Placement, fields{"Vcpus": 3, "MemoryMib": 500, "DiskMib": 70, "Ports.0.Port": 80, "Ports.1.Port": 90})
 	s.reportRunning("web")
-	wantFields(t, s.VM("web").Placement, fields{"Vcpus": 1, "MemoryMib": 96, "DiskMib": 40, "Ports": hostPorts(small)})
+	wantFields(t, s.VM("web").Placement, fields{"Vcpus": 1, "MemoryMib": 96, "DiskMib": 40, "Ports": records.HostPorts(small)})
 }
 
 func TestLowerOvercommitDoesNotGrowAPlacement(t *testing.T) {
@@ -462,7 +463,7 @@ func TestUpdateLetsADrainContinue(t *testing.T) {
 	s.runVM("web", onHost("ant", imageSpec()))
 	s.accept(&logv1.DrainOp{Name: "ant"})
 	s.accept(updateCmd("web", imageSpec()))
-	wantEqual(t, s.VM("web").Placement.Leaving || isMigrating(s.VM("web")), true)
+	wantEqual(t, s.VM("web").Placement.Leaving || records.IsMigrating(s.VM("web")), true)
 }
 
 func TestOnlySomeFieldsAffectTheBuild(t *testing.T) {
@@ -506,7 +507,7 @@ func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
 	s.refuseInvalid(&logv1.BuildVMOp{Name: "web", Prebuild: proto.Uint32(1 << 20)}, "spec.prebuild")
 	for _, prebuild := range []*uint32{proto.Uint32(2), nil} {
 		s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: prebuild})
-		wantFields(t, s.VM("web"), fields{"Spec.Prebuild": 2, "WrittenSpec.Prebuild": 2, "SpecGeneration": 1, "PreparedNodes": []uint64{s.bee}})
+		wantFields(t, s.VM("web"), fields{"Spec.Prebuild": 2, "records.WrittenSpec.Prebuild": 2, "SpecGeneration": 1, "PreparedNodes": []uint64{s.bee}})
 	}
 	wantValues(t, s.accept(updateCmd("web", inlineSpec("{ }", 100))).GetVm().PreparedNodes)
 
@@ -543,7 +544,7 @@ func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
 	}
 	first := s.runVM("app", layer(200)).Spec
 	s.accept(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
-	wantFields(t, s.accept(rollbackCmd("app", 0)).GetVm(), fields{"Spec": first, "WrittenSpec": layer(200)})
+	wantFields(t, s.accept(rollbackCmd("app", 0)).GetVm(), fields{"Spec": first, "records.WrittenSpec": layer(200)})
 	s.setFreeDisk(s.ant, 10)
 	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.UpdateDoesNotFit.Name)
 	wantEqual(t, s.accept(updateCmd("app", layer(300))).GetVm().Placement.DiskMib, 3+30)

@@ -6,6 +6,8 @@ import (
 
 	"github.com/blixard/blixard/core/command"
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -82,7 +84,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	storeVolumeCopies(tx, vm, edits, append(volumes, own...))
 	tx.subjectVM = vm
 	vm.Pins = tx.pinsFor(vm.Spec)
-	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), +1)
+	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), +1)
 	tx.keepVolumes(vm)
 	if vm.Run {
 		tx.placeVM(vm)
@@ -150,7 +152,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
 	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), command.PowerOrder(vm, tx.index, op.StopGraceMs, false)
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
-	if isMigrating(vm) {
+	if records.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}
 	if vm.Placement == nil {
@@ -173,7 +175,7 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 
 // dropVM deletes the record of a VM that has no placement, and releases its artifacts and volumes.
 func (tx *tx) dropVM(vm *logv1.VM) {
-	tx.addReferences(inputArtifacts(vm.Spec, vm.Pins), -1)
+	tx.addReferences(records.InputArtifacts(vm.Spec, vm.Pins), -1)
 	tx.setHistory(vm.Name, nil)
 	tx.notifyPrebuildHosts(vm.PreparedNodes)
 	tx.deleteRecord(vmKey(vm.Name))
@@ -203,7 +205,8 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if vm.Deleting {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VMDeleting, op.Name)
 	}
-	if vm.Run == op.Run && !op.Restart && !(op.Run && (hasEnded(vm) || len(op.NewDisks)+len(missingDisks(vm)) > 0)) && (op.Run || op.StopGraceMs == nil) {
+	if vm.Run == op.Run && !op.Restart && !(op.Run && (records.HasEnded(vm) || len(op.NewDisks)+len(owndisk.Missing(vm)) > 0)) &&
+		(op.Run || op.StopGraceMs == nil) {
 		return vmResponse(vm)
 	}
 	vm = copyVM(vm)
@@ -238,11 +241,11 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	if op.Restart || op.Run {
 		vm.RunGeneration++
 		vm.HostLoss, vm.StartFailures = nil, nil
-		if hasEnded(vm) && !vm.Placement.GetHeld() { // a client that waits for this start must not see the old exit
+		if records.HasEnded(vm) && !vm.Placement.GetHeld() { // a client that waits for this start must not see the old exit
 			tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "StartAsked", text.StartRequested.With())
 		}
 	}
-	if isMigrating(vm) { // a stop or restart ends the guest on both hosts
+	if records.IsMigrating(vm) { // a stop or restart ends the guest on both hosts
 		tx.abortMigration(vm, nil, map[bool]string{false: text.WasStopped.With(), true: text.WasRestarted.With()}[op.Run])
 	}
 	switch {
@@ -252,7 +255,7 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 	case op.Run:
 		tx.placeVM(vm)
 	default:
-		if isMigratingOffline(vm) {
+		if records.IsMigratingOffline(vm) {
 			tx.endOffline(vm, nil)
 		}
 		vm.Deallocated = true
@@ -260,17 +263,6 @@ func (tx *tx) powerVM(op *logv1.PowerOp) *logv1.Response {
 		tx.putRecord(vmKey(vm.Name), vm)
 	}
 	return vmResponse(vm)
-}
-
-// HasFinished reports whether a VM has exited by itself, and its restart policy does not restart it.
-func HasFinished(vm *logv1.VM) bool {
-	return vm.Run && vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
-}
-
-// hasEnded reports whether a VM's phase is STOPPED or FAILED.
-func hasEnded(vm *logv1.VM) bool {
-	p := vm.GetStatus().GetPhase()
-	return p == logv1.Phase_PHASE_STOPPED || p == logv1.Phase_PHASE_FAILED
 }
 
 // setPhase sets the phase, reason and message of vm, which the caller stores.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -145,7 +146,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		return cannot(text.DoesNotRun.With(), text.StartAndWait.With(op.Vm))
 	case vm.Restore != nil:
 		return cannot(text.IsStartingFromSnapshot.With(vm.Restore.Name), text.WaitUntilRunning.With())
-	case hasOpenMigration(vm):
+	case records.HasOpenMigration(vm):
 		return cannot(text.IsMoving.With(), text.WaitForMove.With())
 	case vm.Placement.Leaving:
 		return cannot(text.IsLeaving.With(), text.WaitUntilElsewhere.With())
@@ -174,7 +175,7 @@ func (tx *tx) createSnapshot(op *logv1.CreateSnapshotOp) *logv1.Response {
 		State: logv1.SnapshotState_SNAPSHOT_STATE_CREATING, Hypervisor: vm.Placement.Hypervisor,
 		DiskMib: size, CreateTime: tx.wallTime(), Incarnation: vm.Placement.Incarnation,
 	}
-	tx.addReferences(specArtifacts(spec), +1)
+	tx.addReferences(records.SpecArtifacts(spec), +1)
 	tx.accountSnapshot(node, p, +1)
 	tx.markKeepListChanged(node)
 	tx.putRecord(snapshotKey(p.Name), p)
@@ -283,7 +284,7 @@ func (tx *tx) deleteSnapshot(op *logv1.DeleteSnapshotOp) *logv1.Response {
 // allocation is reduced and the caller stores it.
 func (tx *tx) dropSnapshot(node *logv1.Node, p *logv1.VMSnapshot, why string) {
 	tx.accountSnapshot(node, p, -1)
-	tx.addReferences(specArtifacts(p.Spec), -1)
+	tx.addReferences(records.SpecArtifacts(p.Spec), -1)
 	tx.deleteRecord(snapshotKey(p.Name))
 	tx.addTombstone(&logv1.Removed{Kind: logv1.Kind_KIND_SNAPSHOT, Uid: p.Uid, Name: p.Name})
 	tx.eventBy(tx.cmd.GetPrincipal(), "SnapshotDeleted", p.Vm, p.VmUid, p.Node, text.SnapshotNote.With(p.Name, why))
@@ -391,15 +392,6 @@ func (s *State) checkRestorable(p *logv1.VMSnapshot, memory bool) *logv1.Respons
 	return nil
 }
 
-// hasOpenMigration reports whether a live or offline move is unfinished, including its cleanup.
-func hasOpenMigration(vm *logv1.VM) bool {
-	switch vm.GetMigration().GetState() {
-	case logv1.MigrationState_MIGRATION_STATE_UNSPECIFIED, logv1.MigrationState_MIGRATION_STATE_DONE, logv1.MigrationState_MIGRATION_STATE_FAILED:
-		return false
-	}
-	return true
-}
-
 func snapshotStateText(st logv1.SnapshotState) string {
 	switch st {
 	case logv1.SnapshotState_SNAPSHOT_STATE_CREATING:
@@ -432,7 +424,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 			where = text.IsOn.With(n.Name)
 		}
 		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, where)
-	case hasOpenMigration(vm):
+	case records.HasOpenMigration(vm):
 		return refuse(no, text.VMMoving, vm.Name)
 	case vm.Placement.Leaving:
 		return refuse(no, text.SnapshotElsewhere, p.Name, p.Node, vm.Name, text.IsLeavingIt.With())
@@ -447,7 +439,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	clearPause(vm)
 	vm.RunGeneration++
 	vm.Restore = &logv1.RestoreFrom{Uid: p.Uid, Name: p.Name, Index: tx.index, Memory: true, NodeId: p.NodeId}
-	if hasEnded(vm) && !vm.Placement.GetHeld() {
+	if records.HasEnded(vm) && !vm.Placement.GetHeld() {
 		tx.setPhase(vm, logv1.Phase_PHASE_PENDING, "RestoreAsked", text.RestoreRequested.With(p.Name))
 	}
 	node := reaccount(tx.State, vm)

@@ -9,8 +9,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
 	"github.com/blixard/blixard/core/text"
@@ -163,7 +166,7 @@ func (s *State) hostForVolume(v *logv1.ClusterVolume, beside *logv1.VMSpec) *log
 
 // checkDiskSpace returns a refusal unless the host has more MiB of unreserved disk space.
 func (s *State) checkDiskSpace(n *logv1.Node, more uint64) *logv1.Response {
-	h := loadOf(n, s.vcpuOvercommit())
+	h := candidate.Load(n, s.vcpuOvercommit())
 	free := h.Capacity.DiskMiB - min(h.Used.DiskMiB, h.Capacity.DiskMiB)
 	if more <= free {
 		return nil
@@ -193,7 +196,7 @@ func (tx *tx) growVolume(op *logv1.GrowVolumeOp) *logv1.Response {
 		return &logv1.Response{Error: invalidField("size_mib", text.VolumeShrinks, v.Name, v.Spec.SizeMib, op.SizeMib)}
 	case v.Status.Phase == logv1.VolumePhase_VOLUME_PHASE_LOST:
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeLost, v.Name, v.Status.Message)
-	case isVolumeMigrating(v):
+	case records.IsVolumeMigrating(v):
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.VolumeMoving, v.Name)
 	}
 	if err := vmspec.ValidateVolume(v.Name, &logv1.VolumeSpec{SizeMib: op.SizeMib}); err != nil {
@@ -398,8 +401,8 @@ func (s *State) volumeConfigs(vm *logv1.VM, node uint64) (list []*logv1.VolumeCo
 				o = copyOrder(s, v, c)
 			}
 			config := &logv1.VolumeConfig{Volume: o, Disk: m.Disk, ReadOnly: m.ReadOnly, Limit: m.Limit, Own: m.Own}
-			if d := diskOf(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil {
-				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: hasContent(d)}
+			if d := owndisk.Find(vm, vmspec.SourceOfOwn(vm.Spec, m)); m.Own && d != nil {
+				config.From = &logv1.DiskOrder{Name: d.Name, Uid: d.Uid, Made: owndisk.HasContent(d)}
 			}
 			list = append(list, config)
 		}
@@ -643,7 +646,7 @@ func (s *State) volumesOf(node uint64) (list []*logv1.ClusterVolume) {
 func (tx *tx) freeVolumes(vm *logv1.VM) {
 	for _, h := range append(ownHolds(tx.State, vm), vm.Volumes...) {
 		v := tx.VolumeByUID(h.Uid)
-		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && isImageVolume(vm, h.Volume)) {
+		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && records.IsImageVolume(vm, h.Volume)) {
 			continue
 		}
 		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && otherUser(tx.State, v, "") == "" {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -19,7 +20,7 @@ func Survives(vm *logv1.VM) bool {
 // IsRestoring reports whether a snapshot is about to replace the disks of a VM, whose mirrors must then stay outside the set.
 // A paused VM has not begun with that, or has finished. Both arguments may be nil.
 func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
-	return vm.GetRestore() != nil && vm.Placement != nil && !vm.Placement.Held && vm.Run && !hasFinished(vm) &&
+	return vm.GetRestore() != nil && vm.Placement != nil && !vm.Placement.Held && vm.Run && !records.HasFinished(vm) &&
 		vm.Status.GetPhase() != logv1.Phase_PHASE_PAUSED && from.GetState() == logv1.SnapshotState_SNAPSHOT_STATE_READY
 }
 
@@ -27,7 +28,7 @@ func IsRestoring(vm *logv1.VM, from *logv1.VMSnapshot) bool {
 // snapshot there, or has finished there. After the loss of the writer's file, the data are copied back to that host.
 func Anchor(vm *logv1.VM) uint64 {
 	if p := vm.Placement; p != nil {
-		if len(vm.Disks) > 0 || hasFinished(vm) {
+		if len(vm.Disks) > 0 || records.HasFinished(vm) {
 			return p.NodeId
 		}
 		return 0
@@ -38,10 +39,6 @@ func Anchor(vm *logv1.VM) uint64 {
 		}
 	}
 	return vm.Restore.GetNodeId()
-}
-
-func hasFinished(vm *logv1.VM) bool {
-	return vm.Run && vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
 }
 
 // Writer returns the VM whose volumes a volume stays beside, or nil. users yields the VMs that hold the volume, and

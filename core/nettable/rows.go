@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -63,7 +64,7 @@ func samePeer(a, b *logv1.Node) bool {
 }
 
 func isStopped(vm *logv1.VM) bool {
-	return !vm.Run || vm.FinishedRun != 0 && vm.FinishedRun == vm.RunGeneration
+	return !vm.Run || records.HasFinished(vm)
 }
 
 // endpointOf returns the row of a VM, or nil if it has no interface on a network.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -33,7 +34,7 @@ func (r *Rehearsal) Try(cmd *logv1.Command) Outcome {
 		return Outcome{Refusal: resp.Error}
 	}
 	vm := r.state.VM(resp.GetVm().GetName())
-	if vm == nil || !cluster.NeedsHost(vm) {
+	if vm == nil || !records.NeedsHost(vm) {
 		return Outcome{Node: vm.GetPlacement().GetNode()}
 	}
 	return Outcome{NoHost: r.whyNoHost(vm)}

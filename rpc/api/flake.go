@@ -5,6 +5,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -80,7 +81,7 @@ func chooseEvaluator(view *cluster.State, labels map[string]string) (best *logv1
 		switch h := n.GetHost(); {
 		case !h.GetFacts().GetNix() || h.Suspect || h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE:
 			return 0
-		case !matchesLabels(cluster.LabelsOf(n), labels):
+		case !matchesLabels(candidate.Labels(n), labels):
 			return 1
 		case n.Cordoned:
 			return 2

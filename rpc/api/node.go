@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
@@ -45,7 +46,7 @@ func (s nodeService) ListNodes(ctx context.Context, req *blixardv1.ListNodesRequ
 		all := nodesOf(view)
 		slices.SortFunc(all, func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) })
 		for _, n := range all {
-			if n.Name > after && matchesLabels(cluster.LabelsOf(n), req.Labels) && !add(n.Name, resource.Node(view, n)) {
+			if n.Name > after && matchesLabels(candidate.Labels(n), req.Labels) && !add(n.Name, resource.Node(view, n)) {
 				return
 			}
 		}

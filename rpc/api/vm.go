@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -129,7 +130,7 @@ func (s vmService) validateUpdate(ctx context.Context, req *blixardv1.UpdateVMRe
 	}
 	exists := err == nil // otherwise the request may still have been executed before
 	if exists {
-		old = cluster.WrittenSpec(one.VM)
+		old = records.WrittenSpec(one.VM)
 	}
 	nixos := old.GetNixos() != nil
 	for i, path := range fields {

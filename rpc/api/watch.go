@@ -12,6 +12,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -128,7 +129,7 @@ func appendMatching[R interface {
 	for _, r := range changed {
 		labels, relabelled := r.GetTags().GetLabels(), r.GetTags().GetLabelsRevision() > w.after
 		if n, ok := any(r).(*logv1.Node); ok {
-			labels, relabelled = cluster.LabelsOf(n), true // also by a restart of the node
+			labels, relabelled = candidate.Labels(n), true // also by a restart of the node
 		}
 		matching, left := matchesLabels(labels, w.request.Labels), relabelled
 		if vm, ok := any(r).(*logv1.VM); ok && w.request.Node != "" {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -90,7 +91,7 @@ func (w waitedVM) restartsAlways() bool {
 }
 
 func (w waitedVM) hasFailedPermanently() bool {
-	return w.inPhase(logv1.Phase_PHASE_FAILED) && (w.Spec.GetRestart() == logv1.RestartPolicy_RESTART_POLICY_NEVER || cluster.HasFinished(w.VM))
+	return w.inPhase(logv1.Phase_PHASE_FAILED) && (w.Spec.GetRestart() == logv1.RestartPolicy_RESTART_POLICY_NEVER || records.HasFinished(w.VM))
 }
 
 func (w waitedVM) hasStarted() (bool, *logv1.Error) {
@@ -161,7 +162,7 @@ func (w waitedVM) isPaused() (bool, *logv1.Error) {
 	if !w.Paused {
 		return w.failWait("is not paused, or was resumed, stopped or restarted", "blixard vm pause NAME")
 	}
-	if cluster.HasFinished(w.VM) {
+	if records.HasFinished(w.VM) {
 		return w.failWait("has ended and will not be restarted: "+w.Status.Message, "blixard vm restart NAME")
 	}
 	// A guest that waits for disk space has the same phase, and continues by itself.
@@ -175,7 +176,7 @@ func (w waitedVM) isStopped() (bool, *logv1.Error) {
 	if w.restartsAlways() {
 		return w.failWait("was started, and its restart policy is always", "blixard vm stop NAME")
 	}
-	if cluster.HasFinished(w.VM) { // the caller may need its ports and volumes next
+	if records.HasFinished(w.VM) { // the caller may need its ports and volumes next
 		return w.Deallocated, nil
 	}
 	return w.isObserved() && (w.inPhase(logv1.Phase_PHASE_STOPPED) || w.hasFailedPermanently()), nil

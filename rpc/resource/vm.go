@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -24,7 +24,7 @@ func VM(vm *logv1.VM, nodeName func(id uint64) string) *blixardv1.VM {
 	return &blixardv1.VM{
 		Name: vm.Name, Uid: vm.Uid, Labels: vm.GetTags().GetLabels(), Annotations: vm.GetTags().GetAnnotations(),
 		Revision: vm.Revision, CreateTime: vm.CreateTime,
-		Spec: Spec(cluster.WrittenSpec(vm)), EffectiveSpec: Spec(vm.Spec), Generation: vm.SpecGeneration,
+		Spec: Spec(records.WrittenSpec(vm)), EffectiveSpec: Spec(vm.Spec), Generation: vm.SpecGeneration,
 		DesiredState: desiredState(vm), Status: vmStatus(vm, nodeName), PauseRevision: vm.PauseRevision,
 	}
 }
@@ -51,7 +51,7 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 		Migration: convertMigration(vm.Migration), Build: convertBuild(vm.Runner, st.GetBuiltGeneration(), nodeName),
 		ReadyGeneration: max(st.GetBuiltGeneration(),
 			st.GetSpecGeneration()), RestartPending: restartPending(vm), Warm: st.GetWarm(), MemoryMessage: describe.Memory(vm),
-		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(), Finished: cluster.HasFinished(vm),
+		Resizing: isResizing(vm), RestoreSnapshot: vm.GetRestore().GetName(), Finished: records.HasFinished(vm),
 	}
 	if list := vm.PreparedNodes; len(list) > 0 {
 		if out.Build == nil {
@@ -122,7 +122,7 @@ func isResizing(vm *logv1.VM) bool {
 func exitedCleanly(reason string, exitCode int32) bool { return reason == "Exited" && exitCode == 0 }
 
 // staysActive reports whether a host will build and run a VM without another request.
-func staysActive(vm *logv1.VM) bool { return vm.Run && !cluster.HasFinished(vm) }
+func staysActive(vm *logv1.VM) bool { return vm.Run && !records.HasFinished(vm) }
 
 // restartPending reports whether a VM has yet to restart with its newest spec. RestartWhenBuilt stays
 // set after the restart.

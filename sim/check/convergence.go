@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
@@ -248,7 +249,7 @@ func (w *env) vmMismatch(v *cluster.State, vm *logv1.VM) string {
 	case vm.Spec.DeleteAfterEnd && n == 0 && st.GetAttempt() > 0 && vm.Placement != nil && !vm.Placement.Held &&
 		(!vm.Run || vm.Spec.Restart == logv1.RestartPolicy_RESTART_POLICY_NEVER && st.GetReason() == "Exited"):
 		return at("has ended, and is not deleted")
-	case !vm.Deallocated && (!vm.Run || cluster.HasFinished(vm)):
+	case !vm.Deallocated && (!vm.Run || records.HasFinished(vm)):
 		return at("has ended, and is not deallocated")
 	case !vm.Run, vm.Placement.GetHeld():
 		if n != 0 || st.GetPhase() != logv1.Phase_PHASE_STOPPED {

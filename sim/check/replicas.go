@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -139,7 +140,7 @@ func (ck *replicasChecker) checkFiles(w *env, v *logv1.ClusterVolume) {
 func (ck *replicasChecker) checkRestores(w *env, v *logv1.ClusterVolume, holders []*world.Machine) {
 	n := &w.Newest
 	site := copies.Site{
-		Generation: w.Generation + 1, Index: n.Index + 1, Settings: n.Meta.Settings, Labels: cluster.LabelsOf,
+		Generation: w.Generation + 1, Index: n.Index + 1, Settings: n.Meta.Settings, Labels: candidate.Labels,
 		Node: func(id uint64) *logv1.Node { return n.Nodes[id] }, HasAllReports: func() bool { return true },
 	}
 	for subset := 1; subset < 1<<len(holders); subset++ {

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -176,7 +177,7 @@ func collectState(view *cluster.State, gauge func(*prometheus.Desc, float64, ...
 		vm = view.Shown(vm)
 		st := vm.GetStatus()
 		phases[PhaseLabel(st.GetPhase().String())]++
-		if cluster.NeedsHost(vm) {
+		if records.NeedsHost(vm) {
 			waiting[st.GetReason()]++
 		}
 		if st.GetFailures() > 0 {

@@ -1,0 +1,139 @@
+// Package candidate describes a node as a possible host of a VM: in the form that package schedule reads, and
+// with the reasons that rule out a live move.
+package candidate
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/hypervisor"
+)
+
+// Labels returns the labels of a node: those that users have set, and those that the host
+// was started with.
+func Labels(n *logv1.Node) map[string]string {
+	facts, set := n.GetHost().GetFacts().GetLabels(), n.GetTags().GetLabels()
+	if len(set) == 0 {
+		return facts
+	}
+	return command.PatchMap(facts, nil, set)
+}
+
+// Host converts a node's record to the scheduler's form.
+func Host(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
+	h := n.GetHost()
+	f := h.GetFacts()
+	host := Load(n, overcommitMilli)
+	host.Labels, host.Nix, host.Links, host.BridgeHelper = Labels(n), f.GetNix(), f.GetLinks(), f.GetBridgeHelper()
+	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect(), h.GetShutdown() != nil
+	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil
+	host.NoKVM, host.DiskFiles = f.GetKvm() != nil && !f.Kvm.Usable, f.GetDiskFiles()
+	if d := f.GetDiskShortage(); d != nil {
+		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}
+	}
+	host.Bridges, host.Shares, host.SharesWhy, host.Directories = f.GetBridges(), f.GetShares(), f.GetSharesWhy(), f.GetAllowPaths()
+	host.Networking = schedule.Networking(h.GetNetwork().GetMode())
+	for _, hv := range f.GetHypervisors() {
+		host.Hypervisors = append(host.Hypervisors, schedule.Hypervisor{ID: int32(hv.Hypervisor), Can: uint64(Capabilities(hv))})
+	}
+	return &host
+}
+
+// Load returns a schedule.Host with only the node's capacity and usage.
+func Load(n *logv1.Node, overcommitMilli uint64) schedule.Host {
+	h := n.GetHost()
+	used, capacity := h.GetAllocated(), h.GetFacts().GetCapacity()
+	return schedule.Host{
+		ID: n.Id,
+		Capacity: schedule.Resources{
+			MilliCPU:  uint64(capacity.GetVcpus()) * overcommitMilli,
+			MemoryMiB: capacity.GetMemoryMib(),
+			DiskMiB:   capacity.GetDiskMib(),
+		},
+		Used: schedule.Resources{
+			MilliCPU:  uint64(used.GetVcpus()) * 1000,
+			MemoryMiB: used.GetMemoryMib(),
+			DiskMiB:   used.GetDiskMib(),
+		},
+		Instances: h.GetInstances(),
+	}
+}
+
+// Capabilities returns the capabilities that a host reports for a hypervisor, or else the defaults
+// of its kind.
+func Capabilities(f *logv1.HypervisorFact) hypervisor.Set {
+	if len(f.GetCapabilities()) > 0 {
+		return hypervisor.Of(f.Capabilities...)
+	}
+	if k := hypervisor.Get(f.GetHypervisor()); k != nil {
+		return k.Can()
+	}
+	return 0
+}
+
+func IsSchedulable(n *logv1.Node) bool {
+	h := n.GetHost()
+	return h != nil && h.Facts != nil && h.Shutdown == nil && !n.Cordoned && !n.Lost && !h.Suspect &&
+		h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+}
+
+func Choice(k *hypervisor.Kind) schedule.Choice {
+	return schedule.Choice{
+		ID: int32(k.Hypervisor), Name: k.Name, KVM: k.Answer(logv1.Capability_CAPABILITY_EMULATION) != hypervisor.Yes,
+		Taps: k.Hypervisor != logv1.Hypervisor_HYPERVISOR_QEMU,
+	}
+}
+
+func Port(p *logv1.HostPort) schedule.Port {
+	return schedule.Port{Number: uint16(p.Port), UDP: p.Protocol == logv1.Protocol_PROTOCOL_UDP}
+}
+
+// WhyIncompatible returns the difference in hypervisor version, KVM or networking that prevents a live
+// migration between two hosts, or "". Versions don't matter for a Nix runner, which includes its hypervisor.
+func WhyIncompatible(vm *logv1.VM, from, to *logv1.Node) string {
+	a, b := records.HypervisorFact(from, vm.Placement.Hypervisor), records.HypervisorFact(to, vm.Placement.Hypervisor)
+	name := hypervisor.NameOf(vm.Placement.Hypervisor)
+	ka, kb := from.GetHost().GetFacts().GetKvm(), to.GetHost().GetFacts().GetKvm()
+	ownHypervisor := vmspec.NixBuilt(vm.Spec)
+	switch {
+	case slices.ContainsFunc(vm.Attachments, ipam.IsRouted) && from.Host.GetNetwork().GetMode() != to.Host.GetNetwork().GetMode():
+		return text.RootDiffers.With(from.Name) // a guest on a tap uses offloads that a socket lacks
+	case (a == nil || b == nil) && !ownHypervisor:
+		return ""
+	case !ownHypervisor && a.Version != b.Version:
+		return text.VersionsDiffer.With(name, b.Version, from.Name, a.Version)
+	case !ownHypervisor && a.Kvm != b.Kvm, ka != nil && kb != nil && ka.Usable != kb.Usable:
+		return text.KVMDiffers.With(from.Name)
+	}
+	return ""
+}
+
+// WhyPortsConflict returns a reason if the VM forwards ports and both nodes share a port space, or
+// "". The target would need the ports while the source still uses them.
+func WhyPortsConflict(vm *logv1.VM, from, to *logv1.Node) string {
+	space, ports := from.GetHost().GetFacts().GetPortSpace(), vm.Placement.Ports
+	if len(ports) == 0 || space == "" || space != to.GetHost().GetFacts().GetPortSpace() {
+		return ""
+	}
+	return text.PortStillForwarded.With(from.Name, Port(ports[0]).String())
+}
+
+// ObstacleTexts returns the reasons why a host can't satisfy need, including the one from the
+// optional unfit.
+func ObstacleTexts(h *schedule.Host, need schedule.Need, n *logv1.Node, unfit func(*logv1.Node) string) (why []string) {
+	for _, o := range schedule.Obstacles(nil, h, need) {
+		why = append(why, o.Text())
+	}
+	if unfit != nil {
+		if text := unfit(n); text != "" {
+			why = append(why, text)
+		}
+	}
+	return why
+}

@@ -1,0 +1,200 @@
+// Package owndisk has the rules for the disks that belong to one VM: whether they tie it to its host, what a
+// report or a move changes, and which files a host may delete. Functions that change a VM need a copy of its record.
+package owndisk
+
+import (
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/bootspec"
+)
+
+// HasContent reports whether a VM has written a disk. After a live migration, a disk counts as made
+// only when the new host has reported it.
+func HasContent(d *logv1.VMDisk) bool { return d.Made || d.WrittenBy != nil }
+
+// TiedToHost reports whether a disk has content, or gets it from a directory of its host.
+func TiedToHost(d *logv1.VMDisk) bool { return HasContent(d) || d.TakeOver != "" }
+
+// HoldsData reports whether a VM may have written data to its host, under its current spec or an
+// earlier one.
+func HoldsData(vm *logv1.VM) bool {
+	return vmspec.KeepsData(vm.Spec) || slices.ContainsFunc(vm.Disks, HasContent)
+}
+
+// WaitsForHost reports whether a VM stays on its host when the host is lost. If on_host_loss is not
+// set, a VM stays if it holds data that no other host has.
+func WaitsForHost(vm *logv1.VM) bool {
+	if how := vm.Spec.GetOnHostLoss(); how != logv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED {
+		return how == logv1.OnHostLoss_ON_HOST_LOSS_WAIT
+	}
+	return HoldsData(vm) && len(vm.CopyNodes) == 0
+}
+
+// StaysWithData reports whether a VM has disks that it would lack on another host.
+func StaysWithData(vm *logv1.VM) bool { return WaitsForHost(vm) && HoldsData(vm) }
+
+func Find(vm *logv1.VM, name string) *logv1.VMDisk {
+	for _, d := range vm.GetDisks() {
+		if d.Name == name {
+			return d
+		}
+	}
+	return nil
+}
+
+// Change replaces each disk record of vm with the result of f, which gets a copy.
+func Change(vm *logv1.VM, f func(*logv1.VMDisk) *logv1.VMDisk) {
+	disks := make([]*logv1.VMDisk, 0, len(vm.Disks))
+	for _, d := range vm.Disks {
+		disks = append(disks, f(proto.CloneOf(d)))
+	}
+	vm.Disks = disks
+}
+
+// Lose marks the disks of vm on a permanently lost host as missing. Unreported disks are
+// included, because they may have been written too.
+func Lose(vm *logv1.VM, node *logv1.Node) {
+	Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		if d.NodeId == node.Id {
+			d.Made, d.Missing = true, text.HostLostPermanently.With(node.Name)
+		}
+		return d
+	})
+}
+
+// Move records that a VM's disks are on its new host after a live migration. The old host
+// keeps its copies until the new one has reported the disks. A disk that the spec does not
+// name has stayed behind.
+func Move(vm *logv1.VM, from *logv1.Node) {
+	names, p := vmspec.OwnDisks(vm.Spec), vm.Placement
+	Change(vm, func(d *logv1.VMDisk) *logv1.VMDisk {
+		switch {
+		case slices.Contains(names, d.Name):
+			d.NodeId, d.Node, d.WrittenBy, d.Made = p.NodeId, p.Node, p.Incarnation, false
+		case d.Made && d.Missing == "":
+			d.Missing = text.DiskStayed.With(from.Name)
+		}
+		return d
+	})
+}
+
+// ChangesRecord reports whether an observation changes the record of a disk.
+func ChangesRecord(vm *logv1.VM, d *logv1.VMDisk, o *logv1.Observation) bool {
+	if slices.Contains(o.Disks, d.Uid) {
+		return !d.Made || IsFirstRun(d, o) || d.Missing != "" && !vm.Searching || !records.SameIncarnation(d.WrittenBy, vm.Placement.Incarnation)
+	}
+	return slices.Contains(o.MissingDisks, d.Uid) && d.Missing == ""
+}
+
+// IsFirstRun reports whether an observation is the first to show that a guest has run with a disk
+// that replaces another. The files of a VM also exist after a start that has failed.
+func IsFirstRun(d *logv1.VMDisk, o *logv1.Observation) bool {
+	ran := o.Phase == logv1.Phase_PHASE_RUNNING || o.Phase == logv1.Phase_PHASE_PAUSED || o.Finished && !o.NeverRun
+	return d.Replaces != "" && !d.Started && ran
+}
+
+// Missing returns the disks that a VM needs for its next start and that are missing.
+func Missing(vm *logv1.VM) (list []*logv1.VMDisk) {
+	if !slices.ContainsFunc(vm.Disks, func(d *logv1.VMDisk) bool { return d.Missing != "" }) {
+		return nil
+	}
+	for _, name := range vmspec.OwnDisks(vmspec.WithoutOwnMounts(vm.Spec)) {
+		if d := Find(vm, name); d.GetMissing() != "" {
+			list = append(list, d)
+		}
+	}
+	return list
+}
+
+// Advice returns the remedy for a VM with missing disks.
+func Advice(vm *logv1.VM, missing []*logv1.VMDisk) string {
+	var names []string
+	for _, d := range missing {
+		names = append(names, d.Name)
+	}
+	return text.DiskChoices.With(vm.Name, strings.Join(names, ","))
+}
+
+// ContinuedIncarnation returns the earlier incarnation whose files the VM reuses on a host, or nil.
+func ContinuedIncarnation(vm *logv1.VM, node uint64) *logv1.Incarnation {
+	p := records.PlacementOn(vm, node)
+	for _, d := range vm.Disks {
+		if d.Made && d.NodeId == node && d.WrittenBy != nil && !records.SameIncarnation(d.WrittenBy, p.Incarnation) {
+			return d.WrittenBy
+		}
+	}
+	return nil
+}
+
+// Disposal returns which files a host may delete when it removes a VM. nil means that the host must
+// keep them for now.
+func Disposal(vm *logv1.VM, node uint64) *logv1.Disposal {
+	d := &logv1.Disposal{Uid: vm.Uid, Incarnation: records.PlacementOn(vm, node).Incarnation}
+	switch {
+	case vm.Deleting:
+		d.All = true
+	case !records.IsStandbyOn(vm, node) && vm.Placement.UnlessRun: // no guest has written anything
+		d.All = true
+	case !records.IsStandbyOn(vm, node): // the VM leaves, and its disks stay behind
+	case vm.Migration.State == logv1.MigrationState_MIGRATION_STATE_SWITCHED:
+		for _, disk := range vm.Disks {
+			switch {
+			case disk.Missing != "": // may be the last copy
+			case disk.NodeId != node && disk.Made:
+				d.Disks = append(d.Disks, disk.Uid)
+			case disk.NodeId != node && disk.WrittenBy != nil:
+				return nil
+			}
+		}
+	default: // partial data of a cancelled migration
+		d.All = true
+	}
+	return d
+}
+
+// AreCopiedOffline reports whether an offline move of a VM copies its disks.
+func AreCopiedOffline(vm *logv1.VM) bool {
+	return vmspec.NixBuilt(vm.Spec) && len(vm.Volumes) == 0 && StaysWithData(vm)
+}
+
+// WhyTheyStay returns why a copy of its directory is not enough for a VM on another host, and what to do.
+func WhyTheyStay(vm *logv1.VM) (why, advice string) {
+	if paths := bootspec.HostPaths(vm.Spec); len(paths) > 0 {
+		return text.UsesHostPath.With(paths[0]), text.CreateElsewhereAndCopy.With()
+	}
+	names := vmspec.OwnDisks(vm.Spec)
+	switch {
+	case len(vm.Placement.GetDevices()) > 0:
+		return text.DevicesStay.With(vm.Placement.Node), text.CreateElsewhereAndCopy.With()
+	case vm.Runner == nil || vm.Fresh:
+		return text.IsBeingBuilt.With(), text.WaitForBuild.With(vm.Name)
+	case vm.Runner.SharesHost:
+		return text.SharesStay.With(vm.Placement.GetNode()), text.CreateElsewhereAndCopy.With()
+	case len(names) < len(vm.Disks): // the disk of an earlier spec would be missing after a rollback
+		return text.DisksOnHost.With(vm.Placement.GetNode()), text.CreateElsewhereAndCopy.With()
+	}
+	for _, d := range vm.Disks {
+		if !d.Made || d.Missing != "" {
+			return text.DiskNotReady.With(d.Name), text.WaitUntilRunning.With()
+		}
+	}
+	return "", ""
+}
+
+// OfflineAdvice returns advice on moving a VM that can't migrate live.
+func OfflineAdvice(vm *logv1.VM) string {
+	switch why, _ := WhyTheyStay(vm); {
+	case !StaysWithData(vm), AreCopiedOffline(vm) && why == "":
+		return text.MoveOffline.With(vm.Name)
+	case vm.Spec.GetImage() != nil:
+		return text.CopyByBackup.With(vm.Name)
+	}
+	return text.CreateElsewhereAndCopy.With()
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/coverage"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/watcher"
 	"github.com/blixard/blixard/sim/world"
 )
 
@@ -132,7 +133,7 @@ func (c *Checkers) FitsNowhere(name string) bool {
 func (c *Checkers) LeaseRecoveryLimit() time.Duration { return c.w.leaseRecoveryLimit() }
 
 // StartWatcher starts a client that watches the cluster, and checks what it receives.
-func (c *Checkers) StartWatcher() { startWatcher(c.w) }
+func (c *Checkers) StartWatcher() { watcher.Start(c.w.World, func() { c.Count("watch") }) }
 
 // Count counts a check that another package has made.
 func (c *Checkers) Count(checker string) { c.w.checks[checker]++ }

@@ -1,4 +1,4 @@
-package runner
+package hardware
 
 import (
 	"net"
@@ -34,8 +34,8 @@ func TestMachineIDs(t *testing.T) {
 		if err := os.WriteFile(path, []byte(c.text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		got := machineIDs(root)
-		if again := machineIDs(root); !slices.Equal(got, again) {
+		got := MachineIDs(root)
+		if again := MachineIDs(root); !slices.Equal(got, again) {
 			t.Errorf("%q: %v, then %v", c.text, got, again)
 		}
 		if c.kind == "" && len(got) != 0 || c.kind != "" && (len(got) != 1 || !strings.HasPrefix(got[0], c.kind+":")) {

@@ -1,4 +1,4 @@
-package runner
+package hardware
 
 import (
 	"os"
@@ -13,7 +13,7 @@ import (
 // Passthrough requires vfio-pci and a separate IOMMU group. Each rejected device has a reason.
 func TestUsableDevicesRequireVFIO(t *testing.T) {
 	root := t.TempDir()
-	b := pciBus{filepath.Join(root, "devices"), filepath.Join(root, "vfio")}
+	b := PCIBus{filepath.Join(root, "devices"), filepath.Join(root, "vfio")}
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -47,7 +47,7 @@ func TestUsableDevicesRequireVFIO(t *testing.T) {
 	}
 	why := map[string]string{}
 	var usable []string
-	for _, d := range b.usableDevices(list, func(d *logv1.Device, err error) { why[d.Address] = err.Error() }) {
+	for _, d := range b.UsableDevices(list, func(d *logv1.Device, err error) { why[d.Address] = err.Error() }) {
 		usable = append(usable, d.Address)
 	}
 	if want := []string{"0000:01:00.0", "0000:07:00.0"}; !slices.Equal(usable, want) {
@@ -66,15 +66,15 @@ func TestUsableDevicesRequireVFIO(t *testing.T) {
 func TestOnlyConfiguredDevicesArePassedThrough(t *testing.T) {
 	owned := []*logv1.Device{{Kind: "gpu", Address: "0000:01:00.0"}, {Kind: "nic", Address: "0000:02:00.0"}}
 	a := &logv1.Assignment{Devices: owned}
-	list, err := deviceAddresses(owned, a)
+	list, err := DeviceAddresses(owned, a)
 	if err != nil || !slices.Equal(list, []string{"0000:01:00.0", "0000:02:00.0"}) {
 		t.Fatal(list, err)
 	}
 	// A host passes through only configured devices, regardless of the assignment.
-	if _, err := deviceAddresses(owned[:1], a); err == nil || !strings.Contains(err.Error(), "does not pass the device") {
+	if _, err := DeviceAddresses(owned[:1], a); err == nil || !strings.Contains(err.Error(), "does not pass the device") {
 		t.Error(err)
 	}
-	if _, err := deviceAddresses(owned, &logv1.Assignment{Devices: []*logv1.Device{{Address: "0000:01:00.0,x"}}}); err == nil {
+	if _, err := DeviceAddresses(owned, &logv1.Assignment{Devices: []*logv1.Device{{Address: "0000:01:00.0,x"}}}); err == nil {
 		t.Error("a strange address was taken")
 	}
 }

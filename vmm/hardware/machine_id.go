@@ -1,4 +1,4 @@
-package runner
+package hardware
 
 import (
 	"net"
@@ -23,9 +23,9 @@ import (
 // Placeholders and values on the disk (machine-id, host keys) are not used. With them, a clone would
 // pass for the original, and two copies of a VM would run.
 
-// machineIDs returns the identities of this machine, as "KIND:HASH" in ascending order. Files are
+// MachineIDs returns the identities of this machine, as "KIND:HASH" in ascending order. Files are
 // read below root.
-func machineIDs(root string) []string {
+func MachineIDs(root string) []string {
 	ids := slices.Concat(
 		readSerial("dmi", filepath.Join(root, "sys/class/dmi/id/product_uuid")),
 		readSerial("tree", filepath.Join(root, "proc/device-tree/serial-number")),

@@ -1,4 +1,5 @@
-package check
+// Package watcher is the checker "watch": a client that follows the changes of the cluster.
+package watcher
 
 import (
 	"fmt"
@@ -20,7 +21,8 @@ import (
 // waits for changes in the server's local state. The watcher is sometimes slow, and changes servers
 // after a timeout or at random.
 type watcher struct {
-	w               *env
+	w               *world.World
+	onCheck         func()
 	rand            *rand.Rand
 	server          int // the index of its server
 	watchedRevision uint64
@@ -41,8 +43,9 @@ func shownOf(vm *logv1.VM) watchedVM { return watchedVM{vm.Revision, vm.GetStatu
 
 const watchTimeout = 4 * time.Second
 
-func startWatcher(w *env) {
-	x := &watcher{w: w, rand: w.Stream("watcher")}
+// Start adds a watcher to a world. onCheck is called for each comparison with the state.
+func Start(w *world.World, onCheck func()) {
+	x := &watcher{w: w, onCheck: onCheck, rand: w.Stream("watcher")}
 	x.resetCopy()
 	x.schedulePoll(0)
 }
@@ -149,7 +152,7 @@ func (x *watcher) applyChanges(v *cluster.State) {
 	}
 	from := x.watchedRevision
 	x.watchedRevision = v.Revision()
-	x.w.checks["watch"]++
+	x.onCheck()
 	if why := x.findDifference(v); why != "" || duplicate != "" {
 		x.w.FailRun("a watcher knows what is there", "from revision %d to %d: %s%s", from, x.watchedRevision, why, duplicate)
 	}

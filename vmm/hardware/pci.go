@@ -1,4 +1,4 @@
-package runner
+package hardware
 
 import (
 	"errors"
@@ -17,15 +17,16 @@ import (
 // PCI devices are passed through to one VM with VFIO. The IOMMU confines a device's writes to that
 // guest. See Documentation/driver-api/vfio.rst in Linux.
 
-// pciBus holds the directories of the PCI devices in sysfs, and of the VFIO group files.
-type pciBus struct{ devices, vfioFiles string }
+// PCIBus holds the directories of the PCI devices in sysfs, and of the VFIO group files.
+type PCIBus struct{ devices, vfioFiles string }
 
-var hostBus = pciBus{driver.PCIDevices, "/dev/vfio"}
+// HostBus is the bus of this machine.
+var HostBus = PCIBus{driver.PCIDevices, "/dev/vfio"}
 
-// usableDevices returns the devices in list that can be passed through, sorted by address. The
+// UsableDevices returns the devices in list that can be passed through, sorted by address. The
 // callback gets each other device with the reason. An IOMMU group goes to one VM as a whole, so only
 // its first device is usable.
-func (b pciBus) usableDevices(list []*logv1.Device, reject func(*logv1.Device, error)) (usable []*logv1.Device) {
+func (b PCIBus) UsableDevices(list []*logv1.Device, reject func(*logv1.Device, error)) (usable []*logv1.Device) {
 	list = slices.Clone(list)
 	slices.SortFunc(list, func(x, y *logv1.Device) int { return strings.Compare(x.Address, y.Address) })
 	groups := map[string]string{}
@@ -46,7 +47,7 @@ func (b pciBus) usableDevices(list []*logv1.Device, reject func(*logv1.Device, e
 }
 
 // iommuGroup returns a device's IOMMU group, or why the device cannot be passed through.
-func (b pciBus) iommuGroup(address string) (string, error) {
+func (b PCIBus) iommuGroup(address string) (string, error) {
 	dir := filepath.Join(b.devices, address)
 	if _, err := os.Stat(dir); err != nil {
 		return "", fmt.Errorf("the device does not exist; 'lspci -D' lists the devices: %w", err)
@@ -72,9 +73,9 @@ func (b pciBus) iommuGroup(address string) (string, error) {
 	return number, nil
 }
 
-// deviceAddresses returns the addresses of an assignment's devices. A device that this host does not
+// DeviceAddresses returns the addresses of an assignment's devices. A device that this host does not
 // offer is an error.
-func deviceAddresses(owned []*logv1.Device, a *logv1.Assignment) (list []string, err error) {
+func DeviceAddresses(owned []*logv1.Device, a *logv1.Assignment) (list []string, err error) {
 	for _, d := range a.GetDevices() {
 		if !slices.ContainsFunc(owned, func(o *logv1.Device) bool { return o.Address == d.Address }) {
 			return nil, fmt.Errorf("this host does not pass the device %.40q through to VMs: "+

@@ -80,6 +80,8 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 		m = &logv1.Meta{}
 	case removedPrefix:
 		m = &logv1.Removed{}
+	case secretPrefix:
+		m = &logv1.Secret{}
 	case sessionPrefix:
 		m = &logv1.Session{}
 	case snapshotPrefix:

@@ -129,6 +129,7 @@ const (
 	networkPrefix  = "w/"
 	nodePrefix     = "n/"
 	removedPrefix  = "r/"
+	secretPrefix   = "p/"
 	sessionPrefix  = "c/"
 	snapshotPrefix = "s/"
 	tokenPrefix    = "token/"

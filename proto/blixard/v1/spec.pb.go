@@ -411,7 +411,9 @@ type VMSpec struct {
 	MaxRestarts uint32 `protobuf:"varint,41,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
 	// The weight of each vCPU while the VMs of a host compete for CPU time, 2 to 262144 (default 1024).
 	// The host needs the cgroup controller cpu.
-	CpuShares     uint32 `protobuf:"varint,42,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
+	CpuShares uint32 `protobuf:"varint,42,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
+	// Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent.
+	Secrets       []*SecretMount `protobuf:"bytes,69,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -652,6 +654,13 @@ func (x *VMSpec) GetCpuShares() uint32 {
 	return 0
 }
 
+func (x *VMSpec) GetSecrets() []*SecretMount {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
 type isVMSpec_Source interface {
 	isVMSpec_Source()
 }
@@ -688,6 +697,97 @@ func (*VMSpec_Nixos) isVMSpec_Source() {}
 
 func (*VMSpec_Flake) isVMSpec_Source() {}
 
+// SecretMount gives a guest a secret (SecretService), as a file in memory or as a variable.
+type SecretMount struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the secret.
+	Secret string `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
+	// The file: a path below /run/secrets such as db/password, or with a container image also an
+	// absolute path (default: the name of the secret).
+	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	// The name of an environment variable that gets the value, in place of a file. Only with a container image.
+	Variable string `protobuf:"bytes,3,opt,name=variable,proto3" json:"variable,omitempty"`
+	// The owner of the file (default: root).
+	Uid uint32 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid uint32 `protobuf:"varint,5,opt,name=gid,proto3" json:"gid,omitempty"`
+	// The permissions of the file in octal digits (default 0444).
+	Mode          string `protobuf:"bytes,6,opt,name=mode,proto3" json:"mode,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SecretMount) Reset() {
+	*x = SecretMount{}
+	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SecretMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SecretMount) ProtoMessage() {}
+
+func (x *SecretMount) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SecretMount.ProtoReflect.Descriptor instead.
+func (*SecretMount) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *SecretMount) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *SecretMount) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *SecretMount) GetVariable() string {
+	if x != nil {
+		return x.Variable
+	}
+	return ""
+}
+
+func (x *SecretMount) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *SecretMount) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *SecretMount) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
 // ImageRef refers to an uploaded file, such as a kernel, by its content.
 type ImageRef struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -700,7 +800,7 @@ type ImageRef struct {
 
 func (x *ImageRef) Reset() {
 	*x = ImageRef{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	mi := &file_blixard_v1_spec_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -712,7 +812,7 @@ func (x *ImageRef) String() string {
 func (*ImageRef) ProtoMessage() {}
 
 func (x *ImageRef) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[1]
+	mi := &file_blixard_v1_spec_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -725,7 +825,7 @@ func (x *ImageRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageRef.ProtoReflect.Descriptor instead.
 func (*ImageRef) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{1}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ImageRef) GetDigest() string {
@@ -779,7 +879,7 @@ type ContainerImage struct {
 
 func (x *ContainerImage) Reset() {
 	*x = ContainerImage{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[2]
+	mi := &file_blixard_v1_spec_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +891,7 @@ func (x *ContainerImage) String() string {
 func (*ContainerImage) ProtoMessage() {}
 
 func (x *ContainerImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[2]
+	mi := &file_blixard_v1_spec_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +904,7 @@ func (x *ContainerImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerImage.ProtoReflect.Descriptor instead.
 func (*ContainerImage) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{2}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ContainerImage) GetReference() string {
@@ -911,7 +1011,7 @@ type MountedFiles struct {
 
 func (x *MountedFiles) Reset() {
 	*x = MountedFiles{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1023,7 @@ func (x *MountedFiles) String() string {
 func (*MountedFiles) ProtoMessage() {}
 
 func (x *MountedFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[3]
+	mi := &file_blixard_v1_spec_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1036,7 @@ func (x *MountedFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountedFiles.ProtoReflect.Descriptor instead.
 func (*MountedFiles) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *MountedFiles) GetSource() *ImageRef {
@@ -980,7 +1080,7 @@ type Program struct {
 
 func (x *Program) Reset() {
 	*x = Program{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1092,7 @@ func (x *Program) String() string {
 func (*Program) ProtoMessage() {}
 
 func (x *Program) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[4]
+	mi := &file_blixard_v1_spec_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1105,7 @@ func (x *Program) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Program.ProtoReflect.Descriptor instead.
 func (*Program) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Program) GetArgv() []string {
@@ -1115,7 +1215,7 @@ type GuestOptions struct {
 
 func (x *GuestOptions) Reset() {
 	*x = GuestOptions{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1227,7 @@ func (x *GuestOptions) String() string {
 func (*GuestOptions) ProtoMessage() {}
 
 func (x *GuestOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[5]
+	mi := &file_blixard_v1_spec_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1240,7 @@ func (x *GuestOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GuestOptions.ProtoReflect.Descriptor instead.
 func (*GuestOptions) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GuestOptions) GetHostname() string {
@@ -1278,7 +1378,7 @@ type BootImage struct {
 
 func (x *BootImage) Reset() {
 	*x = BootImage{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1290,7 +1390,7 @@ func (x *BootImage) String() string {
 func (*BootImage) ProtoMessage() {}
 
 func (x *BootImage) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[6]
+	mi := &file_blixard_v1_spec_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1303,7 +1403,7 @@ func (x *BootImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootImage.ProtoReflect.Descriptor instead.
 func (*BootImage) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BootImage) GetKernel() *ImageRef {
@@ -1358,7 +1458,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1370,7 +1470,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[7]
+	mi := &file_blixard_v1_spec_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1383,7 +1483,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Disk) GetName() string {
@@ -1433,7 +1533,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1445,7 +1545,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[8]
+	mi := &file_blixard_v1_spec_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1458,7 +1558,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -1487,7 +1587,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1599,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[9]
+	mi := &file_blixard_v1_spec_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1612,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Process) GetArgv() []string {
@@ -1550,7 +1650,7 @@ type Nixos struct {
 
 func (x *Nixos) Reset() {
 	*x = Nixos{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +1662,7 @@ func (x *Nixos) String() string {
 func (*Nixos) ProtoMessage() {}
 
 func (x *Nixos) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[10]
+	mi := &file_blixard_v1_spec_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +1675,7 @@ func (x *Nixos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Nixos.ProtoReflect.Descriptor instead.
 func (*Nixos) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Nixos) GetDisks() []*NixosDisk {
@@ -1637,7 +1737,7 @@ type NixosDisk struct {
 
 func (x *NixosDisk) Reset() {
 	*x = NixosDisk{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1749,7 @@ func (x *NixosDisk) String() string {
 func (*NixosDisk) ProtoMessage() {}
 
 func (x *NixosDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[11]
+	mi := &file_blixard_v1_spec_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1762,7 @@ func (x *NixosDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosDisk.ProtoReflect.Descriptor instead.
 func (*NixosDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *NixosDisk) GetPath() string {
@@ -1708,7 +1808,7 @@ type NixosModule struct {
 
 func (x *NixosModule) Reset() {
 	*x = NixosModule{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1720,7 +1820,7 @@ func (x *NixosModule) String() string {
 func (*NixosModule) ProtoMessage() {}
 
 func (x *NixosModule) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[12]
+	mi := &file_blixard_v1_spec_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1733,7 +1833,7 @@ func (x *NixosModule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NixosModule.ProtoReflect.Descriptor instead.
 func (*NixosModule) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *NixosModule) GetSource() isNixosModule_Source {
@@ -1808,7 +1908,7 @@ type Kernel struct {
 
 func (x *Kernel) Reset() {
 	*x = Kernel{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +1920,7 @@ func (x *Kernel) String() string {
 func (*Kernel) ProtoMessage() {}
 
 func (x *Kernel) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[13]
+	mi := &file_blixard_v1_spec_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +1933,7 @@ func (x *Kernel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Kernel.ProtoReflect.Descriptor instead.
 func (*Kernel) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Kernel) GetPackage() string {
@@ -1872,7 +1972,7 @@ type Flake struct {
 
 func (x *Flake) Reset() {
 	*x = Flake{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +1984,7 @@ func (x *Flake) String() string {
 func (*Flake) ProtoMessage() {}
 
 func (x *Flake) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[14]
+	mi := &file_blixard_v1_spec_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +1997,7 @@ func (x *Flake) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Flake.ProtoReflect.Descriptor instead.
 func (*Flake) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Flake) GetFrom() isFlake_From {
@@ -2017,7 +2117,7 @@ type MicrovmConfig struct {
 
 func (x *MicrovmConfig) Reset() {
 	*x = MicrovmConfig{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2129,7 @@ func (x *MicrovmConfig) String() string {
 func (*MicrovmConfig) ProtoMessage() {}
 
 func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[15]
+	mi := &file_blixard_v1_spec_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2142,7 @@ func (x *MicrovmConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmConfig.ProtoReflect.Descriptor instead.
 func (*MicrovmConfig) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MicrovmConfig) GetHypervisor() Hypervisor {
@@ -2162,7 +2262,7 @@ type MicrovmVolume struct {
 
 func (x *MicrovmVolume) Reset() {
 	*x = MicrovmVolume{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2174,7 +2274,7 @@ func (x *MicrovmVolume) String() string {
 func (*MicrovmVolume) ProtoMessage() {}
 
 func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[16]
+	mi := &file_blixard_v1_spec_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2187,7 +2287,7 @@ func (x *MicrovmVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MicrovmVolume.ProtoReflect.Descriptor instead.
 func (*MicrovmVolume) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MicrovmVolume) GetImage() string {
@@ -2231,7 +2331,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2243,7 +2343,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[17]
+	mi := &file_blixard_v1_spec_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2256,7 +2356,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Interface) GetKind() isInterface_Kind {
@@ -2370,7 +2470,7 @@ type UserInterface struct {
 
 func (x *UserInterface) Reset() {
 	*x = UserInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2382,7 +2482,7 @@ func (x *UserInterface) String() string {
 func (*UserInterface) ProtoMessage() {}
 
 func (x *UserInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[18]
+	mi := &file_blixard_v1_spec_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2395,7 +2495,7 @@ func (x *UserInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInterface.ProtoReflect.Descriptor instead.
 func (*UserInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
 }
 
 // TapInterface is an interface of the host.
@@ -2411,7 +2511,7 @@ type TapInterface struct {
 
 func (x *TapInterface) Reset() {
 	*x = TapInterface{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2423,7 +2523,7 @@ func (x *TapInterface) String() string {
 func (*TapInterface) ProtoMessage() {}
 
 func (x *TapInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[19]
+	mi := &file_blixard_v1_spec_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2436,7 +2536,7 @@ func (x *TapInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapInterface.ProtoReflect.Descriptor instead.
 func (*TapInterface) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TapInterface) GetName() string {
@@ -2466,7 +2566,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2478,7 +2578,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[20]
+	mi := &file_blixard_v1_spec_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2491,7 +2591,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{20}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -2525,7 +2625,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2537,7 +2637,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[21]
+	mi := &file_blixard_v1_spec_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2550,7 +2650,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -2609,7 +2709,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2721,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[22]
+	mi := &file_blixard_v1_spec_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2734,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{22}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -2698,7 +2798,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2710,7 +2810,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[23]
+	mi := &file_blixard_v1_spec_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2723,7 +2823,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{23}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Share) GetTag() string {
@@ -2774,7 +2874,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2786,7 +2886,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[24]
+	mi := &file_blixard_v1_spec_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2799,7 +2899,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{24}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -2846,7 +2946,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2858,7 +2958,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[25]
+	mi := &file_blixard_v1_spec_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2871,7 +2971,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{25}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -3012,7 +3112,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3024,7 +3124,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[26]
+	mi := &file_blixard_v1_spec_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3037,7 +3137,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{26}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
 }
 
 // AgentProbe succeeds when the agent in the guest answers. Not with process.
@@ -3049,7 +3149,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3161,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[27]
+	mi := &file_blixard_v1_spec_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3174,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{27}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
 }
 
 // CommandProbe succeeds when a command in the guest exits with 0. Not with process. As in Docker:
@@ -3091,7 +3191,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3103,7 +3203,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[28]
+	mi := &file_blixard_v1_spec_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3116,7 +3216,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{28}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -3138,7 +3238,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +3250,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[29]
+	mi := &file_blixard_v1_spec_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +3263,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{29}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -3196,7 +3296,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3308,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_spec_proto_msgTypes[30]
+	mi := &file_blixard_v1_spec_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3321,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{30}
+	return file_blixard_v1_spec_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3257,7 +3357,8 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xf1\t\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xa4\n" +
+	"\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x16.blixard.v1.HypervisorR\n" +
@@ -3293,11 +3394,19 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\x06copies\x18\x19 \x01(\rR\x06copies\x12!\n" +
 	"\fmax_restarts\x18) \x01(\rR\vmaxRestarts\x12\x1d\n" +
 	"\n" +
-	"cpu_shares\x18* \x01(\rR\tcpuShares\x1a:\n" +
+	"cpu_shares\x18* \x01(\rR\tcpuShares\x121\n" +
+	"\asecrets\x18E \x03(\v2\x17.blixard.v1.SecretMountR\asecrets\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
-	"\x06source\"A\n" +
+	"\x06source\"\x8d\x01\n" +
+	"\vSecretMount\x12\x16\n" +
+	"\x06secret\x18\x01 \x01(\tR\x06secret\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1a\n" +
+	"\bvariable\x18\x03 \x01(\tR\bvariable\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x10\n" +
+	"\x03gid\x18\x05 \x01(\rR\x03gid\x12\x12\n" +
+	"\x04mode\x18\x06 \x01(\tR\x04mode\"A\n" +
 	"\bImageRef\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
@@ -3565,7 +3674,7 @@ func file_blixard_v1_spec_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_spec_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_blixard_v1_spec_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_blixard_v1_spec_proto_goTypes = []any{
 	(Hypervisor)(0),             // 0: blixard.v1.Hypervisor
 	(Machine)(0),                // 1: blixard.v1.Machine
@@ -3574,105 +3683,107 @@ var file_blixard_v1_spec_proto_goTypes = []any{
 	(OnUpdate)(0),               // 4: blixard.v1.OnUpdate
 	(Protocol)(0),               // 5: blixard.v1.Protocol
 	(*VMSpec)(nil),              // 6: blixard.v1.VMSpec
-	(*ImageRef)(nil),            // 7: blixard.v1.ImageRef
-	(*ContainerImage)(nil),      // 8: blixard.v1.ContainerImage
-	(*MountedFiles)(nil),        // 9: blixard.v1.MountedFiles
-	(*Program)(nil),             // 10: blixard.v1.Program
-	(*GuestOptions)(nil),        // 11: blixard.v1.GuestOptions
-	(*BootImage)(nil),           // 12: blixard.v1.BootImage
-	(*Disk)(nil),                // 13: blixard.v1.Disk
-	(*DiskLimit)(nil),           // 14: blixard.v1.DiskLimit
-	(*Process)(nil),             // 15: blixard.v1.Process
-	(*Nixos)(nil),               // 16: blixard.v1.Nixos
-	(*NixosDisk)(nil),           // 17: blixard.v1.NixosDisk
-	(*NixosModule)(nil),         // 18: blixard.v1.NixosModule
-	(*Kernel)(nil),              // 19: blixard.v1.Kernel
-	(*Flake)(nil),               // 20: blixard.v1.Flake
-	(*MicrovmConfig)(nil),       // 21: blixard.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),       // 22: blixard.v1.MicrovmVolume
-	(*Interface)(nil),           // 23: blixard.v1.Interface
-	(*UserInterface)(nil),       // 24: blixard.v1.UserInterface
-	(*TapInterface)(nil),        // 25: blixard.v1.TapInterface
-	(*Bandwidth)(nil),           // 26: blixard.v1.Bandwidth
-	(*PortForward)(nil),         // 27: blixard.v1.PortForward
-	(*VolumeMount)(nil),         // 28: blixard.v1.VolumeMount
-	(*Share)(nil),               // 29: blixard.v1.Share
-	(*DeviceRequest)(nil),       // 30: blixard.v1.DeviceRequest
-	(*Health)(nil),              // 31: blixard.v1.Health
-	(*ProcessProbe)(nil),        // 32: blixard.v1.ProcessProbe
-	(*AgentProbe)(nil),          // 33: blixard.v1.AgentProbe
-	(*CommandProbe)(nil),        // 34: blixard.v1.CommandProbe
-	(*TCPProbe)(nil),            // 35: blixard.v1.TCPProbe
-	(*HTTPProbe)(nil),           // 36: blixard.v1.HTTPProbe
-	nil,                         // 37: blixard.v1.VMSpec.RequireEntry
-	nil,                         // 38: blixard.v1.ContainerImage.EnvEntry
-	nil,                         // 39: blixard.v1.Program.EnvEntry
-	nil,                         // 40: blixard.v1.Process.EnvEntry
-	(*durationpb.Duration)(nil), // 41: google.protobuf.Duration
+	(*SecretMount)(nil),         // 7: blixard.v1.SecretMount
+	(*ImageRef)(nil),            // 8: blixard.v1.ImageRef
+	(*ContainerImage)(nil),      // 9: blixard.v1.ContainerImage
+	(*MountedFiles)(nil),        // 10: blixard.v1.MountedFiles
+	(*Program)(nil),             // 11: blixard.v1.Program
+	(*GuestOptions)(nil),        // 12: blixard.v1.GuestOptions
+	(*BootImage)(nil),           // 13: blixard.v1.BootImage
+	(*Disk)(nil),                // 14: blixard.v1.Disk
+	(*DiskLimit)(nil),           // 15: blixard.v1.DiskLimit
+	(*Process)(nil),             // 16: blixard.v1.Process
+	(*Nixos)(nil),               // 17: blixard.v1.Nixos
+	(*NixosDisk)(nil),           // 18: blixard.v1.NixosDisk
+	(*NixosModule)(nil),         // 19: blixard.v1.NixosModule
+	(*Kernel)(nil),              // 20: blixard.v1.Kernel
+	(*Flake)(nil),               // 21: blixard.v1.Flake
+	(*MicrovmConfig)(nil),       // 22: blixard.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),       // 23: blixard.v1.MicrovmVolume
+	(*Interface)(nil),           // 24: blixard.v1.Interface
+	(*UserInterface)(nil),       // 25: blixard.v1.UserInterface
+	(*TapInterface)(nil),        // 26: blixard.v1.TapInterface
+	(*Bandwidth)(nil),           // 27: blixard.v1.Bandwidth
+	(*PortForward)(nil),         // 28: blixard.v1.PortForward
+	(*VolumeMount)(nil),         // 29: blixard.v1.VolumeMount
+	(*Share)(nil),               // 30: blixard.v1.Share
+	(*DeviceRequest)(nil),       // 31: blixard.v1.DeviceRequest
+	(*Health)(nil),              // 32: blixard.v1.Health
+	(*ProcessProbe)(nil),        // 33: blixard.v1.ProcessProbe
+	(*AgentProbe)(nil),          // 34: blixard.v1.AgentProbe
+	(*CommandProbe)(nil),        // 35: blixard.v1.CommandProbe
+	(*TCPProbe)(nil),            // 36: blixard.v1.TCPProbe
+	(*HTTPProbe)(nil),           // 37: blixard.v1.HTTPProbe
+	nil,                         // 38: blixard.v1.VMSpec.RequireEntry
+	nil,                         // 39: blixard.v1.ContainerImage.EnvEntry
+	nil,                         // 40: blixard.v1.Program.EnvEntry
+	nil,                         // 41: blixard.v1.Process.EnvEntry
+	(*durationpb.Duration)(nil), // 42: google.protobuf.Duration
 }
 var file_blixard_v1_spec_proto_depIdxs = []int32{
 	0,  // 0: blixard.v1.VMSpec.hypervisor:type_name -> blixard.v1.Hypervisor
-	8,  // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
-	12, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
-	15, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
-	16, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
-	20, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
-	23, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
-	28, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
-	29, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
-	30, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
+	9,  // 1: blixard.v1.VMSpec.image:type_name -> blixard.v1.ContainerImage
+	13, // 2: blixard.v1.VMSpec.boot:type_name -> blixard.v1.BootImage
+	16, // 3: blixard.v1.VMSpec.process:type_name -> blixard.v1.Process
+	17, // 4: blixard.v1.VMSpec.nixos:type_name -> blixard.v1.Nixos
+	21, // 5: blixard.v1.VMSpec.flake:type_name -> blixard.v1.Flake
+	24, // 6: blixard.v1.VMSpec.interfaces:type_name -> blixard.v1.Interface
+	29, // 7: blixard.v1.VMSpec.volumes:type_name -> blixard.v1.VolumeMount
+	30, // 8: blixard.v1.VMSpec.shares:type_name -> blixard.v1.Share
+	31, // 9: blixard.v1.VMSpec.devices:type_name -> blixard.v1.DeviceRequest
 	1,  // 10: blixard.v1.VMSpec.machine:type_name -> blixard.v1.Machine
 	2,  // 11: blixard.v1.VMSpec.restart_policy:type_name -> blixard.v1.RestartPolicy
 	3,  // 12: blixard.v1.VMSpec.on_host_loss:type_name -> blixard.v1.OnHostLoss
 	4,  // 13: blixard.v1.VMSpec.on_update:type_name -> blixard.v1.OnUpdate
-	31, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
-	37, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
-	41, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
-	41, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
-	38, // 18: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
-	11, // 19: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
-	9,  // 20: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
-	7,  // 21: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
-	39, // 22: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
-	11, // 23: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
-	7,  // 24: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
-	7,  // 25: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
-	13, // 26: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
-	10, // 27: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
-	7,  // 28: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
-	14, // 29: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
-	40, // 30: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
-	17, // 31: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
-	18, // 32: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
-	19, // 33: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
-	7,  // 34: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
-	7,  // 35: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
-	7,  // 36: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
-	21, // 37: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
-	0,  // 38: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
-	27, // 39: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
-	22, // 40: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
-	24, // 41: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
-	25, // 42: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
-	27, // 43: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
-	26, // 44: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
-	26, // 45: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
-	5,  // 46: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
-	14, // 47: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
-	32, // 48: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
-	33, // 49: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
-	35, // 50: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
-	36, // 51: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
-	34, // 52: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
-	41, // 53: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
-	41, // 54: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
-	41, // 55: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
-	41, // 56: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
-	57, // [57:57] is the sub-list for method output_type
-	57, // [57:57] is the sub-list for method input_type
-	57, // [57:57] is the sub-list for extension type_name
-	57, // [57:57] is the sub-list for extension extendee
-	0,  // [0:57] is the sub-list for field type_name
+	32, // 14: blixard.v1.VMSpec.health:type_name -> blixard.v1.Health
+	38, // 15: blixard.v1.VMSpec.require:type_name -> blixard.v1.VMSpec.RequireEntry
+	42, // 16: blixard.v1.VMSpec.lease:type_name -> google.protobuf.Duration
+	42, // 17: blixard.v1.VMSpec.stop_grace:type_name -> google.protobuf.Duration
+	7,  // 18: blixard.v1.VMSpec.secrets:type_name -> blixard.v1.SecretMount
+	39, // 19: blixard.v1.ContainerImage.env:type_name -> blixard.v1.ContainerImage.EnvEntry
+	12, // 20: blixard.v1.ContainerImage.guest:type_name -> blixard.v1.GuestOptions
+	10, // 21: blixard.v1.ContainerImage.files:type_name -> blixard.v1.MountedFiles
+	8,  // 22: blixard.v1.MountedFiles.source:type_name -> blixard.v1.ImageRef
+	40, // 23: blixard.v1.Program.env:type_name -> blixard.v1.Program.EnvEntry
+	12, // 24: blixard.v1.Program.guest:type_name -> blixard.v1.GuestOptions
+	8,  // 25: blixard.v1.BootImage.kernel:type_name -> blixard.v1.ImageRef
+	8,  // 26: blixard.v1.BootImage.initrd:type_name -> blixard.v1.ImageRef
+	14, // 27: blixard.v1.BootImage.disks:type_name -> blixard.v1.Disk
+	11, // 28: blixard.v1.BootImage.program:type_name -> blixard.v1.Program
+	8,  // 29: blixard.v1.Disk.source:type_name -> blixard.v1.ImageRef
+	15, // 30: blixard.v1.Disk.limit:type_name -> blixard.v1.DiskLimit
+	41, // 31: blixard.v1.Process.env:type_name -> blixard.v1.Process.EnvEntry
+	18, // 32: blixard.v1.Nixos.disks:type_name -> blixard.v1.NixosDisk
+	19, // 33: blixard.v1.Nixos.modules:type_name -> blixard.v1.NixosModule
+	20, // 34: blixard.v1.Nixos.kernel:type_name -> blixard.v1.Kernel
+	8,  // 35: blixard.v1.NixosModule.file:type_name -> blixard.v1.ImageRef
+	8,  // 36: blixard.v1.Flake.packed:type_name -> blixard.v1.ImageRef
+	8,  // 37: blixard.v1.Flake.closure:type_name -> blixard.v1.ImageRef
+	22, // 38: blixard.v1.Flake.config:type_name -> blixard.v1.MicrovmConfig
+	0,  // 39: blixard.v1.MicrovmConfig.hypervisor:type_name -> blixard.v1.Hypervisor
+	28, // 40: blixard.v1.MicrovmConfig.ports:type_name -> blixard.v1.PortForward
+	23, // 41: blixard.v1.MicrovmConfig.volumes:type_name -> blixard.v1.MicrovmVolume
+	25, // 42: blixard.v1.Interface.user:type_name -> blixard.v1.UserInterface
+	26, // 43: blixard.v1.Interface.tap:type_name -> blixard.v1.TapInterface
+	28, // 44: blixard.v1.Interface.ports:type_name -> blixard.v1.PortForward
+	27, // 45: blixard.v1.Interface.receive:type_name -> blixard.v1.Bandwidth
+	27, // 46: blixard.v1.Interface.send:type_name -> blixard.v1.Bandwidth
+	5,  // 47: blixard.v1.PortForward.protocol:type_name -> blixard.v1.Protocol
+	15, // 48: blixard.v1.VolumeMount.limit:type_name -> blixard.v1.DiskLimit
+	33, // 49: blixard.v1.Health.process:type_name -> blixard.v1.ProcessProbe
+	34, // 50: blixard.v1.Health.agent:type_name -> blixard.v1.AgentProbe
+	36, // 51: blixard.v1.Health.tcp:type_name -> blixard.v1.TCPProbe
+	37, // 52: blixard.v1.Health.http:type_name -> blixard.v1.HTTPProbe
+	35, // 53: blixard.v1.Health.command:type_name -> blixard.v1.CommandProbe
+	42, // 54: blixard.v1.Health.start_period:type_name -> google.protobuf.Duration
+	42, // 55: blixard.v1.Health.interval:type_name -> google.protobuf.Duration
+	42, // 56: blixard.v1.Health.timeout:type_name -> google.protobuf.Duration
+	42, // 57: blixard.v1.Health.start_interval:type_name -> google.protobuf.Duration
+	58, // [58:58] is the sub-list for method output_type
+	58, // [58:58] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_spec_proto_init() }
@@ -3687,22 +3798,22 @@ func file_blixard_v1_spec_proto_init() {
 		(*VMSpec_Nixos)(nil),
 		(*VMSpec_Flake)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[12].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[13].OneofWrappers = []any{
 		(*NixosModule_Inline)(nil),
 		(*NixosModule_File)(nil),
 		(*NixosModule_FlakePart)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[14].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[15].OneofWrappers = []any{
 		(*Flake_Ref)(nil),
 		(*Flake_Packed)(nil),
 		(*Flake_Closure)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[17].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[18].OneofWrappers = []any{
 		(*Interface_User)(nil),
 		(*Interface_Network)(nil),
 		(*Interface_Tap)(nil),
 	}
-	file_blixard_v1_spec_proto_msgTypes[25].OneofWrappers = []any{
+	file_blixard_v1_spec_proto_msgTypes[26].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
@@ -3715,7 +3826,7 @@ func file_blixard_v1_spec_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_spec_proto_rawDesc), len(file_blixard_v1_spec_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1093,6 +1093,8 @@ export interface VMSpec {
   /** The weight of each vCPU while the VMs of a host compete for CPU time, 2 to 262144 (default 1024).
    * The host needs the cgroup controller cpu. */
   cpuShares?: number;
+  /** Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent. */
+  secrets?: SecretMount[];
 }
 
 /** ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
@@ -1416,6 +1418,22 @@ export interface HTTPProbe {
 export interface CommandProbe {
   /** The program and its arguments. */
   argv?: string[];
+}
+
+/** SecretMount gives a guest a secret (SecretService), as a file in memory or as a variable. */
+export interface SecretMount {
+  /** The name of the secret. */
+  secret?: string;
+  /** The file: a path below /run/secrets such as db/password, or with a container image also an
+   * absolute path (default: the name of the secret). */
+  path?: string;
+  /** The name of an environment variable that gets the value, in place of a file. Only with a container image. */
+  variable?: string;
+  /** The owner of the file (default: root). */
+  uid?: number;
+  gid?: number;
+  /** The permissions of the file in octal digits (default 0444). */
+  mode?: string;
 }
 
 export interface EnsureHostKeyRequest {
@@ -1901,6 +1919,72 @@ export interface ConfirmNodeOffRequest {
   /** NodeStatus.unreachable_since that the operator has seen. The confirmation does not count if
    * the host has responded since. Unset: any. */
   unreachableSince?: string;
+}
+
+export interface CreateSecretRequest {
+  requestId?: string;
+  name?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  spec?: SecretSpec;
+  /** If the secret exists, replace its value, and add the labels and annotations. VMs get the value
+   * at their next start. A request that changes nothing keeps the revision. */
+  replace?: boolean;
+}
+
+/** SecretSpec is the content of a secret. */
+export interface SecretSpec {
+  /** 1 byte to 500 KiB. */
+  value?: string;
+}
+
+/** Secret is a value that the cluster stores encrypted, and passes only to the VMs that use it. */
+export interface Secret {
+  name?: string;
+  /** Never used twice. */
+  uid?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  /** The revision of the cluster at which a user has last changed the secret. */
+  revision?: Int64;
+  createTime?: string;
+  /** Never set in an answer. */
+  spec?: SecretSpec;
+  status?: SecretStatus;
+}
+
+/** SecretStatus is the state of a secret. */
+export interface SecretStatus {
+  /** When a user has last set the value. A guest that has started earlier has the previous value. */
+  updateTime?: string;
+  /** The names of the VMs that use the secret. */
+  vms?: string[];
+}
+
+export interface GetSecretRequest {
+  name?: string;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListSecretsRequest {
+  /** Return only the secrets with all of these labels. */
+  labels?: Record<string, string>;
+  /** Return the local copy of the server, which may be out of date. */
+  stale?: boolean;
+}
+
+export interface ListSecretsResponse {
+  secrets?: Secret[];
+  /** The revision of the list. */
+  revision?: Int64;
+}
+
+export interface DeleteSecretRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
 }
 
 export interface CreateSessionRequest {
@@ -2777,6 +2861,12 @@ export interface Methods {
    * The VMs of the host start elsewhere without waiting for the end of their leases. If the
    * machine was not off, they run twice. FAILED_PRECONDITION: the host responds. */
   confirmNodeOff(request?: ConfirmNodeOffRequest): Promise<Node>;
+  /** CreateSecret stores a value, which VMs then use by its name: see VMSpec.secrets. */
+  createSecret(request?: CreateSecretRequest): Promise<Secret>;
+  getSecret(request?: GetSecretRequest): Promise<Secret>;
+  listSecrets(request?: ListSecretsRequest): Promise<ListSecretsResponse>;
+  /** DeleteSecret deletes a secret. FAILED_PRECONDITION: a VM uses it. */
+  deleteSecret(request?: DeleteSecretRequest): Promise<Secret>;
   /** CreateSession begins a session. The session ends 20 s after its last renewal. */
   createSession(request?: CreateSessionRequest): Promise<Session>;
   /** RenewSession keeps a session. FAILED_PRECONDITION: the session has ended. */

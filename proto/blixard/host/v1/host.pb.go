@@ -1308,6 +1308,102 @@ func (x *GetHostKeyResponse) GetPrivateKey() []byte {
 	return nil
 }
 
+type GetVMSecretRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VmUid         string                 `protobuf:"bytes,1,opt,name=vm_uid,json=vmUid,proto3" json:"vm_uid,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetVMSecretRequest) Reset() {
+	*x = GetVMSecretRequest{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetVMSecretRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetVMSecretRequest) ProtoMessage() {}
+
+func (x *GetVMSecretRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetVMSecretRequest.ProtoReflect.Descriptor instead.
+func (*GetVMSecretRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *GetVMSecretRequest) GetVmUid() string {
+	if x != nil {
+		return x.VmUid
+	}
+	return ""
+}
+
+func (x *GetVMSecretRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type GetVMSecretResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Value         []byte                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetVMSecretResponse) Reset() {
+	*x = GetVMSecretResponse{}
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetVMSecretResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetVMSecretResponse) ProtoMessage() {}
+
+func (x *GetVMSecretResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetVMSecretResponse.ProtoReflect.Descriptor instead.
+func (*GetVMSecretResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *GetVMSecretResponse) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
 type MergeKeyringsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -1318,7 +1414,7 @@ type MergeKeyringsRequest struct {
 
 func (x *MergeKeyringsRequest) Reset() {
 	*x = MergeKeyringsRequest{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1426,7 @@ func (x *MergeKeyringsRequest) String() string {
 func (*MergeKeyringsRequest) ProtoMessage() {}
 
 func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[24]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1439,7 @@ func (x *MergeKeyringsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsRequest.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *MergeKeyringsRequest) GetClusterId() string {
@@ -1370,7 +1466,7 @@ type MergeKeyringsResponse struct {
 
 func (x *MergeKeyringsResponse) Reset() {
 	*x = MergeKeyringsResponse{}
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1382,7 +1478,7 @@ func (x *MergeKeyringsResponse) String() string {
 func (*MergeKeyringsResponse) ProtoMessage() {}
 
 func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_host_v1_host_proto_msgTypes[25]
+	mi := &file_blixard_host_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1395,7 +1491,7 @@ func (x *MergeKeyringsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeKeyringsResponse.ProtoReflect.Descriptor instead.
 func (*MergeKeyringsResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_blixard_host_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *MergeKeyringsResponse) GetSecrets() []string {
@@ -1481,13 +1577,19 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\"5\n" +
 	"\x12GetHostKeyResponse\x12\x1f\n" +
 	"\vprivate_key\x18\x01 \x01(\fR\n" +
-	"privateKey\"O\n" +
+	"privateKey\"?\n" +
+	"\x12GetVMSecretRequest\x12\x15\n" +
+	"\x06vm_uid\x18\x01 \x01(\tR\x05vmUid\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"+\n" +
+	"\x13GetVMSecretResponse\x12\x14\n" +
+	"\x05value\x18\x01 \x01(\fR\x05value\"O\n" +
 	"\x14MergeKeyringsRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
 	"\asecrets\x18\x02 \x03(\tR\asecrets\"1\n" +
 	"\x15MergeKeyringsResponse\x12\x18\n" +
-	"\asecrets\x18\x01 \x03(\tR\asecrets2\xf1\t\n" +
+	"\asecrets\x18\x01 \x03(\tR\asecrets2\xcb\n" +
+	"\n" +
 	"\vHostService\x12D\n" +
 	"\aReadLog\x12\x1f.blixard.host.v1.ReadLogRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12Q\n" +
 	"\bReadDisk\x12 .blixard.host.v1.ReadDiskRequest\x1a!.blixard.host.v1.ReadDiskResponse0\x01\x12]\n" +
@@ -1502,7 +1604,8 @@ const file_blixard_host_v1_host_proto_rawDesc = "" +
 	"\vReadClosure\x12#.blixard.host.v1.ReadClosureRequest\x1a\x16.blixard.host.v1.Chunk0\x01\x12`\n" +
 	"\rEvaluateFlake\x12%.blixard.host.v1.EvaluateFlakeRequest\x1a&.blixard.host.v1.EvaluateFlakeResponse0\x01\x12U\n" +
 	"\n" +
-	"GetHostKey\x12\".blixard.host.v1.GetHostKeyRequest\x1a#.blixard.host.v1.GetHostKeyResponse\x12^\n" +
+	"GetHostKey\x12\".blixard.host.v1.GetHostKeyRequest\x1a#.blixard.host.v1.GetHostKeyResponse\x12X\n" +
+	"\vGetVMSecret\x12#.blixard.host.v1.GetVMSecretRequest\x1a$.blixard.host.v1.GetVMSecretResponse\x12^\n" +
 	"\rMergeKeyrings\x12%.blixard.host.v1.MergeKeyringsRequest\x1a&.blixard.host.v1.MergeKeyringsResponseB9Z7github.com/blixard/blixard/proto/blixard/host/v1;hostv1b\x06proto3"
 
 var (
@@ -1517,7 +1620,7 @@ func file_blixard_host_v1_host_proto_rawDescGZIP() []byte {
 	return file_blixard_host_v1_host_proto_rawDescData
 }
 
-var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_blixard_host_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*Chunk)(nil),                     // 0: blixard.host.v1.Chunk
 	(*ReadLogRequest)(nil),            // 1: blixard.host.v1.ReadLogRequest
@@ -1543,30 +1646,32 @@ var file_blixard_host_v1_host_proto_goTypes = []any{
 	(*EvaluateFlakeResponse)(nil),     // 21: blixard.host.v1.EvaluateFlakeResponse
 	(*GetHostKeyRequest)(nil),         // 22: blixard.host.v1.GetHostKeyRequest
 	(*GetHostKeyResponse)(nil),        // 23: blixard.host.v1.GetHostKeyResponse
-	(*MergeKeyringsRequest)(nil),      // 24: blixard.host.v1.MergeKeyringsRequest
-	(*MergeKeyringsResponse)(nil),     // 25: blixard.host.v1.MergeKeyringsResponse
-	(*v1.VolumeData)(nil),             // 26: blixard.log.v1.VolumeData
-	(*v11.DiskMoment)(nil),            // 27: blixard.v1.DiskMoment
-	(*v1.SnapshotImage)(nil),          // 28: blixard.log.v1.SnapshotImage
-	(*v1.LeftDisk)(nil),               // 29: blixard.log.v1.LeftDisk
-	(*v1.Artifact)(nil),               // 30: blixard.log.v1.Artifact
-	(*v1.Flake)(nil),                  // 31: blixard.log.v1.Flake
-	(*v11.VMSelection)(nil),           // 32: blixard.v1.VMSelection
-	(*v11.EvaluateFlakeResponse)(nil), // 33: blixard.v1.EvaluateFlakeResponse
+	(*GetVMSecretRequest)(nil),        // 24: blixard.host.v1.GetVMSecretRequest
+	(*GetVMSecretResponse)(nil),       // 25: blixard.host.v1.GetVMSecretResponse
+	(*MergeKeyringsRequest)(nil),      // 26: blixard.host.v1.MergeKeyringsRequest
+	(*MergeKeyringsResponse)(nil),     // 27: blixard.host.v1.MergeKeyringsResponse
+	(*v1.VolumeData)(nil),             // 28: blixard.log.v1.VolumeData
+	(*v11.DiskMoment)(nil),            // 29: blixard.v1.DiskMoment
+	(*v1.SnapshotImage)(nil),          // 30: blixard.log.v1.SnapshotImage
+	(*v1.LeftDisk)(nil),               // 31: blixard.log.v1.LeftDisk
+	(*v1.Artifact)(nil),               // 32: blixard.log.v1.Artifact
+	(*v1.Flake)(nil),                  // 33: blixard.log.v1.Flake
+	(*v11.VMSelection)(nil),           // 34: blixard.v1.VMSelection
+	(*v11.EvaluateFlakeResponse)(nil), // 35: blixard.v1.EvaluateFlakeResponse
 }
 var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	2,  // 0: blixard.host.v1.ReadDiskRequest.disk:type_name -> blixard.host.v1.Disk
-	26, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
-	27, // 2: blixard.host.v1.CaptureDisksResponse.moment:type_name -> blixard.v1.DiskMoment
-	26, // 3: blixard.host.v1.CaptureDisksResponse.data:type_name -> blixard.log.v1.VolumeData
+	28, // 1: blixard.host.v1.ReadDiskResponse.data:type_name -> blixard.log.v1.VolumeData
+	29, // 2: blixard.host.v1.CaptureDisksResponse.moment:type_name -> blixard.v1.DiskMoment
+	28, // 3: blixard.host.v1.CaptureDisksResponse.data:type_name -> blixard.log.v1.VolumeData
 	2,  // 4: blixard.host.v1.WriteDiskRequest.disk:type_name -> blixard.host.v1.Disk
-	26, // 5: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
-	28, // 6: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
-	29, // 7: blixard.host.v1.ListLeftDisksResponse.disks:type_name -> blixard.log.v1.LeftDisk
-	30, // 8: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
-	31, // 9: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
-	32, // 10: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
-	33, // 11: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
+	28, // 5: blixard.host.v1.WriteDiskRequest.data:type_name -> blixard.log.v1.VolumeData
+	30, // 6: blixard.host.v1.WriteDiskResponse.image:type_name -> blixard.log.v1.SnapshotImage
+	31, // 7: blixard.host.v1.ListLeftDisksResponse.disks:type_name -> blixard.log.v1.LeftDisk
+	32, // 8: blixard.host.v1.WriteArtifactRequest.artifact:type_name -> blixard.log.v1.Artifact
+	33, // 9: blixard.host.v1.EvaluateFlakeRequest.flake:type_name -> blixard.log.v1.Flake
+	34, // 10: blixard.host.v1.EvaluateFlakeRequest.selection:type_name -> blixard.v1.VMSelection
+	35, // 11: blixard.host.v1.EvaluateFlakeResponse.result:type_name -> blixard.v1.EvaluateFlakeResponse
 	1,  // 12: blixard.host.v1.HostService.ReadLog:input_type -> blixard.host.v1.ReadLogRequest
 	3,  // 13: blixard.host.v1.HostService.ReadDisk:input_type -> blixard.host.v1.ReadDiskRequest
 	5,  // 14: blixard.host.v1.HostService.CaptureDisks:input_type -> blixard.host.v1.CaptureDisksRequest
@@ -1580,23 +1685,25 @@ var file_blixard_host_v1_host_proto_depIdxs = []int32{
 	19, // 22: blixard.host.v1.HostService.ReadClosure:input_type -> blixard.host.v1.ReadClosureRequest
 	20, // 23: blixard.host.v1.HostService.EvaluateFlake:input_type -> blixard.host.v1.EvaluateFlakeRequest
 	22, // 24: blixard.host.v1.HostService.GetHostKey:input_type -> blixard.host.v1.GetHostKeyRequest
-	24, // 25: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
-	0,  // 26: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
-	4,  // 27: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
-	6,  // 28: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
-	8,  // 29: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
-	10, // 30: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
-	12, // 31: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
-	14, // 32: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
-	0,  // 33: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
-	0,  // 34: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
-	18, // 35: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
-	0,  // 36: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
-	21, // 37: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
-	23, // 38: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
-	25, // 39: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
-	26, // [26:40] is the sub-list for method output_type
-	12, // [12:26] is the sub-list for method input_type
+	24, // 25: blixard.host.v1.HostService.GetVMSecret:input_type -> blixard.host.v1.GetVMSecretRequest
+	26, // 26: blixard.host.v1.HostService.MergeKeyrings:input_type -> blixard.host.v1.MergeKeyringsRequest
+	0,  // 27: blixard.host.v1.HostService.ReadLog:output_type -> blixard.host.v1.Chunk
+	4,  // 28: blixard.host.v1.HostService.ReadDisk:output_type -> blixard.host.v1.ReadDiskResponse
+	6,  // 29: blixard.host.v1.HostService.CaptureDisks:output_type -> blixard.host.v1.CaptureDisksResponse
+	8,  // 30: blixard.host.v1.HostService.WriteDisk:output_type -> blixard.host.v1.WriteDiskResponse
+	10, // 31: blixard.host.v1.HostService.ListLeftDisks:output_type -> blixard.host.v1.ListLeftDisksResponse
+	12, // 32: blixard.host.v1.HostService.AttachLeftDisk:output_type -> blixard.host.v1.AttachLeftDiskResponse
+	14, // 33: blixard.host.v1.HostService.DeleteLeftDisk:output_type -> blixard.host.v1.DeleteLeftDiskResponse
+	0,  // 34: blixard.host.v1.HostService.ReadDirectory:output_type -> blixard.host.v1.Chunk
+	0,  // 35: blixard.host.v1.HostService.ReadArtifact:output_type -> blixard.host.v1.Chunk
+	18, // 36: blixard.host.v1.HostService.WriteArtifact:output_type -> blixard.host.v1.WriteArtifactResponse
+	0,  // 37: blixard.host.v1.HostService.ReadClosure:output_type -> blixard.host.v1.Chunk
+	21, // 38: blixard.host.v1.HostService.EvaluateFlake:output_type -> blixard.host.v1.EvaluateFlakeResponse
+	23, // 39: blixard.host.v1.HostService.GetHostKey:output_type -> blixard.host.v1.GetHostKeyResponse
+	25, // 40: blixard.host.v1.HostService.GetVMSecret:output_type -> blixard.host.v1.GetVMSecretResponse
+	27, // 41: blixard.host.v1.HostService.MergeKeyrings:output_type -> blixard.host.v1.MergeKeyringsResponse
+	27, // [27:42] is the sub-list for method output_type
+	12, // [12:27] is the sub-list for method input_type
 	12, // [12:12] is the sub-list for extension type_name
 	12, // [12:12] is the sub-list for extension extendee
 	0,  // [0:12] is the sub-list for field type_name
@@ -1626,7 +1733,7 @@ func file_blixard_host_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_host_v1_host_proto_rawDesc), len(file_blixard_host_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -330,6 +330,9 @@ type Command struct {
 	//	*Command_SetAddress
 	//	*Command_Found
 	//	*Command_SetHostKey
+	//	*Command_PutSecret
+	//	*Command_ResealSecret
+	//	*Command_DeleteSecret
 	//	*Command_TagOnly
 	//	*Command_AddContainer
 	//	*Command_DeleteImage
@@ -986,6 +989,33 @@ func (x *Command) GetSetHostKey() *SetHostKeyOp {
 	return nil
 }
 
+func (x *Command) GetPutSecret() *PutSecretOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_PutSecret); ok {
+			return x.PutSecret
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetResealSecret() *ResealSecretOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ResealSecret); ok {
+			return x.ResealSecret
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetDeleteSecret() *DeleteSecretOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DeleteSecret); ok {
+			return x.DeleteSecret
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetTagOnly() *TagOnlyOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_TagOnly); ok {
@@ -1266,6 +1296,18 @@ type Command_SetHostKey struct {
 	SetHostKey *SetHostKeyOp `protobuf:"bytes,300,opt,name=set_host_key,json=setHostKey,proto3,oneof"`
 }
 
+type Command_PutSecret struct {
+	PutSecret *PutSecretOp `protobuf:"bytes,690,opt,name=put_secret,json=putSecret,proto3,oneof"`
+}
+
+type Command_ResealSecret struct {
+	ResealSecret *ResealSecretOp `protobuf:"bytes,691,opt,name=reseal_secret,json=resealSecret,proto3,oneof"`
+}
+
+type Command_DeleteSecret struct {
+	DeleteSecret *DeleteSecretOp `protobuf:"bytes,692,opt,name=delete_secret,json=deleteSecret,proto3,oneof"`
+}
+
 type Command_TagOnly struct {
 	TagOnly *TagOnlyOp `protobuf:"bytes,230,opt,name=tag_only,json=tagOnly,proto3,oneof"`
 }
@@ -1401,6 +1443,12 @@ func (*Command_SetAddress) isCommand_Op() {}
 func (*Command_Found) isCommand_Op() {}
 
 func (*Command_SetHostKey) isCommand_Op() {}
+
+func (*Command_PutSecret) isCommand_Op() {}
+
+func (*Command_ResealSecret) isCommand_Op() {}
+
+func (*Command_DeleteSecret) isCommand_Op() {}
 
 func (*Command_TagOnly) isCommand_Op() {}
 
@@ -5597,6 +5645,7 @@ type Response struct {
 	//	*Response_User
 	//	*Response_Session
 	//	*Response_Kernel
+	//	*Response_Secret
 	Result        isResponse_Result `protobuf_oneof:"result"`
 	Revision      uint64            `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5755,6 +5804,15 @@ func (x *Response) GetKernel() *GuestKernel {
 	return nil
 }
 
+func (x *Response) GetSecret() *Secret {
+	if x != nil {
+		if x, ok := x.Result.(*Response_Secret); ok {
+			return x.Secret
+		}
+	}
+	return nil
+}
+
 func (x *Response) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
@@ -5814,6 +5872,10 @@ type Response_Kernel struct {
 	Kernel *GuestKernel `protobuf:"bytes,250,opt,name=kernel,proto3,oneof"`
 }
 
+type Response_Secret struct {
+	Secret *Secret `protobuf:"bytes,690,opt,name=secret,proto3,oneof"`
+}
+
 func (*Response_Vm) isResponse_Result() {}
 
 func (*Response_Node) isResponse_Result() {}
@@ -5837,6 +5899,8 @@ func (*Response_User) isResponse_Result() {}
 func (*Response_Session) isResponse_Result() {}
 
 func (*Response_Kernel) isResponse_Result() {}
+
+func (*Response_Secret) isResponse_Result() {}
 
 // History holds the earlier specs of a VM. The record is separate because every report rewrites the
 // VM's own record.
@@ -6820,7 +6884,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc9\"\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x98$\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -6908,7 +6972,11 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"setAddress\x120\n" +
 	"\x05found\x18\xc8\x01 \x01(\v2\x17.blixard.log.v1.FoundOpH\x00R\x05found\x12A\n" +
 	"\fset_host_key\x18\xac\x02 \x01(\v2\x1c.blixard.log.v1.SetHostKeyOpH\x00R\n" +
-	"setHostKey\x127\n" +
+	"setHostKey\x12=\n" +
+	"\n" +
+	"put_secret\x18\xb2\x05 \x01(\v2\x1b.blixard.log.v1.PutSecretOpH\x00R\tputSecret\x12F\n" +
+	"\rreseal_secret\x18\xb3\x05 \x01(\v2\x1e.blixard.log.v1.ResealSecretOpH\x00R\fresealSecret\x12F\n" +
+	"\rdelete_secret\x18\xb4\x05 \x01(\v2\x1e.blixard.log.v1.DeleteSecretOpH\x00R\fdeleteSecret\x127\n" +
 	"\btag_only\x18\xe6\x01 \x01(\v2\x19.blixard.log.v1.TagOnlyOpH\x00R\atagOnly\x12F\n" +
 	"\radd_container\x18\xfa\x01 \x01(\v2\x1e.blixard.log.v1.AddContainerOpH\x00R\faddContainer\x12C\n" +
 	"\fdelete_image\x18\xfb\x01 \x01(\v2\x1d.blixard.log.v1.DeleteImageOpH\x00R\vdeleteImage\x12=\n" +
@@ -7231,7 +7299,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x06advice\x18\x03 \x01(\tR\x06advice\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04args\x18\x06 \x03(\tR\x04args\"\xee\x05\n" +
+	"\x04args\x18\x06 \x03(\tR\x04args\"\xa1\x06\n" +
 	"\bResponse\x12+\n" +
 	"\x05error\x18\x01 \x01(\v2\x15.blixard.log.v1.ErrorR\x05error\x12$\n" +
 	"\x02vm\x18\x02 \x01(\v2\x12.blixard.log.v1.VMH\x00R\x02vm\x12*\n" +
@@ -7245,7 +7313,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x05token\x18\x90\x03 \x01(\v2\x15.blixard.log.v1.TokenH\x00R\x05token\x12+\n" +
 	"\x04user\x18\x91\x03 \x01(\v2\x14.blixard.log.v1.UserH\x00R\x04user\x124\n" +
 	"\asession\x18\xa0\x01 \x01(\v2\x17.blixard.log.v1.SessionH\x00R\asession\x126\n" +
-	"\x06kernel\x18\xfa\x01 \x01(\v2\x1b.blixard.log.v1.GuestKernelH\x00R\x06kernel\x12\x1a\n" +
+	"\x06kernel\x18\xfa\x01 \x01(\v2\x1b.blixard.log.v1.GuestKernelH\x00R\x06kernel\x121\n" +
+	"\x06secret\x18\xb2\x05 \x01(\v2\x16.blixard.log.v1.SecretH\x00R\x06secret\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\x04R\brevisionB\b\n" +
 	"\x06result\"W\n" +
 	"\aHistory\x12\x0e\n" +
@@ -7482,43 +7551,47 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*DeleteUserOp)(nil),            // 86: blixard.log.v1.DeleteUserOp
 	(*SetAuthorityOp)(nil),          // 87: blixard.log.v1.SetAuthorityOp
 	(*SetAddressOp)(nil),            // 88: blixard.log.v1.SetAddressOp
-	(*Settings)(nil),                // 89: blixard.log.v1.Settings
-	(*Authority)(nil),               // 90: blixard.log.v1.Authority
-	(*VMSpec)(nil),                  // 91: blixard.log.v1.VMSpec
-	(*Pins)(nil),                    // 92: blixard.log.v1.Pins
-	(*VolumeReport)(nil),            // 93: blixard.log.v1.VolumeReport
-	(*Incarnation)(nil),             // 94: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),             // 95: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 96: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 97: blixard.log.v1.VolumeSpec
-	(Hypervisor)(0),                 // 98: blixard.log.v1.Hypervisor
-	(*SnapshotImage)(nil),           // 99: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),               // 100: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 101: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 102: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 103: blixard.log.v1.HostNetwork
-	(Phase)(0),                      // 104: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 105: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 106: blixard.log.v1.Runner
-	(HealthState)(0),                // 107: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 108: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 109: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 110: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),       // 111: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 112: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 113: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 114: blixard.log.v1.VM
-	(*Node)(nil),                    // 115: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 116: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 117: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 118: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 119: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 120: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 121: blixard.log.v1.Token
-	(*User)(nil),                    // 122: blixard.log.v1.User
-	(*Session)(nil),                 // 123: blixard.log.v1.Session
-	(*Generation)(nil),              // 124: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 125: google.protobuf.Timestamp
+	(*PutSecretOp)(nil),             // 89: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 90: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 91: blixard.log.v1.DeleteSecretOp
+	(*Settings)(nil),                // 92: blixard.log.v1.Settings
+	(*Authority)(nil),               // 93: blixard.log.v1.Authority
+	(*VMSpec)(nil),                  // 94: blixard.log.v1.VMSpec
+	(*Pins)(nil),                    // 95: blixard.log.v1.Pins
+	(*VolumeReport)(nil),            // 96: blixard.log.v1.VolumeReport
+	(*Incarnation)(nil),             // 97: blixard.log.v1.Incarnation
+	(*NetworkSpec)(nil),             // 98: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 99: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 100: blixard.log.v1.VolumeSpec
+	(Hypervisor)(0),                 // 101: blixard.log.v1.Hypervisor
+	(*SnapshotImage)(nil),           // 102: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),               // 103: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 104: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 105: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 106: blixard.log.v1.HostNetwork
+	(Phase)(0),                      // 107: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 108: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 109: blixard.log.v1.Runner
+	(HealthState)(0),                // 110: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 111: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 112: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 113: blixard.log.v1.Failure
+	(*MigrationProgress)(nil),       // 114: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 115: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 116: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 117: blixard.log.v1.VM
+	(*Node)(nil),                    // 118: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 119: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 120: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 121: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 122: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 123: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 124: blixard.log.v1.Token
+	(*User)(nil),                    // 125: blixard.log.v1.User
+	(*Session)(nil),                 // 126: blixard.log.v1.Session
+	(*Secret)(nil),                  // 127: blixard.log.v1.Secret
+	(*Generation)(nil),              // 128: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 129: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -7583,81 +7656,85 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	88,  // 59: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
 	16,  // 60: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
 	77,  // 61: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	6,   // 62: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	60,  // 63: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	61,  // 64: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	62,  // 65: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	79,  // 66: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	80,  // 67: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 68: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	89,  // 69: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	46,  // 70: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	90,  // 71: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	91,  // 72: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	76,  // 73: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	91,  // 74: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	92,  // 75: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	46,  // 76: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 77: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	93,  // 78: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
-	94,  // 79: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	46,  // 80: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	89,  // 81: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	95,  // 82: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	96,  // 83: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	97,  // 84: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	91,  // 85: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	91,  // 86: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	98,  // 87: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	99,  // 88: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	100, // 89: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	53,  // 90: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	100, // 91: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	52,  // 92: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	101, // 93: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	102, // 94: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	103, // 95: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	94,  // 96: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	104, // 97: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	105, // 98: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	106, // 99: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	107, // 100: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	108, // 101: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	109, // 102: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	110, // 103: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	54,  // 104: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 105: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	111, // 106: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	112, // 107: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	113, // 108: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 109: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	65,  // 110: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	114, // 111: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	115, // 112: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	116, // 113: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	89,  // 114: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	117, // 115: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	118, // 116: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	119, // 117: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	120, // 118: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	121, // 119: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	122, // 120: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	123, // 121: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	113, // 122: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	124, // 123: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	66,  // 124: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	89,  // 125: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	92,  // 126: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	72,  // 127: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	125, // 128: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	115, // 129: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	75,  // 130: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	78,  // 131: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	132, // [132:132] is the sub-list for method output_type
-	132, // [132:132] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	89,  // 62: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	90,  // 63: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	91,  // 64: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	6,   // 65: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	60,  // 66: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	61,  // 67: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	62,  // 68: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	79,  // 69: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	80,  // 70: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 71: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	92,  // 72: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	46,  // 73: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	93,  // 74: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	94,  // 75: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	76,  // 76: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	94,  // 77: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	95,  // 78: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	46,  // 79: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 80: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
+	96,  // 81: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
+	97,  // 82: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	46,  // 83: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	92,  // 84: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	98,  // 85: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	99,  // 86: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	100, // 87: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	94,  // 88: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
+	94,  // 89: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
+	101, // 90: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	102, // 91: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	103, // 92: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	53,  // 93: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	103, // 94: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	52,  // 95: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	104, // 96: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	105, // 97: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	106, // 98: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	97,  // 99: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	107, // 100: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	108, // 101: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	109, // 102: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	110, // 103: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	111, // 104: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	112, // 105: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	113, // 106: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	54,  // 107: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	1,   // 108: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	114, // 109: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	115, // 110: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	116, // 111: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 112: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	65,  // 113: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	117, // 114: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	118, // 115: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	119, // 116: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	92,  // 117: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	120, // 118: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	121, // 119: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	122, // 120: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	123, // 121: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	124, // 122: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	125, // 123: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	126, // 124: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	116, // 125: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	127, // 126: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	128, // 127: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	66,  // 128: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	92,  // 129: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	95,  // 130: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	72,  // 131: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	129, // 132: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	118, // 133: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	75,  // 134: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	78,  // 135: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	136, // [136:136] is the sub-list for method output_type
+	136, // [136:136] is the sub-list for method input_type
+	136, // [136:136] is the sub-list for extension type_name
+	136, // [136:136] is the sub-list for extension extendee
+	0,   // [0:136] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -7670,6 +7747,7 @@ func file_blixard_log_v1_log_proto_init() {
 	file_blixard_log_v1_cluster_proto_init()
 	file_blixard_log_v1_network_proto_init()
 	file_blixard_log_v1_node_proto_init()
+	file_blixard_log_v1_secret_proto_init()
 	file_blixard_log_v1_session_proto_init()
 	file_blixard_log_v1_snapshot_proto_init()
 	file_blixard_log_v1_vm_proto_init()
@@ -7735,6 +7813,9 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_SetAddress)(nil),
 		(*Command_Found)(nil),
 		(*Command_SetHostKey)(nil),
+		(*Command_PutSecret)(nil),
+		(*Command_ResealSecret)(nil),
+		(*Command_DeleteSecret)(nil),
 		(*Command_TagOnly)(nil),
 		(*Command_AddContainer)(nil),
 		(*Command_DeleteImage)(nil),
@@ -7756,6 +7837,7 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Response_User)(nil),
 		(*Response_Session)(nil),
 		(*Response_Kernel)(nil),
+		(*Response_Secret)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-16637) + uint(16637-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-16924) + uint(16924-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -164,6 +164,12 @@ func (x *Command) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.Found.sizeWire())
 	case *Command_SetHostKey:
 		n += 2 + protowire.SizeBytes(o.SetHostKey.sizeWire())
+	case *Command_PutSecret:
+		n += 2 + protowire.SizeBytes(o.PutSecret.sizeWire())
+	case *Command_ResealSecret:
+		n += 2 + protowire.SizeBytes(o.ResealSecret.sizeWire())
+	case *Command_DeleteSecret:
+		n += 2 + protowire.SizeBytes(o.DeleteSecret.sizeWire())
 	case *Command_TagOnly:
 		n += 2 + protowire.SizeBytes(o.TagOnly.sizeWire())
 	case *Command_AddContainer:
@@ -603,6 +609,27 @@ func (x *Command) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2402)
+	case *Command_PutSecret:
+		{
+			end := i
+			i = o.PutSecret.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 5522)
+	case *Command_ResealSecret:
+		{
+			end := i
+			i = o.ResealSecret.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 5530)
+	case *Command_DeleteSecret:
+		{
+			end := i
+			i = o.DeleteSecret.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 5538)
 	case *Command_TagOnly:
 		{
 			end := i
@@ -3459,6 +3486,8 @@ func (x *Response) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.Session.sizeWire())
 	case *Response_Kernel:
 		n += 2 + protowire.SizeBytes(o.Kernel.sizeWire())
+	case *Response_Secret:
+		n += 2 + protowire.SizeBytes(o.Secret.sizeWire())
 	}
 	return n + len(x.unknownFields)
 }
@@ -3554,6 +3583,13 @@ func (x *Response) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2002)
+	case *Response_Secret:
+		{
+			end := i
+			i = o.Secret.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 5522)
 	}
 	if x.Revision != 0 {
 		i = putVarint(b, i, uint64(x.Revision))

@@ -2736,7 +2736,9 @@ type VMSpec struct {
 	// With RESTART_POLICY_ON_FAILURE: how often one host restarts a requested run after a failure. 0: no limit.
 	MaxRestarts uint32 `protobuf:"varint,410,opt,name=max_restarts,json=maxRestarts,proto3" json:"max_restarts,omitempty"`
 	// The weight of each vCPU on a busy host, 2 to 262144; 0 means 1024.
-	CpuShares     uint32 `protobuf:"varint,420,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
+	CpuShares uint32 `protobuf:"varint,420,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
+	// At most 32. The host passes the values to the guest's agent at each start.
+	Secrets       []*SecretMount `protobuf:"bytes,690,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2984,6 +2986,13 @@ func (x *VMSpec) GetCpuShares() uint32 {
 	return 0
 }
 
+func (x *VMSpec) GetSecrets() []*SecretMount {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
 type isVMSpec_Source interface {
 	isVMSpec_Source()
 }
@@ -3019,6 +3028,91 @@ func (*VMSpec_Flake) isVMSpec_Source() {}
 
 func (*VMSpec_Container) isVMSpec_Source() {}
 
+// SecretMount gives a guest a secret, as a file or as a variable. The public API describes the fields.
+type SecretMount struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Secret        string                 `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
+	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Variable      string                 `protobuf:"bytes,3,opt,name=variable,proto3" json:"variable,omitempty"`
+	Uid           uint32                 `protobuf:"varint,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	Gid           uint32                 `protobuf:"varint,5,opt,name=gid,proto3" json:"gid,omitempty"`
+	Mode          string                 `protobuf:"bytes,6,opt,name=mode,proto3" json:"mode,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SecretMount) Reset() {
+	*x = SecretMount{}
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SecretMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SecretMount) ProtoMessage() {}
+
+func (x *SecretMount) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SecretMount.ProtoReflect.Descriptor instead.
+func (*SecretMount) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *SecretMount) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *SecretMount) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *SecretMount) GetVariable() string {
+	if x != nil {
+		return x.Variable
+	}
+	return ""
+}
+
+func (x *SecretMount) GetUid() uint32 {
+	if x != nil {
+		return x.Uid
+	}
+	return 0
+}
+
+func (x *SecretMount) GetGid() uint32 {
+	if x != nil {
+		return x.Gid
+	}
+	return 0
+}
+
+func (x *SecretMount) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
 // DeviceRequest asks for devices of one kind, whichever of them are free.
 type DeviceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3032,7 +3126,7 @@ type DeviceRequest struct {
 
 func (x *DeviceRequest) Reset() {
 	*x = DeviceRequest{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3044,7 +3138,7 @@ func (x *DeviceRequest) String() string {
 func (*DeviceRequest) ProtoMessage() {}
 
 func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[22]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3057,7 +3151,7 @@ func (x *DeviceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceRequest.ProtoReflect.Descriptor instead.
 func (*DeviceRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{22}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeviceRequest) GetKind() string {
@@ -3086,7 +3180,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3098,7 +3192,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[23]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3111,7 +3205,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{23}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Device) GetAddress() string {
@@ -3151,7 +3245,7 @@ type VolumeMount struct {
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3257,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[24]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3270,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{24}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *VolumeMount) GetVolume() string {
@@ -3243,7 +3337,7 @@ type VolumeHold struct {
 
 func (x *VolumeHold) Reset() {
 	*x = VolumeHold{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3255,7 +3349,7 @@ func (x *VolumeHold) String() string {
 func (*VolumeHold) ProtoMessage() {}
 
 func (x *VolumeHold) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[25]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3268,7 +3362,7 @@ func (x *VolumeHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeHold.ProtoReflect.Descriptor instead.
 func (*VolumeHold) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{25}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *VolumeHold) GetVolume() string {
@@ -3331,7 +3425,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3343,7 +3437,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[26]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3356,7 +3450,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{26}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Health) GetProbe() isHealth_Probe {
@@ -3496,7 +3590,7 @@ type ProcessProbe struct {
 
 func (x *ProcessProbe) Reset() {
 	*x = ProcessProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3508,7 +3602,7 @@ func (x *ProcessProbe) String() string {
 func (*ProcessProbe) ProtoMessage() {}
 
 func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[27]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3521,7 +3615,7 @@ func (x *ProcessProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessProbe.ProtoReflect.Descriptor instead.
 func (*ProcessProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{27}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
 }
 
 // AgentProbe asks the agent in the guest. Only under QEMU.
@@ -3533,7 +3627,7 @@ type AgentProbe struct {
 
 func (x *AgentProbe) Reset() {
 	*x = AgentProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3545,7 +3639,7 @@ func (x *AgentProbe) String() string {
 func (*AgentProbe) ProtoMessage() {}
 
 func (x *AgentProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[28]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3558,7 +3652,7 @@ func (x *AgentProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgentProbe.ProtoReflect.Descriptor instead.
 func (*AgentProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{28}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
 }
 
 // CommandProbe runs a command in the guest. The public API describes its limits and defaults, which are Docker's.
@@ -3571,7 +3665,7 @@ type CommandProbe struct {
 
 func (x *CommandProbe) Reset() {
 	*x = CommandProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3583,7 +3677,7 @@ func (x *CommandProbe) String() string {
 func (*CommandProbe) ProtoMessage() {}
 
 func (x *CommandProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[29]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3596,7 +3690,7 @@ func (x *CommandProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandProbe.ProtoReflect.Descriptor instead.
 func (*CommandProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{29}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CommandProbe) GetArgv() []string {
@@ -3619,7 +3713,7 @@ type TCPProbe struct {
 
 func (x *TCPProbe) Reset() {
 	*x = TCPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3631,7 +3725,7 @@ func (x *TCPProbe) String() string {
 func (*TCPProbe) ProtoMessage() {}
 
 func (x *TCPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[30]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3644,7 +3738,7 @@ func (x *TCPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPProbe.ProtoReflect.Descriptor instead.
 func (*TCPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{30}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TCPProbe) GetHost() string {
@@ -3677,7 +3771,7 @@ type HTTPProbe struct {
 
 func (x *HTTPProbe) Reset() {
 	*x = HTTPProbe{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +3783,7 @@ func (x *HTTPProbe) String() string {
 func (*HTTPProbe) ProtoMessage() {}
 
 func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[31]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +3796,7 @@ func (x *HTTPProbe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPProbe.ProtoReflect.Descriptor instead.
 func (*HTTPProbe) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{31}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HTTPProbe) GetHost() string {
@@ -3745,7 +3839,7 @@ type BootReport struct {
 
 func (x *BootReport) Reset() {
 	*x = BootReport{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3757,7 +3851,7 @@ func (x *BootReport) String() string {
 func (*BootReport) ProtoMessage() {}
 
 func (x *BootReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[32]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3770,7 +3864,7 @@ func (x *BootReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootReport.ProtoReflect.Descriptor instead.
 func (*BootReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{32}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *BootReport) GetState() BootState {
@@ -3811,7 +3905,7 @@ type Interface struct {
 
 func (x *Interface) Reset() {
 	*x = Interface{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +3917,7 @@ func (x *Interface) String() string {
 func (*Interface) ProtoMessage() {}
 
 func (x *Interface) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[33]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +3930,7 @@ func (x *Interface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interface.ProtoReflect.Descriptor instead.
 func (*Interface) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{33}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Interface) GetNetwork() string {
@@ -3902,7 +3996,7 @@ type Bandwidth struct {
 
 func (x *Bandwidth) Reset() {
 	*x = Bandwidth{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3914,7 +4008,7 @@ func (x *Bandwidth) String() string {
 func (*Bandwidth) ProtoMessage() {}
 
 func (x *Bandwidth) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[34]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3927,7 +4021,7 @@ func (x *Bandwidth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bandwidth.ProtoReflect.Descriptor instead.
 func (*Bandwidth) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{34}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Bandwidth) GetBytesPerSecond() uint64 {
@@ -3956,7 +4050,7 @@ type DiskLimit struct {
 
 func (x *DiskLimit) Reset() {
 	*x = DiskLimit{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4062,7 @@ func (x *DiskLimit) String() string {
 func (*DiskLimit) ProtoMessage() {}
 
 func (x *DiskLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[35]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4075,7 @@ func (x *DiskLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskLimit.ProtoReflect.Descriptor instead.
 func (*DiskLimit) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{35}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DiskLimit) GetBytesPerSecond() uint64 {
@@ -4015,7 +4109,7 @@ type PortForward struct {
 
 func (x *PortForward) Reset() {
 	*x = PortForward{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4027,7 +4121,7 @@ func (x *PortForward) String() string {
 func (*PortForward) ProtoMessage() {}
 
 func (x *PortForward) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[36]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4040,7 +4134,7 @@ func (x *PortForward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForward.ProtoReflect.Descriptor instead.
 func (*PortForward) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{36}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PortForward) GetAddress() string {
@@ -4095,7 +4189,7 @@ type PortConflict struct {
 
 func (x *PortConflict) Reset() {
 	*x = PortConflict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4107,7 +4201,7 @@ func (x *PortConflict) String() string {
 func (*PortConflict) ProtoMessage() {}
 
 func (x *PortConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[37]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4120,7 +4214,7 @@ func (x *PortConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortConflict.ProtoReflect.Descriptor instead.
 func (*PortConflict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{37}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PortConflict) GetVmUid() string {
@@ -4169,7 +4263,7 @@ type HostPort struct {
 
 func (x *HostPort) Reset() {
 	*x = HostPort{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4181,7 +4275,7 @@ func (x *HostPort) String() string {
 func (*HostPort) ProtoMessage() {}
 
 func (x *HostPort) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[38]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4194,7 +4288,7 @@ func (x *HostPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostPort.ProtoReflect.Descriptor instead.
 func (*HostPort) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{38}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *HostPort) GetPort() uint32 {
@@ -4228,7 +4322,7 @@ type Attachment struct {
 
 func (x *Attachment) Reset() {
 	*x = Attachment{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4240,7 +4334,7 @@ func (x *Attachment) String() string {
 func (*Attachment) ProtoMessage() {}
 
 func (x *Attachment) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[39]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4253,7 +4347,7 @@ func (x *Attachment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attachment.ProtoReflect.Descriptor instead.
 func (*Attachment) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{39}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Attachment) GetNetwork() string {
@@ -4316,7 +4410,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4422,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[40]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4435,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{40}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Pins) GetNixpkgs() string {
@@ -4406,7 +4500,7 @@ type Runner struct {
 
 func (x *Runner) Reset() {
 	*x = Runner{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4418,7 +4512,7 @@ func (x *Runner) String() string {
 func (*Runner) ProtoMessage() {}
 
 func (x *Runner) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[41]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4431,7 +4525,7 @@ func (x *Runner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Runner.ProtoReflect.Descriptor instead.
 func (*Runner) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{41}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Runner) GetStorePath() string {
@@ -4513,7 +4607,7 @@ type Generation struct {
 
 func (x *Generation) Reset() {
 	*x = Generation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4525,7 +4619,7 @@ func (x *Generation) String() string {
 func (*Generation) ProtoMessage() {}
 
 func (x *Generation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[42]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4538,7 +4632,7 @@ func (x *Generation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Generation.ProtoReflect.Descriptor instead.
 func (*Generation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{42}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Generation) GetSpecGeneration() uint32 {
@@ -4603,7 +4697,7 @@ type RestoreFrom struct {
 
 func (x *RestoreFrom) Reset() {
 	*x = RestoreFrom{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4615,7 +4709,7 @@ func (x *RestoreFrom) String() string {
 func (*RestoreFrom) ProtoMessage() {}
 
 func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[43]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4628,7 +4722,7 @@ func (x *RestoreFrom) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreFrom.ProtoReflect.Descriptor instead.
 func (*RestoreFrom) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{43}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RestoreFrom) GetUid() string {
@@ -4686,7 +4780,7 @@ type Incarnation struct {
 
 func (x *Incarnation) Reset() {
 	*x = Incarnation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4698,7 +4792,7 @@ func (x *Incarnation) String() string {
 func (*Incarnation) ProtoMessage() {}
 
 func (x *Incarnation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[44]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4711,7 +4805,7 @@ func (x *Incarnation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Incarnation.ProtoReflect.Descriptor instead.
 func (*Incarnation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{44}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Incarnation) GetGeneration() uint64 {
@@ -4777,7 +4871,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4789,7 +4883,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4802,7 +4896,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Placement) GetNodeId() uint64 {
@@ -4998,7 +5092,7 @@ type VMStatus struct {
 
 func (x *VMStatus) Reset() {
 	*x = VMStatus{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5010,7 +5104,7 @@ func (x *VMStatus) String() string {
 func (*VMStatus) ProtoMessage() {}
 
 func (x *VMStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5023,7 +5117,7 @@ func (x *VMStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMStatus.ProtoReflect.Descriptor instead.
 func (*VMStatus) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *VMStatus) GetPhase() Phase {
@@ -5184,7 +5278,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5196,7 +5290,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5209,7 +5303,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Failure) GetAttempt() uint32 {
@@ -5343,7 +5437,7 @@ type VM struct {
 
 func (x *VM) Reset() {
 	*x = VM{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5355,7 +5449,7 @@ func (x *VM) String() string {
 func (*VM) ProtoMessage() {}
 
 func (x *VM) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5368,7 +5462,7 @@ func (x *VM) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VM.ProtoReflect.Descriptor instead.
 func (*VM) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *VM) GetName() string {
@@ -5704,7 +5798,7 @@ type PowerOrder struct {
 
 func (x *PowerOrder) Reset() {
 	*x = PowerOrder{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5716,7 +5810,7 @@ func (x *PowerOrder) String() string {
 func (*PowerOrder) ProtoMessage() {}
 
 func (x *PowerOrder) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5729,7 +5823,7 @@ func (x *PowerOrder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PowerOrder.ProtoReflect.Descriptor instead.
 func (*PowerOrder) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PowerOrder) GetRevision() uint64 {
@@ -5772,7 +5866,7 @@ type HostLoss struct {
 
 func (x *HostLoss) Reset() {
 	*x = HostLoss{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5784,7 +5878,7 @@ func (x *HostLoss) String() string {
 func (*HostLoss) ProtoMessage() {}
 
 func (x *HostLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5797,7 +5891,7 @@ func (x *HostLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLoss.ProtoReflect.Descriptor instead.
 func (*HostLoss) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HostLoss) GetNode() string {
@@ -5828,7 +5922,7 @@ type StartFailure struct {
 
 func (x *StartFailure) Reset() {
 	*x = StartFailure{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5840,7 +5934,7 @@ func (x *StartFailure) String() string {
 func (*StartFailure) ProtoMessage() {}
 
 func (x *StartFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5853,7 +5947,7 @@ func (x *StartFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFailure.ProtoReflect.Descriptor instead.
 func (*StartFailure) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *StartFailure) GetNodeId() uint64 {
@@ -5897,7 +5991,7 @@ type Tags struct {
 
 func (x *Tags) Reset() {
 	*x = Tags{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5909,7 +6003,7 @@ func (x *Tags) String() string {
 func (*Tags) ProtoMessage() {}
 
 func (x *Tags) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5922,7 +6016,7 @@ func (x *Tags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tags.ProtoReflect.Descriptor instead.
 func (*Tags) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Tags) GetLabels() map[string]string {
@@ -5959,7 +6053,7 @@ type RestartMark struct {
 
 func (x *RestartMark) Reset() {
 	*x = RestartMark{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5971,7 +6065,7 @@ func (x *RestartMark) String() string {
 func (*RestartMark) ProtoMessage() {}
 
 func (x *RestartMark) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5984,7 +6078,7 @@ func (x *RestartMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartMark.ProtoReflect.Descriptor instead.
 func (*RestartMark) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RestartMark) GetIncarnation() uint64 {
@@ -6039,7 +6133,7 @@ type VMDisk struct {
 
 func (x *VMDisk) Reset() {
 	*x = VMDisk{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6051,7 +6145,7 @@ func (x *VMDisk) String() string {
 func (*VMDisk) ProtoMessage() {}
 
 func (x *VMDisk) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6064,7 +6158,7 @@ func (x *VMDisk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VMDisk.ProtoReflect.Descriptor instead.
 func (*VMDisk) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *VMDisk) GetName() string {
@@ -6183,7 +6277,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6195,7 +6289,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6208,7 +6302,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -6365,7 +6459,7 @@ type MigrationProgress struct {
 
 func (x *MigrationProgress) Reset() {
 	*x = MigrationProgress{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6377,7 +6471,7 @@ func (x *MigrationProgress) String() string {
 func (*MigrationProgress) ProtoMessage() {}
 
 func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6390,7 +6484,7 @@ func (x *MigrationProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationProgress.ProtoReflect.Descriptor instead.
 func (*MigrationProgress) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MigrationProgress) GetSentBytes() uint64 {
@@ -6431,7 +6525,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6443,7 +6537,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6456,7 +6550,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Verdict) GetNodeId() uint64 {
@@ -6515,7 +6609,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6527,7 +6621,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_vm_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_vm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6540,7 +6634,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Explanation) GetVm() *VM {
@@ -6748,8 +6842,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"@\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xf5\n" +
-	"\n" +
+	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xad\v\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
@@ -6784,14 +6877,22 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06copies\x18\xfc\x02 \x01(\rR\x06copies\x12\"\n" +
 	"\fmax_restarts\x18\x9a\x03 \x01(\rR\vmaxRestarts\x12\x1e\n" +
 	"\n" +
-	"cpu_shares\x18\xa4\x03 \x01(\rR\tcpuShares\x1a9\n" +
+	"cpu_shares\x18\xa4\x03 \x01(\rR\tcpuShares\x126\n" +
+	"\asecrets\x18\xb2\x05 \x03(\v2\x1b.blixard.log.v1.SecretMountR\asecrets\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +
-	"\x06source\"9\n" +
+	"\x06source\"\x8d\x01\n" +
+	"\vSecretMount\x12\x16\n" +
+	"\x06secret\x18\x01 \x01(\tR\x06secret\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1a\n" +
+	"\bvariable\x18\x03 \x01(\tR\bvariable\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\rR\x03uid\x12\x10\n" +
+	"\x03gid\x18\x05 \x01(\rR\x03gid\x12\x12\n" +
+	"\x04mode\x18\x06 \x01(\tR\x04mode\"9\n" +
 	"\rDeviceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\"6\n" +
@@ -7227,7 +7328,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
-var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
 	(Capability)(0),               // 1: blixard.log.v1.Capability
@@ -7263,66 +7364,67 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(*MicrovmConfig)(nil),         // 31: blixard.log.v1.MicrovmConfig
 	(*MicrovmVolume)(nil),         // 32: blixard.log.v1.MicrovmVolume
 	(*VMSpec)(nil),                // 33: blixard.log.v1.VMSpec
-	(*DeviceRequest)(nil),         // 34: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 35: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 36: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 37: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 38: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 39: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 40: blixard.log.v1.AgentProbe
-	(*CommandProbe)(nil),          // 41: blixard.log.v1.CommandProbe
-	(*TCPProbe)(nil),              // 42: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 43: blixard.log.v1.HTTPProbe
-	(*BootReport)(nil),            // 44: blixard.log.v1.BootReport
-	(*Interface)(nil),             // 45: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 46: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 47: blixard.log.v1.DiskLimit
-	(*PortForward)(nil),           // 48: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 49: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 50: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 51: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 52: blixard.log.v1.Pins
-	(*Runner)(nil),                // 53: blixard.log.v1.Runner
-	(*Generation)(nil),            // 54: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 55: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 56: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 57: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 58: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 59: blixard.log.v1.Failure
-	(*VM)(nil),                    // 60: blixard.log.v1.VM
-	(*PowerOrder)(nil),            // 61: blixard.log.v1.PowerOrder
-	(*HostLoss)(nil),              // 62: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 63: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 64: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 65: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 66: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 67: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 68: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 69: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 70: blixard.log.v1.Explanation
-	nil,                           // 71: blixard.log.v1.Program.EnvEntry
-	nil,                           // 72: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 73: blixard.log.v1.Process.EnvEntry
-	nil,                           // 74: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 75: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 76: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 77: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 78: google.protobuf.Timestamp
+	(*SecretMount)(nil),           // 34: blixard.log.v1.SecretMount
+	(*DeviceRequest)(nil),         // 35: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 36: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 37: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 38: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 39: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 40: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 41: blixard.log.v1.AgentProbe
+	(*CommandProbe)(nil),          // 42: blixard.log.v1.CommandProbe
+	(*TCPProbe)(nil),              // 43: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 44: blixard.log.v1.HTTPProbe
+	(*BootReport)(nil),            // 45: blixard.log.v1.BootReport
+	(*Interface)(nil),             // 46: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 47: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 48: blixard.log.v1.DiskLimit
+	(*PortForward)(nil),           // 49: blixard.log.v1.PortForward
+	(*PortConflict)(nil),          // 50: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 51: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 52: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 53: blixard.log.v1.Pins
+	(*Runner)(nil),                // 54: blixard.log.v1.Runner
+	(*Generation)(nil),            // 55: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 56: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 57: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 58: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 59: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 60: blixard.log.v1.Failure
+	(*VM)(nil),                    // 61: blixard.log.v1.VM
+	(*PowerOrder)(nil),            // 62: blixard.log.v1.PowerOrder
+	(*HostLoss)(nil),              // 63: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 64: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 65: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 66: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 67: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 68: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 69: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 70: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 71: blixard.log.v1.Explanation
+	nil,                           // 72: blixard.log.v1.Program.EnvEntry
+	nil,                           // 73: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 74: blixard.log.v1.Process.EnvEntry
+	nil,                           // 75: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 76: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 77: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 78: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 79: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
 	12,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
 	18,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
 	14,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	71,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	72,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
 	16,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
-	72,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	73,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
 	16,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
 	17,  // 8: blixard.log.v1.ContainerImage.files:type_name -> blixard.log.v1.MountedFiles
 	12,  // 9: blixard.log.v1.MountedFiles.source:type_name -> blixard.log.v1.Artifact
 	12,  // 10: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	47,  // 11: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	73,  // 12: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	48,  // 11: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	74,  // 12: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
 	21,  // 13: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
 	24,  // 14: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
 	27,  // 15: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
@@ -7337,7 +7439,7 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	12,  // 24: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
 	31,  // 25: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
 	0,   // 26: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	48,  // 27: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	49,  // 27: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
 	32,  // 28: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
 	0,   // 29: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
 	13,  // 30: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
@@ -7347,83 +7449,84 @@ var file_blixard_log_v1_vm_proto_depIdxs = []int32{
 	15,  // 34: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
 	3,   // 35: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
 	4,   // 36: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	74,  // 37: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	75,  // 38: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	75,  // 37: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	76,  // 38: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
 	5,   // 39: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	38,  // 40: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	45,  // 41: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	34,  // 42: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	36,  // 43: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	39,  // 40: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	46,  // 41: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	35,  // 42: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	37,  // 43: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
 	2,   // 44: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
 	27,  // 45: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	47,  // 46: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	39,  // 47: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	40,  // 48: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	42,  // 49: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	43,  // 50: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	41,  // 51: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
-	9,   // 52: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	48,  // 53: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	46,  // 54: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	46,  // 55: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	10,  // 56: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 57: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 58: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	12,  // 59: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
-	0,   // 60: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	33,  // 61: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	52,  // 62: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	53,  // 63: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	78,  // 64: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	33,  // 65: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	56,  // 66: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
-	6,   // 67: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
-	6,   // 68: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
-	0,   // 69: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	50,  // 70: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	35,  // 71: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	44,  // 72: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
-	7,   // 73: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	78,  // 74: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	8,   // 75: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	44,  // 76: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	59,  // 77: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	78,  // 78: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	33,  // 79: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	57,  // 80: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	58,  // 81: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	78,  // 82: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	52,  // 83: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	53,  // 84: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	51,  // 85: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	37,  // 86: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	55,  // 87: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	67,  // 88: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	66,  // 89: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	56,  // 90: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	64,  // 91: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	33,  // 92: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	65,  // 93: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	62,  // 94: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	63,  // 95: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	49,  // 96: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	61,  // 97: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
-	78,  // 98: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	76,  // 99: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	77,  // 100: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	56,  // 101: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	11,  // 102: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	57,  // 103: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	68,  // 104: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	78,  // 105: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	78,  // 106: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	60,  // 107: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	69,  // 108: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	109, // [109:109] is the sub-list for method output_type
-	109, // [109:109] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	34,  // 46: blixard.log.v1.VMSpec.secrets:type_name -> blixard.log.v1.SecretMount
+	48,  // 47: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	40,  // 48: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	41,  // 49: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	43,  // 50: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	44,  // 51: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	42,  // 52: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
+	9,   // 53: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
+	49,  // 54: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	47,  // 55: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	47,  // 56: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	10,  // 57: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 58: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	10,  // 59: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	12,  // 60: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	0,   // 61: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	33,  // 62: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	53,  // 63: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	54,  // 64: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	79,  // 65: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	33,  // 66: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	57,  // 67: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	6,   // 68: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
+	6,   // 69: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
+	0,   // 70: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	51,  // 71: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	36,  // 72: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	45,  // 73: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	7,   // 74: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
+	79,  // 75: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	8,   // 76: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
+	45,  // 77: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	60,  // 78: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	79,  // 79: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	33,  // 80: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	58,  // 81: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	59,  // 82: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	79,  // 83: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	53,  // 84: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	54,  // 85: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	52,  // 86: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	38,  // 87: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	56,  // 88: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	68,  // 89: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	67,  // 90: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	57,  // 91: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	65,  // 92: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	33,  // 93: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	66,  // 94: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	63,  // 95: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	64,  // 96: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	50,  // 97: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	62,  // 98: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	79,  // 99: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	77,  // 100: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	78,  // 101: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	57,  // 102: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	11,  // 103: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	58,  // 104: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	69,  // 105: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	79,  // 106: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	79,  // 107: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	61,  // 108: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	70,  // 109: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	110, // [110:110] is the sub-list for method output_type
+	110, // [110:110] is the sub-list for method input_type
+	110, // [110:110] is the sub-list for extension type_name
+	110, // [110:110] is the sub-list for extension extendee
+	0,   // [0:110] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -7456,21 +7559,21 @@ func file_blixard_log_v1_vm_proto_init() {
 		(*VMSpec_Flake)(nil),
 		(*VMSpec_Container)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[26].OneofWrappers = []any{
+	file_blixard_log_v1_vm_proto_msgTypes[27].OneofWrappers = []any{
 		(*Health_Process)(nil),
 		(*Health_Agent)(nil),
 		(*Health_Tcp)(nil),
 		(*Health_Http)(nil),
 		(*Health_Command)(nil),
 	}
-	file_blixard_log_v1_vm_proto_msgTypes[49].OneofWrappers = []any{}
+	file_blixard_log_v1_vm_proto_msgTypes[50].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
 			NumEnums:      12,
-			NumMessages:   66,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

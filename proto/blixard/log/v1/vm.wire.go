@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17054) + uint(17054-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17254) + uint(17254-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -1306,6 +1306,9 @@ func (x *VMSpec) sizeWire() (n int) {
 	if x.CpuShares != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.CpuShares))
 	}
+	for _, v := range x.Secrets {
+		n += 2 + protowire.SizeBytes(v.sizeWire())
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 1 + protowire.SizeBytes(o.Image.sizeWire())
@@ -1363,6 +1366,14 @@ func (x *VMSpec) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2002)
+	}
+	for k := len(x.Secrets) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Secrets[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 5522)
 	}
 	if x.CpuShares != 0 {
 		i = putVarint(b, i, uint64(x.CpuShares))
@@ -1491,6 +1502,64 @@ func (x *VMSpec) writeWire(b []byte, i int) int {
 	if x.Hypervisor != 0 {
 		i = putVarint(b, i, uint64(x.Hypervisor))
 		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *SecretMount) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Secret) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Secret))
+	}
+	if len(x.Path) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Path))
+	}
+	if len(x.Variable) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Variable))
+	}
+	if x.Uid != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Uid))
+	}
+	if x.Gid != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Gid))
+	}
+	if len(x.Mode) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Mode))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SecretMount) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if len(x.Mode) > 0 {
+		i = putString(b, i, x.Mode)
+		i = putVarint(b, i, 50)
+	}
+	if x.Gid != 0 {
+		i = putVarint(b, i, uint64(x.Gid))
+		i = putVarint(b, i, 40)
+	}
+	if x.Uid != 0 {
+		i = putVarint(b, i, uint64(x.Uid))
+		i = putVarint(b, i, 32)
+	}
+	if len(x.Variable) > 0 {
+		i = putString(b, i, x.Variable)
+		i = putVarint(b, i, 26)
+	}
+	if len(x.Path) > 0 {
+		i = putString(b, i, x.Path)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.Secret) > 0 {
+		i = putString(b, i, x.Secret)
+		i = putVarint(b, i, 10)
 	}
 	return i
 }

@@ -1131,6 +1131,8 @@ class VMSpec(TypedDict, total=False):
     # The weight of each vCPU while the VMs of a host compete for CPU time, 2 to 262144 (default 1024).
     # The host needs the cgroup controller cpu.
     cpuShares: int
+    # Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent.
+    secrets: list[SecretMount]
 
 
 class ContainerImage(TypedDict, total=False):
@@ -1454,6 +1456,22 @@ class CommandProbe(TypedDict, total=False):
     - Times can be up to 24 h, and the interval can be 100 ms."""
     # The program and its arguments.
     argv: list[str]
+
+
+class SecretMount(TypedDict, total=False):
+    """SecretMount gives a guest a secret (SecretService), as a file in memory or as a variable."""
+    # The name of the secret.
+    secret: str
+    # The file: a path below /run/secrets such as db/password, or with a container image also an
+    # absolute path (default: the name of the secret).
+    path: str
+    # The name of an environment variable that gets the value, in place of a file. Only with a container image.
+    variable: str
+    # The owner of the file (default: root).
+    uid: int
+    gid: int
+    # The permissions of the file in octal digits (default 0444).
+    mode: str
 
 
 class EnsureHostKeyRequest(TypedDict, total=False):
@@ -1941,6 +1959,72 @@ class ConfirmNodeOffRequest(TypedDict, total=False):
     # NodeStatus.unreachable_since that the operator has seen. The confirmation does not count if
     # the host has responded since. Unset: any.
     unreachableSince: str
+
+
+class CreateSecretRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    spec: SecretSpec
+    # If the secret exists, replace its value, and add the labels and annotations. VMs get the value
+    # at their next start. A request that changes nothing keeps the revision.
+    replace: bool
+
+
+class SecretSpec(TypedDict, total=False):
+    """SecretSpec is the content of a secret."""
+    # 1 byte to 500 KiB.
+    value: str
+
+
+class Secret(TypedDict, total=False):
+    """Secret is a value that the cluster stores encrypted, and passes only to the VMs that use it."""
+    name: str
+    # Never used twice.
+    uid: str
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    # The revision of the cluster at which a user has last changed the secret.
+    revision: Int64
+    createTime: str
+    # Never set in an answer.
+    spec: SecretSpec
+    status: SecretStatus
+
+
+class SecretStatus(TypedDict, total=False):
+    """SecretStatus is the state of a secret."""
+    # When a user has last set the value. A guest that has started earlier has the previous value.
+    updateTime: str
+    # The names of the VMs that use the secret.
+    vms: list[str]
+
+
+class GetSecretRequest(TypedDict, total=False):
+    name: str
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListSecretsRequest(TypedDict, total=False):
+    # Return only the secrets with all of these labels.
+    labels: dict[str, str]
+    # Return the local copy of the server, which may be out of date.
+    stale: bool
+
+
+class ListSecretsResponse(TypedDict, total=False):
+    secrets: list[Secret]
+    # The revision of the list.
+    revision: Int64
+
+
+class DeleteSecretRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
 
 
 class CreateSessionRequest(TypedDict, total=False):
@@ -2927,6 +3011,20 @@ class Methods:
         The VMs of the host start elsewhere without waiting for the end of their leases. If the
         machine was not off, they run twice. FAILED_PRECONDITION: the host responds."""
         return self.call("NodeService", "ConfirmNodeOff", request, True)
+
+    def create_secret(self, **request: Unpack[CreateSecretRequest]) -> Secret:
+        """CreateSecret stores a value, which VMs then use by its name: see VMSpec.secrets."""
+        return self.call("SecretService", "CreateSecret", request, True)
+
+    def get_secret(self, **request: Unpack[GetSecretRequest]) -> Secret:
+        return self.call("SecretService", "GetSecret", request, False)
+
+    def list_secrets(self, **request: Unpack[ListSecretsRequest]) -> ListSecretsResponse:
+        return self.call("SecretService", "ListSecrets", request, False)
+
+    def delete_secret(self, **request: Unpack[DeleteSecretRequest]) -> Secret:
+        """DeleteSecret deletes a secret. FAILED_PRECONDITION: a VM uses it."""
+        return self.call("SecretService", "DeleteSecret", request, True)
 
     def create_session(self, **request: Unpack[CreateSessionRequest]) -> Session:
         """CreateSession begins a session. The session ends 20 s after its last renewal."""

@@ -67,6 +67,8 @@ const (
 	HostServiceEvaluateFlakeProcedure = "/blixard.host.v1.HostService/EvaluateFlake"
 	// HostServiceGetHostKeyProcedure is the fully-qualified name of the HostService's GetHostKey RPC.
 	HostServiceGetHostKeyProcedure = "/blixard.host.v1.HostService/GetHostKey"
+	// HostServiceGetVMSecretProcedure is the fully-qualified name of the HostService's GetVMSecret RPC.
+	HostServiceGetVMSecretProcedure = "/blixard.host.v1.HostService/GetVMSecret"
 	// HostServiceMergeKeyringsProcedure is the fully-qualified name of the HostService's MergeKeyrings
 	// RPC.
 	HostServiceMergeKeyringsProcedure = "/blixard.host.v1.HostService/MergeKeyrings"
@@ -104,6 +106,9 @@ type HostServiceClient interface {
 	// GetHostKey returns the private SSH host key of a VM. Only the VM's host may call it, and only
 	// servers answer.
 	GetHostKey(context.Context, *v1.GetHostKeyRequest) (*v1.GetHostKeyResponse, error)
+	// GetVMSecret returns the value of a secret that a VM uses. Only the VM's host may call it, and only
+	// servers answer.
+	GetVMSecret(context.Context, *v1.GetVMSecretRequest) (*v1.GetVMSecretResponse, error)
 	// MergeKeyrings exchanges the secrets that encrypt host keys. Only servers answer.
 	MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error)
 }
@@ -198,6 +203,12 @@ func NewHostServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(hostServiceMethods.ByName("GetHostKey")),
 			connect.WithClientOptions(opts...),
 		),
+		getVMSecret: connect.NewClient[v1.GetVMSecretRequest, v1.GetVMSecretResponse](
+			httpClient,
+			baseURL+HostServiceGetVMSecretProcedure,
+			connect.WithSchema(hostServiceMethods.ByName("GetVMSecret")),
+			connect.WithClientOptions(opts...),
+		),
 		mergeKeyrings: connect.NewClient[v1.MergeKeyringsRequest, v1.MergeKeyringsResponse](
 			httpClient,
 			baseURL+HostServiceMergeKeyringsProcedure,
@@ -222,6 +233,7 @@ type hostServiceClient struct {
 	readClosure    *connect.Client[v1.ReadClosureRequest, v1.Chunk]
 	evaluateFlake  *connect.Client[v1.EvaluateFlakeRequest, v1.EvaluateFlakeResponse]
 	getHostKey     *connect.Client[v1.GetHostKeyRequest, v1.GetHostKeyResponse]
+	getVMSecret    *connect.Client[v1.GetVMSecretRequest, v1.GetVMSecretResponse]
 	mergeKeyrings  *connect.Client[v1.MergeKeyringsRequest, v1.MergeKeyringsResponse]
 }
 
@@ -306,6 +318,15 @@ func (c *hostServiceClient) GetHostKey(ctx context.Context, req *v1.GetHostKeyRe
 	return nil, err
 }
 
+// GetVMSecret calls blixard.host.v1.HostService.GetVMSecret.
+func (c *hostServiceClient) GetVMSecret(ctx context.Context, req *v1.GetVMSecretRequest) (*v1.GetVMSecretResponse, error) {
+	response, err := c.getVMSecret.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // MergeKeyrings calls blixard.host.v1.HostService.MergeKeyrings.
 func (c *hostServiceClient) MergeKeyrings(ctx context.Context, req *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error) {
 	response, err := c.mergeKeyrings.CallUnary(ctx, connect.NewRequest(req))
@@ -347,6 +368,9 @@ type HostServiceHandler interface {
 	// GetHostKey returns the private SSH host key of a VM. Only the VM's host may call it, and only
 	// servers answer.
 	GetHostKey(context.Context, *v1.GetHostKeyRequest) (*v1.GetHostKeyResponse, error)
+	// GetVMSecret returns the value of a secret that a VM uses. Only the VM's host may call it, and only
+	// servers answer.
+	GetVMSecret(context.Context, *v1.GetVMSecretRequest) (*v1.GetVMSecretResponse, error)
 	// MergeKeyrings exchanges the secrets that encrypt host keys. Only servers answer.
 	MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error)
 }
@@ -437,6 +461,12 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(hostServiceMethods.ByName("GetHostKey")),
 		connect.WithHandlerOptions(opts...),
 	)
+	hostServiceGetVMSecretHandler := connect.NewUnaryHandlerSimple(
+		HostServiceGetVMSecretProcedure,
+		svc.GetVMSecret,
+		connect.WithSchema(hostServiceMethods.ByName("GetVMSecret")),
+		connect.WithHandlerOptions(opts...),
+	)
 	hostServiceMergeKeyringsHandler := connect.NewUnaryHandlerSimple(
 		HostServiceMergeKeyringsProcedure,
 		svc.MergeKeyrings,
@@ -471,6 +501,8 @@ func NewHostServiceHandler(svc HostServiceHandler, opts ...connect.HandlerOption
 			hostServiceEvaluateFlakeHandler.ServeHTTP(w, r)
 		case HostServiceGetHostKeyProcedure:
 			hostServiceGetHostKeyHandler.ServeHTTP(w, r)
+		case HostServiceGetVMSecretProcedure:
+			hostServiceGetVMSecretHandler.ServeHTTP(w, r)
 		case HostServiceMergeKeyringsProcedure:
 			hostServiceMergeKeyringsHandler.ServeHTTP(w, r)
 		default:
@@ -532,6 +564,10 @@ func (UnimplementedHostServiceHandler) EvaluateFlake(context.Context, *v1.Evalua
 
 func (UnimplementedHostServiceHandler) GetHostKey(context.Context, *v1.GetHostKeyRequest) (*v1.GetHostKeyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.GetHostKey is not implemented"))
+}
+
+func (UnimplementedHostServiceHandler) GetVMSecret(context.Context, *v1.GetVMSecretRequest) (*v1.GetVMSecretResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.host.v1.HostService.GetVMSecret is not implemented"))
 }
 
 func (UnimplementedHostServiceHandler) MergeKeyrings(context.Context, *v1.MergeKeyringsRequest) (*v1.MergeKeyringsResponse, error) {

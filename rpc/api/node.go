@@ -85,6 +85,14 @@ func (s nodeService) RestoreNode(ctx context.Context, req *blixardv1.RestoreNode
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RestoreNode{RestoreNode: &logv1.RestoreNodeOp{Name: req.Name}}})
 }
 
+func (s nodeService) PromoteNode(ctx context.Context, req *blixardv1.PromoteNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: req.Name, Vote: true}}})
+}
+
+func (s nodeService) DemoteNode(ctx context.Context, req *blixardv1.DemoteNodeRequest) (*blixardv1.Node, error) {
+	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: req.Name}}})
+}
+
 func nodesOf(view *cluster.State) (list []*logv1.Node) {
 	view.Nodes(func(n *logv1.Node) bool {
 		list = append(list, n)

@@ -154,6 +154,9 @@ const (
 	NodeRole_NODE_ROLE_SERVER NodeRole = 1
 	// The node only runs VMs.
 	NodeRole_NODE_ROLE_HOST NodeRole = 2
+	// The node may be a server without a vote, which replaces a voter that is removed or absent. An
+	// invitation that is created while a voter is lost gets this role, unless it is for a host.
+	NodeRole_NODE_ROLE_STANDBY NodeRole = 3
 )
 
 // Enum value maps for NodeRole.
@@ -162,11 +165,13 @@ var (
 		0: "NODE_ROLE_UNSPECIFIED",
 		1: "NODE_ROLE_SERVER",
 		2: "NODE_ROLE_HOST",
+		3: "NODE_ROLE_STANDBY",
 	}
 	NodeRole_value = map[string]int32{
 		"NODE_ROLE_UNSPECIFIED": 0,
 		"NODE_ROLE_SERVER":      1,
 		"NODE_ROLE_HOST":        2,
+		"NODE_ROLE_STANDBY":     3,
 	}
 )
 
@@ -1212,11 +1217,12 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\x16TOKEN_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fTOKEN_KIND_NODE\x10\x01\x12\x13\n" +
 	"\x0fTOKEN_KIND_USER\x10\x02\x12\x12\n" +
-	"\x0eTOKEN_KIND_API\x10\x03*O\n" +
+	"\x0eTOKEN_KIND_API\x10\x03*f\n" +
 	"\bNodeRole\x12\x19\n" +
 	"\x15NODE_ROLE_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10NODE_ROLE_SERVER\x10\x01\x12\x12\n" +
-	"\x0eNODE_ROLE_HOST\x10\x022\xe4\x05\n" +
+	"\x0eNODE_ROLE_HOST\x10\x02\x12\x15\n" +
+	"\x11NODE_ROLE_STANDBY\x10\x032\xe4\x05\n" +
 	"\rAccessService\x12@\n" +
 	"\vCreateToken\x12\x1e.blixard.v1.CreateTokenRequest\x1a\x11.blixard.v1.Token\x12P\n" +
 	"\n" +

@@ -261,8 +261,10 @@ type Settings struct {
 	CopyAbsence *durationpb.Duration `protobuf:"bytes,16,opt,name=copy_absence,json=copyAbsence,proto3" json:"copy_absence,omitempty"`
 	// The limit for bringing one copy up to date, a multiple of 1 MiB.
 	CatchUpBytesPerSecond uint64 `protobuf:"varint,17,opt,name=catch_up_bytes_per_second,json=catchUpBytesPerSecond,proto3" json:"catch_up_bytes_per_second,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// How long a voter may be absent before a standby server takes its vote (default 10 min).
+	ServerAbsence *durationpb.Duration `protobuf:"bytes,30,opt,name=server_absence,json=serverAbsence,proto3" json:"server_absence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -412,6 +414,13 @@ func (x *Settings) GetCatchUpBytesPerSecond() uint64 {
 		return x.CatchUpBytesPerSecond
 	}
 	return 0
+}
+
+func (x *Settings) GetServerAbsence() *durationpb.Duration {
+	if x != nil {
+		return x.ServerAbsence
+	}
+	return nil
 }
 
 // Pins are the flake references from which NixOS VMs get their inputs.
@@ -1505,7 +1514,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"state_hash\x18\a \x01(\tR\tstateHash\x12&\n" +
 	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\x12R\n" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
-	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xf2\x06\n" +
+	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xb4\a\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -1526,7 +1535,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x17unprivileged_port_start\x18\x0e \x01(\rR\x15unprivilegedPortStart\x12%\n" +
 	"\x0edefault_copies\x18\x0f \x01(\rR\rdefaultCopies\x12<\n" +
 	"\fcopy_absence\x18\x10 \x01(\v2\x19.google.protobuf.DurationR\vcopyAbsence\x128\n" +
-	"\x19catch_up_bytes_per_second\x18\x11 \x01(\x04R\x15catchUpBytesPerSecondB\f\n" +
+	"\x19catch_up_bytes_per_second\x18\x11 \x01(\x04R\x15catchUpBytesPerSecond\x12@\n" +
+	"\x0eserver_absence\x18\x1e \x01(\v2\x19.google.protobuf.DurationR\rserverAbsenceB\f\n" +
 	"\n" +
 	"_block_lan\"\x9f\x01\n" +
 	"\x04Pins\x12\x18\n" +
@@ -1675,46 +1685,47 @@ var file_blixard_v1_cluster_proto_depIdxs = []int32{
 	24, // 10: blixard.v1.Settings.end_time:type_name -> google.protobuf.Duration
 	24, // 11: blixard.v1.Settings.max_vm_lease:type_name -> google.protobuf.Duration
 	24, // 12: blixard.v1.Settings.copy_absence:type_name -> google.protobuf.Duration
-	25, // 13: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
-	2,  // 14: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
-	2,  // 15: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
-	3,  // 16: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
-	23, // 17: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 18: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
-	24, // 19: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
-	22, // 20: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
-	22, // 21: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
-	4,  // 22: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
-	5,  // 23: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
-	7,  // 24: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
-	8,  // 25: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
-	9,  // 26: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
-	10, // 27: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
-	11, // 28: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
-	12, // 29: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
-	13, // 30: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
-	14, // 31: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
-	17, // 32: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
-	19, // 33: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
-	20, // 34: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
-	0,  // 35: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
-	6,  // 36: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
-	0,  // 37: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
-	0,  // 38: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
-	22, // 39: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
-	2,  // 40: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
-	2,  // 41: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
-	3,  // 42: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
-	3,  // 43: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
-	15, // 44: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
-	18, // 45: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
-	0,  // 46: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
-	21, // 47: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
-	35, // [35:48] is the sub-list for method output_type
-	22, // [22:35] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	24, // 13: blixard.v1.Settings.server_absence:type_name -> google.protobuf.Duration
+	25, // 14: blixard.v1.Pins.lock:type_name -> blixard.v1.ImageRef
+	2,  // 15: blixard.v1.CreateClusterRequest.settings:type_name -> blixard.v1.Settings
+	2,  // 16: blixard.v1.UpdateSettingsRequest.settings:type_name -> blixard.v1.Settings
+	3,  // 17: blixard.v1.SetPinsRequest.pins:type_name -> blixard.v1.Pins
+	23, // 18: blixard.v1.ClusterBackup.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 19: blixard.v1.RestoreClusterResponse.cluster:type_name -> blixard.v1.Cluster
+	24, // 20: blixard.v1.RestoreClusterResponse.wait:type_name -> google.protobuf.Duration
+	22, // 21: blixard.v1.ConfirmClusterOffResponse.off:type_name -> blixard.v1.Node
+	22, // 22: blixard.v1.ConfirmClusterOffResponse.responding:type_name -> blixard.v1.Node
+	4,  // 23: blixard.v1.ClusterService.GetCluster:input_type -> blixard.v1.GetClusterRequest
+	5,  // 24: blixard.v1.ClusterService.GetRevision:input_type -> blixard.v1.GetRevisionRequest
+	7,  // 25: blixard.v1.ClusterService.CreateCluster:input_type -> blixard.v1.CreateClusterRequest
+	8,  // 26: blixard.v1.ClusterService.JoinCluster:input_type -> blixard.v1.JoinClusterRequest
+	9,  // 27: blixard.v1.ClusterService.RemoveNode:input_type -> blixard.v1.RemoveNodeRequest
+	10, // 28: blixard.v1.ClusterService.GetSettings:input_type -> blixard.v1.GetSettingsRequest
+	11, // 29: blixard.v1.ClusterService.UpdateSettings:input_type -> blixard.v1.UpdateSettingsRequest
+	12, // 30: blixard.v1.ClusterService.GetPins:input_type -> blixard.v1.GetPinsRequest
+	13, // 31: blixard.v1.ClusterService.SetPins:input_type -> blixard.v1.SetPinsRequest
+	14, // 32: blixard.v1.ClusterService.BackupCluster:input_type -> blixard.v1.BackupClusterRequest
+	17, // 33: blixard.v1.ClusterService.RestoreCluster:input_type -> blixard.v1.RestoreClusterRequest
+	19, // 34: blixard.v1.ClusterService.RejoinCluster:input_type -> blixard.v1.RejoinClusterRequest
+	20, // 35: blixard.v1.ClusterService.ConfirmClusterOff:input_type -> blixard.v1.ConfirmClusterOffRequest
+	0,  // 36: blixard.v1.ClusterService.GetCluster:output_type -> blixard.v1.Cluster
+	6,  // 37: blixard.v1.ClusterService.GetRevision:output_type -> blixard.v1.GetRevisionResponse
+	0,  // 38: blixard.v1.ClusterService.CreateCluster:output_type -> blixard.v1.Cluster
+	0,  // 39: blixard.v1.ClusterService.JoinCluster:output_type -> blixard.v1.Cluster
+	22, // 40: blixard.v1.ClusterService.RemoveNode:output_type -> blixard.v1.Node
+	2,  // 41: blixard.v1.ClusterService.GetSettings:output_type -> blixard.v1.Settings
+	2,  // 42: blixard.v1.ClusterService.UpdateSettings:output_type -> blixard.v1.Settings
+	3,  // 43: blixard.v1.ClusterService.GetPins:output_type -> blixard.v1.Pins
+	3,  // 44: blixard.v1.ClusterService.SetPins:output_type -> blixard.v1.Pins
+	15, // 45: blixard.v1.ClusterService.BackupCluster:output_type -> blixard.v1.BackupClusterResponse
+	18, // 46: blixard.v1.ClusterService.RestoreCluster:output_type -> blixard.v1.RestoreClusterResponse
+	0,  // 47: blixard.v1.ClusterService.RejoinCluster:output_type -> blixard.v1.Cluster
+	21, // 48: blixard.v1.ClusterService.ConfirmClusterOff:output_type -> blixard.v1.ConfirmClusterOffResponse
+	36, // [36:49] is the sub-list for method output_type
+	23, // [23:36] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_cluster_proto_init() }

@@ -319,7 +319,9 @@ type NodeSpec struct {
 	// The node gets no new VMs.
 	Cordoned bool `protobuf:"varint,1,opt,name=cordoned,proto3" json:"cordoned,omitempty"`
 	// Set while the node is drained.
-	Drain         *NodeDrain `protobuf:"bytes,2,opt,name=drain,proto3" json:"drain,omitempty"`
+	Drain *NodeDrain `protobuf:"bytes,2,opt,name=drain,proto3" json:"drain,omitempty"`
+	// The server shall not vote, until PromoteNode.
+	Demoted       bool `protobuf:"varint,3,opt,name=demoted,proto3" json:"demoted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -366,6 +368,13 @@ func (x *NodeSpec) GetDrain() *NodeDrain {
 		return x.Drain
 	}
 	return nil
+}
+
+func (x *NodeSpec) GetDemoted() bool {
+	if x != nil {
+		return x.Demoted
+	}
+	return false
 }
 
 // NodeDrain moves VMs away from a node.
@@ -463,8 +472,10 @@ type NodeStatus struct {
 	TunnelPort uint32 `protobuf:"varint,19,opt,name=tunnel_port,json=tunnelPort,proto3" json:"tunnel_port,omitempty"`
 	// The resources of VMs that the host limits with cgroups, of cpu, memory and pids.
 	CgroupControllers []string `protobuf:"bytes,42,rep,name=cgroup_controllers,json=cgroupControllers,proto3" json:"cgroup_controllers,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Why a server has no vote, or is about to lose it, for people.
+	VoteMessage   string `protobuf:"bytes,30,opt,name=vote_message,json=voteMessage,proto3" json:"vote_message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
@@ -635,6 +646,13 @@ func (x *NodeStatus) GetCgroupControllers() []string {
 		return x.CgroupControllers
 	}
 	return nil
+}
+
+func (x *NodeStatus) GetVoteMessage() string {
+	if x != nil {
+		return x.VoteMessage
+	}
+	return ""
 }
 
 // NodeDrainStatus is the progress of a drain.
@@ -1561,6 +1579,142 @@ func (x *RestoreNodeRequest) GetRevision() uint64 {
 	return 0
 }
 
+type PromoteNodeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid           string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PromoteNodeRequest) Reset() {
+	*x = PromoteNodeRequest{}
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PromoteNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PromoteNodeRequest) ProtoMessage() {}
+
+func (x *PromoteNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PromoteNodeRequest.ProtoReflect.Descriptor instead.
+func (*PromoteNodeRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *PromoteNodeRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *PromoteNodeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PromoteNodeRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *PromoteNodeRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+type DemoteNodeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Uid           string                 `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	Revision      uint64                 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DemoteNodeRequest) Reset() {
+	*x = DemoteNodeRequest{}
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DemoteNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DemoteNodeRequest) ProtoMessage() {}
+
+func (x *DemoteNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DemoteNodeRequest.ProtoReflect.Descriptor instead.
+func (*DemoteNodeRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *DemoteNodeRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *DemoteNodeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DemoteNodeRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *DemoteNodeRequest) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 type PlanNodeDrainRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The names of the nodes, at least one.
@@ -1573,7 +1727,7 @@ type PlanNodeDrainRequest struct {
 
 func (x *PlanNodeDrainRequest) Reset() {
 	*x = PlanNodeDrainRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1585,7 +1739,7 @@ func (x *PlanNodeDrainRequest) String() string {
 func (*PlanNodeDrainRequest) ProtoMessage() {}
 
 func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[17]
+	mi := &file_blixard_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1598,7 +1752,7 @@ func (x *PlanNodeDrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainRequest.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlanNodeDrainRequest) GetNames() []string {
@@ -1624,7 +1778,7 @@ type PlanNodeDrainResponse struct {
 
 func (x *PlanNodeDrainResponse) Reset() {
 	*x = PlanNodeDrainResponse{}
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1790,7 @@ func (x *PlanNodeDrainResponse) String() string {
 func (*PlanNodeDrainResponse) ProtoMessage() {}
 
 func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[18]
+	mi := &file_blixard_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1803,7 @@ func (x *PlanNodeDrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanNodeDrainResponse.ProtoReflect.Descriptor instead.
 func (*PlanNodeDrainResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlanNodeDrainResponse) GetMoves() []*DrainMove {
@@ -1674,7 +1828,7 @@ type ConfirmNodeOffRequest struct {
 
 func (x *ConfirmNodeOffRequest) Reset() {
 	*x = ConfirmNodeOffRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[19]
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +1840,7 @@ func (x *ConfirmNodeOffRequest) String() string {
 func (*ConfirmNodeOffRequest) ProtoMessage() {}
 
 func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[19]
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +1853,7 @@ func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmNodeOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmNodeOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ConfirmNodeOffRequest) GetRequestId() string {
@@ -1758,14 +1912,15 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"S\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +
 	"\bNodeSpec\x12\x1a\n" +
 	"\bcordoned\x18\x01 \x01(\bR\bcordoned\x12+\n" +
-	"\x05drain\x18\x02 \x01(\v2\x15.blixard.v1.NodeDrainR\x05drain\"F\n" +
+	"\x05drain\x18\x02 \x01(\v2\x15.blixard.v1.NodeDrainR\x05drain\x12\x18\n" +
+	"\ademoted\x18\x03 \x01(\bR\ademoted\"F\n" +
 	"\tNodeDrain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xa9\x06\n" +
+	"stop_local\x18\x02 \x01(\bR\tstopLocal\"\xcc\x06\n" +
 	"\n" +
 	"NodeStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.v1.NodePhaseR\x05phase\x12\x18\n" +
@@ -1789,7 +1944,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x11unreachable_peers\x18\x12 \x03(\tR\x10unreachablePeers\x12\x1f\n" +
 	"\vtunnel_port\x18\x13 \x01(\rR\n" +
 	"tunnelPort\x12-\n" +
-	"\x12cgroup_controllers\x18* \x03(\tR\x11cgroupControllers\"\xd9\x01\n" +
+	"\x12cgroup_controllers\x18* \x03(\tR\x11cgroupControllers\x12!\n" +
+	"\fvote_message\x18\x1e \x01(\tR\vvoteMessage\"\xd9\x01\n" +
 	"\x0fNodeDrainStatus\x129\n" +
 	"\n" +
 	"start_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1b\n" +
@@ -1877,6 +2033,18 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"u\n" +
+	"\x12PromoteNodeRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"t\n" +
+	"\x11DemoteNodeRequest\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\"K\n" +
 	"\x14PlanNodeDrainRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
@@ -1910,7 +2078,7 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x10DRAIN_STEP_WAITS\x10\x03\x12\x14\n" +
 	"\x10DRAIN_STEP_STAYS\x10\x04\x12\x17\n" +
 	"\x13DRAIN_STEP_STOPPING\x10\x05\x12\x16\n" +
-	"\x12DRAIN_STEP_STOPPED\x10\x062\xfb\x04\n" +
+	"\x12DRAIN_STEP_STOPPED\x10\x062\xfb\x05\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -1922,7 +2090,10 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\tDrainNode\x12\x1c.blixard.v1.DrainNodeRequest\x1a\x10.blixard.v1.Node\x12?\n" +
 	"\vRestoreNode\x12\x1e.blixard.v1.RestoreNodeRequest\x1a\x10.blixard.v1.Node\x12Y\n" +
 	"\rPlanNodeDrain\x12 .blixard.v1.PlanNodeDrainRequest\x1a!.blixard.v1.PlanNodeDrainResponse\"\x03\x90\x02\x01\x12E\n" +
-	"\x0eConfirmNodeOff\x12!.blixard.v1.ConfirmNodeOffRequest\x1a\x10.blixard.v1.NodeB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
+	"\x0eConfirmNodeOff\x12!.blixard.v1.ConfirmNodeOffRequest\x1a\x10.blixard.v1.Node\x12?\n" +
+	"\vPromoteNode\x12\x1e.blixard.v1.PromoteNodeRequest\x1a\x10.blixard.v1.Node\x12=\n" +
+	"\n" +
+	"DemoteNode\x12\x1d.blixard.v1.DemoteNodeRequest\x1a\x10.blixard.v1.NodeB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
 
 var (
 	file_blixard_v1_node_proto_rawDescOnce sync.Once
@@ -1937,7 +2108,7 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_blixard_v1_node_proto_goTypes = []any{
 	(NodePhase)(0),                // 0: blixard.v1.NodePhase
 	(NetworkMode)(0),              // 1: blixard.v1.NetworkMode
@@ -1959,22 +2130,24 @@ var file_blixard_v1_node_proto_goTypes = []any{
 	(*UncordonNodeRequest)(nil),   // 17: blixard.v1.UncordonNodeRequest
 	(*DrainNodeRequest)(nil),      // 18: blixard.v1.DrainNodeRequest
 	(*RestoreNodeRequest)(nil),    // 19: blixard.v1.RestoreNodeRequest
-	(*PlanNodeDrainRequest)(nil),  // 20: blixard.v1.PlanNodeDrainRequest
-	(*PlanNodeDrainResponse)(nil), // 21: blixard.v1.PlanNodeDrainResponse
-	(*ConfirmNodeOffRequest)(nil), // 22: blixard.v1.ConfirmNodeOffRequest
-	nil,                           // 23: blixard.v1.Node.LabelsEntry
-	nil,                           // 24: blixard.v1.Node.AnnotationsEntry
-	nil,                           // 25: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                           // 26: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                           // 27: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
-	(*VMDevice)(nil),              // 29: blixard.v1.VMDevice
-	(Hypervisor)(0),               // 30: blixard.v1.Hypervisor
+	(*PromoteNodeRequest)(nil),    // 20: blixard.v1.PromoteNodeRequest
+	(*DemoteNodeRequest)(nil),     // 21: blixard.v1.DemoteNodeRequest
+	(*PlanNodeDrainRequest)(nil),  // 22: blixard.v1.PlanNodeDrainRequest
+	(*PlanNodeDrainResponse)(nil), // 23: blixard.v1.PlanNodeDrainResponse
+	(*ConfirmNodeOffRequest)(nil), // 24: blixard.v1.ConfirmNodeOffRequest
+	nil,                           // 25: blixard.v1.Node.LabelsEntry
+	nil,                           // 26: blixard.v1.Node.AnnotationsEntry
+	nil,                           // 27: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                           // 28: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                           // 29: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
+	(*VMDevice)(nil),              // 31: blixard.v1.VMDevice
+	(Hypervisor)(0),               // 32: blixard.v1.Hypervisor
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	23, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	24, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	28, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	25, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	26, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	30, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
 	4,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
 	6,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
 	5,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
@@ -1982,21 +2155,21 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	10, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
 	10, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
 	11, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	29, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	28, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	31, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	30, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
 	7,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
 	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
-	28, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	30, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
 	9,  // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
 	8,  // 16: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
 	2,  // 17: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	30, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	25, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	32, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	27, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
 	3,  // 20: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	26, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	27, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	28, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	29, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
 	9,  // 23: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
-	28, // 24: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	30, // 24: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
 	12, // 25: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
 	13, // 26: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
 	15, // 27: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
@@ -2004,19 +2177,23 @@ var file_blixard_v1_node_proto_depIdxs = []int32{
 	17, // 29: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
 	18, // 30: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
 	19, // 31: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
-	20, // 32: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	22, // 33: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	3,  // 34: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	14, // 35: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	3,  // 36: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	3,  // 37: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	3,  // 38: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	3,  // 39: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	3,  // 40: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
-	21, // 41: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	3,  // 42: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	34, // [34:43] is the sub-list for method output_type
-	25, // [25:34] is the sub-list for method input_type
+	22, // 32: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	24, // 33: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	20, // 34: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	21, // 35: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	3,  // 36: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	14, // 37: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	3,  // 38: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	3,  // 39: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	3,  // 40: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	3,  // 41: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	3,  // 42: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
+	23, // 43: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	3,  // 44: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	3,  // 45: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	3,  // 46: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	36, // [36:47] is the sub-list for method output_type
+	25, // [25:36] is the sub-list for method input_type
 	25, // [25:25] is the sub-list for extension type_name
 	25, // [25:25] is the sub-list for extension extendee
 	0,  // [0:25] is the sub-list for field type_name
@@ -2035,7 +2212,7 @@ func file_blixard_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

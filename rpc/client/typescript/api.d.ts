@@ -23,7 +23,8 @@ export type Role =
 export type NodeRole =
   | "NODE_ROLE_UNSPECIFIED"
   | "NODE_ROLE_SERVER"
-  | "NODE_ROLE_HOST";
+  | "NODE_ROLE_HOST"
+  | "NODE_ROLE_STANDBY";
 
 /** AddressPhase is the phase of a floating address. */
 export type AddressPhase =
@@ -435,6 +436,8 @@ export interface NodeSpec {
   cordoned?: boolean;
   /** Set while the node is drained. */
   drain?: NodeDrain;
+  /** The server shall not vote, until PromoteNode. */
+  demoted?: boolean;
 }
 
 /** NodeDrain moves VMs away from a node. */
@@ -484,6 +487,8 @@ export interface NodeStatus {
   tunnelPort?: number;
   /** The resources of VMs that the host limits with cgroups, of cpu, memory and pids. */
   cgroupControllers?: string[];
+  /** Why a server has no vote, or is about to lose it, for people. */
+  voteMessage?: string;
 }
 
 /** NodeResources are resources of a host. */
@@ -600,6 +605,8 @@ export interface Settings {
   copyAbsence?: string;
   /** The limit for bringing one copy up to date, a multiple of 1 MiB. */
   catchUpBytesPerSecond?: Int64;
+  /** How long a voter may be absent before a standby server takes its vote (default 10 min). */
+  serverAbsence?: string;
 }
 
 export interface JoinClusterRequest {
@@ -1921,6 +1928,20 @@ export interface ConfirmNodeOffRequest {
   unreachableSince?: string;
 }
 
+export interface PromoteNodeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+}
+
+export interface DemoteNodeRequest {
+  requestId?: string;
+  name?: string;
+  uid?: string;
+  revision?: Int64;
+}
+
 export interface CreateSecretRequest {
   requestId?: string;
   name?: string;
@@ -2861,6 +2882,12 @@ export interface Methods {
    * The VMs of the host start elsewhere without waiting for the end of their leases. If the
    * machine was not off, they run twice. FAILED_PRECONDITION: the host responds. */
   confirmNodeOff(request?: ConfirmNodeOffRequest): Promise<Node>;
+  /** PromoteNode gives a node a vote, as soon as it has the state of the cluster. A host becomes a
+   * server for that, and receives all keys of the cluster. FAILED_PRECONDITION: the node does not respond. */
+  promoteNode(request?: PromoteNodeRequest): Promise<Node>;
+  /** DemoteNode takes the vote of a server, which remains a server. FAILED_PRECONDITION: the other
+   * voters would have no quorum. */
+  demoteNode(request?: DemoteNodeRequest): Promise<Node>;
   /** CreateSecret stores a value, which VMs then use by its name: see VMSpec.secrets. */
   createSecret(request?: CreateSecretRequest): Promise<Secret>;
   getSecret(request?: GetSecretRequest): Promise<Secret>;

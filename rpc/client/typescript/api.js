@@ -55,6 +55,8 @@ export const methods = {
   restoreNode: { service: "NodeService", method: "RestoreNode", change: true },
   planNodeDrain: { service: "NodeService", method: "PlanNodeDrain", change: false },
   confirmNodeOff: { service: "NodeService", method: "ConfirmNodeOff", change: true },
+  promoteNode: { service: "NodeService", method: "PromoteNode", change: true },
+  demoteNode: { service: "NodeService", method: "DemoteNode", change: true },
   createSecret: { service: "SecretService", method: "CreateSecret", change: true },
   getSecret: { service: "SecretService", method: "GetSecret", change: false },
   listSecrets: { service: "SecretService", method: "ListSecrets", change: false },

@@ -144,6 +144,7 @@ const (
 	NodeRole_NODE_ROLE_UNSPECIFIED NodeRole = 0
 	NodeRole_NODE_ROLE_SERVER      NodeRole = 1
 	NodeRole_NODE_ROLE_HOST        NodeRole = 2
+	NodeRole_NODE_ROLE_STANDBY     NodeRole = 3
 )
 
 // Enum value maps for NodeRole.
@@ -152,11 +153,13 @@ var (
 		0: "NODE_ROLE_UNSPECIFIED",
 		1: "NODE_ROLE_SERVER",
 		2: "NODE_ROLE_HOST",
+		3: "NODE_ROLE_STANDBY",
 	}
 	NodeRole_value = map[string]int32{
 		"NODE_ROLE_UNSPECIFIED": 0,
 		"NODE_ROLE_SERVER":      1,
 		"NODE_ROLE_HOST":        2,
+		"NODE_ROLE_STANDBY":     3,
 	}
 )
 
@@ -955,11 +958,12 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x16TOKEN_KIND_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fTOKEN_KIND_NODE\x10\x01\x12\x13\n" +
 	"\x0fTOKEN_KIND_USER\x10\x02\x12\x12\n" +
-	"\x0eTOKEN_KIND_API\x10\x03*O\n" +
+	"\x0eTOKEN_KIND_API\x10\x03*f\n" +
 	"\bNodeRole\x12\x19\n" +
 	"\x15NODE_ROLE_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10NODE_ROLE_SERVER\x10\x01\x12\x12\n" +
-	"\x0eNODE_ROLE_HOST\x10\x02B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
+	"\x0eNODE_ROLE_HOST\x10\x02\x12\x15\n" +
+	"\x11NODE_ROLE_STANDBY\x10\x03B7Z5github.com/blixard/blixard/proto/blixard/log/v1;logv1b\x06proto3"
 
 var (
 	file_blixard_log_v1_access_proto_rawDescOnce sync.Once

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-1745) + uint(1745-len(file_blixard_log_v1_access_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-1768) + uint(1768-len(file_blixard_log_v1_access_proto_rawDesc))
 
 func (x *Credential) sizeWire() (n int) {
 	if x == nil {

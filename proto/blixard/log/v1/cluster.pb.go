@@ -136,9 +136,11 @@ type Settings struct {
 	// How long a copy may be absent before it is replaced, in milliseconds.
 	CopyAbsenceMs uint32 `protobuf:"varint,381,opt,name=copy_absence_ms,json=copyAbsenceMs,proto3" json:"copy_absence_ms,omitempty"`
 	// The limit for bringing one copy up to date, in MiB per second.
-	CatchUpMib    uint32 `protobuf:"varint,382,opt,name=catch_up_mib,json=catchUpMib,proto3" json:"catch_up_mib,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CatchUpMib uint32 `protobuf:"varint,382,opt,name=catch_up_mib,json=catchUpMib,proto3" json:"catch_up_mib,omitempty"`
+	// How long a voter may be absent before a standby server replaces it, in milliseconds.
+	ServerAbsenceMs uint32 `protobuf:"varint,440,opt,name=server_absence_ms,json=serverAbsenceMs,proto3" json:"server_absence_ms,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
@@ -276,6 +278,13 @@ func (x *Settings) GetCatchUpMib() uint32 {
 	return 0
 }
 
+func (x *Settings) GetServerAbsenceMs() uint32 {
+	if x != nil {
+		return x.ServerAbsenceMs
+	}
+	return 0
+}
+
 type AddMemberRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -385,7 +394,9 @@ type AddMemberResponse struct {
 	// The node's certificate, then the CA's; PEM.
 	Certificates []byte `protobuf:"bytes,7,opt,name=certificates,proto3" json:"certificates,omitempty"`
 	// For a server: see mtls.TLS.Endorse.
-	Endorsements  string `protobuf:"bytes,8,opt,name=endorsements,proto3" json:"endorsements,omitempty"`
+	Endorsements string `protobuf:"bytes,8,opt,name=endorsements,proto3" json:"endorsements,omitempty"`
+	// See Node.
+	ServerSince   uint64 `protobuf:"varint,440,opt,name=server_since,json=serverSince,proto3" json:"server_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -474,6 +485,13 @@ func (x *AddMemberResponse) GetEndorsements() string {
 		return x.Endorsements
 	}
 	return ""
+}
+
+func (x *AddMemberResponse) GetServerSince() uint64 {
+	if x != nil {
+		return x.ServerSince
+	}
+	return 0
 }
 
 type ReadmitRequest struct {
@@ -885,7 +903,7 @@ var File_blixard_log_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xc8\x04\n" +
+	"\x1cblixard/log/v1/cluster.proto\x12\x0eblixard.log.v1\x1a\x19blixard/log/v1/node.proto\"\xf5\x04\n" +
 	"\bSettings\x12\x19\n" +
 	"\brenew_ms\x18\x01 \x01(\rR\arenewMs\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12\"\n" +
@@ -902,7 +920,8 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x0edefault_copies\x18\xfc\x02 \x01(\rR\rdefaultCopies\x12'\n" +
 	"\x0fcopy_absence_ms\x18\xfd\x02 \x01(\rR\rcopyAbsenceMs\x12!\n" +
 	"\fcatch_up_mib\x18\xfe\x02 \x01(\rR\n" +
-	"catchUpMibB\f\n" +
+	"catchUpMib\x12+\n" +
+	"\x11server_absence_ms\x18\xb8\x03 \x01(\rR\x0fserverAbsenceMsB\f\n" +
 	"\n" +
 	"_block_lan\"\xb5\x01\n" +
 	"\x10AddMemberRequest\x12\x12\n" +
@@ -912,7 +931,7 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x04host\x18\x05 \x01(\bR\x04host\x12\x14\n" +
 	"\x05level\x18\x06 \x01(\rR\x05level\x12\x19\n" +
 	"\bany_name\x18\a \x01(\bR\aanyName\x12\x16\n" +
-	"\x06routes\x18\b \x03(\tR\x06routes\"\x8f\x02\n" +
+	"\x06routes\x18\b \x03(\tR\x06routes\"\xb3\x02\n" +
 	"\x11AddMemberResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -924,7 +943,8 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\x04name\x18\x05 \x01(\tR\x04name\x12\x16\n" +
 	"\x06server\x18\x06 \x01(\bR\x06server\x12\"\n" +
 	"\fcertificates\x18\a \x01(\fR\fcertificates\x12\"\n" +
-	"\fendorsements\x18\b \x01(\tR\fendorsements\"\xa2\x01\n" +
+	"\fendorsements\x18\b \x01(\tR\fendorsements\x12\"\n" +
+	"\fserver_since\x18\xb8\x03 \x01(\x04R\vserverSince\"\xa2\x01\n" +
 	"\x0eReadmitRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x17\n" +

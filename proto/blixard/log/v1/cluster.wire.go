@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2581) + uint(2581-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2662) + uint(2662-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -58,6 +58,9 @@ func (x *Settings) sizeWire() (n int) {
 	if x.CatchUpMib != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.CatchUpMib))
 	}
+	if x.ServerAbsenceMs != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.ServerAbsenceMs))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -67,6 +70,10 @@ func (x *Settings) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.ServerAbsenceMs != 0 {
+		i = putVarint(b, i, uint64(x.ServerAbsenceMs))
+		i = putVarint(b, i, 3520)
+	}
 	if x.CatchUpMib != 0 {
 		i = putVarint(b, i, uint64(x.CatchUpMib))
 		i = putVarint(b, i, 3056)
@@ -223,6 +230,9 @@ func (x *AddMemberResponse) sizeWire() (n int) {
 	if len(x.Endorsements) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Endorsements))
 	}
+	if x.ServerSince != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.ServerSince))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -232,6 +242,10 @@ func (x *AddMemberResponse) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.ServerSince != 0 {
+		i = putVarint(b, i, uint64(x.ServerSince))
+		i = putVarint(b, i, 3520)
+	}
 	if len(x.Endorsements) > 0 {
 		i = putString(b, i, x.Endorsements)
 		i = putVarint(b, i, 66)

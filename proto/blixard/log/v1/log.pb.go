@@ -328,6 +328,8 @@ type Command struct {
 	//	*Command_DeleteUser
 	//	*Command_SetAuthority
 	//	*Command_SetAddress
+	//	*Command_SetVote
+	//	*Command_Absence
 	//	*Command_Found
 	//	*Command_SetHostKey
 	//	*Command_PutSecret
@@ -971,6 +973,24 @@ func (x *Command) GetSetAddress() *SetAddressOp {
 	return nil
 }
 
+func (x *Command) GetSetVote() *SetVoteOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetVote); ok {
+			return x.SetVote
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetAbsence() *AbsenceOp {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Absence); ok {
+			return x.Absence
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetFound() *FoundOp {
 	if x != nil {
 		if x, ok := x.Op.(*Command_Found); ok {
@@ -1288,6 +1308,14 @@ type Command_SetAddress struct {
 	SetAddress *SetAddressOp `protobuf:"bytes,407,opt,name=set_address,json=setAddress,proto3,oneof"`
 }
 
+type Command_SetVote struct {
+	SetVote *SetVoteOp `protobuf:"bytes,440,opt,name=set_vote,json=setVote,proto3,oneof"`
+}
+
+type Command_Absence struct {
+	Absence *AbsenceOp `protobuf:"bytes,441,opt,name=absence,proto3,oneof"`
+}
+
 type Command_Found struct {
 	Found *FoundOp `protobuf:"bytes,200,opt,name=found,proto3,oneof"`
 }
@@ -1439,6 +1467,10 @@ func (*Command_DeleteUser) isCommand_Op() {}
 func (*Command_SetAuthority) isCommand_Op() {}
 
 func (*Command_SetAddress) isCommand_Op() {}
+
+func (*Command_SetVote) isCommand_Op() {}
+
+func (*Command_Absence) isCommand_Op() {}
 
 func (*Command_Found) isCommand_Op() {}
 
@@ -4242,6 +4274,113 @@ func (x *RemoveNodeOp) GetEvict() bool {
 	return false
 }
 
+// SetVoteOp promotes or demotes a node. The leader then changes the Raft configuration.
+type SetVoteOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The node shall vote. A host becomes a server for that.
+	Vote          bool `protobuf:"varint,2,opt,name=vote,proto3" json:"vote,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetVoteOp) Reset() {
+	*x = SetVoteOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetVoteOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetVoteOp) ProtoMessage() {}
+
+func (x *SetVoteOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetVoteOp.ProtoReflect.Descriptor instead.
+func (*SetVoteOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *SetVoteOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetVoteOp) GetVote() bool {
+	if x != nil {
+		return x.Vote
+	}
+	return false
+}
+
+// AbsenceOp records whether a server responds to the leader.
+type AbsenceOp struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Absent        bool                   `protobuf:"varint,2,opt,name=absent,proto3" json:"absent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AbsenceOp) Reset() {
+	*x = AbsenceOp{}
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AbsenceOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AbsenceOp) ProtoMessage() {}
+
+func (x *AbsenceOp) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AbsenceOp.ProtoReflect.Descriptor instead.
+func (*AbsenceOp) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *AbsenceOp) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *AbsenceOp) GetAbsent() bool {
+	if x != nil {
+		return x.Absent
+	}
+	return false
+}
+
 // ConfirmOldOffOp records that the machines of the generation before a restore are off, except
 // those that respond.
 type ConfirmOldOffOp struct {
@@ -4254,7 +4393,7 @@ type ConfirmOldOffOp struct {
 
 func (x *ConfirmOldOffOp) Reset() {
 	*x = ConfirmOldOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +4405,7 @@ func (x *ConfirmOldOffOp) String() string {
 func (*ConfirmOldOffOp) ProtoMessage() {}
 
 func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[45]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +4418,7 @@ func (x *ConfirmOldOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOldOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOldOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{45}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ConfirmOldOffOp) GetNodeIds() []uint64 {
@@ -4301,7 +4440,7 @@ type ConfirmOffOp struct {
 
 func (x *ConfirmOffOp) Reset() {
 	*x = ConfirmOffOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4313,7 +4452,7 @@ func (x *ConfirmOffOp) String() string {
 func (*ConfirmOffOp) ProtoMessage() {}
 
 func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[46]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4326,7 +4465,7 @@ func (x *ConfirmOffOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmOffOp.ProtoReflect.Descriptor instead.
 func (*ConfirmOffOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{46}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ConfirmOffOp) GetName() string {
@@ -4357,7 +4496,7 @@ type HostBootOp struct {
 
 func (x *HostBootOp) Reset() {
 	*x = HostBootOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4369,7 +4508,7 @@ func (x *HostBootOp) String() string {
 func (*HostBootOp) ProtoMessage() {}
 
 func (x *HostBootOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[47]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4382,7 +4521,7 @@ func (x *HostBootOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostBootOp.ProtoReflect.Descriptor instead.
 func (*HostBootOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{47}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *HostBootOp) GetNodeId() uint64 {
@@ -4439,7 +4578,7 @@ type HostReportOp struct {
 
 func (x *HostReportOp) Reset() {
 	*x = HostReportOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4451,7 +4590,7 @@ func (x *HostReportOp) String() string {
 func (*HostReportOp) ProtoMessage() {}
 
 func (x *HostReportOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[48]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4464,7 +4603,7 @@ func (x *HostReportOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReportOp.ProtoReflect.Descriptor instead.
 func (*HostReportOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{48}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HostReportOp) GetNodeId() uint64 {
@@ -4554,7 +4693,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4566,7 +4705,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[49]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4579,7 +4718,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{49}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Prepared) GetUid() string {
@@ -4656,7 +4795,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4668,7 +4807,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[50]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4681,7 +4820,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{50}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Observation) GetUid() string {
@@ -4922,7 +5061,7 @@ type MigrationReport struct {
 
 func (x *MigrationReport) Reset() {
 	*x = MigrationReport{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4934,7 +5073,7 @@ func (x *MigrationReport) String() string {
 func (*MigrationReport) ProtoMessage() {}
 
 func (x *MigrationReport) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[51]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4947,7 +5086,7 @@ func (x *MigrationReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationReport.ProtoReflect.Descriptor instead.
 func (*MigrationReport) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{51}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MigrationReport) GetId() uint64 {
@@ -4989,7 +5128,7 @@ type SuspectOp struct {
 
 func (x *SuspectOp) Reset() {
 	*x = SuspectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5001,7 +5140,7 @@ func (x *SuspectOp) String() string {
 func (*SuspectOp) ProtoMessage() {}
 
 func (x *SuspectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[52]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5014,7 +5153,7 @@ func (x *SuspectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspectOp.ProtoReflect.Descriptor instead.
 func (*SuspectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{52}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SuspectOp) GetNodeId() uint64 {
@@ -5051,7 +5190,7 @@ type CloneOp struct {
 
 func (x *CloneOp) Reset() {
 	*x = CloneOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5063,7 +5202,7 @@ func (x *CloneOp) String() string {
 func (*CloneOp) ProtoMessage() {}
 
 func (x *CloneOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[53]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5076,7 +5215,7 @@ func (x *CloneOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneOp.ProtoReflect.Descriptor instead.
 func (*CloneOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{53}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CloneOp) GetNodeId() uint64 {
@@ -5119,7 +5258,7 @@ type FenceOp struct {
 
 func (x *FenceOp) Reset() {
 	*x = FenceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5131,7 +5270,7 @@ func (x *FenceOp) String() string {
 func (*FenceOp) ProtoMessage() {}
 
 func (x *FenceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[54]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5144,7 +5283,7 @@ func (x *FenceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceOp.ProtoReflect.Descriptor instead.
 func (*FenceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{54}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FenceOp) GetNodeId() uint64 {
@@ -5203,7 +5342,7 @@ type AnnounceOp struct {
 
 func (x *AnnounceOp) Reset() {
 	*x = AnnounceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5215,7 +5354,7 @@ func (x *AnnounceOp) String() string {
 func (*AnnounceOp) ProtoMessage() {}
 
 func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[55]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5228,7 +5367,7 @@ func (x *AnnounceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceOp.ProtoReflect.Descriptor instead.
 func (*AnnounceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{55}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AnnounceOp) GetDigest() string {
@@ -5276,7 +5415,7 @@ type TagOp struct {
 
 func (x *TagOp) Reset() {
 	*x = TagOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5288,7 +5427,7 @@ func (x *TagOp) String() string {
 func (*TagOp) ProtoMessage() {}
 
 func (x *TagOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[56]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5301,7 +5440,7 @@ func (x *TagOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagOp.ProtoReflect.Descriptor instead.
 func (*TagOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{56}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *TagOp) GetDigest() string {
@@ -5330,7 +5469,7 @@ type AddContainerOp struct {
 
 func (x *AddContainerOp) Reset() {
 	*x = AddContainerOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5342,7 +5481,7 @@ func (x *AddContainerOp) String() string {
 func (*AddContainerOp) ProtoMessage() {}
 
 func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[57]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5355,7 +5494,7 @@ func (x *AddContainerOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddContainerOp.ProtoReflect.Descriptor instead.
 func (*AddContainerOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{57}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *AddContainerOp) GetDigest() string {
@@ -5383,7 +5522,7 @@ type DeleteImageOp struct {
 
 func (x *DeleteImageOp) Reset() {
 	*x = DeleteImageOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5395,7 +5534,7 @@ func (x *DeleteImageOp) String() string {
 func (*DeleteImageOp) ProtoMessage() {}
 
 func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[58]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5408,7 +5547,7 @@ func (x *DeleteImageOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteImageOp.ProtoReflect.Descriptor instead.
 func (*DeleteImageOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{58}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DeleteImageOp) GetName() string {
@@ -5429,7 +5568,7 @@ type SetKernelOp struct {
 
 func (x *SetKernelOp) Reset() {
 	*x = SetKernelOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5441,7 +5580,7 @@ func (x *SetKernelOp) String() string {
 func (*SetKernelOp) ProtoMessage() {}
 
 func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[59]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5454,7 +5593,7 @@ func (x *SetKernelOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKernelOp.ProtoReflect.Descriptor instead.
 func (*SetKernelOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{59}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetKernelOp) GetKernel() *GuestKernel {
@@ -5473,7 +5612,7 @@ type CollectOp struct {
 
 func (x *CollectOp) Reset() {
 	*x = CollectOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5485,7 +5624,7 @@ func (x *CollectOp) String() string {
 func (*CollectOp) ProtoMessage() {}
 
 func (x *CollectOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[60]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5498,7 +5637,7 @@ func (x *CollectOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectOp.ProtoReflect.Descriptor instead.
 func (*CollectOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{60}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
 }
 
 // PlaceOp continues placing pending VMs when one entry could not place them all.
@@ -5510,7 +5649,7 @@ type PlaceOp struct {
 
 func (x *PlaceOp) Reset() {
 	*x = PlaceOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5522,7 +5661,7 @@ func (x *PlaceOp) String() string {
 func (*PlaceOp) ProtoMessage() {}
 
 func (x *PlaceOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[61]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5535,7 +5674,7 @@ func (x *PlaceOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlaceOp.ProtoReflect.Descriptor instead.
 func (*PlaceOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{61}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
 }
 
 // Error describes why an operation was refused, and what to do next.
@@ -5557,7 +5696,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5569,7 +5708,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[62]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5582,7 +5721,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{62}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Error) GetCode() ErrorCode {
@@ -5654,7 +5793,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5666,7 +5805,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[63]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5679,7 +5818,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{63}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Response) GetError() *Error {
@@ -5915,7 +6054,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5927,7 +6066,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[64]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5940,7 +6079,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{64}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *History) GetVm() string {
@@ -5972,7 +6111,7 @@ type DedupeRecord struct {
 
 func (x *DedupeRecord) Reset() {
 	*x = DedupeRecord{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5984,7 +6123,7 @@ func (x *DedupeRecord) String() string {
 func (*DedupeRecord) ProtoMessage() {}
 
 func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[65]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5997,7 +6136,7 @@ func (x *DedupeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeRecord.ProtoReflect.Descriptor instead.
 func (*DedupeRecord) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{65}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DedupeRecord) GetKey() string {
@@ -6047,7 +6186,7 @@ type DedupeFloor struct {
 
 func (x *DedupeFloor) Reset() {
 	*x = DedupeFloor{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6059,7 +6198,7 @@ func (x *DedupeFloor) String() string {
 func (*DedupeFloor) ProtoMessage() {}
 
 func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[66]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6072,7 +6211,7 @@ func (x *DedupeFloor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DedupeFloor.ProtoReflect.Descriptor instead.
 func (*DedupeFloor) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{66}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DedupeFloor) GetPrincipal() string {
@@ -6109,7 +6248,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6121,7 +6260,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[67]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6134,7 +6273,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{67}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6244,13 +6383,15 @@ type Meta struct {
 	Known []*KnownHistory `protobuf:"bytes,200,rep,name=known,proto3" json:"known,omitempty"`
 	// Log index of the last change to the NetworkTable.
 	NetworkRevision uint64 `protobuf:"varint,80,opt,name=network_revision,json=networkRevision,proto3" json:"network_revision,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The number of votes that standby servers may take: see Node.standby.
+	OpenVotes     uint32 `protobuf:"varint,440,opt,name=open_votes,json=openVotes,proto3" json:"open_votes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6262,7 +6403,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[68]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6275,7 +6416,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{68}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Meta) GetClusterId() string {
@@ -6439,6 +6580,13 @@ func (x *Meta) GetNetworkRevision() uint64 {
 	return 0
 }
 
+func (x *Meta) GetOpenVotes() uint32 {
+	if x != nil {
+		return x.OpenVotes
+	}
+	return 0
+}
+
 // KnownHistory is the part of an earlier generation of a cluster that a backup has saved.
 type KnownHistory struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6450,7 +6598,7 @@ type KnownHistory struct {
 
 func (x *KnownHistory) Reset() {
 	*x = KnownHistory{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6462,7 +6610,7 @@ func (x *KnownHistory) String() string {
 func (*KnownHistory) ProtoMessage() {}
 
 func (x *KnownHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[69]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6475,7 +6623,7 @@ func (x *KnownHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KnownHistory.ProtoReflect.Descriptor instead.
 func (*KnownHistory) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{69}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *KnownHistory) GetGeneration() uint64 {
@@ -6511,7 +6659,7 @@ type BackupHeader struct {
 
 func (x *BackupHeader) Reset() {
 	*x = BackupHeader{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6523,7 +6671,7 @@ func (x *BackupHeader) String() string {
 func (*BackupHeader) ProtoMessage() {}
 
 func (x *BackupHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[70]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6536,7 +6684,7 @@ func (x *BackupHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHeader.ProtoReflect.Descriptor instead.
 func (*BackupHeader) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{70}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *BackupHeader) GetClusterId() string {
@@ -6612,7 +6760,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6624,7 +6772,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[71]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6637,7 +6785,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{71}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Snapshot) GetRecords() []*Record {
@@ -6657,7 +6805,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6669,7 +6817,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[72]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6682,7 +6830,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{72}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Record) GetKey() []byte {
@@ -6713,7 +6861,7 @@ type TakeOver struct {
 
 func (x *TakeOver) Reset() {
 	*x = TakeOver{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6725,7 +6873,7 @@ func (x *TakeOver) String() string {
 func (*TakeOver) ProtoMessage() {}
 
 func (x *TakeOver) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[73]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6738,7 +6886,7 @@ func (x *TakeOver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeOver.ProtoReflect.Descriptor instead.
 func (*TakeOver) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{73}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *TakeOver) GetNode() string {
@@ -6767,7 +6915,7 @@ type SetHostKeyOp struct {
 
 func (x *SetHostKeyOp) Reset() {
 	*x = SetHostKeyOp{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6779,7 +6927,7 @@ func (x *SetHostKeyOp) String() string {
 func (*SetHostKeyOp) ProtoMessage() {}
 
 func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[74]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6792,7 +6940,7 @@ func (x *SetHostKeyOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetHostKeyOp.ProtoReflect.Descriptor instead.
 func (*SetHostKeyOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{74}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetHostKeyOp) GetKey() *HostKey {
@@ -6824,7 +6972,7 @@ type HostKey struct {
 
 func (x *HostKey) Reset() {
 	*x = HostKey{}
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6836,7 +6984,7 @@ func (x *HostKey) String() string {
 func (*HostKey) ProtoMessage() {}
 
 func (x *HostKey) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_log_proto_msgTypes[75]
+	mi := &file_blixard_log_v1_log_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6849,7 +6997,7 @@ func (x *HostKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostKey.ProtoReflect.Descriptor instead.
 func (*HostKey) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{75}
+	return file_blixard_log_v1_log_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *HostKey) GetVm() string {
@@ -6884,7 +7032,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x98$\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89%\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -6969,7 +7117,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"deleteUser\x12F\n" +
 	"\rset_authority\x18\x96\x03 \x01(\v2\x1e.blixard.log.v1.SetAuthorityOpH\x00R\fsetAuthority\x12@\n" +
 	"\vset_address\x18\x97\x03 \x01(\v2\x1c.blixard.log.v1.SetAddressOpH\x00R\n" +
-	"setAddress\x120\n" +
+	"setAddress\x127\n" +
+	"\bset_vote\x18\xb8\x03 \x01(\v2\x19.blixard.log.v1.SetVoteOpH\x00R\asetVote\x126\n" +
+	"\aabsence\x18\xb9\x03 \x01(\v2\x19.blixard.log.v1.AbsenceOpH\x00R\aabsence\x120\n" +
 	"\x05found\x18\xc8\x01 \x01(\v2\x17.blixard.log.v1.FoundOpH\x00R\x05found\x12A\n" +
 	"\fset_host_key\x18\xac\x02 \x01(\v2\x1c.blixard.log.v1.SetHostKeyOpH\x00R\n" +
 	"setHostKey\x12=\n" +
@@ -7190,7 +7340,13 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x04lost\x18\x02 \x01(\bR\x04lost\x12\x10\n" +
 	"\x03off\x18\x03 \x01(\bR\x03off\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x14\n" +
-	"\x05evict\x18\x05 \x01(\bR\x05evict\",\n" +
+	"\x05evict\x18\x05 \x01(\bR\x05evict\"3\n" +
+	"\tSetVoteOp\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04vote\x18\x02 \x01(\bR\x04vote\"<\n" +
+	"\tAbsenceOp\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x16\n" +
+	"\x06absent\x18\x02 \x01(\bR\x06absent\",\n" +
 	"\x0fConfirmOldOffOp\x12\x19\n" +
 	"\bnode_ids\x18\x01 \x03(\x04R\anodeIds\"8\n" +
 	"\fConfirmOffOp\x12\x12\n" +
@@ -7340,7 +7496,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\tprincipal\x18\a \x01(\tR\tprincipal\x12\x16\n" +
 	"\x06vm_uid\x18\xe6\x01 \x01(\tR\x05vmUid\x12 \n" +
 	"\vlogged_time\x18\xe7\x01 \x01(\x04R\n" +
-	"loggedTime\"\xa4\x06\n" +
+	"loggedTime\"\xc4\x06\n" +
 	"\x04Meta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7375,7 +7531,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"oldLeaseMs\x12+\n" +
 	"\x11uncontained_hosts\x18\x15 \x03(\x04R\x10uncontainedHosts\x123\n" +
 	"\x05known\x18\xc8\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x12)\n" +
-	"\x10network_revision\x18P \x01(\x04R\x0fnetworkRevision\"J\n" +
+	"\x10network_revision\x18P \x01(\x04R\x0fnetworkRevision\x12\x1e\n" +
+	"\n" +
+	"open_votes\x18\xb8\x03 \x01(\rR\topenVotes\"J\n" +
 	"\fKnownHistory\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -7460,7 +7618,7 @@ func file_blixard_log_v1_log_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_log_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
+var file_blixard_log_v1_log_proto_msgTypes = make([]protoimpl.MessageInfo, 80)
 var file_blixard_log_v1_log_proto_goTypes = []any{
 	(Kind)(0),                       // 0: blixard.log.v1.Kind
 	(MigrationStep)(0),              // 1: blixard.log.v1.MigrationStep
@@ -7510,92 +7668,94 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*RestoreNodeOp)(nil),           // 45: blixard.log.v1.RestoreNodeOp
 	(*AddNodeOp)(nil),               // 46: blixard.log.v1.AddNodeOp
 	(*RemoveNodeOp)(nil),            // 47: blixard.log.v1.RemoveNodeOp
-	(*ConfirmOldOffOp)(nil),         // 48: blixard.log.v1.ConfirmOldOffOp
-	(*ConfirmOffOp)(nil),            // 49: blixard.log.v1.ConfirmOffOp
-	(*HostBootOp)(nil),              // 50: blixard.log.v1.HostBootOp
-	(*HostReportOp)(nil),            // 51: blixard.log.v1.HostReportOp
-	(*Prepared)(nil),                // 52: blixard.log.v1.Prepared
-	(*Observation)(nil),             // 53: blixard.log.v1.Observation
-	(*MigrationReport)(nil),         // 54: blixard.log.v1.MigrationReport
-	(*SuspectOp)(nil),               // 55: blixard.log.v1.SuspectOp
-	(*CloneOp)(nil),                 // 56: blixard.log.v1.CloneOp
-	(*FenceOp)(nil),                 // 57: blixard.log.v1.FenceOp
-	(*AnnounceOp)(nil),              // 58: blixard.log.v1.AnnounceOp
-	(*TagOp)(nil),                   // 59: blixard.log.v1.TagOp
-	(*AddContainerOp)(nil),          // 60: blixard.log.v1.AddContainerOp
-	(*DeleteImageOp)(nil),           // 61: blixard.log.v1.DeleteImageOp
-	(*SetKernelOp)(nil),             // 62: blixard.log.v1.SetKernelOp
-	(*CollectOp)(nil),               // 63: blixard.log.v1.CollectOp
-	(*PlaceOp)(nil),                 // 64: blixard.log.v1.PlaceOp
-	(*Error)(nil),                   // 65: blixard.log.v1.Error
-	(*Response)(nil),                // 66: blixard.log.v1.Response
-	(*History)(nil),                 // 67: blixard.log.v1.History
-	(*DedupeRecord)(nil),            // 68: blixard.log.v1.DedupeRecord
-	(*DedupeFloor)(nil),             // 69: blixard.log.v1.DedupeFloor
-	(*Event)(nil),                   // 70: blixard.log.v1.Event
-	(*Meta)(nil),                    // 71: blixard.log.v1.Meta
-	(*KnownHistory)(nil),            // 72: blixard.log.v1.KnownHistory
-	(*BackupHeader)(nil),            // 73: blixard.log.v1.BackupHeader
-	(*Snapshot)(nil),                // 74: blixard.log.v1.Snapshot
-	(*Record)(nil),                  // 75: blixard.log.v1.Record
-	(*TakeOver)(nil),                // 76: blixard.log.v1.TakeOver
-	(*SetHostKeyOp)(nil),            // 77: blixard.log.v1.SetHostKeyOp
-	(*HostKey)(nil),                 // 78: blixard.log.v1.HostKey
-	nil,                             // 79: blixard.log.v1.TagChange.LabelsEntry
-	nil,                             // 80: blixard.log.v1.TagChange.AnnotationsEntry
-	(*Credential)(nil),              // 81: blixard.log.v1.Credential
-	(*CreateTokenOp)(nil),           // 82: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),           // 83: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),                 // 84: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),               // 85: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),            // 86: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),          // 87: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),            // 88: blixard.log.v1.SetAddressOp
-	(*PutSecretOp)(nil),             // 89: blixard.log.v1.PutSecretOp
-	(*ResealSecretOp)(nil),          // 90: blixard.log.v1.ResealSecretOp
-	(*DeleteSecretOp)(nil),          // 91: blixard.log.v1.DeleteSecretOp
-	(*Settings)(nil),                // 92: blixard.log.v1.Settings
-	(*Authority)(nil),               // 93: blixard.log.v1.Authority
-	(*VMSpec)(nil),                  // 94: blixard.log.v1.VMSpec
-	(*Pins)(nil),                    // 95: blixard.log.v1.Pins
-	(*VolumeReport)(nil),            // 96: blixard.log.v1.VolumeReport
-	(*Incarnation)(nil),             // 97: blixard.log.v1.Incarnation
-	(*NetworkSpec)(nil),             // 98: blixard.log.v1.NetworkSpec
-	(*PortRange)(nil),               // 99: blixard.log.v1.PortRange
-	(*VolumeSpec)(nil),              // 100: blixard.log.v1.VolumeSpec
-	(Hypervisor)(0),                 // 101: blixard.log.v1.Hypervisor
-	(*SnapshotImage)(nil),           // 102: blixard.log.v1.SnapshotImage
-	(*HostFacts)(nil),               // 103: blixard.log.v1.HostFacts
-	(*VolumeNews)(nil),              // 104: blixard.log.v1.VolumeNews
-	(*Shutdown)(nil),                // 105: blixard.log.v1.Shutdown
-	(*HostNetwork)(nil),             // 106: blixard.log.v1.HostNetwork
-	(Phase)(0),                      // 107: blixard.log.v1.Phase
-	(LeaseClass)(0),                 // 108: blixard.log.v1.LeaseClass
-	(*Runner)(nil),                  // 109: blixard.log.v1.Runner
-	(HealthState)(0),                // 110: blixard.log.v1.HealthState
-	(*BootReport)(nil),              // 111: blixard.log.v1.BootReport
-	(*SnapshotResult)(nil),          // 112: blixard.log.v1.SnapshotResult
-	(*Failure)(nil),                 // 113: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),       // 114: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 115: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 116: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 117: blixard.log.v1.VM
-	(*Node)(nil),                    // 118: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 119: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 120: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 121: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 122: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 123: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 124: blixard.log.v1.Token
-	(*User)(nil),                    // 125: blixard.log.v1.User
-	(*Session)(nil),                 // 126: blixard.log.v1.Session
-	(*Secret)(nil),                  // 127: blixard.log.v1.Secret
-	(*Generation)(nil),              // 128: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 129: google.protobuf.Timestamp
+	(*SetVoteOp)(nil),               // 48: blixard.log.v1.SetVoteOp
+	(*AbsenceOp)(nil),               // 49: blixard.log.v1.AbsenceOp
+	(*ConfirmOldOffOp)(nil),         // 50: blixard.log.v1.ConfirmOldOffOp
+	(*ConfirmOffOp)(nil),            // 51: blixard.log.v1.ConfirmOffOp
+	(*HostBootOp)(nil),              // 52: blixard.log.v1.HostBootOp
+	(*HostReportOp)(nil),            // 53: blixard.log.v1.HostReportOp
+	(*Prepared)(nil),                // 54: blixard.log.v1.Prepared
+	(*Observation)(nil),             // 55: blixard.log.v1.Observation
+	(*MigrationReport)(nil),         // 56: blixard.log.v1.MigrationReport
+	(*SuspectOp)(nil),               // 57: blixard.log.v1.SuspectOp
+	(*CloneOp)(nil),                 // 58: blixard.log.v1.CloneOp
+	(*FenceOp)(nil),                 // 59: blixard.log.v1.FenceOp
+	(*AnnounceOp)(nil),              // 60: blixard.log.v1.AnnounceOp
+	(*TagOp)(nil),                   // 61: blixard.log.v1.TagOp
+	(*AddContainerOp)(nil),          // 62: blixard.log.v1.AddContainerOp
+	(*DeleteImageOp)(nil),           // 63: blixard.log.v1.DeleteImageOp
+	(*SetKernelOp)(nil),             // 64: blixard.log.v1.SetKernelOp
+	(*CollectOp)(nil),               // 65: blixard.log.v1.CollectOp
+	(*PlaceOp)(nil),                 // 66: blixard.log.v1.PlaceOp
+	(*Error)(nil),                   // 67: blixard.log.v1.Error
+	(*Response)(nil),                // 68: blixard.log.v1.Response
+	(*History)(nil),                 // 69: blixard.log.v1.History
+	(*DedupeRecord)(nil),            // 70: blixard.log.v1.DedupeRecord
+	(*DedupeFloor)(nil),             // 71: blixard.log.v1.DedupeFloor
+	(*Event)(nil),                   // 72: blixard.log.v1.Event
+	(*Meta)(nil),                    // 73: blixard.log.v1.Meta
+	(*KnownHistory)(nil),            // 74: blixard.log.v1.KnownHistory
+	(*BackupHeader)(nil),            // 75: blixard.log.v1.BackupHeader
+	(*Snapshot)(nil),                // 76: blixard.log.v1.Snapshot
+	(*Record)(nil),                  // 77: blixard.log.v1.Record
+	(*TakeOver)(nil),                // 78: blixard.log.v1.TakeOver
+	(*SetHostKeyOp)(nil),            // 79: blixard.log.v1.SetHostKeyOp
+	(*HostKey)(nil),                 // 80: blixard.log.v1.HostKey
+	nil,                             // 81: blixard.log.v1.TagChange.LabelsEntry
+	nil,                             // 82: blixard.log.v1.TagChange.AnnotationsEntry
+	(*Credential)(nil),              // 83: blixard.log.v1.Credential
+	(*CreateTokenOp)(nil),           // 84: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),           // 85: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),                 // 86: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),               // 87: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),            // 88: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),          // 89: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),            // 90: blixard.log.v1.SetAddressOp
+	(*PutSecretOp)(nil),             // 91: blixard.log.v1.PutSecretOp
+	(*ResealSecretOp)(nil),          // 92: blixard.log.v1.ResealSecretOp
+	(*DeleteSecretOp)(nil),          // 93: blixard.log.v1.DeleteSecretOp
+	(*Settings)(nil),                // 94: blixard.log.v1.Settings
+	(*Authority)(nil),               // 95: blixard.log.v1.Authority
+	(*VMSpec)(nil),                  // 96: blixard.log.v1.VMSpec
+	(*Pins)(nil),                    // 97: blixard.log.v1.Pins
+	(*VolumeReport)(nil),            // 98: blixard.log.v1.VolumeReport
+	(*Incarnation)(nil),             // 99: blixard.log.v1.Incarnation
+	(*NetworkSpec)(nil),             // 100: blixard.log.v1.NetworkSpec
+	(*PortRange)(nil),               // 101: blixard.log.v1.PortRange
+	(*VolumeSpec)(nil),              // 102: blixard.log.v1.VolumeSpec
+	(Hypervisor)(0),                 // 103: blixard.log.v1.Hypervisor
+	(*SnapshotImage)(nil),           // 104: blixard.log.v1.SnapshotImage
+	(*HostFacts)(nil),               // 105: blixard.log.v1.HostFacts
+	(*VolumeNews)(nil),              // 106: blixard.log.v1.VolumeNews
+	(*Shutdown)(nil),                // 107: blixard.log.v1.Shutdown
+	(*HostNetwork)(nil),             // 108: blixard.log.v1.HostNetwork
+	(Phase)(0),                      // 109: blixard.log.v1.Phase
+	(LeaseClass)(0),                 // 110: blixard.log.v1.LeaseClass
+	(*Runner)(nil),                  // 111: blixard.log.v1.Runner
+	(HealthState)(0),                // 112: blixard.log.v1.HealthState
+	(*BootReport)(nil),              // 113: blixard.log.v1.BootReport
+	(*SnapshotResult)(nil),          // 114: blixard.log.v1.SnapshotResult
+	(*Failure)(nil),                 // 115: blixard.log.v1.Failure
+	(*MigrationProgress)(nil),       // 116: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 117: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 118: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 119: blixard.log.v1.VM
+	(*Node)(nil),                    // 120: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 121: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 122: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 123: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 124: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 125: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 126: blixard.log.v1.Token
+	(*User)(nil),                    // 127: blixard.log.v1.User
+	(*Session)(nil),                 // 128: blixard.log.v1.Session
+	(*Secret)(nil),                  // 129: blixard.log.v1.Secret
+	(*Generation)(nil),              // 130: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 131: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
-	81,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
+	83,  // 1: blixard.log.v1.Command.credential:type_name -> blixard.log.v1.Credential
 	8,   // 2: blixard.log.v1.Command.init:type_name -> blixard.log.v1.InitOp
 	9,   // 3: blixard.log.v1.Command.create_vm:type_name -> blixard.log.v1.CreateVMOp
 	20,  // 4: blixard.log.v1.Command.delete_vm:type_name -> blixard.log.v1.DeleteVMOp
@@ -7603,19 +7763,19 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	43,  // 6: blixard.log.v1.Command.cordon:type_name -> blixard.log.v1.CordonOp
 	46,  // 7: blixard.log.v1.Command.add_node:type_name -> blixard.log.v1.AddNodeOp
 	47,  // 8: blixard.log.v1.Command.remove_node:type_name -> blixard.log.v1.RemoveNodeOp
-	50,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
-	51,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
-	55,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
-	57,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
-	58,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
-	59,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
-	63,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
-	64,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
+	52,  // 9: blixard.log.v1.Command.host_boot:type_name -> blixard.log.v1.HostBootOp
+	53,  // 10: blixard.log.v1.Command.host_report:type_name -> blixard.log.v1.HostReportOp
+	57,  // 11: blixard.log.v1.Command.suspect:type_name -> blixard.log.v1.SuspectOp
+	59,  // 12: blixard.log.v1.Command.fence:type_name -> blixard.log.v1.FenceOp
+	60,  // 13: blixard.log.v1.Command.announce:type_name -> blixard.log.v1.AnnounceOp
+	61,  // 14: blixard.log.v1.Command.tag:type_name -> blixard.log.v1.TagOp
+	65,  // 15: blixard.log.v1.Command.collect:type_name -> blixard.log.v1.CollectOp
+	66,  // 16: blixard.log.v1.Command.place:type_name -> blixard.log.v1.PlaceOp
 	10,  // 17: blixard.log.v1.Command.update_vm:type_name -> blixard.log.v1.UpdateVMOp
 	11,  // 18: blixard.log.v1.Command.rollback_vm:type_name -> blixard.log.v1.RollbackVMOp
 	12,  // 19: blixard.log.v1.Command.build_vm:type_name -> blixard.log.v1.BuildVMOp
 	13,  // 20: blixard.log.v1.Command.set_pins:type_name -> blixard.log.v1.SetPinsOp
-	56,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
+	58,  // 21: blixard.log.v1.Command.clone:type_name -> blixard.log.v1.CloneOp
 	22,  // 22: blixard.log.v1.Command.pause:type_name -> blixard.log.v1.PauseOp
 	7,   // 23: blixard.log.v1.Command.level:type_name -> blixard.log.v1.LevelOp
 	4,   // 24: blixard.log.v1.Command.session_op:type_name -> blixard.log.v1.SessionOp
@@ -7636,8 +7796,8 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	14,  // 39: blixard.log.v1.Command.restore:type_name -> blixard.log.v1.RestoreOp
 	15,  // 40: blixard.log.v1.Command.settle:type_name -> blixard.log.v1.SettleOp
 	18,  // 41: blixard.log.v1.Command.readmit:type_name -> blixard.log.v1.ReadmitOp
-	49,  // 42: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
-	48,  // 43: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
+	51,  // 42: blixard.log.v1.Command.confirm_off:type_name -> blixard.log.v1.ConfirmOffOp
+	50,  // 43: blixard.log.v1.Command.confirm_old_off:type_name -> blixard.log.v1.ConfirmOldOffOp
 	23,  // 44: blixard.log.v1.Command.migrate_vm:type_name -> blixard.log.v1.MigrateVMOp
 	24,  // 45: blixard.log.v1.Command.cancel_migration:type_name -> blixard.log.v1.CancelMigrationOp
 	25,  // 46: blixard.log.v1.Command.switch:type_name -> blixard.log.v1.SwitchOp
@@ -7647,94 +7807,96 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	33,  // 50: blixard.log.v1.Command.set_copies:type_name -> blixard.log.v1.SetCopiesOp
 	34,  // 51: blixard.log.v1.Command.recover_volume:type_name -> blixard.log.v1.RecoverVolumeOp
 	35,  // 52: blixard.log.v1.Command.repair_copies:type_name -> blixard.log.v1.RepairCopiesOp
-	82,  // 53: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
-	83,  // 54: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
-	84,  // 55: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
-	85,  // 56: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
-	86,  // 57: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
-	87,  // 58: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
-	88,  // 59: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
-	16,  // 60: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
-	77,  // 61: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
-	89,  // 62: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
-	90,  // 63: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
-	91,  // 64: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
-	6,   // 65: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
-	60,  // 66: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
-	61,  // 67: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
-	62,  // 68: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
-	79,  // 69: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
-	80,  // 70: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
-	0,   // 71: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
-	92,  // 72: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
-	46,  // 73: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	93,  // 74: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
-	94,  // 75: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	76,  // 76: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
-	94,  // 77: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
-	95,  // 78: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
-	46,  // 79: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
-	17,  // 80: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
-	96,  // 81: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
-	97,  // 82: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
-	46,  // 83: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
-	92,  // 84: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
-	98,  // 85: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
-	99,  // 86: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
-	100, // 87: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
-	94,  // 88: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
-	94,  // 89: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
-	101, // 90: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	102, // 91: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
-	103, // 92: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
-	53,  // 93: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
-	103, // 94: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
-	52,  // 95: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
-	104, // 96: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
-	105, // 97: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
-	106, // 98: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
-	97,  // 99: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
-	107, // 100: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
-	108, // 101: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
-	109, // 102: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
-	110, // 103: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
-	111, // 104: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
-	112, // 105: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
-	113, // 106: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
-	54,  // 107: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 108: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	114, // 109: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	115, // 110: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	116, // 111: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 112: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	65,  // 113: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	117, // 114: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	118, // 115: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	119, // 116: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	92,  // 117: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	120, // 118: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	121, // 119: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	122, // 120: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	123, // 121: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	124, // 122: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	125, // 123: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	126, // 124: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	116, // 125: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	127, // 126: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	128, // 127: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	66,  // 128: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	92,  // 129: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	95,  // 130: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	72,  // 131: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	129, // 132: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	118, // 133: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	75,  // 134: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	78,  // 135: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	136, // [136:136] is the sub-list for method output_type
-	136, // [136:136] is the sub-list for method input_type
-	136, // [136:136] is the sub-list for extension type_name
-	136, // [136:136] is the sub-list for extension extendee
-	0,   // [0:136] is the sub-list for field type_name
+	84,  // 53: blixard.log.v1.Command.create_token:type_name -> blixard.log.v1.CreateTokenOp
+	85,  // 54: blixard.log.v1.Command.delete_token:type_name -> blixard.log.v1.DeleteTokenOp
+	86,  // 55: blixard.log.v1.Command.login:type_name -> blixard.log.v1.LoginOp
+	87,  // 56: blixard.log.v1.Command.set_role:type_name -> blixard.log.v1.SetRoleOp
+	88,  // 57: blixard.log.v1.Command.delete_user:type_name -> blixard.log.v1.DeleteUserOp
+	89,  // 58: blixard.log.v1.Command.set_authority:type_name -> blixard.log.v1.SetAuthorityOp
+	90,  // 59: blixard.log.v1.Command.set_address:type_name -> blixard.log.v1.SetAddressOp
+	48,  // 60: blixard.log.v1.Command.set_vote:type_name -> blixard.log.v1.SetVoteOp
+	49,  // 61: blixard.log.v1.Command.absence:type_name -> blixard.log.v1.AbsenceOp
+	16,  // 62: blixard.log.v1.Command.found:type_name -> blixard.log.v1.FoundOp
+	79,  // 63: blixard.log.v1.Command.set_host_key:type_name -> blixard.log.v1.SetHostKeyOp
+	91,  // 64: blixard.log.v1.Command.put_secret:type_name -> blixard.log.v1.PutSecretOp
+	92,  // 65: blixard.log.v1.Command.reseal_secret:type_name -> blixard.log.v1.ResealSecretOp
+	93,  // 66: blixard.log.v1.Command.delete_secret:type_name -> blixard.log.v1.DeleteSecretOp
+	6,   // 67: blixard.log.v1.Command.tag_only:type_name -> blixard.log.v1.TagOnlyOp
+	62,  // 68: blixard.log.v1.Command.add_container:type_name -> blixard.log.v1.AddContainerOp
+	63,  // 69: blixard.log.v1.Command.delete_image:type_name -> blixard.log.v1.DeleteImageOp
+	64,  // 70: blixard.log.v1.Command.set_kernel:type_name -> blixard.log.v1.SetKernelOp
+	81,  // 71: blixard.log.v1.TagChange.labels:type_name -> blixard.log.v1.TagChange.LabelsEntry
+	82,  // 72: blixard.log.v1.TagChange.annotations:type_name -> blixard.log.v1.TagChange.AnnotationsEntry
+	0,   // 73: blixard.log.v1.TagOnlyOp.kind:type_name -> blixard.log.v1.Kind
+	94,  // 74: blixard.log.v1.InitOp.settings:type_name -> blixard.log.v1.Settings
+	46,  // 75: blixard.log.v1.InitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	95,  // 76: blixard.log.v1.InitOp.authority:type_name -> blixard.log.v1.Authority
+	96,  // 77: blixard.log.v1.CreateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	78,  // 78: blixard.log.v1.CreateVMOp.take_over:type_name -> blixard.log.v1.TakeOver
+	96,  // 79: blixard.log.v1.UpdateVMOp.spec:type_name -> blixard.log.v1.VMSpec
+	97,  // 80: blixard.log.v1.SetPinsOp.pins:type_name -> blixard.log.v1.Pins
+	46,  // 81: blixard.log.v1.RestoreOp.node:type_name -> blixard.log.v1.AddNodeOp
+	17,  // 82: blixard.log.v1.FoundOp.found:type_name -> blixard.log.v1.FoundVM
+	98,  // 83: blixard.log.v1.FoundOp.volumes:type_name -> blixard.log.v1.VolumeReport
+	99,  // 84: blixard.log.v1.FoundVM.incarnation:type_name -> blixard.log.v1.Incarnation
+	46,  // 85: blixard.log.v1.ReadmitOp.node:type_name -> blixard.log.v1.AddNodeOp
+	94,  // 86: blixard.log.v1.SetSettingsOp.settings:type_name -> blixard.log.v1.Settings
+	100, // 87: blixard.log.v1.CreateNetworkOp.spec:type_name -> blixard.log.v1.NetworkSpec
+	101, // 88: blixard.log.v1.AllowHostPortsOp.ports:type_name -> blixard.log.v1.PortRange
+	102, // 89: blixard.log.v1.CreateVolumeOp.spec:type_name -> blixard.log.v1.VolumeSpec
+	96,  // 90: blixard.log.v1.CreateVolumeOp.beside:type_name -> blixard.log.v1.VMSpec
+	96,  // 91: blixard.log.v1.AddSnapshotOp.spec:type_name -> blixard.log.v1.VMSpec
+	103, // 92: blixard.log.v1.AddSnapshotOp.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	104, // 93: blixard.log.v1.SnapshotAddedOp.image:type_name -> blixard.log.v1.SnapshotImage
+	105, // 94: blixard.log.v1.HostBootOp.facts:type_name -> blixard.log.v1.HostFacts
+	55,  // 95: blixard.log.v1.HostReportOp.observations:type_name -> blixard.log.v1.Observation
+	105, // 96: blixard.log.v1.HostReportOp.facts:type_name -> blixard.log.v1.HostFacts
+	54,  // 97: blixard.log.v1.HostReportOp.prepared:type_name -> blixard.log.v1.Prepared
+	106, // 98: blixard.log.v1.HostReportOp.volumes:type_name -> blixard.log.v1.VolumeNews
+	107, // 99: blixard.log.v1.HostReportOp.shutdown:type_name -> blixard.log.v1.Shutdown
+	108, // 100: blixard.log.v1.HostReportOp.network:type_name -> blixard.log.v1.HostNetwork
+	99,  // 101: blixard.log.v1.Observation.incarnation:type_name -> blixard.log.v1.Incarnation
+	109, // 102: blixard.log.v1.Observation.phase:type_name -> blixard.log.v1.Phase
+	110, // 103: blixard.log.v1.Observation.lease:type_name -> blixard.log.v1.LeaseClass
+	111, // 104: blixard.log.v1.Observation.runner:type_name -> blixard.log.v1.Runner
+	112, // 105: blixard.log.v1.Observation.health:type_name -> blixard.log.v1.HealthState
+	113, // 106: blixard.log.v1.Observation.boot:type_name -> blixard.log.v1.BootReport
+	114, // 107: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
+	115, // 108: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
+	56,  // 109: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
+	1,   // 110: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	116, // 111: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	117, // 112: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	118, // 113: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 114: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	67,  // 115: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	119, // 116: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	120, // 117: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	121, // 118: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	94,  // 119: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	122, // 120: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	123, // 121: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	124, // 122: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	125, // 123: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	126, // 124: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	127, // 125: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	128, // 126: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	118, // 127: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	129, // 128: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	130, // 129: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	68,  // 130: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	94,  // 131: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	97,  // 132: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	74,  // 133: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	131, // 134: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	120, // 135: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	77,  // 136: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	80,  // 137: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	138, // [138:138] is the sub-list for method output_type
+	138, // [138:138] is the sub-list for method input_type
+	138, // [138:138] is the sub-list for extension type_name
+	138, // [138:138] is the sub-list for extension extendee
+	0,   // [0:138] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }
@@ -7811,6 +7973,8 @@ func file_blixard_log_v1_log_proto_init() {
 		(*Command_DeleteUser)(nil),
 		(*Command_SetAuthority)(nil),
 		(*Command_SetAddress)(nil),
+		(*Command_SetVote)(nil),
+		(*Command_Absence)(nil),
 		(*Command_Found)(nil),
 		(*Command_SetHostKey)(nil),
 		(*Command_PutSecret)(nil),
@@ -7824,7 +7988,7 @@ func file_blixard_log_v1_log_proto_init() {
 	file_blixard_log_v1_log_proto_msgTypes[9].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[17].OneofWrappers = []any{}
 	file_blixard_log_v1_log_proto_msgTypes[18].OneofWrappers = []any{}
-	file_blixard_log_v1_log_proto_msgTypes[63].OneofWrappers = []any{
+	file_blixard_log_v1_log_proto_msgTypes[65].OneofWrappers = []any{
 		(*Response_Vm)(nil),
 		(*Response_Node)(nil),
 		(*Response_Artifact)(nil),
@@ -7845,7 +8009,7 @@ func file_blixard_log_v1_log_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_log_proto_rawDesc), len(file_blixard_log_v1_log_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   78,
+			NumMessages:   80,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-16924) + uint(16924-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17184) + uint(17184-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -160,6 +160,10 @@ func (x *Command) sizeWire() (n int) {
 		n += 2 + protowire.SizeBytes(o.SetAuthority.sizeWire())
 	case *Command_SetAddress:
 		n += 2 + protowire.SizeBytes(o.SetAddress.sizeWire())
+	case *Command_SetVote:
+		n += 2 + protowire.SizeBytes(o.SetVote.sizeWire())
+	case *Command_Absence:
+		n += 2 + protowire.SizeBytes(o.Absence.sizeWire())
 	case *Command_Found:
 		n += 2 + protowire.SizeBytes(o.Found.sizeWire())
 	case *Command_SetHostKey:
@@ -595,6 +599,20 @@ func (x *Command) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 3258)
+	case *Command_SetVote:
+		{
+			end := i
+			i = o.SetVote.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3522)
+	case *Command_Absence:
+		{
+			end := i
+			i = o.Absence.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3530)
 	case *Command_Found:
 		{
 			end := i
@@ -2496,6 +2514,66 @@ func (x *RemoveNodeOp) writeWire(b []byte, i int) int {
 	return i
 }
 
+func (x *SetVoteOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.Vote {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *SetVoteOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Vote {
+		i = putBool(b, i, x.Vote)
+		i = putVarint(b, i, 16)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *AbsenceOp) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if x.Absent {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *AbsenceOp) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Absent {
+		i = putBool(b, i, x.Absent)
+		i = putVarint(b, i, 16)
+	}
+	if x.NodeId != 0 {
+		i = putVarint(b, i, uint64(x.NodeId))
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
 func (x *ConfirmOldOffOp) sizeWire() (n int) {
 	if x == nil {
 		return 0
@@ -3890,6 +3968,9 @@ func (x *Meta) sizeWire() (n int) {
 	for _, v := range x.Known {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.OpenVotes != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.OpenVotes))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3899,6 +3980,10 @@ func (x *Meta) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.OpenVotes != 0 {
+		i = putVarint(b, i, uint64(x.OpenVotes))
+		i = putVarint(b, i, 3520)
+	}
 	for k := len(x.Known) - 1; k >= 0; k-- {
 		{
 			end := i

@@ -312,8 +312,10 @@ type HostFacts struct {
 	DiskShortage *DiskShortage `protobuf:"bytes,220,opt,name=disk_shortage,json=diskShortage,proto3" json:"disk_shortage,omitempty"`
 	// Hypervisors that are installed, but have failed their test. The host tests them again.
 	UnusableHypervisors []*UnusableHypervisor `protobuf:"bytes,10,rep,name=unusable_hypervisors,json=unusableHypervisors,proto3" json:"unusable_hypervisors,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The daemon was started without the role server, so the host can't be promoted.
+	HostOnly      bool `protobuf:"varint,440,opt,name=host_only,json=hostOnly,proto3" json:"host_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostFacts) Reset() {
@@ -484,6 +486,13 @@ func (x *HostFacts) GetUnusableHypervisors() []*UnusableHypervisor {
 		return x.UnusableHypervisors
 	}
 	return nil
+}
+
+func (x *HostFacts) GetHostOnly() bool {
+	if x != nil {
+		return x.HostOnly
+	}
+	return false
 }
 
 // UnusableHypervisor is a hypervisor that a host can't use now.
@@ -1145,7 +1154,7 @@ type Node struct {
 	Key string `protobuf:"bytes,400,opt,name=key,proto3" json:"key,omitempty"`
 	// The index of the entry that made the node a server.
 	ServerSince uint64 `protobuf:"varint,401,opt,name=server_since,json=serverSince,proto3" json:"server_since,omitempty"`
-	// The server does not become the second of two voters.
+	// The server gets a vote only if one is open (Meta.open_votes), and does not become the second of two voters.
 	Standby bool `protobuf:"varint,402,opt,name=standby,proto3" json:"standby,omitempty"`
 	// The random number of the server's last recorded start. A disk without it is an outdated copy.
 	Start uint64 `protobuf:"varint,410,opt,name=start,proto3" json:"start,omitempty"`
@@ -1153,8 +1162,12 @@ type Node struct {
 	PeerRevision uint64 `protobuf:"varint,80,opt,name=peer_revision,json=peerRevision,proto3" json:"peer_revision,omitempty"`
 	// For a server that is not a host: as HostNetwork.addresses, at its last recorded start.
 	MachineAddresses []string `protobuf:"bytes,81,rep,name=machine_addresses,json=machineAddresses,proto3" json:"machine_addresses,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// A user has taken the server's vote. Only a user returns it.
+	Demoted bool `protobuf:"varint,440,opt,name=demoted,proto3" json:"demoted,omitempty"`
+	// Set while a voter or learner does not respond to the leader.
+	Absence       *Absence `protobuf:"bytes,441,opt,name=absence,proto3" json:"absence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -1320,6 +1333,75 @@ func (x *Node) GetMachineAddresses() []string {
 	return nil
 }
 
+func (x *Node) GetDemoted() bool {
+	if x != nil {
+		return x.Demoted
+	}
+	return false
+}
+
+func (x *Node) GetAbsence() *Absence {
+	if x != nil {
+		return x.Absence
+	}
+	return nil
+}
+
+// Absence is the time since which a server does not respond.
+type Absence struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Command.logged_time of the entry that recorded the absence.
+	LoggedTime uint64 `protobuf:"varint,1,opt,name=logged_time,json=loggedTime,proto3" json:"logged_time,omitempty"`
+	// The approximate time of the last contact, for display only.
+	Time          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Absence) Reset() {
+	*x = Absence{}
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Absence) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Absence) ProtoMessage() {}
+
+func (x *Absence) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Absence.ProtoReflect.Descriptor instead.
+func (*Absence) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Absence) GetLoggedTime() uint64 {
+	if x != nil {
+		return x.LoggedTime
+	}
+	return 0
+}
+
+func (x *Absence) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
 // Drain is the order to empty a node. The order holds until RestoreNodeOp, so a VM that cannot move
 // now moves later.
 type Drain struct {
@@ -1342,7 +1424,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1436,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1449,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Drain) GetParallel() uint32 {
@@ -1429,7 +1511,7 @@ type DrainMove struct {
 
 func (x *DrainMove) Reset() {
 	*x = DrainMove{}
-	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1441,7 +1523,7 @@ func (x *DrainMove) String() string {
 func (*DrainMove) ProtoMessage() {}
 
 func (x *DrainMove) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_node_proto_msgTypes[11]
+	mi := &file_blixard_log_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1454,7 +1536,7 @@ func (x *DrainMove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainMove.ProtoReflect.Descriptor instead.
 func (*DrainMove) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DrainMove) GetVm() string {
@@ -1501,7 +1583,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x05vcpus\x18\x01 \x01(\rR\x05vcpus\x12\x1d\n" +
 	"\n" +
 	"memory_mib\x18\x02 \x01(\x04R\tmemoryMib\x12\x19\n" +
-	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\x8f\a\n" +
+	"\bdisk_mib\x18\x03 \x01(\x04R\adiskMib\"\xad\a\n" +
 	"\tHostFacts\x125\n" +
 	"\bcapacity\x18\x01 \x01(\v2\x19.blixard.log.v1.ResourcesR\bcapacity\x12@\n" +
 	"\vhypervisors\x18\x02 \x03(\v2\x1e.blixard.log.v1.HypervisorFactR\vhypervisors\x12=\n" +
@@ -1529,7 +1611,8 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"port_space\x18\xb7\x01 \x01(\tR\tportSpace\x12B\n" +
 	"\rdisk_shortage\x18\xdc\x01 \x01(\v2\x1c.blixard.log.v1.DiskShortageR\fdiskShortage\x12U\n" +
 	"\x14unusable_hypervisors\x18\n" +
-	" \x03(\v2\".blixard.log.v1.UnusableHypervisorR\x13unusableHypervisors\x1a9\n" +
+	" \x03(\v2\".blixard.log.v1.UnusableHypervisorR\x13unusableHypervisors\x12\x1c\n" +
+	"\thost_only\x18\xb8\x03 \x01(\bR\bhostOnly\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"b\n" +
@@ -1592,7 +1675,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x10\v\"<\n" +
 	"\bShutdown\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\x84\x05\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xd3\x05\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1614,7 +1697,13 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\astandby\x18\x92\x03 \x01(\bR\astandby\x12\x15\n" +
 	"\x05start\x18\x9a\x03 \x01(\x04R\x05start\x12#\n" +
 	"\rpeer_revision\x18P \x01(\x04R\fpeerRevision\x12+\n" +
-	"\x11machine_addresses\x18Q \x03(\tR\x10machineAddresses\"\xbd\x01\n" +
+	"\x11machine_addresses\x18Q \x03(\tR\x10machineAddresses\x12\x19\n" +
+	"\ademoted\x18\xb8\x03 \x01(\bR\ademoted\x122\n" +
+	"\aabsence\x18\xb9\x03 \x01(\v2\x17.blixard.log.v1.AbsenceR\aabsence\"Z\n" +
+	"\aAbsence\x12\x1f\n" +
+	"\vlogged_time\x18\x01 \x01(\x04R\n" +
+	"loggedTime\x12.\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xbd\x01\n" +
 	"\x05Drain\x12\x1a\n" +
 	"\bparallel\x18\x01 \x01(\rR\bparallel\x12\x1d\n" +
 	"\n" +
@@ -1665,7 +1754,7 @@ func file_blixard_log_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_blixard_log_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_blixard_log_v1_node_proto_goTypes = []any{
 	(EpochState)(0),               // 0: blixard.log.v1.EpochState
 	(ServerState)(0),              // 1: blixard.log.v1.ServerState
@@ -1680,48 +1769,51 @@ var file_blixard_log_v1_node_proto_goTypes = []any{
 	(*HostState)(nil),             // 10: blixard.log.v1.HostState
 	(*Shutdown)(nil),              // 11: blixard.log.v1.Shutdown
 	(*Node)(nil),                  // 12: blixard.log.v1.Node
-	(*Drain)(nil),                 // 13: blixard.log.v1.Drain
-	(*DrainMove)(nil),             // 14: blixard.log.v1.DrainMove
-	nil,                           // 15: blixard.log.v1.HostFacts.LabelsEntry
-	(*Device)(nil),                // 16: blixard.log.v1.Device
-	(Hypervisor)(0),               // 17: blixard.log.v1.Hypervisor
-	(Capability)(0),               // 18: blixard.log.v1.Capability
-	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
-	(*VolumeReport)(nil),          // 20: blixard.log.v1.VolumeReport
-	(*HostNetwork)(nil),           // 21: blixard.log.v1.HostNetwork
-	(*Tags)(nil),                  // 22: blixard.log.v1.Tags
+	(*Absence)(nil),               // 13: blixard.log.v1.Absence
+	(*Drain)(nil),                 // 14: blixard.log.v1.Drain
+	(*DrainMove)(nil),             // 15: blixard.log.v1.DrainMove
+	nil,                           // 16: blixard.log.v1.HostFacts.LabelsEntry
+	(*Device)(nil),                // 17: blixard.log.v1.Device
+	(Hypervisor)(0),               // 18: blixard.log.v1.Hypervisor
+	(Capability)(0),               // 19: blixard.log.v1.Capability
+	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
+	(*VolumeReport)(nil),          // 21: blixard.log.v1.VolumeReport
+	(*HostNetwork)(nil),           // 22: blixard.log.v1.HostNetwork
+	(*Tags)(nil),                  // 23: blixard.log.v1.Tags
 }
 var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	3,  // 0: blixard.log.v1.HostFacts.capacity:type_name -> blixard.log.v1.Resources
 	9,  // 1: blixard.log.v1.HostFacts.hypervisors:type_name -> blixard.log.v1.HypervisorFact
-	15, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
+	16, // 2: blixard.log.v1.HostFacts.labels:type_name -> blixard.log.v1.HostFacts.LabelsEntry
 	8,  // 3: blixard.log.v1.HostFacts.kvm:type_name -> blixard.log.v1.KVM
-	16, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
+	17, // 4: blixard.log.v1.HostFacts.devices:type_name -> blixard.log.v1.Device
 	7,  // 5: blixard.log.v1.HostFacts.isolation:type_name -> blixard.log.v1.Isolation
 	6,  // 6: blixard.log.v1.HostFacts.disk_shortage:type_name -> blixard.log.v1.DiskShortage
 	5,  // 7: blixard.log.v1.HostFacts.unusable_hypervisors:type_name -> blixard.log.v1.UnusableHypervisor
-	17, // 8: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	17, // 9: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	18, // 10: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
+	18, // 8: blixard.log.v1.UnusableHypervisor.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	18, // 9: blixard.log.v1.HypervisorFact.hypervisor:type_name -> blixard.log.v1.Hypervisor
+	19, // 10: blixard.log.v1.HypervisorFact.capabilities:type_name -> blixard.log.v1.Capability
 	0,  // 11: blixard.log.v1.HostState.epoch_state:type_name -> blixard.log.v1.EpochState
 	4,  // 12: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
 	3,  // 13: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
-	19, // 14: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
-	20, // 15: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
+	20, // 14: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
+	21, // 15: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
 	11, // 16: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
-	21, // 17: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
+	22, // 17: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
 	1,  // 18: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
 	10, // 19: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
-	19, // 20: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	13, // 21: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
-	22, // 22: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
-	19, // 23: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
-	2,  // 24: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	20, // 20: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	14, // 21: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
+	23, // 22: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
+	13, // 23: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
+	20, // 24: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
+	20, // 25: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
+	2,  // 26: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_node_proto_init() }
@@ -1738,7 +1830,7 @@ func file_blixard_log_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_node_proto_rawDesc), len(file_blixard_log_v1_node_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

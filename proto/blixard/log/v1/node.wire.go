@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4348) + uint(4348-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4549) + uint(4549-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -111,6 +111,9 @@ func (x *HostFacts) sizeWire() (n int) {
 	if x.DiskShortage != nil {
 		n += 2 + protowire.SizeBytes(x.DiskShortage.sizeWire())
 	}
+	if x.HostOnly {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -120,6 +123,10 @@ func (x *HostFacts) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.HostOnly {
+		i = putBool(b, i, x.HostOnly)
+		i = putVarint(b, i, 3520)
+	}
 	if x.DiskShortage != nil {
 		{
 			end := i
@@ -738,6 +745,12 @@ func (x *Node) sizeWire() (n int) {
 	if x.Start != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.Start))
 	}
+	if x.Demoted {
+		n += 2 + 1
+	}
+	if x.Absence != nil {
+		n += 2 + protowire.SizeBytes(x.Absence.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -747,6 +760,18 @@ func (x *Node) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Absence != nil {
+		{
+			end := i
+			i = x.Absence.writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3530)
+	}
+	if x.Demoted {
+		i = putBool(b, i, x.Demoted)
+		i = putVarint(b, i, 3520)
+	}
 	if x.Start != 0 {
 		i = putVarint(b, i, uint64(x.Start))
 		i = putVarint(b, i, 3280)
@@ -837,6 +862,40 @@ func (x *Node) writeWire(b []byte, i int) int {
 	}
 	if x.Id != 0 {
 		i = putVarint(b, i, uint64(x.Id))
+		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *Absence) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if x.LoggedTime != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.LoggedTime))
+	}
+	if x.Time != nil {
+		n += 1 + protowire.SizeBytes(sizeTimestamp(x.Time))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Absence) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.Time != nil {
+		{
+			end := i
+			i = writeTimestamp(b, i, x.Time)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 18)
+	}
+	if x.LoggedTime != 0 {
+		i = putVarint(b, i, uint64(x.LoggedTime))
 		i = putVarint(b, i, 8)
 	}
 	return i

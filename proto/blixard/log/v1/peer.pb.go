@@ -945,7 +945,9 @@ type Grant struct {
 	// With granted: HostState.shutdown at servers_revision.
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`
 	// With granted, or in a push: the changes of the NetworkTable that the host lacks; unset: none.
-	Network       *NetworkPage `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
+	Network *NetworkPage `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
+	// The state has this host as a server, and its daemon has not started as one yet.
+	Promoted      bool `protobuf:"varint,440,opt,name=promoted,proto3" json:"promoted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1167,6 +1169,13 @@ func (x *Grant) GetNetwork() *NetworkPage {
 		return x.Network
 	}
 	return nil
+}
+
+func (x *Grant) GetPromoted() bool {
+	if x != nil {
+		return x.Promoted
+	}
+	return false
 }
 
 // Preparation is a runner that a host holds ready for a VM that it does not run.
@@ -1971,7 +1980,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\x8c\b\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xa9\b\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2001,7 +2010,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x05known\x18\x8e\x01 \x03(\v2\x1c.blixard.log.v1.KnownHistoryR\x05known\x127\n" +
 	"\tdisposals\x18\xc8\x01 \x03(\v2\x18.blixard.log.v1.DisposalR\tdisposals\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
-	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.NetworkPageR\anetwork\"m\n" +
+	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.NetworkPageR\anetwork\x12\x1b\n" +
+	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\"m\n" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5923) + uint(5923-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5952) + uint(5952-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -675,6 +675,9 @@ func (x *Grant) sizeWire() (n int) {
 	if x.Shutdown != nil {
 		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
 	}
+	if x.Promoted {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -684,6 +687,10 @@ func (x *Grant) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Promoted {
+		i = putBool(b, i, x.Promoted)
+		i = putVarint(b, i, 3520)
+	}
 	if x.Shutdown != nil {
 		{
 			end := i

@@ -54,6 +54,10 @@ const (
 	// NodeServiceConfirmNodeOffProcedure is the fully-qualified name of the NodeService's
 	// ConfirmNodeOff RPC.
 	NodeServiceConfirmNodeOffProcedure = "/blixard.v1.NodeService/ConfirmNodeOff"
+	// NodeServicePromoteNodeProcedure is the fully-qualified name of the NodeService's PromoteNode RPC.
+	NodeServicePromoteNodeProcedure = "/blixard.v1.NodeService/PromoteNode"
+	// NodeServiceDemoteNodeProcedure is the fully-qualified name of the NodeService's DemoteNode RPC.
+	NodeServiceDemoteNodeProcedure = "/blixard.v1.NodeService/DemoteNode"
 )
 
 // NodeServiceClient is a client for the blixard.v1.NodeService service.
@@ -77,6 +81,12 @@ type NodeServiceClient interface {
 	// The VMs of the host start elsewhere without waiting for the end of their leases. If the
 	// machine was not off, they run twice. FAILED_PRECONDITION: the host responds.
 	ConfirmNodeOff(context.Context, *v1.ConfirmNodeOffRequest) (*v1.Node, error)
+	// PromoteNode gives a node a vote, as soon as it has the state of the cluster. A host becomes a
+	// server for that, and receives all keys of the cluster. FAILED_PRECONDITION: the node does not respond.
+	PromoteNode(context.Context, *v1.PromoteNodeRequest) (*v1.Node, error)
+	// DemoteNode takes the vote of a server, which remains a server. FAILED_PRECONDITION: the other
+	// voters would have no quorum.
+	DemoteNode(context.Context, *v1.DemoteNodeRequest) (*v1.Node, error)
 }
 
 // NewNodeServiceClient constructs a client for the blixard.v1.NodeService service. By default, it
@@ -147,6 +157,18 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(nodeServiceMethods.ByName("ConfirmNodeOff")),
 			connect.WithClientOptions(opts...),
 		),
+		promoteNode: connect.NewClient[v1.PromoteNodeRequest, v1.Node](
+			httpClient,
+			baseURL+NodeServicePromoteNodeProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("PromoteNode")),
+			connect.WithClientOptions(opts...),
+		),
+		demoteNode: connect.NewClient[v1.DemoteNodeRequest, v1.Node](
+			httpClient,
+			baseURL+NodeServiceDemoteNodeProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("DemoteNode")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -161,6 +183,8 @@ type nodeServiceClient struct {
 	restoreNode    *connect.Client[v1.RestoreNodeRequest, v1.Node]
 	planNodeDrain  *connect.Client[v1.PlanNodeDrainRequest, v1.PlanNodeDrainResponse]
 	confirmNodeOff *connect.Client[v1.ConfirmNodeOffRequest, v1.Node]
+	promoteNode    *connect.Client[v1.PromoteNodeRequest, v1.Node]
+	demoteNode     *connect.Client[v1.DemoteNodeRequest, v1.Node]
 }
 
 // GetNode calls blixard.v1.NodeService.GetNode.
@@ -244,6 +268,24 @@ func (c *nodeServiceClient) ConfirmNodeOff(ctx context.Context, req *v1.ConfirmN
 	return nil, err
 }
 
+// PromoteNode calls blixard.v1.NodeService.PromoteNode.
+func (c *nodeServiceClient) PromoteNode(ctx context.Context, req *v1.PromoteNodeRequest) (*v1.Node, error) {
+	response, err := c.promoteNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// DemoteNode calls blixard.v1.NodeService.DemoteNode.
+func (c *nodeServiceClient) DemoteNode(ctx context.Context, req *v1.DemoteNodeRequest) (*v1.Node, error) {
+	response, err := c.demoteNode.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // NodeServiceHandler is an implementation of the blixard.v1.NodeService service.
 type NodeServiceHandler interface {
 	GetNode(context.Context, *v1.GetNodeRequest) (*v1.Node, error)
@@ -265,6 +307,12 @@ type NodeServiceHandler interface {
 	// The VMs of the host start elsewhere without waiting for the end of their leases. If the
 	// machine was not off, they run twice. FAILED_PRECONDITION: the host responds.
 	ConfirmNodeOff(context.Context, *v1.ConfirmNodeOffRequest) (*v1.Node, error)
+	// PromoteNode gives a node a vote, as soon as it has the state of the cluster. A host becomes a
+	// server for that, and receives all keys of the cluster. FAILED_PRECONDITION: the node does not respond.
+	PromoteNode(context.Context, *v1.PromoteNodeRequest) (*v1.Node, error)
+	// DemoteNode takes the vote of a server, which remains a server. FAILED_PRECONDITION: the other
+	// voters would have no quorum.
+	DemoteNode(context.Context, *v1.DemoteNodeRequest) (*v1.Node, error)
 }
 
 // NewNodeServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -331,6 +379,18 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(nodeServiceMethods.ByName("ConfirmNodeOff")),
 		connect.WithHandlerOptions(opts...),
 	)
+	nodeServicePromoteNodeHandler := connect.NewUnaryHandlerSimple(
+		NodeServicePromoteNodeProcedure,
+		svc.PromoteNode,
+		connect.WithSchema(nodeServiceMethods.ByName("PromoteNode")),
+		connect.WithHandlerOptions(opts...),
+	)
+	nodeServiceDemoteNodeHandler := connect.NewUnaryHandlerSimple(
+		NodeServiceDemoteNodeProcedure,
+		svc.DemoteNode,
+		connect.WithSchema(nodeServiceMethods.ByName("DemoteNode")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/blixard.v1.NodeService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case NodeServiceGetNodeProcedure:
@@ -351,6 +411,10 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 			nodeServicePlanNodeDrainHandler.ServeHTTP(w, r)
 		case NodeServiceConfirmNodeOffProcedure:
 			nodeServiceConfirmNodeOffHandler.ServeHTTP(w, r)
+		case NodeServicePromoteNodeProcedure:
+			nodeServicePromoteNodeHandler.ServeHTTP(w, r)
+		case NodeServiceDemoteNodeProcedure:
+			nodeServiceDemoteNodeHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -394,4 +458,12 @@ func (UnimplementedNodeServiceHandler) PlanNodeDrain(context.Context, *v1.PlanNo
 
 func (UnimplementedNodeServiceHandler) ConfirmNodeOff(context.Context, *v1.ConfirmNodeOffRequest) (*v1.Node, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.ConfirmNodeOff is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) PromoteNode(context.Context, *v1.PromoteNodeRequest) (*v1.Node, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.PromoteNode is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) DemoteNode(context.Context, *v1.DemoteNodeRequest) (*v1.Node, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.DemoteNode is not implemented"))
 }

@@ -30,6 +30,7 @@ NodeRole = Literal[
     "NODE_ROLE_UNSPECIFIED",
     "NODE_ROLE_SERVER",
     "NODE_ROLE_HOST",
+    "NODE_ROLE_STANDBY",
 ]
 
 # AddressPhase is the phase of a floating address.
@@ -470,6 +471,8 @@ class NodeSpec(TypedDict, total=False):
     cordoned: bool
     # Set while the node is drained.
     drain: NodeDrain
+    # The server shall not vote, until PromoteNode.
+    demoted: bool
 
 
 class NodeDrain(TypedDict, total=False):
@@ -519,6 +522,8 @@ class NodeStatus(TypedDict, total=False):
     tunnelPort: int
     # The resources of VMs that the host limits with cgroups, of cpu, memory and pids.
     cgroupControllers: list[str]
+    # Why a server has no vote, or is about to lose it, for people.
+    voteMessage: str
 
 
 class NodeResources(TypedDict, total=False):
@@ -636,6 +641,8 @@ class Settings(TypedDict, total=False):
     copyAbsence: str
     # The limit for bringing one copy up to date, a multiple of 1 MiB.
     catchUpBytesPerSecond: Int64
+    # How long a voter may be absent before a standby server takes its vote (default 10 min).
+    serverAbsence: str
 
 
 class JoinClusterRequest(TypedDict, total=False):
@@ -1961,6 +1968,20 @@ class ConfirmNodeOffRequest(TypedDict, total=False):
     unreachableSince: str
 
 
+class PromoteNodeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
+class DemoteNodeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    uid: str
+    revision: Int64
+
+
 class CreateSecretRequest(TypedDict, total=False):
     requestId: str
     name: str
@@ -3011,6 +3032,16 @@ class Methods:
         The VMs of the host start elsewhere without waiting for the end of their leases. If the
         machine was not off, they run twice. FAILED_PRECONDITION: the host responds."""
         return self.call("NodeService", "ConfirmNodeOff", request, True)
+
+    def promote_node(self, **request: Unpack[PromoteNodeRequest]) -> Node:
+        """PromoteNode gives a node a vote, as soon as it has the state of the cluster. A host becomes a
+        server for that, and receives all keys of the cluster. FAILED_PRECONDITION: the node does not respond."""
+        return self.call("NodeService", "PromoteNode", request, True)
+
+    def demote_node(self, **request: Unpack[DemoteNodeRequest]) -> Node:
+        """DemoteNode takes the vote of a server, which remains a server. FAILED_PRECONDITION: the other
+        voters would have no quorum."""
+        return self.call("NodeService", "DemoteNode", request, True)
 
     def create_secret(self, **request: Unpack[CreateSecretRequest]) -> Secret:
         """CreateSecret stores a value, which VMs then use by its name: see VMSpec.secrets."""

@@ -42,7 +42,11 @@ type VMBackup struct {
 	// disks/NAME.raw.
 	Memory *VMBackupMemory `protobuf:"bytes,12,opt,name=memory,proto3" json:"memory,omitempty"`
 	// Set in the output of the command if the VM was running or paused. The file does not have this field.
-	Moment        *DiskMoment `protobuf:"bytes,13,opt,name=moment,proto3" json:"moment,omitempty"`
+	Moment *DiskMoment `protobuf:"bytes,13,opt,name=moment,proto3" json:"moment,omitempty"`
+	// The names of the files among the images, by their digest.
+	ImageNames map[string]string `protobuf:"bytes,14,rep,name=image_names,json=imageNames,proto3" json:"image_names,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The configuration of the container image, with the name by which the VM has used it.
+	Container     *ContainerConfig `protobuf:"bytes,15,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,6 +161,20 @@ func (x *VMBackup) GetMemory() *VMBackupMemory {
 func (x *VMBackup) GetMoment() *DiskMoment {
 	if x != nil {
 		return x.Moment
+	}
+	return nil
+}
+
+func (x *VMBackup) GetImageNames() map[string]string {
+	if x != nil {
+		return x.ImageNames
+	}
+	return nil
+}
+
+func (x *VMBackup) GetContainer() *ContainerConfig {
+	if x != nil {
+		return x.Container
 	}
 	return nil
 }
@@ -420,7 +438,7 @@ var File_blixard_v1_backup_proto protoreflect.FileDescriptor
 const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x17blixard/v1/backup.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/disk.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x94\x05\n" +
+	"blixard.v1\x1a\x15blixard/v1/disk.proto\x1a\x16blixard/v1/image.proto\x1a\x15blixard/v1/spec.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x06\n" +
 	"\bVMBackup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1d\n" +
@@ -436,11 +454,17 @@ const file_blixard_v1_backup_proto_rawDesc = "" +
 	"\x05disks\x18\n" +
 	" \x03(\v2\x18.blixard.v1.VMBackupDiskR\x05disks\x122\n" +
 	"\x06memory\x18\f \x01(\v2\x1a.blixard.v1.VMBackupMemoryR\x06memory\x12.\n" +
-	"\x06moment\x18\r \x01(\v2\x16.blixard.v1.DiskMomentR\x06moment\x1a9\n" +
+	"\x06moment\x18\r \x01(\v2\x16.blixard.v1.DiskMomentR\x06moment\x12E\n" +
+	"\vimage_names\x18\x0e \x03(\v2$.blixard.v1.VMBackup.ImageNamesEntryR\n" +
+	"imageNames\x129\n" +
+	"\tcontainer\x18\x0f \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
+	"\x0fImageNamesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\v\x10\f\"\xb0\x01\n" +
 	"\x0eVMBackupMemory\x126\n" +
@@ -474,7 +498,7 @@ func file_blixard_v1_backup_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_backup_proto_rawDescData
 }
 
-var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_blixard_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_blixard_v1_backup_proto_goTypes = []any{
 	(*VMBackup)(nil),              // 0: blixard.v1.VMBackup
 	(*VMBackupMemory)(nil),        // 1: blixard.v1.VMBackupMemory
@@ -482,30 +506,34 @@ var file_blixard_v1_backup_proto_goTypes = []any{
 	(*VMBackupPart)(nil),          // 3: blixard.v1.VMBackupPart
 	nil,                           // 4: blixard.v1.VMBackup.LabelsEntry
 	nil,                           // 5: blixard.v1.VMBackup.AnnotationsEntry
-	(*VMSpec)(nil),                // 6: blixard.v1.VMSpec
-	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
-	(*ImageRef)(nil),              // 8: blixard.v1.ImageRef
-	(*DiskMoment)(nil),            // 9: blixard.v1.DiskMoment
-	(Hypervisor)(0),               // 10: blixard.v1.Hypervisor
-	(*DiskData)(nil),              // 11: blixard.v1.DiskData
+	nil,                           // 6: blixard.v1.VMBackup.ImageNamesEntry
+	(*VMSpec)(nil),                // 7: blixard.v1.VMSpec
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*ImageRef)(nil),              // 9: blixard.v1.ImageRef
+	(*DiskMoment)(nil),            // 10: blixard.v1.DiskMoment
+	(*ContainerConfig)(nil),       // 11: blixard.v1.ContainerConfig
+	(Hypervisor)(0),               // 12: blixard.v1.Hypervisor
+	(*DiskData)(nil),              // 13: blixard.v1.DiskData
 }
 var file_blixard_v1_backup_proto_depIdxs = []int32{
 	4,  // 0: blixard.v1.VMBackup.labels:type_name -> blixard.v1.VMBackup.LabelsEntry
 	5,  // 1: blixard.v1.VMBackup.annotations:type_name -> blixard.v1.VMBackup.AnnotationsEntry
-	6,  // 2: blixard.v1.VMBackup.spec:type_name -> blixard.v1.VMSpec
-	7,  // 3: blixard.v1.VMBackup.create_time:type_name -> google.protobuf.Timestamp
-	8,  // 4: blixard.v1.VMBackup.images:type_name -> blixard.v1.ImageRef
+	7,  // 2: blixard.v1.VMBackup.spec:type_name -> blixard.v1.VMSpec
+	8,  // 3: blixard.v1.VMBackup.create_time:type_name -> google.protobuf.Timestamp
+	9,  // 4: blixard.v1.VMBackup.images:type_name -> blixard.v1.ImageRef
 	2,  // 5: blixard.v1.VMBackup.disks:type_name -> blixard.v1.VMBackupDisk
 	1,  // 6: blixard.v1.VMBackup.memory:type_name -> blixard.v1.VMBackupMemory
-	9,  // 7: blixard.v1.VMBackup.moment:type_name -> blixard.v1.DiskMoment
-	10, // 8: blixard.v1.VMBackupMemory.hypervisor:type_name -> blixard.v1.Hypervisor
-	11, // 9: blixard.v1.VMBackupPart.disk:type_name -> blixard.v1.DiskData
-	11, // 10: blixard.v1.VMBackupPart.file:type_name -> blixard.v1.DiskData
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	10, // 7: blixard.v1.VMBackup.moment:type_name -> blixard.v1.DiskMoment
+	6,  // 8: blixard.v1.VMBackup.image_names:type_name -> blixard.v1.VMBackup.ImageNamesEntry
+	11, // 9: blixard.v1.VMBackup.container:type_name -> blixard.v1.ContainerConfig
+	12, // 10: blixard.v1.VMBackupMemory.hypervisor:type_name -> blixard.v1.Hypervisor
+	13, // 11: blixard.v1.VMBackupPart.disk:type_name -> blixard.v1.DiskData
+	13, // 12: blixard.v1.VMBackupPart.file:type_name -> blixard.v1.DiskData
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_backup_proto_init() }
@@ -514,6 +542,7 @@ func file_blixard_v1_backup_proto_init() {
 		return
 	}
 	file_blixard_v1_disk_proto_init()
+	file_blixard_v1_image_proto_init()
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_backup_proto_msgTypes[3].OneofWrappers = []any{
 		(*VMBackupPart_Image)(nil),
@@ -527,7 +556,7 @@ func file_blixard_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_backup_proto_rawDesc), len(file_blixard_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

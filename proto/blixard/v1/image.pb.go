@@ -724,7 +724,9 @@ type UploadImageHeader struct {
 	Digest    string `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"`
 	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// Also name the image.
-	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// Makes the file a container image, unless it is one. References that name another image are ignored.
+	Container     *ContainerConfig `protobuf:"bytes,4,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -778,6 +780,13 @@ func (x *UploadImageHeader) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *UploadImageHeader) GetContainer() *ContainerConfig {
+	if x != nil {
+		return x.Container
+	}
+	return nil
 }
 
 type NameImageRequest struct {
@@ -1593,12 +1602,13 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x12UploadImageRequest\x127\n" +
 	"\x06header\x18\x01 \x01(\v2\x1d.blixard.v1.UploadImageHeaderH\x00R\x06header\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04dataB\x06\n" +
-	"\x04part\"^\n" +
+	"\x04part\"\x99\x01\n" +
 	"\x11UploadImageHeader\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"\x91\x01\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x129\n" +
+	"\tcontainer\x18\x04 \x01(\v2\x1b.blixard.v1.ContainerConfigR\tcontainer\"\x91\x01\n" +
 	"\x10NameImageRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x10\n" +
@@ -1726,39 +1736,40 @@ var file_blixard_v1_image_proto_depIdxs = []int32{
 	25, // 8: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
 	1,  // 9: blixard.v1.ListImagesResponse.images:type_name -> blixard.v1.Image
 	9,  // 10: blixard.v1.UploadImageRequest.header:type_name -> blixard.v1.UploadImageHeader
-	0,  // 11: blixard.v1.PullImageRequest.policy:type_name -> blixard.v1.PullPolicy
-	1,  // 12: blixard.v1.PullImageResponse.image:type_name -> blixard.v1.Image
-	16, // 13: blixard.v1.ImportImageRequest.header:type_name -> blixard.v1.ImportImageHeader
-	28, // 14: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
-	28, // 15: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
-	28, // 16: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
-	26, // 17: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
-	18, // 18: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
-	5,  // 19: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
-	6,  // 20: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
-	8,  // 21: blixard.v1.ImageService.UploadImage:input_type -> blixard.v1.UploadImageRequest
-	10, // 22: blixard.v1.ImageService.NameImage:input_type -> blixard.v1.NameImageRequest
-	11, // 23: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
-	13, // 24: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
-	15, // 25: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
-	17, // 26: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
-	19, // 27: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
-	21, // 28: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
-	1,  // 29: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
-	7,  // 30: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
-	1,  // 31: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
-	1,  // 32: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
-	12, // 33: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
-	14, // 34: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
-	1,  // 35: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.Image
-	1,  // 36: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
-	20, // 37: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
-	18, // 38: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
-	29, // [29:39] is the sub-list for method output_type
-	19, // [19:29] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	3,  // 11: blixard.v1.UploadImageHeader.container:type_name -> blixard.v1.ContainerConfig
+	0,  // 12: blixard.v1.PullImageRequest.policy:type_name -> blixard.v1.PullPolicy
+	1,  // 13: blixard.v1.PullImageResponse.image:type_name -> blixard.v1.Image
+	16, // 14: blixard.v1.ImportImageRequest.header:type_name -> blixard.v1.ImportImageHeader
+	28, // 15: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
+	28, // 16: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
+	28, // 17: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
+	26, // 18: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
+	18, // 19: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
+	5,  // 20: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
+	6,  // 21: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
+	8,  // 22: blixard.v1.ImageService.UploadImage:input_type -> blixard.v1.UploadImageRequest
+	10, // 23: blixard.v1.ImageService.NameImage:input_type -> blixard.v1.NameImageRequest
+	11, // 24: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
+	13, // 25: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
+	15, // 26: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
+	17, // 27: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
+	19, // 28: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
+	21, // 29: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
+	1,  // 30: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
+	7,  // 31: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
+	1,  // 32: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
+	1,  // 33: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
+	12, // 34: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
+	14, // 35: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
+	1,  // 36: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.Image
+	1,  // 37: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
+	20, // 38: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
+	18, // 39: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
+	30, // [30:40] is the sub-list for method output_type
+	20, // [20:30] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_image_proto_init() }

@@ -1073,7 +1073,9 @@ type Program struct {
 	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// Keep the input of the program open, so that one client after another can write to it. A terminal
 	// always stays open.
-	KeepInput     bool `protobuf:"varint,43,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
+	KeepInput bool `protobuf:"varint,43,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
+	// The name of the container image that the program is from. It is only shown.
+	Image         string `protobuf:"bytes,70,opt,name=image,proto3" json:"image,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1169,6 +1171,13 @@ func (x *Program) GetKeepInput() bool {
 		return x.KeepInput
 	}
 	return false
+}
+
+func (x *Program) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
 }
 
 // GuestOptions change what a program finds in its guest. Values have the syntax of Docker's flags.
@@ -3438,7 +3447,7 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\fMountedFiles\x12,\n" +
 	"\x06source\x18\x01 \x01(\v2\x14.blixard.v1.ImageRefR\x06source\x12\x1f\n" +
 	"\vmount_point\x18\x02 \x01(\tR\n" +
-	"mountPoint\"\xeb\x02\n" +
+	"mountPoint\"\x81\x03\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x12.\n" +
 	"\x03env\x18\x02 \x03(\v2\x1c.blixard.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -3452,7 +3461,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"file_paths\x18< \x03(\tR\tfilePaths\x12\x1a\n" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1d\n" +
 	"\n" +
-	"keep_input\x18+ \x01(\bR\tkeepInput\x1a6\n" +
+	"keep_input\x18+ \x01(\bR\tkeepInput\x12\x14\n" +
+	"\x05image\x18F \x01(\tR\x05image\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\xf6\x03\n" +

@@ -1641,7 +1641,9 @@ type CreateVMRequest struct {
 	// The VM gets a host and starts only after StartVM.
 	Stopped bool `protobuf:"varint,41,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// As in StartVMRequest.
-	AwaitClient   bool `protobuf:"varint,42,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	AwaitClient bool `protobuf:"varint,42,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	// With validate_only: accept images that the cluster does not have yet.
+	BeforeUpload  bool `protobuf:"varint,70,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1742,6 +1744,13 @@ func (x *CreateVMRequest) GetStopped() bool {
 func (x *CreateVMRequest) GetAwaitClient() bool {
 	if x != nil {
 		return x.AwaitClient
+	}
+	return false
+}
+
+func (x *CreateVMRequest) GetBeforeUpload() bool {
+	if x != nil {
+		return x.BeforeUpload
 	}
 	return false
 }
@@ -3947,7 +3956,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"sent_bytes\x18\t \x01(\x04R\tsentBytes\x12'\n" +
 	"\x0fremaining_bytes\x18\n" +
 	" \x01(\x04R\x0eremainingBytes\x125\n" +
-	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\xae\x04\n" +
+	"\bdowntime\x18\v \x01(\v2\x19.google.protobuf.DurationR\bdowntime\"\xd3\x04\n" +
 	"\x0fCreateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -3960,7 +3969,8 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\rvalidate_only\x18\a \x01(\bR\fvalidateOnly\x121\n" +
 	"\ttake_over\x18\x14 \x01(\v2\x14.blixard.v1.TakeOverR\btakeOver\x12\x18\n" +
 	"\astopped\x18) \x01(\bR\astopped\x12!\n" +
-	"\fawait_client\x18* \x01(\bR\vawaitClient\x1a9\n" +
+	"\fawait_client\x18* \x01(\bR\vawaitClient\x12#\n" +
+	"\rbefore_upload\x18F \x01(\bR\fbeforeUpload\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

@@ -1233,6 +1233,8 @@ export interface Program {
   /** Keep the input of the program open, so that one client after another can write to it. A terminal
    * always stays open. */
   keepInput?: boolean;
+  /** The name of the container image that the program is from. It is only shown. */
+  image?: string;
 }
 
 /** Process is a program of the host that runs without isolation. */
@@ -2354,6 +2356,8 @@ export interface CreateVMRequest {
   stopped?: boolean;
   /** As in StartVMRequest. */
   awaitClient?: boolean;
+  /** With validate_only: accept images that the cluster does not have yet. */
+  beforeUpload?: boolean;
 }
 
 /** TakeOver names the directory of a VM of microvm.nix's host module. The new VM starts on that

@@ -1821,7 +1821,9 @@ type CreateVMOp struct {
 	// The VM gets a host and starts only after a PowerOp.
 	Stopped bool `protobuf:"varint,410,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// See PowerOrder.
-	AwaitClient   bool `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	AwaitClient bool `protobuf:"varint,411,opt,name=await_client,json=awaitClient,proto3" json:"await_client,omitempty"`
+	// With validate_only: accept artifacts that the cluster does not have yet.
+	BeforeUpload  bool `protobuf:"varint,700,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1901,6 +1903,13 @@ func (x *CreateVMOp) GetStopped() bool {
 func (x *CreateVMOp) GetAwaitClient() bool {
 	if x != nil {
 		return x.AwaitClient
+	}
+	return false
+}
+
+func (x *CreateVMOp) GetBeforeUpload() bool {
+	if x != nil {
+		return x.BeforeUpload
 	}
 	return false
 }
@@ -2311,11 +2320,10 @@ func (x *SettleOp) GetAccounted() bool {
 // FoundOp reports the VMs that a host has after a restore of the cluster. A host reports
 // them before it gets an epoch.
 type FoundOp struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Found  []*FoundVM             `protobuf:"bytes,2,rep,name=found,proto3" json:"found,omitempty"`
-	// The volumes that have a label.
-	Volumes       []*VolumeReport `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Found         []*FoundVM             `protobuf:"bytes,2,rep,name=found,proto3" json:"found,omitempty"`
+	Volumes       []*VolumeReport        `protobuf:"bytes,3,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7162,7 +7170,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bsettings\x18\x03 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\x12-\n" +
 	"\x04node\x18\x04 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\x128\n" +
 	"\tauthority\x18\x90\x03 \x01(\v2\x19.blixard.log.v1.AuthorityR\tauthority\x12!\n" +
-	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\x8a\x02\n" +
+	"\fnetwork_cidr\x18P \x01(\tR\vnetworkCidr\"\xb0\x02\n" +
 	"\n" +
 	"CreateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
@@ -7172,7 +7180,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"namePrefix\x126\n" +
 	"\ttake_over\x18\xac\x02 \x01(\v2\x18.blixard.log.v1.TakeOverR\btakeOver\x12\x19\n" +
 	"\astopped\x18\x9a\x03 \x01(\bR\astopped\x12\"\n" +
-	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\"\xf6\x01\n" +
+	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\x12$\n" +
+	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\"\xf6\x01\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +

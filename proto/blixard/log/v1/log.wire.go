@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17184) + uint(17184-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17222) + uint(17222-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -976,6 +976,9 @@ func (x *CreateVMOp) sizeWire() (n int) {
 	if x.AwaitClient {
 		n += 2 + 1
 	}
+	if x.BeforeUpload {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -985,6 +988,10 @@ func (x *CreateVMOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.BeforeUpload {
+		i = putBool(b, i, x.BeforeUpload)
+		i = putVarint(b, i, 5600)
+	}
 	if x.AwaitClient {
 		i = putBool(b, i, x.AwaitClient)
 		i = putVarint(b, i, 3288)

@@ -956,7 +956,9 @@ type Program struct {
 	// The program gets a terminal.
 	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// The input of the program stays open without a client.
-	KeepInput     bool `protobuf:"varint,412,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
+	KeepInput bool `protobuf:"varint,412,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
+	// ContainerImage.reference when the VM was created. It is only shown.
+	Image         string `protobuf:"bytes,700,opt,name=image,proto3" json:"image,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1052,6 +1054,13 @@ func (x *Program) GetKeepInput() bool {
 		return x.KeepInput
 	}
 	return false
+}
+
+func (x *Program) GetImage() string {
+	if x != nil {
+		return x.Image
+	}
+	return ""
 }
 
 // ContainerImage names a container image of the cluster. The name is resolved when the VM is
@@ -6678,7 +6687,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06initrd\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12*\n" +
 	"\x05disks\x18\x04 \x03(\v2\x14.blixard.log.v1.DiskR\x05disks\x122\n" +
-	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xf5\x02\n" +
+	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\x8c\x03\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
 	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -6692,7 +6701,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"file_paths\x18< \x03(\tR\tfilePaths\x12\x1a\n" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1e\n" +
 	"\n" +
-	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x1a6\n" +
+	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x12\x15\n" +
+	"\x05image\x18\xbc\x05 \x01(\tR\x05image\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\x8d\x04\n" +

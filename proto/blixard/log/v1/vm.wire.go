@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17254) + uint(17254-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17277) + uint(17277-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -138,6 +138,9 @@ func (x *Program) sizeWire() (n int) {
 	if x.Guest != nil {
 		n += 2 + protowire.SizeBytes(x.Guest.sizeWire())
 	}
+	if len(x.Image) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Image))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -147,6 +150,10 @@ func (x *Program) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.Image) > 0 {
+		i = putString(b, i, x.Image)
+		i = putVarint(b, i, 5602)
+	}
 	if x.Guest != nil {
 		{
 			end := i

@@ -1271,6 +1271,8 @@ class Program(TypedDict, total=False):
     # Keep the input of the program open, so that one client after another can write to it. A terminal
     # always stays open.
     keepInput: bool
+    # The name of the container image that the program is from. It is only shown.
+    image: str
 
 
 class Process(TypedDict, total=False):
@@ -2392,6 +2394,8 @@ class CreateVMRequest(TypedDict, total=False):
     stopped: bool
     # As in StartVMRequest.
     awaitClient: bool
+    # With validate_only: accept images that the cluster does not have yet.
+    beforeUpload: bool
 
 
 class TakeOver(TypedDict, total=False):

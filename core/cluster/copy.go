@@ -62,7 +62,7 @@ func copyNode(n *logv1.Node) *logv1.Node {
 			PrepareRevision: h.PrepareRevision, RefusedBoots: slices.Clone(h.RefusedBoots), SilentSince: h.SilentSince,
 			HeardRevision: h.HeardRevision, SnapshotRevision: h.SnapshotRevision, VolumeSequence: h.VolumeSequence,
 			OrphanVolumes: slices.Clone(h.OrphanVolumes), Unsearched: h.Unsearched, WithdrawnRevision: h.WithdrawnRevision, Shutdown: h.Shutdown,
-			Network: h.Network, TunnelAddress: h.TunnelAddress,
+			Network: h.Network, TunnelAddress: h.TunnelAddress, Lapsed: h.Lapsed, SilentEarlier: h.SilentEarlier, WindowStart: h.WindowStart,
 		}
 		if a := h.Allocated; a != nil {
 			c.Host.Allocated = &logv1.Resources{Vcpus: a.Vcpus, MemoryMib: a.MemoryMib, DiskMib: a.DiskMib}

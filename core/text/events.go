@@ -25,6 +25,7 @@ var (
 	HostOff           = define("HostOff",
 		"an operator has confirmed that the machine is off: its VMs start elsewhere without waiting for their leases to expire", "")
 	HostRefused        = define("HostRefused", "boot %[1]s gets no lease: %[2]s", "")
+	HostLapsed         = define("HostLapsed", "the host's lease has expired; no new VMs are placed here until it has a new one", "")
 	HostSuspect        = define("HostSuspect", "the host has missed three renewals; no new VMs are placed here", "")
 	ImageDeleted       = define("ImageDeleted", "image %[1]s", "")
 	KernelSet          = define("KernelSet", "new VMs with container images boot the kernel %[1]s", "")

@@ -30,7 +30,7 @@ var methodRights = invertRights(map[permit.Right][]string{
 	permit.View: {
 		"GetVM", "ListVMs", "WaitVM", "ListVMGenerations", "ExplainVM", "StreamVMLogs", "ListVMStats",
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
-		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain",
+		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListLeftDisks", "GetAddress", "ListAddresses",
 		"EnsureHostKey", // a new key requires more
 	},

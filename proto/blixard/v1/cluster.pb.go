@@ -117,7 +117,10 @@ type ClusterStatus struct {
 	// When the certificate of the called node expires. The node renews it before.
 	CertificateExpireTime *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=certificate_expire_time,json=certificateExpireTime,proto3" json:"certificate_expire_time,omitempty"`
 	// When the certificate of the cluster's CA expires.
-	CaExpireTime  *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=ca_expire_time,json=caExpireTime,proto3" json:"ca_expire_time,omitempty"`
+	CaExpireTime *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=ca_expire_time,json=caExpireTime,proto3" json:"ca_expire_time,omitempty"`
+	// A sentence for people: whether the VMs survive the loss of any one node. Only a server with a
+	// quorum returns it. In a large cluster it may be some minutes old, and then includes its age.
+	Rehearsal     string `protobuf:"bytes,30,opt,name=rehearsal,proto3" json:"rehearsal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -220,6 +223,13 @@ func (x *ClusterStatus) GetCaExpireTime() *timestamppb.Timestamp {
 		return x.CaExpireTime
 	}
 	return nil
+}
+
+func (x *ClusterStatus) GetRehearsal() string {
+	if x != nil {
+		return x.Rehearsal
+	}
+	return ""
 }
 
 // Settings are the constants that all nodes of a cluster agree on.
@@ -504,7 +514,9 @@ func (x *Pins) GetLock() *ImageRef {
 }
 
 type GetClusterRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Also return ClusterStatus.rehearsal.
+	Rehearse      bool `protobuf:"varint,30,opt,name=rehearse,proto3" json:"rehearse,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -537,6 +549,13 @@ func (x *GetClusterRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use GetClusterRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterRequest) Descriptor() ([]byte, []int) {
 	return file_blixard_v1_cluster_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *GetClusterRequest) GetRehearse() bool {
+	if x != nil {
+		return x.Rehearse
+	}
+	return false
 }
 
 type GetRevisionRequest struct {
@@ -1502,7 +1521,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x121\n" +
-	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\x93\x03\n" +
+	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\xb1\x03\n" +
 	"\rClusterStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x16\n" +
@@ -1514,7 +1533,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"state_hash\x18\a \x01(\tR\tstateHash\x12&\n" +
 	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\x12R\n" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
-	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\"\xb4\a\n" +
+	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\x12\x1c\n" +
+	"\trehearsal\x18\x1e \x01(\tR\trehearsal\"\xb4\a\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
 	"\x05lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x128\n" +
@@ -1545,8 +1565,9 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"flakeParts\x12\x18\n" +
 	"\amicrovm\x18\x03 \x01(\tR\amicrovm\x12\x18\n" +
 	"\amodules\x18\x04 \x01(\tR\amodules\x12(\n" +
-	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"\x13\n" +
-	"\x11GetClusterRequest\"\x14\n" +
+	"\x04lock\x18\x05 \x01(\v2\x14.blixard.v1.ImageRefR\x04lock\"/\n" +
+	"\x11GetClusterRequest\x12\x1a\n" +
+	"\brehearse\x18\x1e \x01(\bR\brehearse\"\x14\n" +
 	"\x12GetRevisionRequest\"1\n" +
 	"\x13GetRevisionResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"\x99\x01\n" +

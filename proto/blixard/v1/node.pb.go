@@ -9,6 +9,7 @@ package blixardv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -207,6 +208,74 @@ func (x DrainStep) Number() protoreflect.EnumNumber {
 // Deprecated: Use DrainStep.Descriptor instead.
 func (DrainStep) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
+// LossOutcome is what the loss of nodes means for a VM.
+type LossOutcome int32
+
+const (
+	LossOutcome_LOSS_OUTCOME_UNSPECIFIED LossOutcome = 0
+	// The VM starts on another host.
+	LossOutcome_LOSS_OUTCOME_RESTARTS LossOutcome = 1
+	// The VM starts on another host with new disks, as ON_HOST_LOSS_REPLACE allows.
+	LossOutcome_LOSS_OUTCOME_RESTARTS_EMPTY LossOutcome = 2
+	// The VM does not run until its host returns, or an operator acts.
+	LossOutcome_LOSS_OUTCOME_WAITS LossOutcome = 3
+	// No other host can run the VM.
+	LossOutcome_LOSS_OUTCOME_NO_HOST LossOutcome = 4
+	// The VM is on a remaining host, and ends with its lease because there is no quorum.
+	LossOutcome_LOSS_OUTCOME_ENDS LossOutcome = 5
+	// The VM is stopped or has finished, and stays so.
+	LossOutcome_LOSS_OUTCOME_STOPPED LossOutcome = 6
+)
+
+// Enum value maps for LossOutcome.
+var (
+	LossOutcome_name = map[int32]string{
+		0: "LOSS_OUTCOME_UNSPECIFIED",
+		1: "LOSS_OUTCOME_RESTARTS",
+		2: "LOSS_OUTCOME_RESTARTS_EMPTY",
+		3: "LOSS_OUTCOME_WAITS",
+		4: "LOSS_OUTCOME_NO_HOST",
+		5: "LOSS_OUTCOME_ENDS",
+		6: "LOSS_OUTCOME_STOPPED",
+	}
+	LossOutcome_value = map[string]int32{
+		"LOSS_OUTCOME_UNSPECIFIED":    0,
+		"LOSS_OUTCOME_RESTARTS":       1,
+		"LOSS_OUTCOME_RESTARTS_EMPTY": 2,
+		"LOSS_OUTCOME_WAITS":          3,
+		"LOSS_OUTCOME_NO_HOST":        4,
+		"LOSS_OUTCOME_ENDS":           5,
+		"LOSS_OUTCOME_STOPPED":        6,
+	}
+)
+
+func (x LossOutcome) Enum() *LossOutcome {
+	p := new(LossOutcome)
+	*p = x
+	return p
+}
+
+func (x LossOutcome) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LossOutcome) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_v1_node_proto_enumTypes[3].Descriptor()
+}
+
+func (LossOutcome) Type() protoreflect.EnumType {
+	return &file_blixard_v1_node_proto_enumTypes[3]
+}
+
+func (x LossOutcome) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LossOutcome.Descriptor instead.
+func (LossOutcome) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{3}
 }
 
 // Node is a machine of the cluster.
@@ -744,7 +813,9 @@ type DrainCopy struct {
 	// As VolumeCopy.percent, of the replacement.
 	Percent uint32 `protobuf:"varint,3,opt,name=percent,proto3" json:"percent,omitempty"`
 	// The copy leaves without a further change of the cluster.
-	Moving        bool `protobuf:"varint,4,opt,name=moving,proto3" json:"moving,omitempty"`
+	Moving bool `protobuf:"varint,4,opt,name=moving,proto3" json:"moving,omitempty"`
+	// The name of the node that is drained.
+	Node          string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -805,6 +876,13 @@ func (x *DrainCopy) GetMoving() bool {
 		return x.Moving
 	}
 	return false
+}
+
+func (x *DrainCopy) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
 }
 
 // DrainMove is a VM of a node that is drained.
@@ -1770,8 +1848,10 @@ func (x *PlanNodeDrainRequest) GetStopLocal() bool {
 }
 
 type PlanNodeDrainResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Moves         []*DrainMove           `protobuf:"bytes,1,rep,name=moves,proto3" json:"moves,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Moves []*DrainMove           `protobuf:"bytes,1,rep,name=moves,proto3" json:"moves,omitempty"`
+	// The copies of replicated volumes that the nodes keep.
+	Copies        []*DrainCopy `protobuf:"bytes,2,rep,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1813,6 +1893,438 @@ func (x *PlanNodeDrainResponse) GetMoves() []*DrainMove {
 	return nil
 }
 
+func (x *PlanNodeDrainResponse) GetCopies() []*DrainCopy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
+}
+
+// RehearseLossRequest selects nodes by names and labels, or sets each.
+type RehearseLossRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The names of nodes that are lost together.
+	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	// Labels as KEY=VALUE. The nodes that have one of them are lost too.
+	Labels []string `protobuf:"bytes,2,rep,name=labels,proto3" json:"labels,omitempty"`
+	// Rehearse the loss of each responding node, one at a time.
+	Each bool `protobuf:"varint,3,opt,name=each,proto3" json:"each,omitempty"`
+	// With each: the nodes with the same value of this label are lost together.
+	EachLabel     string `protobuf:"bytes,4,opt,name=each_label,json=eachLabel,proto3" json:"each_label,omitempty"`
+	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RehearseLossRequest) Reset() {
+	*x = RehearseLossRequest{}
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RehearseLossRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RehearseLossRequest) ProtoMessage() {}
+
+func (x *RehearseLossRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RehearseLossRequest.ProtoReflect.Descriptor instead.
+func (*RehearseLossRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *RehearseLossRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *RehearseLossRequest) GetLabels() []string {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *RehearseLossRequest) GetEach() bool {
+	if x != nil {
+		return x.Each
+	}
+	return false
+}
+
+func (x *RehearseLossRequest) GetEachLabel() string {
+	if x != nil {
+		return x.EachLabel
+	}
+	return ""
+}
+
+func (x *RehearseLossRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type RehearseLossResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One loss. With each, a page has as many as the server computes in a second, by name.
+	Losses []*Loss `protobuf:"bytes,1,rep,name=losses,proto3" json:"losses,omitempty"`
+	// The revision of the state that the forecast is based on.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RehearseLossResponse) Reset() {
+	*x = RehearseLossResponse{}
+	mi := &file_blixard_v1_node_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RehearseLossResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RehearseLossResponse) ProtoMessage() {}
+
+func (x *RehearseLossResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RehearseLossResponse.ProtoReflect.Descriptor instead.
+func (*RehearseLossResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *RehearseLossResponse) GetLosses() []*Loss {
+	if x != nil {
+		return x.Losses
+	}
+	return nil
+}
+
+func (x *RehearseLossResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *RehearseLossResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// Loss is the forecast for the loss of some nodes at the same time.
+type Loss struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the node, or the label that has selected the nodes.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The names of the nodes.
+	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The quorum and all floating addresses remain. Each started VM runs again, unless its spec has
+	// ON_HOST_LOSS_WAIT.
+	Survives bool `protobuf:"varint,3,opt,name=survives,proto3" json:"survives,omitempty"`
+	// The VMs of the nodes. Without a quorum, also the VMs that end on other hosts.
+	Vms []*LossVM `protobuf:"bytes,4,rep,name=vms,proto3" json:"vms,omitempty"`
+	// More than half of the voting servers remain.
+	Quorum bool `protobuf:"varint,5,opt,name=quorum,proto3" json:"quorum,omitempty"`
+	// The servers whose loss would then end the quorum.
+	CriticalServers []string `protobuf:"bytes,6,rep,name=critical_servers,json=criticalServers,proto3" json:"critical_servers,omitempty"`
+	// The floating addresses that the nodes hold.
+	Addresses []*LossAddress `protobuf:"bytes,7,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// The volumes that have no current copy on another host. The disks of VMs are not listed.
+	UnavailableVolumes []string `protobuf:"bytes,8,rep,name=unavailable_volumes,json=unavailableVolumes,proto3" json:"unavailable_volumes,omitempty"`
+	// The volumes and disks that continue with fewer copies.
+	DegradedVolumes []string `protobuf:"bytes,9,rep,name=degraded_volumes,json=degradedVolumes,proto3" json:"degraded_volumes,omitempty"`
+	// The other nodes that do not respond now. The forecast assumes that they stay away.
+	AbsentNodes   []string `protobuf:"bytes,10,rep,name=absent_nodes,json=absentNodes,proto3" json:"absent_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Loss) Reset() {
+	*x = Loss{}
+	mi := &file_blixard_v1_node_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Loss) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Loss) ProtoMessage() {}
+
+func (x *Loss) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Loss.ProtoReflect.Descriptor instead.
+func (*Loss) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *Loss) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Loss) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *Loss) GetSurvives() bool {
+	if x != nil {
+		return x.Survives
+	}
+	return false
+}
+
+func (x *Loss) GetVms() []*LossVM {
+	if x != nil {
+		return x.Vms
+	}
+	return nil
+}
+
+func (x *Loss) GetQuorum() bool {
+	if x != nil {
+		return x.Quorum
+	}
+	return false
+}
+
+func (x *Loss) GetCriticalServers() []string {
+	if x != nil {
+		return x.CriticalServers
+	}
+	return nil
+}
+
+func (x *Loss) GetAddresses() []*LossAddress {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
+func (x *Loss) GetUnavailableVolumes() []string {
+	if x != nil {
+		return x.UnavailableVolumes
+	}
+	return nil
+}
+
+func (x *Loss) GetDegradedVolumes() []string {
+	if x != nil {
+		return x.DegradedVolumes
+	}
+	return nil
+}
+
+func (x *Loss) GetAbsentNodes() []string {
+	if x != nil {
+		return x.AbsentNodes
+	}
+	return nil
+}
+
+// LossVM is the forecast for one VM.
+type LossVM struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Vm      string                 `protobuf:"bytes,1,opt,name=vm,proto3" json:"vm,omitempty"`
+	Outcome LossOutcome            `protobuf:"varint,2,opt,name=outcome,proto3,enum=blixard.v1.LossOutcome" json:"outcome,omitempty"`
+	// The name of the VM's present host.
+	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	// The name of the host on which the VM would start; empty: none.
+	Target string `protobuf:"bytes,4,opt,name=target,proto3" json:"target,omitempty"`
+	// The time from the loss until the VM is started or ends. The boot of the guest follows.
+	Delay *durationpb.Duration `protobuf:"bytes,5,opt,name=delay,proto3" json:"delay,omitempty"`
+	// One word for programs: OneCopy, NoCurrentCopy, Policy, NoLease, NoImage, NoQuorum, Restored or
+	// NoHostFits. Empty: nothing keeps the VM from running.
+	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The reason as a clause for people.
+	Message       string `protobuf:"bytes,7,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LossVM) Reset() {
+	*x = LossVM{}
+	mi := &file_blixard_v1_node_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LossVM) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LossVM) ProtoMessage() {}
+
+func (x *LossVM) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LossVM.ProtoReflect.Descriptor instead.
+func (*LossVM) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *LossVM) GetVm() string {
+	if x != nil {
+		return x.Vm
+	}
+	return ""
+}
+
+func (x *LossVM) GetOutcome() LossOutcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return LossOutcome_LOSS_OUTCOME_UNSPECIFIED
+}
+
+func (x *LossVM) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *LossVM) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *LossVM) GetDelay() *durationpb.Duration {
+	if x != nil {
+		return x.Delay
+	}
+	return nil
+}
+
+func (x *LossVM) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *LossVM) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+// LossAddress is the forecast for a floating address.
+type LossAddress struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// The name of its next host; empty: no host would answer at the address.
+	Target        string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LossAddress) Reset() {
+	*x = LossAddress{}
+	mi := &file_blixard_v1_node_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LossAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LossAddress) ProtoMessage() {}
+
+func (x *LossAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_node_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LossAddress.ProtoReflect.Descriptor instead.
+func (*LossAddress) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *LossAddress) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *LossAddress) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
 type ConfirmNodeOffRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -1828,7 +2340,7 @@ type ConfirmNodeOffRequest struct {
 
 func (x *ConfirmNodeOffRequest) Reset() {
 	*x = ConfirmNodeOffRequest{}
-	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	mi := &file_blixard_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +2352,7 @@ func (x *ConfirmNodeOffRequest) String() string {
 func (*ConfirmNodeOffRequest) ProtoMessage() {}
 
 func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_node_proto_msgTypes[21]
+	mi := &file_blixard_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +2365,7 @@ func (x *ConfirmNodeOffRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmNodeOffRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmNodeOffRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_blixard_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ConfirmNodeOffRequest) GetRequestId() string {
@@ -1896,7 +2408,7 @@ var File_blixard_v1_node_proto protoreflect.FileDescriptor
 const file_blixard_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/node.proto\x12\n" +
-	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
+	"blixard.v1\x1a\x15blixard/v1/spec.proto\x1a\x13blixard/v1/vm.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd5\x03\n" +
 	"\x04Node\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x124\n" +
@@ -1952,12 +2464,13 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\tmoved_vms\x18\x02 \x01(\rR\bmovedVms\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\bR\x04done\x12+\n" +
 	"\x05moves\x18\x04 \x03(\v2\x15.blixard.v1.DrainMoveR\x05moves\x12-\n" +
-	"\x06copies\x18\x05 \x03(\v2\x15.blixard.v1.DrainCopyR\x06copies\"m\n" +
+	"\x06copies\x18\x05 \x03(\v2\x15.blixard.v1.DrainCopyR\x06copies\"\x81\x01\n" +
 	"\tDrainCopy\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +
 	"\apercent\x18\x03 \x01(\rR\apercent\x12\x16\n" +
-	"\x06moving\x18\x04 \x01(\bR\x06moving\"\x8c\x01\n" +
+	"\x06moving\x18\x04 \x01(\bR\x06moving\x12\x12\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\"\x8c\x01\n" +
 	"\tDrainMove\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12)\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x15.blixard.v1.DrainStepR\x04step\x12\x12\n" +
@@ -2049,9 +2562,45 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x14PlanNodeDrainRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
 	"\n" +
-	"stop_local\x18\x02 \x01(\bR\tstopLocal\"D\n" +
+	"stop_local\x18\x02 \x01(\bR\tstopLocal\"s\n" +
 	"\x15PlanNodeDrainResponse\x12+\n" +
-	"\x05moves\x18\x01 \x03(\v2\x15.blixard.v1.DrainMoveR\x05moves\"\xc1\x01\n" +
+	"\x05moves\x18\x01 \x03(\v2\x15.blixard.v1.DrainMoveR\x05moves\x12-\n" +
+	"\x06copies\x18\x02 \x03(\v2\x15.blixard.v1.DrainCopyR\x06copies\"\x95\x01\n" +
+	"\x13RehearseLossRequest\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x16\n" +
+	"\x06labels\x18\x02 \x03(\tR\x06labels\x12\x12\n" +
+	"\x04each\x18\x03 \x01(\bR\x04each\x12\x1d\n" +
+	"\n" +
+	"each_label\x18\x04 \x01(\tR\teachLabel\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\x84\x01\n" +
+	"\x14RehearseLossResponse\x12(\n" +
+	"\x06losses\x18\x01 \x03(\v2\x10.blixard.v1.LossR\x06losses\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xeb\x02\n" +
+	"\x04Loss\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x1a\n" +
+	"\bsurvives\x18\x03 \x01(\bR\bsurvives\x12$\n" +
+	"\x03vms\x18\x04 \x03(\v2\x12.blixard.v1.LossVMR\x03vms\x12\x16\n" +
+	"\x06quorum\x18\x05 \x01(\bR\x06quorum\x12)\n" +
+	"\x10critical_servers\x18\x06 \x03(\tR\x0fcriticalServers\x125\n" +
+	"\taddresses\x18\a \x03(\v2\x17.blixard.v1.LossAddressR\taddresses\x12/\n" +
+	"\x13unavailable_volumes\x18\b \x03(\tR\x12unavailableVolumes\x12)\n" +
+	"\x10degraded_volumes\x18\t \x03(\tR\x0fdegradedVolumes\x12!\n" +
+	"\fabsent_nodes\x18\n" +
+	" \x03(\tR\vabsentNodes\"\xda\x01\n" +
+	"\x06LossVM\x12\x0e\n" +
+	"\x02vm\x18\x01 \x01(\tR\x02vm\x121\n" +
+	"\aoutcome\x18\x02 \x01(\x0e2\x17.blixard.v1.LossOutcomeR\aoutcome\x12\x12\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\x16\n" +
+	"\x06target\x18\x04 \x01(\tR\x06target\x12/\n" +
+	"\x05delay\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x16\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x18\n" +
+	"\amessage\x18\a \x01(\tR\amessage\"?\n" +
+	"\vLossAddress\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\"\xc1\x01\n" +
 	"\x15ConfirmNodeOffRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -2078,7 +2627,15 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x10DRAIN_STEP_WAITS\x10\x03\x12\x14\n" +
 	"\x10DRAIN_STEP_STAYS\x10\x04\x12\x17\n" +
 	"\x13DRAIN_STEP_STOPPING\x10\x05\x12\x16\n" +
-	"\x12DRAIN_STEP_STOPPED\x10\x062\xfb\x05\n" +
+	"\x12DRAIN_STEP_STOPPED\x10\x06*\xca\x01\n" +
+	"\vLossOutcome\x12\x1c\n" +
+	"\x18LOSS_OUTCOME_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15LOSS_OUTCOME_RESTARTS\x10\x01\x12\x1f\n" +
+	"\x1bLOSS_OUTCOME_RESTARTS_EMPTY\x10\x02\x12\x16\n" +
+	"\x12LOSS_OUTCOME_WAITS\x10\x03\x12\x18\n" +
+	"\x14LOSS_OUTCOME_NO_HOST\x10\x04\x12\x15\n" +
+	"\x11LOSS_OUTCOME_ENDS\x10\x05\x12\x18\n" +
+	"\x14LOSS_OUTCOME_STOPPED\x10\x062\xd3\x06\n" +
 	"\vNodeService\x12<\n" +
 	"\aGetNode\x12\x1a.blixard.v1.GetNodeRequest\x1a\x10.blixard.v1.Node\"\x03\x90\x02\x01\x12M\n" +
 	"\tListNodes\x12\x1c.blixard.v1.ListNodesRequest\x1a\x1d.blixard.v1.ListNodesResponse\"\x03\x90\x02\x01\x12=\n" +
@@ -2089,7 +2646,8 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\fUncordonNode\x12\x1f.blixard.v1.UncordonNodeRequest\x1a\x10.blixard.v1.Node\x12;\n" +
 	"\tDrainNode\x12\x1c.blixard.v1.DrainNodeRequest\x1a\x10.blixard.v1.Node\x12?\n" +
 	"\vRestoreNode\x12\x1e.blixard.v1.RestoreNodeRequest\x1a\x10.blixard.v1.Node\x12Y\n" +
-	"\rPlanNodeDrain\x12 .blixard.v1.PlanNodeDrainRequest\x1a!.blixard.v1.PlanNodeDrainResponse\"\x03\x90\x02\x01\x12E\n" +
+	"\rPlanNodeDrain\x12 .blixard.v1.PlanNodeDrainRequest\x1a!.blixard.v1.PlanNodeDrainResponse\"\x03\x90\x02\x01\x12V\n" +
+	"\fRehearseLoss\x12\x1f.blixard.v1.RehearseLossRequest\x1a .blixard.v1.RehearseLossResponse\"\x03\x90\x02\x01\x12E\n" +
 	"\x0eConfirmNodeOff\x12!.blixard.v1.ConfirmNodeOffRequest\x1a\x10.blixard.v1.Node\x12?\n" +
 	"\vPromoteNode\x12\x1e.blixard.v1.PromoteNodeRequest\x1a\x10.blixard.v1.Node\x12=\n" +
 	"\n" +
@@ -2107,96 +2665,111 @@ func file_blixard_v1_node_proto_rawDescGZIP() []byte {
 	return file_blixard_v1_node_proto_rawDescData
 }
 
-var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_blixard_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_blixard_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_blixard_v1_node_proto_goTypes = []any{
 	(NodePhase)(0),                // 0: blixard.v1.NodePhase
 	(NetworkMode)(0),              // 1: blixard.v1.NetworkMode
 	(DrainStep)(0),                // 2: blixard.v1.DrainStep
-	(*Node)(nil),                  // 3: blixard.v1.Node
-	(*NodeSpec)(nil),              // 4: blixard.v1.NodeSpec
-	(*NodeDrain)(nil),             // 5: blixard.v1.NodeDrain
-	(*NodeStatus)(nil),            // 6: blixard.v1.NodeStatus
-	(*NodeDrainStatus)(nil),       // 7: blixard.v1.NodeDrainStatus
-	(*DrainCopy)(nil),             // 8: blixard.v1.DrainCopy
-	(*DrainMove)(nil),             // 9: blixard.v1.DrainMove
-	(*NodeResources)(nil),         // 10: blixard.v1.NodeResources
-	(*NodeHypervisor)(nil),        // 11: blixard.v1.NodeHypervisor
-	(*GetNodeRequest)(nil),        // 12: blixard.v1.GetNodeRequest
-	(*ListNodesRequest)(nil),      // 13: blixard.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 14: blixard.v1.ListNodesResponse
-	(*UpdateNodeRequest)(nil),     // 15: blixard.v1.UpdateNodeRequest
-	(*CordonNodeRequest)(nil),     // 16: blixard.v1.CordonNodeRequest
-	(*UncordonNodeRequest)(nil),   // 17: blixard.v1.UncordonNodeRequest
-	(*DrainNodeRequest)(nil),      // 18: blixard.v1.DrainNodeRequest
-	(*RestoreNodeRequest)(nil),    // 19: blixard.v1.RestoreNodeRequest
-	(*PromoteNodeRequest)(nil),    // 20: blixard.v1.PromoteNodeRequest
-	(*DemoteNodeRequest)(nil),     // 21: blixard.v1.DemoteNodeRequest
-	(*PlanNodeDrainRequest)(nil),  // 22: blixard.v1.PlanNodeDrainRequest
-	(*PlanNodeDrainResponse)(nil), // 23: blixard.v1.PlanNodeDrainResponse
-	(*ConfirmNodeOffRequest)(nil), // 24: blixard.v1.ConfirmNodeOffRequest
-	nil,                           // 25: blixard.v1.Node.LabelsEntry
-	nil,                           // 26: blixard.v1.Node.AnnotationsEntry
-	nil,                           // 27: blixard.v1.ListNodesRequest.LabelsEntry
-	nil,                           // 28: blixard.v1.UpdateNodeRequest.LabelsEntry
-	nil,                           // 29: blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
-	(*VMDevice)(nil),              // 31: blixard.v1.VMDevice
-	(Hypervisor)(0),               // 32: blixard.v1.Hypervisor
+	(LossOutcome)(0),              // 3: blixard.v1.LossOutcome
+	(*Node)(nil),                  // 4: blixard.v1.Node
+	(*NodeSpec)(nil),              // 5: blixard.v1.NodeSpec
+	(*NodeDrain)(nil),             // 6: blixard.v1.NodeDrain
+	(*NodeStatus)(nil),            // 7: blixard.v1.NodeStatus
+	(*NodeDrainStatus)(nil),       // 8: blixard.v1.NodeDrainStatus
+	(*DrainCopy)(nil),             // 9: blixard.v1.DrainCopy
+	(*DrainMove)(nil),             // 10: blixard.v1.DrainMove
+	(*NodeResources)(nil),         // 11: blixard.v1.NodeResources
+	(*NodeHypervisor)(nil),        // 12: blixard.v1.NodeHypervisor
+	(*GetNodeRequest)(nil),        // 13: blixard.v1.GetNodeRequest
+	(*ListNodesRequest)(nil),      // 14: blixard.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 15: blixard.v1.ListNodesResponse
+	(*UpdateNodeRequest)(nil),     // 16: blixard.v1.UpdateNodeRequest
+	(*CordonNodeRequest)(nil),     // 17: blixard.v1.CordonNodeRequest
+	(*UncordonNodeRequest)(nil),   // 18: blixard.v1.UncordonNodeRequest
+	(*DrainNodeRequest)(nil),      // 19: blixard.v1.DrainNodeRequest
+	(*RestoreNodeRequest)(nil),    // 20: blixard.v1.RestoreNodeRequest
+	(*PromoteNodeRequest)(nil),    // 21: blixard.v1.PromoteNodeRequest
+	(*DemoteNodeRequest)(nil),     // 22: blixard.v1.DemoteNodeRequest
+	(*PlanNodeDrainRequest)(nil),  // 23: blixard.v1.PlanNodeDrainRequest
+	(*PlanNodeDrainResponse)(nil), // 24: blixard.v1.PlanNodeDrainResponse
+	(*RehearseLossRequest)(nil),   // 25: blixard.v1.RehearseLossRequest
+	(*RehearseLossResponse)(nil),  // 26: blixard.v1.RehearseLossResponse
+	(*Loss)(nil),                  // 27: blixard.v1.Loss
+	(*LossVM)(nil),                // 28: blixard.v1.LossVM
+	(*LossAddress)(nil),           // 29: blixard.v1.LossAddress
+	(*ConfirmNodeOffRequest)(nil), // 30: blixard.v1.ConfirmNodeOffRequest
+	nil,                           // 31: blixard.v1.Node.LabelsEntry
+	nil,                           // 32: blixard.v1.Node.AnnotationsEntry
+	nil,                           // 33: blixard.v1.ListNodesRequest.LabelsEntry
+	nil,                           // 34: blixard.v1.UpdateNodeRequest.LabelsEntry
+	nil,                           // 35: blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
+	(*VMDevice)(nil),              // 37: blixard.v1.VMDevice
+	(Hypervisor)(0),               // 38: blixard.v1.Hypervisor
+	(*durationpb.Duration)(nil),   // 39: google.protobuf.Duration
 }
 var file_blixard_v1_node_proto_depIdxs = []int32{
-	25, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
-	26, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
-	30, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	4,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
-	6,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
-	5,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
+	31, // 0: blixard.v1.Node.labels:type_name -> blixard.v1.Node.LabelsEntry
+	32, // 1: blixard.v1.Node.annotations:type_name -> blixard.v1.Node.AnnotationsEntry
+	36, // 2: blixard.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	5,  // 3: blixard.v1.Node.spec:type_name -> blixard.v1.NodeSpec
+	7,  // 4: blixard.v1.Node.status:type_name -> blixard.v1.NodeStatus
+	6,  // 5: blixard.v1.NodeSpec.drain:type_name -> blixard.v1.NodeDrain
 	0,  // 6: blixard.v1.NodeStatus.phase:type_name -> blixard.v1.NodePhase
-	10, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
-	10, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
-	11, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
-	31, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
-	30, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
-	7,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
+	11, // 7: blixard.v1.NodeStatus.capacity:type_name -> blixard.v1.NodeResources
+	11, // 8: blixard.v1.NodeStatus.allocated:type_name -> blixard.v1.NodeResources
+	12, // 9: blixard.v1.NodeStatus.hypervisors:type_name -> blixard.v1.NodeHypervisor
+	37, // 10: blixard.v1.NodeStatus.devices:type_name -> blixard.v1.VMDevice
+	36, // 11: blixard.v1.NodeStatus.unreachable_since:type_name -> google.protobuf.Timestamp
+	8,  // 12: blixard.v1.NodeStatus.drain:type_name -> blixard.v1.NodeDrainStatus
 	1,  // 13: blixard.v1.NodeStatus.network_mode:type_name -> blixard.v1.NetworkMode
-	30, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
-	9,  // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
-	8,  // 16: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
+	36, // 14: blixard.v1.NodeDrainStatus.start_time:type_name -> google.protobuf.Timestamp
+	10, // 15: blixard.v1.NodeDrainStatus.moves:type_name -> blixard.v1.DrainMove
+	9,  // 16: blixard.v1.NodeDrainStatus.copies:type_name -> blixard.v1.DrainCopy
 	2,  // 17: blixard.v1.DrainMove.step:type_name -> blixard.v1.DrainStep
-	32, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
-	27, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
-	3,  // 20: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
-	28, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
-	29, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
-	9,  // 23: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
-	30, // 24: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
-	12, // 25: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
-	13, // 26: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
-	15, // 27: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
-	16, // 28: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
-	17, // 29: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
-	18, // 30: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
-	19, // 31: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
-	22, // 32: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
-	24, // 33: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
-	20, // 34: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
-	21, // 35: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
-	3,  // 36: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
-	14, // 37: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
-	3,  // 38: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
-	3,  // 39: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
-	3,  // 40: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
-	3,  // 41: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
-	3,  // 42: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
-	23, // 43: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
-	3,  // 44: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
-	3,  // 45: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
-	3,  // 46: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
-	36, // [36:47] is the sub-list for method output_type
-	25, // [25:36] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	38, // 18: blixard.v1.NodeHypervisor.hypervisor:type_name -> blixard.v1.Hypervisor
+	33, // 19: blixard.v1.ListNodesRequest.labels:type_name -> blixard.v1.ListNodesRequest.LabelsEntry
+	4,  // 20: blixard.v1.ListNodesResponse.nodes:type_name -> blixard.v1.Node
+	34, // 21: blixard.v1.UpdateNodeRequest.labels:type_name -> blixard.v1.UpdateNodeRequest.LabelsEntry
+	35, // 22: blixard.v1.UpdateNodeRequest.annotations:type_name -> blixard.v1.UpdateNodeRequest.AnnotationsEntry
+	10, // 23: blixard.v1.PlanNodeDrainResponse.moves:type_name -> blixard.v1.DrainMove
+	9,  // 24: blixard.v1.PlanNodeDrainResponse.copies:type_name -> blixard.v1.DrainCopy
+	27, // 25: blixard.v1.RehearseLossResponse.losses:type_name -> blixard.v1.Loss
+	28, // 26: blixard.v1.Loss.vms:type_name -> blixard.v1.LossVM
+	29, // 27: blixard.v1.Loss.addresses:type_name -> blixard.v1.LossAddress
+	3,  // 28: blixard.v1.LossVM.outcome:type_name -> blixard.v1.LossOutcome
+	39, // 29: blixard.v1.LossVM.delay:type_name -> google.protobuf.Duration
+	36, // 30: blixard.v1.ConfirmNodeOffRequest.unreachable_since:type_name -> google.protobuf.Timestamp
+	13, // 31: blixard.v1.NodeService.GetNode:input_type -> blixard.v1.GetNodeRequest
+	14, // 32: blixard.v1.NodeService.ListNodes:input_type -> blixard.v1.ListNodesRequest
+	16, // 33: blixard.v1.NodeService.UpdateNode:input_type -> blixard.v1.UpdateNodeRequest
+	17, // 34: blixard.v1.NodeService.CordonNode:input_type -> blixard.v1.CordonNodeRequest
+	18, // 35: blixard.v1.NodeService.UncordonNode:input_type -> blixard.v1.UncordonNodeRequest
+	19, // 36: blixard.v1.NodeService.DrainNode:input_type -> blixard.v1.DrainNodeRequest
+	20, // 37: blixard.v1.NodeService.RestoreNode:input_type -> blixard.v1.RestoreNodeRequest
+	23, // 38: blixard.v1.NodeService.PlanNodeDrain:input_type -> blixard.v1.PlanNodeDrainRequest
+	25, // 39: blixard.v1.NodeService.RehearseLoss:input_type -> blixard.v1.RehearseLossRequest
+	30, // 40: blixard.v1.NodeService.ConfirmNodeOff:input_type -> blixard.v1.ConfirmNodeOffRequest
+	21, // 41: blixard.v1.NodeService.PromoteNode:input_type -> blixard.v1.PromoteNodeRequest
+	22, // 42: blixard.v1.NodeService.DemoteNode:input_type -> blixard.v1.DemoteNodeRequest
+	4,  // 43: blixard.v1.NodeService.GetNode:output_type -> blixard.v1.Node
+	15, // 44: blixard.v1.NodeService.ListNodes:output_type -> blixard.v1.ListNodesResponse
+	4,  // 45: blixard.v1.NodeService.UpdateNode:output_type -> blixard.v1.Node
+	4,  // 46: blixard.v1.NodeService.CordonNode:output_type -> blixard.v1.Node
+	4,  // 47: blixard.v1.NodeService.UncordonNode:output_type -> blixard.v1.Node
+	4,  // 48: blixard.v1.NodeService.DrainNode:output_type -> blixard.v1.Node
+	4,  // 49: blixard.v1.NodeService.RestoreNode:output_type -> blixard.v1.Node
+	24, // 50: blixard.v1.NodeService.PlanNodeDrain:output_type -> blixard.v1.PlanNodeDrainResponse
+	26, // 51: blixard.v1.NodeService.RehearseLoss:output_type -> blixard.v1.RehearseLossResponse
+	4,  // 52: blixard.v1.NodeService.ConfirmNodeOff:output_type -> blixard.v1.Node
+	4,  // 53: blixard.v1.NodeService.PromoteNode:output_type -> blixard.v1.Node
+	4,  // 54: blixard.v1.NodeService.DemoteNode:output_type -> blixard.v1.Node
+	43, // [43:55] is the sub-list for method output_type
+	31, // [31:43] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_node_proto_init() }
@@ -2211,8 +2784,8 @@ func file_blixard_v1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_node_proto_rawDesc), len(file_blixard_v1_node_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   27,
+			NumEnums:      4,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -132,6 +132,16 @@ export type PullPolicy =
   | "PULL_POLICY_ALWAYS"
   | "PULL_POLICY_NEVER";
 
+/** LossOutcome is what the loss of nodes means for a VM. */
+export type LossOutcome =
+  | "LOSS_OUTCOME_UNSPECIFIED"
+  | "LOSS_OUTCOME_RESTARTS"
+  | "LOSS_OUTCOME_RESTARTS_EMPTY"
+  | "LOSS_OUTCOME_WAITS"
+  | "LOSS_OUTCOME_NO_HOST"
+  | "LOSS_OUTCOME_ENDS"
+  | "LOSS_OUTCOME_STOPPED";
+
 /** SnapshotPhase is the phase of a snapshot's life. */
 export type SnapshotPhase =
   | "SNAPSHOT_PHASE_UNSPECIFIED"
@@ -378,6 +388,8 @@ export interface DeleteAddressRequest {
 }
 
 export interface GetClusterRequest {
+  /** Also return ClusterStatus.rehearsal. */
+  rehearse?: boolean;
 }
 
 /** Cluster is one node's view of its cluster. */
@@ -413,6 +425,9 @@ export interface ClusterStatus {
   certificateExpireTime?: string;
   /** When the certificate of the cluster's CA expires. */
   caExpireTime?: string;
+  /** A sentence for people: whether the VMs survive the loss of any one node. Only a server with a
+   * quorum returns it. In a large cluster it may be some minutes old, and then includes its age. */
+  rehearsal?: string;
 }
 
 /** Node is a machine of the cluster. */
@@ -546,6 +561,8 @@ export interface DrainCopy {
   percent?: number;
   /** The copy leaves without a further change of the cluster. */
   moving?: boolean;
+  /** The name of the node that is drained. */
+  node?: string;
 }
 
 export interface GetRevisionRequest {
@@ -1918,6 +1935,79 @@ export interface PlanNodeDrainRequest {
 
 export interface PlanNodeDrainResponse {
   moves?: DrainMove[];
+  /** The copies of replicated volumes that the nodes keep. */
+  copies?: DrainCopy[];
+}
+
+/** RehearseLossRequest selects nodes by names and labels, or sets each. */
+export interface RehearseLossRequest {
+  /** The names of nodes that are lost together. */
+  names?: string[];
+  /** Labels as KEY=VALUE. The nodes that have one of them are lost too. */
+  labels?: string[];
+  /** Rehearse the loss of each responding node, one at a time. */
+  each?: boolean;
+  /** With each: the nodes with the same value of this label are lost together. */
+  eachLabel?: string;
+  pageToken?: string;
+}
+
+export interface RehearseLossResponse {
+  /** One loss. With each, a page has as many as the server computes in a second, by name. */
+  losses?: Loss[];
+  /** The revision of the state that the forecast is based on. */
+  revision?: Int64;
+  /** Empty on the last page. */
+  nextPageToken?: string;
+}
+
+/** Loss is the forecast for the loss of some nodes at the same time. */
+export interface Loss {
+  /** The name of the node, or the label that has selected the nodes. */
+  name?: string;
+  /** The names of the nodes. */
+  nodes?: string[];
+  /** The quorum and all floating addresses remain. Each started VM runs again, unless its spec has
+   * ON_HOST_LOSS_WAIT. */
+  survives?: boolean;
+  /** The VMs of the nodes. Without a quorum, also the VMs that end on other hosts. */
+  vms?: LossVM[];
+  /** More than half of the voting servers remain. */
+  quorum?: boolean;
+  /** The servers whose loss would then end the quorum. */
+  criticalServers?: string[];
+  /** The floating addresses that the nodes hold. */
+  addresses?: LossAddress[];
+  /** The volumes that have no current copy on another host. The disks of VMs are not listed. */
+  unavailableVolumes?: string[];
+  /** The volumes and disks that continue with fewer copies. */
+  degradedVolumes?: string[];
+  /** The other nodes that do not respond now. The forecast assumes that they stay away. */
+  absentNodes?: string[];
+}
+
+/** LossVM is the forecast for one VM. */
+export interface LossVM {
+  vm?: string;
+  outcome?: LossOutcome;
+  /** The name of the VM's present host. */
+  node?: string;
+  /** The name of the host on which the VM would start; empty: none. */
+  target?: string;
+  /** The time from the loss until the VM is started or ends. The boot of the guest follows. */
+  delay?: string;
+  /** One word for programs: OneCopy, NoCurrentCopy, Policy, NoLease, NoImage, NoQuorum, Restored or
+   * NoHostFits. Empty: nothing keeps the VM from running. */
+  reason?: string;
+  /** The reason as a clause for people. */
+  message?: string;
+}
+
+/** LossAddress is the forecast for a floating address. */
+export interface LossAddress {
+  address?: string;
+  /** The name of its next host; empty: no host would answer at the address. */
+  target?: string;
 }
 
 export interface ConfirmNodeOffRequest {
@@ -2882,6 +2972,8 @@ export interface Methods {
   restoreNode(request?: RestoreNodeRequest): Promise<Node>;
   /** PlanNodeDrain returns what would happen to each VM if nodes were drained together. */
   planNodeDrain(request?: PlanNodeDrainRequest): Promise<PlanNodeDrainResponse>;
+  /** RehearseLoss returns what would happen if nodes were lost now. It changes nothing. */
+  rehearseLoss(request?: RehearseLossRequest): Promise<RehearseLossResponse>;
   /** ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
    * The VMs of the host start elsewhere without waiting for the end of their leases. If the
    * machine was not off, they run twice. FAILED_PRECONDITION: the host responds. */

@@ -54,6 +54,7 @@ export const methods = {
   drainNode: { service: "NodeService", method: "DrainNode", change: true },
   restoreNode: { service: "NodeService", method: "RestoreNode", change: true },
   planNodeDrain: { service: "NodeService", method: "PlanNodeDrain", change: false },
+  rehearseLoss: { service: "NodeService", method: "RehearseLoss", change: false },
   confirmNodeOff: { service: "NodeService", method: "ConfirmNodeOff", change: true },
   promoteNode: { service: "NodeService", method: "PromoteNode", change: true },
   demoteNode: { service: "NodeService", method: "DemoteNode", change: true },

@@ -5126,10 +5126,17 @@ func (x *MigrationReport) GetProgress() *MigrationProgress {
 }
 
 type SuspectOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Suspect       bool                   `protobuf:"varint,3,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	NodeId  uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Epoch   uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Suspect bool                   `protobuf:"varint,3,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// With suspect: the host responds, and reports that its lease has expired.
+	Lapsed bool `protobuf:"varint,4,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
+	// With suspect: the proposer has had no Sync of the host in its term, and before that no steady
+	// leader for so many nanoseconds.
+	OutageNs int64 `protobuf:"varint,5,opt,name=outage_ns,json=outageNs,proto3" json:"outage_ns,omitempty"`
+	// As outage_ns, but the proposer has started during the outage, and lacks its length.
+	UnknownOutage bool `protobuf:"varint,6,opt,name=unknown_outage,json=unknownOutage,proto3" json:"unknown_outage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5181,6 +5188,27 @@ func (x *SuspectOp) GetEpoch() uint64 {
 func (x *SuspectOp) GetSuspect() bool {
 	if x != nil {
 		return x.Suspect
+	}
+	return false
+}
+
+func (x *SuspectOp) GetLapsed() bool {
+	if x != nil {
+		return x.Lapsed
+	}
+	return false
+}
+
+func (x *SuspectOp) GetOutageNs() int64 {
+	if x != nil {
+		return x.OutageNs
+	}
+	return 0
+}
+
+func (x *SuspectOp) GetUnknownOutage() bool {
+	if x != nil {
+		return x.UnknownOutage
 	}
 	return false
 }
@@ -7422,11 +7450,14 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationStepR\x04step\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12=\n" +
-	"\bprogress\x18\x04 \x01(\v2!.blixard.log.v1.MigrationProgressR\bprogress\"T\n" +
+	"\bprogress\x18\x04 \x01(\v2!.blixard.log.v1.MigrationProgressR\bprogress\"\xb0\x01\n" +
 	"\tSuspectOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\asuspect\x18\x03 \x01(\bR\asuspect\"Q\n" +
+	"\asuspect\x18\x03 \x01(\bR\asuspect\x12\x16\n" +
+	"\x06lapsed\x18\x04 \x01(\bR\x06lapsed\x12\x1b\n" +
+	"\toutage_ns\x18\x05 \x01(\x03R\boutageNs\x12%\n" +
+	"\x0eunknown_outage\x18\x06 \x01(\bR\runknownOutage\"Q\n" +
 	"\aCloneOp\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +

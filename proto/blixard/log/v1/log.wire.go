@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17222) + uint(17222-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17315) + uint(17315-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -3162,6 +3162,15 @@ func (x *SuspectOp) sizeWire() (n int) {
 	if x.Suspect {
 		n += 1 + 1
 	}
+	if x.Lapsed {
+		n += 1 + 1
+	}
+	if x.OutageNs != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.OutageNs))
+	}
+	if x.UnknownOutage {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3171,6 +3180,18 @@ func (x *SuspectOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.UnknownOutage {
+		i = putBool(b, i, x.UnknownOutage)
+		i = putVarint(b, i, 48)
+	}
+	if x.OutageNs != 0 {
+		i = putVarint(b, i, uint64(x.OutageNs))
+		i = putVarint(b, i, 40)
+	}
+	if x.Lapsed {
+		i = putBool(b, i, x.Lapsed)
+		i = putVarint(b, i, 32)
+	}
 	if x.Suspect {
 		i = putBool(b, i, x.Suspect)
 		i = putVarint(b, i, 24)

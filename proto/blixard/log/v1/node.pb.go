@@ -844,6 +844,12 @@ type HostState struct {
 	// Log index of the last change to suspect or epoch_state. Such a change affects how the host's
 	// VMs are shown.
 	HeardRevision uint64 `protobuf:"varint,14,opt,name=heard_revision,json=heardRevision,proto3" json:"heard_revision,omitempty"`
+	// With suspect: the host responds, but its lease has expired. It gets a new one after the fence.
+	Lapsed bool `protobuf:"varint,440,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
+	// The last contact was at silent_since, or at any time before.
+	SilentEarlier bool `protobuf:"varint,441,opt,name=silent_earlier,json=silentEarlier,proto3" json:"silent_earlier,omitempty"`
+	// When the leader began to wait for the leases, if that was later than silent_since.
+	WindowStart *timestamppb.Timestamp `protobuf:"bytes,442,opt,name=window_start,json=windowStart,proto3" json:"window_start,omitempty"`
 	// Sequence of the newest inventory of volumes of this epoch that was applied.
 	VolumeSequence uint64 `protobuf:"varint,120,opt,name=volume_sequence,json=volumeSequence,proto3" json:"volume_sequence,omitempty"`
 	// Volumes on the host that have no record, at most 64. They are never removed automatically.
@@ -991,6 +997,27 @@ func (x *HostState) GetHeardRevision() uint64 {
 		return x.HeardRevision
 	}
 	return 0
+}
+
+func (x *HostState) GetLapsed() bool {
+	if x != nil {
+		return x.Lapsed
+	}
+	return false
+}
+
+func (x *HostState) GetSilentEarlier() bool {
+	if x != nil {
+		return x.SilentEarlier
+	}
+	return false
+}
+
+func (x *HostState) GetWindowStart() *timestamppb.Timestamp {
+	if x != nil {
+		return x.WindowStart
+	}
+	return nil
 }
 
 func (x *HostState) GetVolumeSequence() uint64 {
@@ -1643,7 +1670,7 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"hypervisor\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x10\n" +
 	"\x03kvm\x18\x03 \x01(\bR\x03kvm\x12>\n" +
-	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xf7\a\n" +
+	"\fcapabilities\x18\x04 \x03(\x0e2\x1a.blixard.log.v1.CapabilityR\fcapabilities\"\xf8\b\n" +
 	"\tHostState\x12\x17\n" +
 	"\aboot_id\x18\x01 \x01(\tR\x06bootId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12;\n" +
@@ -1658,7 +1685,10 @@ const file_blixard_log_v1_node_proto_rawDesc = "" +
 	"\x10prepare_revision\x18\v \x01(\x04R\x0fprepareRevision\x12#\n" +
 	"\rrefused_boots\x18\f \x03(\tR\frefusedBoots\x12=\n" +
 	"\fsilent_since\x18\r \x01(\v2\x1a.google.protobuf.TimestampR\vsilentSince\x12%\n" +
-	"\x0eheard_revision\x18\x0e \x01(\x04R\rheardRevision\x12'\n" +
+	"\x0eheard_revision\x18\x0e \x01(\x04R\rheardRevision\x12\x17\n" +
+	"\x06lapsed\x18\xb8\x03 \x01(\bR\x06lapsed\x12&\n" +
+	"\x0esilent_earlier\x18\xb9\x03 \x01(\bR\rsilentEarlier\x12>\n" +
+	"\fwindow_start\x18\xba\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vwindowStart\x12'\n" +
 	"\x0fvolume_sequence\x18x \x01(\x04R\x0evolumeSequence\x12C\n" +
 	"\x0eorphan_volumes\x18y \x03(\v2\x1c.blixard.log.v1.VolumeReportR\rorphanVolumes\x12,\n" +
 	"\x11snapshot_revision\x18\x8c\x01 \x01(\x04R\x10snapshotRevision\x12\"\n" +
@@ -1797,23 +1827,24 @@ var file_blixard_log_v1_node_proto_depIdxs = []int32{
 	4,  // 12: blixard.log.v1.HostState.facts:type_name -> blixard.log.v1.HostFacts
 	3,  // 13: blixard.log.v1.HostState.allocated:type_name -> blixard.log.v1.Resources
 	20, // 14: blixard.log.v1.HostState.silent_since:type_name -> google.protobuf.Timestamp
-	21, // 15: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
-	11, // 16: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
-	22, // 17: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
-	1,  // 18: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
-	10, // 19: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
-	20, // 20: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
-	14, // 21: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
-	23, // 22: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
-	13, // 23: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
-	20, // 24: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
-	20, // 25: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
-	2,  // 26: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	20, // 15: blixard.log.v1.HostState.window_start:type_name -> google.protobuf.Timestamp
+	21, // 16: blixard.log.v1.HostState.orphan_volumes:type_name -> blixard.log.v1.VolumeReport
+	11, // 17: blixard.log.v1.HostState.shutdown:type_name -> blixard.log.v1.Shutdown
+	22, // 18: blixard.log.v1.HostState.network:type_name -> blixard.log.v1.HostNetwork
+	1,  // 19: blixard.log.v1.Node.server:type_name -> blixard.log.v1.ServerState
+	10, // 20: blixard.log.v1.Node.host:type_name -> blixard.log.v1.HostState
+	20, // 21: blixard.log.v1.Node.create_time:type_name -> google.protobuf.Timestamp
+	14, // 22: blixard.log.v1.Node.drain:type_name -> blixard.log.v1.Drain
+	23, // 23: blixard.log.v1.Node.tags:type_name -> blixard.log.v1.Tags
+	13, // 24: blixard.log.v1.Node.absence:type_name -> blixard.log.v1.Absence
+	20, // 25: blixard.log.v1.Absence.time:type_name -> google.protobuf.Timestamp
+	20, // 26: blixard.log.v1.Drain.start_time:type_name -> google.protobuf.Timestamp
+	2,  // 27: blixard.log.v1.DrainMove.step:type_name -> blixard.log.v1.DrainStep
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_node_proto_init() }

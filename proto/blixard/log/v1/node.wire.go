@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4549) + uint(4549-len(file_blixard_log_v1_node_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_node_proto_rawDesc)-4678) + uint(4678-len(file_blixard_log_v1_node_proto_rawDesc))
 
 func (x *Resources) sizeWire() (n int) {
 	if x == nil {
@@ -522,6 +522,15 @@ func (x *HostState) sizeWire() (n int) {
 	if x.Shutdown != nil {
 		n += 2 + protowire.SizeBytes(x.Shutdown.sizeWire())
 	}
+	if x.Lapsed {
+		n += 2 + 1
+	}
+	if x.SilentEarlier {
+		n += 2 + 1
+	}
+	if x.WindowStart != nil {
+		n += 2 + protowire.SizeBytes(sizeTimestamp(x.WindowStart))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -531,6 +540,22 @@ func (x *HostState) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.WindowStart != nil {
+		{
+			end := i
+			i = writeTimestamp(b, i, x.WindowStart)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 3538)
+	}
+	if x.SilentEarlier {
+		i = putBool(b, i, x.SilentEarlier)
+		i = putVarint(b, i, 3528)
+	}
+	if x.Lapsed {
+		i = putBool(b, i, x.Lapsed)
+		i = putVarint(b, i, 3520)
+	}
 	if x.Shutdown != nil {
 		{
 			end := i

@@ -51,6 +51,9 @@ const (
 	// NodeServicePlanNodeDrainProcedure is the fully-qualified name of the NodeService's PlanNodeDrain
 	// RPC.
 	NodeServicePlanNodeDrainProcedure = "/blixard.v1.NodeService/PlanNodeDrain"
+	// NodeServiceRehearseLossProcedure is the fully-qualified name of the NodeService's RehearseLoss
+	// RPC.
+	NodeServiceRehearseLossProcedure = "/blixard.v1.NodeService/RehearseLoss"
 	// NodeServiceConfirmNodeOffProcedure is the fully-qualified name of the NodeService's
 	// ConfirmNodeOff RPC.
 	NodeServiceConfirmNodeOffProcedure = "/blixard.v1.NodeService/ConfirmNodeOff"
@@ -77,6 +80,8 @@ type NodeServiceClient interface {
 	RestoreNode(context.Context, *v1.RestoreNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
 	PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error)
+	// RehearseLoss returns what would happen if nodes were lost now. It changes nothing.
+	RehearseLoss(context.Context, *v1.RehearseLossRequest) (*v1.RehearseLossResponse, error)
 	// ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
 	// The VMs of the host start elsewhere without waiting for the end of their leases. If the
 	// machine was not off, they run twice. FAILED_PRECONDITION: the host responds.
@@ -151,6 +156,13 @@ func NewNodeServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
+		rehearseLoss: connect.NewClient[v1.RehearseLossRequest, v1.RehearseLossResponse](
+			httpClient,
+			baseURL+NodeServiceRehearseLossProcedure,
+			connect.WithSchema(nodeServiceMethods.ByName("RehearseLoss")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		confirmNodeOff: connect.NewClient[v1.ConfirmNodeOffRequest, v1.Node](
 			httpClient,
 			baseURL+NodeServiceConfirmNodeOffProcedure,
@@ -182,6 +194,7 @@ type nodeServiceClient struct {
 	drainNode      *connect.Client[v1.DrainNodeRequest, v1.Node]
 	restoreNode    *connect.Client[v1.RestoreNodeRequest, v1.Node]
 	planNodeDrain  *connect.Client[v1.PlanNodeDrainRequest, v1.PlanNodeDrainResponse]
+	rehearseLoss   *connect.Client[v1.RehearseLossRequest, v1.RehearseLossResponse]
 	confirmNodeOff *connect.Client[v1.ConfirmNodeOffRequest, v1.Node]
 	promoteNode    *connect.Client[v1.PromoteNodeRequest, v1.Node]
 	demoteNode     *connect.Client[v1.DemoteNodeRequest, v1.Node]
@@ -259,6 +272,15 @@ func (c *nodeServiceClient) PlanNodeDrain(ctx context.Context, req *v1.PlanNodeD
 	return nil, err
 }
 
+// RehearseLoss calls blixard.v1.NodeService.RehearseLoss.
+func (c *nodeServiceClient) RehearseLoss(ctx context.Context, req *v1.RehearseLossRequest) (*v1.RehearseLossResponse, error) {
+	response, err := c.rehearseLoss.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // ConfirmNodeOff calls blixard.v1.NodeService.ConfirmNodeOff.
 func (c *nodeServiceClient) ConfirmNodeOff(ctx context.Context, req *v1.ConfirmNodeOffRequest) (*v1.Node, error) {
 	response, err := c.confirmNodeOff.CallUnary(ctx, connect.NewRequest(req))
@@ -303,6 +325,8 @@ type NodeServiceHandler interface {
 	RestoreNode(context.Context, *v1.RestoreNodeRequest) (*v1.Node, error)
 	// PlanNodeDrain returns what would happen to each VM if nodes were drained together.
 	PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error)
+	// RehearseLoss returns what would happen if nodes were lost now. It changes nothing.
+	RehearseLoss(context.Context, *v1.RehearseLossRequest) (*v1.RehearseLossResponse, error)
 	// ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.
 	// The VMs of the host start elsewhere without waiting for the end of their leases. If the
 	// machine was not off, they run twice. FAILED_PRECONDITION: the host responds.
@@ -373,6 +397,13 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
+	nodeServiceRehearseLossHandler := connect.NewUnaryHandlerSimple(
+		NodeServiceRehearseLossProcedure,
+		svc.RehearseLoss,
+		connect.WithSchema(nodeServiceMethods.ByName("RehearseLoss")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	nodeServiceConfirmNodeOffHandler := connect.NewUnaryHandlerSimple(
 		NodeServiceConfirmNodeOffProcedure,
 		svc.ConfirmNodeOff,
@@ -409,6 +440,8 @@ func NewNodeServiceHandler(svc NodeServiceHandler, opts ...connect.HandlerOption
 			nodeServiceRestoreNodeHandler.ServeHTTP(w, r)
 		case NodeServicePlanNodeDrainProcedure:
 			nodeServicePlanNodeDrainHandler.ServeHTTP(w, r)
+		case NodeServiceRehearseLossProcedure:
+			nodeServiceRehearseLossHandler.ServeHTTP(w, r)
 		case NodeServiceConfirmNodeOffProcedure:
 			nodeServiceConfirmNodeOffHandler.ServeHTTP(w, r)
 		case NodeServicePromoteNodeProcedure:
@@ -454,6 +487,10 @@ func (UnimplementedNodeServiceHandler) RestoreNode(context.Context, *v1.RestoreN
 
 func (UnimplementedNodeServiceHandler) PlanNodeDrain(context.Context, *v1.PlanNodeDrainRequest) (*v1.PlanNodeDrainResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.PlanNodeDrain is not implemented"))
+}
+
+func (UnimplementedNodeServiceHandler) RehearseLoss(context.Context, *v1.RehearseLossRequest) (*v1.RehearseLossResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.NodeService.RehearseLoss is not implemented"))
 }
 
 func (UnimplementedNodeServiceHandler) ConfirmNodeOff(context.Context, *v1.ConfirmNodeOffRequest) (*v1.Node, error) {

@@ -153,6 +153,17 @@ PullPolicy = Literal[
     "PULL_POLICY_NEVER",
 ]
 
+# LossOutcome is what the loss of nodes means for a VM.
+LossOutcome = Literal[
+    "LOSS_OUTCOME_UNSPECIFIED",
+    "LOSS_OUTCOME_RESTARTS",
+    "LOSS_OUTCOME_RESTARTS_EMPTY",
+    "LOSS_OUTCOME_WAITS",
+    "LOSS_OUTCOME_NO_HOST",
+    "LOSS_OUTCOME_ENDS",
+    "LOSS_OUTCOME_STOPPED",
+]
+
 # SnapshotPhase is the phase of a snapshot's life.
 SnapshotPhase = Literal[
     "SNAPSHOT_PHASE_UNSPECIFIED",
@@ -412,7 +423,8 @@ class DeleteAddressRequest(TypedDict, total=False):
 
 
 class GetClusterRequest(TypedDict, total=False):
-    pass
+    # Also return ClusterStatus.rehearsal.
+    rehearse: bool
 
 
 class Cluster(TypedDict, total=False):
@@ -448,6 +460,9 @@ class ClusterStatus(TypedDict, total=False):
     certificateExpireTime: str
     # When the certificate of the cluster's CA expires.
     caExpireTime: str
+    # A sentence for people: whether the VMs survive the loss of any one node. Only a server with a
+    # quorum returns it. In a large cluster it may be some minutes old, and then includes its age.
+    rehearsal: str
 
 
 class Node(TypedDict, total=False):
@@ -581,6 +596,8 @@ class DrainCopy(TypedDict, total=False):
     percent: int
     # The copy leaves without a further change of the cluster.
     moving: bool
+    # The name of the node that is drained.
+    node: str
 
 
 class GetRevisionRequest(TypedDict, total=False):
@@ -1958,6 +1975,79 @@ class PlanNodeDrainRequest(TypedDict, total=False):
 
 class PlanNodeDrainResponse(TypedDict, total=False):
     moves: list[DrainMove]
+    # The copies of replicated volumes that the nodes keep.
+    copies: list[DrainCopy]
+
+
+class RehearseLossRequest(TypedDict, total=False):
+    """RehearseLossRequest selects nodes by names and labels, or sets each."""
+    # The names of nodes that are lost together.
+    names: list[str]
+    # Labels as KEY=VALUE. The nodes that have one of them are lost too.
+    labels: list[str]
+    # Rehearse the loss of each responding node, one at a time.
+    each: bool
+    # With each: the nodes with the same value of this label are lost together.
+    eachLabel: str
+    pageToken: str
+
+
+class RehearseLossResponse(TypedDict, total=False):
+    # One loss. With each, a page has as many as the server computes in a second, by name.
+    losses: list[Loss]
+    # The revision of the state that the forecast is based on.
+    revision: Int64
+    # Empty on the last page.
+    nextPageToken: str
+
+
+class Loss(TypedDict, total=False):
+    """Loss is the forecast for the loss of some nodes at the same time."""
+    # The name of the node, or the label that has selected the nodes.
+    name: str
+    # The names of the nodes.
+    nodes: list[str]
+    # The quorum and all floating addresses remain. Each started VM runs again, unless its spec has
+    # ON_HOST_LOSS_WAIT.
+    survives: bool
+    # The VMs of the nodes. Without a quorum, also the VMs that end on other hosts.
+    vms: list[LossVM]
+    # More than half of the voting servers remain.
+    quorum: bool
+    # The servers whose loss would then end the quorum.
+    criticalServers: list[str]
+    # The floating addresses that the nodes hold.
+    addresses: list[LossAddress]
+    # The volumes that have no current copy on another host. The disks of VMs are not listed.
+    unavailableVolumes: list[str]
+    # The volumes and disks that continue with fewer copies.
+    degradedVolumes: list[str]
+    # The other nodes that do not respond now. The forecast assumes that they stay away.
+    absentNodes: list[str]
+
+
+class LossVM(TypedDict, total=False):
+    """LossVM is the forecast for one VM."""
+    vm: str
+    outcome: LossOutcome
+    # The name of the VM's present host.
+    node: str
+    # The name of the host on which the VM would start; empty: none.
+    target: str
+    # The time from the loss until the VM is started or ends. The boot of the guest follows.
+    delay: str
+    # One word for programs: OneCopy, NoCurrentCopy, Policy, NoLease, NoImage, NoQuorum, Restored or
+    # NoHostFits. Empty: nothing keeps the VM from running.
+    reason: str
+    # The reason as a clause for people.
+    message: str
+
+
+class LossAddress(TypedDict, total=False):
+    """LossAddress is the forecast for a floating address."""
+    address: str
+    # The name of its next host; empty: no host would answer at the address.
+    target: str
 
 
 class ConfirmNodeOffRequest(TypedDict, total=False):
@@ -3030,6 +3120,10 @@ class Methods:
     def plan_node_drain(self, **request: Unpack[PlanNodeDrainRequest]) -> PlanNodeDrainResponse:
         """PlanNodeDrain returns what would happen to each VM if nodes were drained together."""
         return self.call("NodeService", "PlanNodeDrain", request, False)
+
+    def rehearse_loss(self, **request: Unpack[RehearseLossRequest]) -> RehearseLossResponse:
+        """RehearseLoss returns what would happen if nodes were lost now. It changes nothing."""
+        return self.call("NodeService", "RehearseLoss", request, False)
 
     def confirm_node_off(self, **request: Unpack[ConfirmNodeOffRequest]) -> Node:
         """ConfirmNodeOff records that a machine was off, or has rebooted, since its host last responded.

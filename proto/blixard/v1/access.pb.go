@@ -382,10 +382,20 @@ func (x *User) GetCreateTime() *timestamppb.Timestamp {
 type Authority struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// PEM.
-	Certificate   string                 `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Certificate string                 `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	ExpireTime  *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	// The SHA-256 of the certificate, in hexadecimal.
+	Fingerprint string `protobuf:"bytes,3,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
+	// The nodes that have the CA's key.
+	Servers []*ServerKey `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
+	// The last evictions of servers.
+	Evictions []*Eviction `protobuf:"bytes,5,rep,name=evictions,proto3" json:"evictions,omitempty"`
+	// The secrets that the replaced secrets.key has encrypted. Only ReplaceAuthority returns them.
+	ExposedSecrets []string `protobuf:"bytes,6,rep,name=exposed_secrets,json=exposedSecrets,proto3" json:"exposed_secrets,omitempty"`
+	// The VMs whose SSH host keys it has encrypted. Only ReplaceAuthority returns them.
+	ExposedHostKeys []string `protobuf:"bytes,7,rep,name=exposed_host_keys,json=exposedHostKeys,proto3" json:"exposed_host_keys,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Authority) Reset() {
@@ -432,6 +442,167 @@ func (x *Authority) GetExpireTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Authority) GetFingerprint() string {
+	if x != nil {
+		return x.Fingerprint
+	}
+	return ""
+}
+
+func (x *Authority) GetServers() []*ServerKey {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *Authority) GetEvictions() []*Eviction {
+	if x != nil {
+		return x.Evictions
+	}
+	return nil
+}
+
+func (x *Authority) GetExposedSecrets() []string {
+	if x != nil {
+		return x.ExposedSecrets
+	}
+	return nil
+}
+
+func (x *Authority) GetExposedHostKeys() []string {
+	if x != nil {
+		return x.ExposedHostKeys
+	}
+	return nil
+}
+
+// ServerKey identifies a node that is or was a server, without the CA.
+type ServerKey struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// The SHA-256 of the node's public key, in hexadecimal.
+	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// The node is not a server any more.
+	Former        bool `protobuf:"varint,4,opt,name=former,proto3" json:"former,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServerKey) Reset() {
+	*x = ServerKey{}
+	mi := &file_blixard_v1_access_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerKey) ProtoMessage() {}
+
+func (x *ServerKey) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_access_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerKey.ProtoReflect.Descriptor instead.
+func (*ServerKey) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ServerKey) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ServerKey) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *ServerKey) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ServerKey) GetFormer() bool {
+	if x != nil {
+		return x.Former
+	}
+	return false
+}
+
+// Eviction is the eviction of a server.
+type Eviction struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name that the server had.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The CA and secrets.key are replaced. ReplaceAuthority completes an eviction.
+	Complete      bool `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Eviction) Reset() {
+	*x = Eviction{}
+	mi := &file_blixard_v1_access_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Eviction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Eviction) ProtoMessage() {}
+
+func (x *Eviction) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_access_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
+func (*Eviction) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Eviction) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Eviction) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
 type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  TokenKind              `protobuf:"varint,1,opt,name=kind,proto3,enum=blixard.v1.TokenKind" json:"kind,omitempty"`
@@ -450,7 +621,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[3]
+	mi := &file_blixard_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -462,7 +633,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[3]
+	mi := &file_blixard_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -475,7 +646,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CreateTokenRequest) GetKind() TokenKind {
@@ -528,7 +699,7 @@ type ListTokensRequest struct {
 
 func (x *ListTokensRequest) Reset() {
 	*x = ListTokensRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[4]
+	mi := &file_blixard_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -540,7 +711,7 @@ func (x *ListTokensRequest) String() string {
 func (*ListTokensRequest) ProtoMessage() {}
 
 func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[4]
+	mi := &file_blixard_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -553,7 +724,7 @@ func (x *ListTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListTokensRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{6}
 }
 
 type ListTokensResponse struct {
@@ -565,7 +736,7 @@ type ListTokensResponse struct {
 
 func (x *ListTokensResponse) Reset() {
 	*x = ListTokensResponse{}
-	mi := &file_blixard_v1_access_proto_msgTypes[5]
+	mi := &file_blixard_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -577,7 +748,7 @@ func (x *ListTokensResponse) String() string {
 func (*ListTokensResponse) ProtoMessage() {}
 
 func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[5]
+	mi := &file_blixard_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -590,7 +761,7 @@ func (x *ListTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListTokensResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListTokensResponse) GetTokens() []*Token {
@@ -610,7 +781,7 @@ type DeleteTokenRequest struct {
 
 func (x *DeleteTokenRequest) Reset() {
 	*x = DeleteTokenRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[6]
+	mi := &file_blixard_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -622,7 +793,7 @@ func (x *DeleteTokenRequest) String() string {
 func (*DeleteTokenRequest) ProtoMessage() {}
 
 func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[6]
+	mi := &file_blixard_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -635,7 +806,7 @@ func (x *DeleteTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTokenRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DeleteTokenRequest) GetRequestId() string {
@@ -660,7 +831,7 @@ type LoginRequest struct {
 
 func (x *LoginRequest) Reset() {
 	*x = LoginRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[7]
+	mi := &file_blixard_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -672,7 +843,7 @@ func (x *LoginRequest) String() string {
 func (*LoginRequest) ProtoMessage() {}
 
 func (x *LoginRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[7]
+	mi := &file_blixard_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -685,22 +856,24 @@ func (x *LoginRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginRequest.ProtoReflect.Descriptor instead.
 func (*LoginRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 type LoginResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	User  *User                  `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	// The user's certificate, then the CA's; PEM.
-	Certificates  string `protobuf:"bytes,2,opt,name=certificates,proto3" json:"certificates,omitempty"`
-	ClusterId     string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Certificates string `protobuf:"bytes,2,opt,name=certificates,proto3" json:"certificates,omitempty"`
+	ClusterId    string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// A client stores these keys. They identify the servers when the CA's key is compromised.
+	ServerKeys    []*ServerKey `protobuf:"bytes,20,rep,name=server_keys,json=serverKeys,proto3" json:"server_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LoginResponse) Reset() {
 	*x = LoginResponse{}
-	mi := &file_blixard_v1_access_proto_msgTypes[8]
+	mi := &file_blixard_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -712,7 +885,7 @@ func (x *LoginResponse) String() string {
 func (*LoginResponse) ProtoMessage() {}
 
 func (x *LoginResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[8]
+	mi := &file_blixard_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -725,7 +898,7 @@ func (x *LoginResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginResponse.ProtoReflect.Descriptor instead.
 func (*LoginResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LoginResponse) GetUser() *User {
@@ -749,6 +922,13 @@ func (x *LoginResponse) GetClusterId() string {
 	return ""
 }
 
+func (x *LoginResponse) GetServerKeys() []*ServerKey {
+	if x != nil {
+		return x.ServerKeys
+	}
+	return nil
+}
+
 type ListUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -757,7 +937,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[9]
+	mi := &file_blixard_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -769,7 +949,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[9]
+	mi := &file_blixard_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -782,7 +962,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 type ListUsersResponse struct {
@@ -794,7 +974,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_blixard_v1_access_proto_msgTypes[10]
+	mi := &file_blixard_v1_access_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +986,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[10]
+	mi := &file_blixard_v1_access_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +999,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListUsersResponse) GetUsers() []*User {
@@ -840,7 +1020,7 @@ type SetUserRoleRequest struct {
 
 func (x *SetUserRoleRequest) Reset() {
 	*x = SetUserRoleRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[11]
+	mi := &file_blixard_v1_access_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +1032,7 @@ func (x *SetUserRoleRequest) String() string {
 func (*SetUserRoleRequest) ProtoMessage() {}
 
 func (x *SetUserRoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[11]
+	mi := &file_blixard_v1_access_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +1045,7 @@ func (x *SetUserRoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRoleRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRoleRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{11}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SetUserRoleRequest) GetRequestId() string {
@@ -899,7 +1079,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[12]
+	mi := &file_blixard_v1_access_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -911,7 +1091,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[12]
+	mi := &file_blixard_v1_access_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -924,7 +1104,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{12}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DeleteUserRequest) GetRequestId() string {
@@ -951,7 +1131,7 @@ type CheckAccessRequest struct {
 
 func (x *CheckAccessRequest) Reset() {
 	*x = CheckAccessRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[13]
+	mi := &file_blixard_v1_access_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -963,7 +1143,7 @@ func (x *CheckAccessRequest) String() string {
 func (*CheckAccessRequest) ProtoMessage() {}
 
 func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[13]
+	mi := &file_blixard_v1_access_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -976,7 +1156,7 @@ func (x *CheckAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessRequest.ProtoReflect.Descriptor instead.
 func (*CheckAccessRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{13}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CheckAccessRequest) GetVerb() string {
@@ -1000,7 +1180,7 @@ type CheckAccessResponse struct {
 
 func (x *CheckAccessResponse) Reset() {
 	*x = CheckAccessResponse{}
-	mi := &file_blixard_v1_access_proto_msgTypes[14]
+	mi := &file_blixard_v1_access_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1012,7 +1192,7 @@ func (x *CheckAccessResponse) String() string {
 func (*CheckAccessResponse) ProtoMessage() {}
 
 func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[14]
+	mi := &file_blixard_v1_access_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1025,7 +1205,7 @@ func (x *CheckAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAccessResponse.ProtoReflect.Descriptor instead.
 func (*CheckAccessResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{14}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CheckAccessResponse) GetPrincipal() string {
@@ -1064,7 +1244,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[15]
+	mi := &file_blixard_v1_access_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1256,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[15]
+	mi := &file_blixard_v1_access_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,20 +1269,23 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{15}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{17}
 }
 
 type ReplaceAuthorityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The certificate and the private key of a CA; PEM. Empty: the server creates a CA.
-	Ca            string `protobuf:"bytes,1,opt,name=ca,proto3" json:"ca,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Ca string `protobuf:"bytes,1,opt,name=ca,proto3" json:"ca,omitempty"`
+	// Only complete the evictions of servers: keys that no evicted server has had are kept. Such a
+	// call can be repeated.
+	CompleteEvictions bool `protobuf:"varint,2,opt,name=complete_evictions,json=completeEvictions,proto3" json:"complete_evictions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ReplaceAuthorityRequest) Reset() {
 	*x = ReplaceAuthorityRequest{}
-	mi := &file_blixard_v1_access_proto_msgTypes[16]
+	mi := &file_blixard_v1_access_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1297,7 @@ func (x *ReplaceAuthorityRequest) String() string {
 func (*ReplaceAuthorityRequest) ProtoMessage() {}
 
 func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_v1_access_proto_msgTypes[16]
+	mi := &file_blixard_v1_access_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1310,7 @@ func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_v1_access_proto_rawDescGZIP(), []int{16}
+	return file_blixard_v1_access_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReplaceAuthorityRequest) GetCa() string {
@@ -1135,6 +1318,13 @@ func (x *ReplaceAuthorityRequest) GetCa() string {
 		return x.Ca
 	}
 	return ""
+}
+
+func (x *ReplaceAuthorityRequest) GetCompleteEvictions() bool {
+	if x != nil {
+		return x.CompleteEvictions
+	}
+	return false
 }
 
 var File_blixard_v1_access_proto protoreflect.FileDescriptor
@@ -1158,11 +1348,24 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\x04role\x18\x02 \x01(\x0e2\x10.blixard.v1.RoleR\x04role\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12;\n" +
 	"\vcreate_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\"j\n" +
+	"createTime\"\xc6\x02\n" +
 	"\tAuthority\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\tR\vcertificate\x12;\n" +
 	"\vexpire_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"expireTime\"\x81\x02\n" +
+	"expireTime\x12 \n" +
+	"\vfingerprint\x18\x03 \x01(\tR\vfingerprint\x12/\n" +
+	"\aservers\x18\x04 \x03(\v2\x15.blixard.v1.ServerKeyR\aservers\x122\n" +
+	"\tevictions\x18\x05 \x03(\v2\x14.blixard.v1.EvictionR\tevictions\x12'\n" +
+	"\x0fexposed_secrets\x18\x06 \x03(\tR\x0eexposedSecrets\x12*\n" +
+	"\x11exposed_host_keys\x18\a \x03(\tR\x0fexposedHostKeys\"c\n" +
+	"\tServerKey\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12\x16\n" +
+	"\x06former\x18\x04 \x01(\bR\x06former\":\n" +
+	"\bEviction\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\x81\x02\n" +
 	"\x12CreateTokenRequest\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.blixard.v1.TokenKindR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12$\n" +
@@ -1177,12 +1380,14 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\"\x0e\n" +
-	"\fLoginRequest\"x\n" +
+	"\fLoginRequest\"\xb0\x01\n" +
 	"\rLoginResponse\x12$\n" +
 	"\x04user\x18\x01 \x01(\v2\x10.blixard.v1.UserR\x04user\x12\"\n" +
 	"\fcertificates\x18\x02 \x01(\tR\fcertificates\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x03 \x01(\tR\tclusterId\"\x12\n" +
+	"cluster_id\x18\x03 \x01(\tR\tclusterId\x126\n" +
+	"\vserver_keys\x18\x14 \x03(\v2\x15.blixard.v1.ServerKeyR\n" +
+	"serverKeys\"\x12\n" +
 	"\x10ListUsersRequest\";\n" +
 	"\x11ListUsersResponse\x12&\n" +
 	"\x05users\x18\x01 \x03(\v2\x10.blixard.v1.UserR\x05users\"m\n" +
@@ -1202,9 +1407,10 @@ const file_blixard_v1_access_proto_rawDesc = "" +
 	"\x04role\x18\x02 \x01(\x0e2\x10.blixard.v1.RoleR\x04role\x12\x18\n" +
 	"\aallowed\x18\x03 \x01(\bR\aallowed\x125\n" +
 	"\rrequired_role\x18\x04 \x01(\x0e2\x10.blixard.v1.RoleR\frequiredRole\"\x15\n" +
-	"\x13GetAuthorityRequest\")\n" +
+	"\x13GetAuthorityRequest\"X\n" +
 	"\x17ReplaceAuthorityRequest\x12\x0e\n" +
-	"\x02ca\x18\x01 \x01(\tR\x02ca*p\n" +
+	"\x02ca\x18\x01 \x01(\tR\x02ca\x12-\n" +
+	"\x12complete_evictions\x18\x02 \x01(\bR\x11completeEvictions*p\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NONE\x10\x01\x12\x0f\n" +
@@ -1250,7 +1456,7 @@ func file_blixard_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_blixard_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_blixard_v1_access_proto_goTypes = []any{
 	(Role)(0),                       // 0: blixard.v1.Role
 	(TokenKind)(0),                  // 1: blixard.v1.TokenKind
@@ -1258,66 +1464,71 @@ var file_blixard_v1_access_proto_goTypes = []any{
 	(*Token)(nil),                   // 3: blixard.v1.Token
 	(*User)(nil),                    // 4: blixard.v1.User
 	(*Authority)(nil),               // 5: blixard.v1.Authority
-	(*CreateTokenRequest)(nil),      // 6: blixard.v1.CreateTokenRequest
-	(*ListTokensRequest)(nil),       // 7: blixard.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),      // 8: blixard.v1.ListTokensResponse
-	(*DeleteTokenRequest)(nil),      // 9: blixard.v1.DeleteTokenRequest
-	(*LoginRequest)(nil),            // 10: blixard.v1.LoginRequest
-	(*LoginResponse)(nil),           // 11: blixard.v1.LoginResponse
-	(*ListUsersRequest)(nil),        // 12: blixard.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),       // 13: blixard.v1.ListUsersResponse
-	(*SetUserRoleRequest)(nil),      // 14: blixard.v1.SetUserRoleRequest
-	(*DeleteUserRequest)(nil),       // 15: blixard.v1.DeleteUserRequest
-	(*CheckAccessRequest)(nil),      // 16: blixard.v1.CheckAccessRequest
-	(*CheckAccessResponse)(nil),     // 17: blixard.v1.CheckAccessResponse
-	(*GetAuthorityRequest)(nil),     // 18: blixard.v1.GetAuthorityRequest
-	(*ReplaceAuthorityRequest)(nil), // 19: blixard.v1.ReplaceAuthorityRequest
-	(*timestamppb.Timestamp)(nil),   // 20: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),     // 21: google.protobuf.Duration
+	(*ServerKey)(nil),               // 6: blixard.v1.ServerKey
+	(*Eviction)(nil),                // 7: blixard.v1.Eviction
+	(*CreateTokenRequest)(nil),      // 8: blixard.v1.CreateTokenRequest
+	(*ListTokensRequest)(nil),       // 9: blixard.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),      // 10: blixard.v1.ListTokensResponse
+	(*DeleteTokenRequest)(nil),      // 11: blixard.v1.DeleteTokenRequest
+	(*LoginRequest)(nil),            // 12: blixard.v1.LoginRequest
+	(*LoginResponse)(nil),           // 13: blixard.v1.LoginResponse
+	(*ListUsersRequest)(nil),        // 14: blixard.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),       // 15: blixard.v1.ListUsersResponse
+	(*SetUserRoleRequest)(nil),      // 16: blixard.v1.SetUserRoleRequest
+	(*DeleteUserRequest)(nil),       // 17: blixard.v1.DeleteUserRequest
+	(*CheckAccessRequest)(nil),      // 18: blixard.v1.CheckAccessRequest
+	(*CheckAccessResponse)(nil),     // 19: blixard.v1.CheckAccessResponse
+	(*GetAuthorityRequest)(nil),     // 20: blixard.v1.GetAuthorityRequest
+	(*ReplaceAuthorityRequest)(nil), // 21: blixard.v1.ReplaceAuthorityRequest
+	(*timestamppb.Timestamp)(nil),   // 22: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),     // 23: google.protobuf.Duration
 }
 var file_blixard_v1_access_proto_depIdxs = []int32{
 	1,  // 0: blixard.v1.Token.kind:type_name -> blixard.v1.TokenKind
 	0,  // 1: blixard.v1.Token.role:type_name -> blixard.v1.Role
 	2,  // 2: blixard.v1.Token.node_role:type_name -> blixard.v1.NodeRole
-	20, // 3: blixard.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	22, // 3: blixard.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
 	0,  // 4: blixard.v1.User.role:type_name -> blixard.v1.Role
-	20, // 5: blixard.v1.User.create_time:type_name -> google.protobuf.Timestamp
-	20, // 6: blixard.v1.Authority.expire_time:type_name -> google.protobuf.Timestamp
-	1,  // 7: blixard.v1.CreateTokenRequest.kind:type_name -> blixard.v1.TokenKind
-	0,  // 8: blixard.v1.CreateTokenRequest.role:type_name -> blixard.v1.Role
-	2,  // 9: blixard.v1.CreateTokenRequest.node_role:type_name -> blixard.v1.NodeRole
-	21, // 10: blixard.v1.CreateTokenRequest.lifetime:type_name -> google.protobuf.Duration
-	3,  // 11: blixard.v1.ListTokensResponse.tokens:type_name -> blixard.v1.Token
-	4,  // 12: blixard.v1.LoginResponse.user:type_name -> blixard.v1.User
-	4,  // 13: blixard.v1.ListUsersResponse.users:type_name -> blixard.v1.User
-	0,  // 14: blixard.v1.SetUserRoleRequest.role:type_name -> blixard.v1.Role
-	0,  // 15: blixard.v1.CheckAccessResponse.role:type_name -> blixard.v1.Role
-	0,  // 16: blixard.v1.CheckAccessResponse.required_role:type_name -> blixard.v1.Role
-	6,  // 17: blixard.v1.AccessService.CreateToken:input_type -> blixard.v1.CreateTokenRequest
-	7,  // 18: blixard.v1.AccessService.ListTokens:input_type -> blixard.v1.ListTokensRequest
-	9,  // 19: blixard.v1.AccessService.DeleteToken:input_type -> blixard.v1.DeleteTokenRequest
-	10, // 20: blixard.v1.AccessService.Login:input_type -> blixard.v1.LoginRequest
-	12, // 21: blixard.v1.AccessService.ListUsers:input_type -> blixard.v1.ListUsersRequest
-	14, // 22: blixard.v1.AccessService.SetUserRole:input_type -> blixard.v1.SetUserRoleRequest
-	15, // 23: blixard.v1.AccessService.DeleteUser:input_type -> blixard.v1.DeleteUserRequest
-	16, // 24: blixard.v1.AccessService.CheckAccess:input_type -> blixard.v1.CheckAccessRequest
-	18, // 25: blixard.v1.AccessService.GetAuthority:input_type -> blixard.v1.GetAuthorityRequest
-	19, // 26: blixard.v1.AccessService.ReplaceAuthority:input_type -> blixard.v1.ReplaceAuthorityRequest
-	3,  // 27: blixard.v1.AccessService.CreateToken:output_type -> blixard.v1.Token
-	8,  // 28: blixard.v1.AccessService.ListTokens:output_type -> blixard.v1.ListTokensResponse
-	3,  // 29: blixard.v1.AccessService.DeleteToken:output_type -> blixard.v1.Token
-	11, // 30: blixard.v1.AccessService.Login:output_type -> blixard.v1.LoginResponse
-	13, // 31: blixard.v1.AccessService.ListUsers:output_type -> blixard.v1.ListUsersResponse
-	4,  // 32: blixard.v1.AccessService.SetUserRole:output_type -> blixard.v1.User
-	4,  // 33: blixard.v1.AccessService.DeleteUser:output_type -> blixard.v1.User
-	17, // 34: blixard.v1.AccessService.CheckAccess:output_type -> blixard.v1.CheckAccessResponse
-	5,  // 35: blixard.v1.AccessService.GetAuthority:output_type -> blixard.v1.Authority
-	5,  // 36: blixard.v1.AccessService.ReplaceAuthority:output_type -> blixard.v1.Authority
-	27, // [27:37] is the sub-list for method output_type
-	17, // [17:27] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	22, // 5: blixard.v1.User.create_time:type_name -> google.protobuf.Timestamp
+	22, // 6: blixard.v1.Authority.expire_time:type_name -> google.protobuf.Timestamp
+	6,  // 7: blixard.v1.Authority.servers:type_name -> blixard.v1.ServerKey
+	7,  // 8: blixard.v1.Authority.evictions:type_name -> blixard.v1.Eviction
+	1,  // 9: blixard.v1.CreateTokenRequest.kind:type_name -> blixard.v1.TokenKind
+	0,  // 10: blixard.v1.CreateTokenRequest.role:type_name -> blixard.v1.Role
+	2,  // 11: blixard.v1.CreateTokenRequest.node_role:type_name -> blixard.v1.NodeRole
+	23, // 12: blixard.v1.CreateTokenRequest.lifetime:type_name -> google.protobuf.Duration
+	3,  // 13: blixard.v1.ListTokensResponse.tokens:type_name -> blixard.v1.Token
+	4,  // 14: blixard.v1.LoginResponse.user:type_name -> blixard.v1.User
+	6,  // 15: blixard.v1.LoginResponse.server_keys:type_name -> blixard.v1.ServerKey
+	4,  // 16: blixard.v1.ListUsersResponse.users:type_name -> blixard.v1.User
+	0,  // 17: blixard.v1.SetUserRoleRequest.role:type_name -> blixard.v1.Role
+	0,  // 18: blixard.v1.CheckAccessResponse.role:type_name -> blixard.v1.Role
+	0,  // 19: blixard.v1.CheckAccessResponse.required_role:type_name -> blixard.v1.Role
+	8,  // 20: blixard.v1.AccessService.CreateToken:input_type -> blixard.v1.CreateTokenRequest
+	9,  // 21: blixard.v1.AccessService.ListTokens:input_type -> blixard.v1.ListTokensRequest
+	11, // 22: blixard.v1.AccessService.DeleteToken:input_type -> blixard.v1.DeleteTokenRequest
+	12, // 23: blixard.v1.AccessService.Login:input_type -> blixard.v1.LoginRequest
+	14, // 24: blixard.v1.AccessService.ListUsers:input_type -> blixard.v1.ListUsersRequest
+	16, // 25: blixard.v1.AccessService.SetUserRole:input_type -> blixard.v1.SetUserRoleRequest
+	17, // 26: blixard.v1.AccessService.DeleteUser:input_type -> blixard.v1.DeleteUserRequest
+	18, // 27: blixard.v1.AccessService.CheckAccess:input_type -> blixard.v1.CheckAccessRequest
+	20, // 28: blixard.v1.AccessService.GetAuthority:input_type -> blixard.v1.GetAuthorityRequest
+	21, // 29: blixard.v1.AccessService.ReplaceAuthority:input_type -> blixard.v1.ReplaceAuthorityRequest
+	3,  // 30: blixard.v1.AccessService.CreateToken:output_type -> blixard.v1.Token
+	10, // 31: blixard.v1.AccessService.ListTokens:output_type -> blixard.v1.ListTokensResponse
+	3,  // 32: blixard.v1.AccessService.DeleteToken:output_type -> blixard.v1.Token
+	13, // 33: blixard.v1.AccessService.Login:output_type -> blixard.v1.LoginResponse
+	15, // 34: blixard.v1.AccessService.ListUsers:output_type -> blixard.v1.ListUsersResponse
+	4,  // 35: blixard.v1.AccessService.SetUserRole:output_type -> blixard.v1.User
+	4,  // 36: blixard.v1.AccessService.DeleteUser:output_type -> blixard.v1.User
+	19, // 37: blixard.v1.AccessService.CheckAccess:output_type -> blixard.v1.CheckAccessResponse
+	5,  // 38: blixard.v1.AccessService.GetAuthority:output_type -> blixard.v1.Authority
+	5,  // 39: blixard.v1.AccessService.ReplaceAuthority:output_type -> blixard.v1.Authority
+	30, // [30:40] is the sub-list for method output_type
+	20, // [20:30] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_access_proto_init() }
@@ -1331,7 +1542,7 @@ func file_blixard_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_access_proto_rawDesc), len(file_blixard_v1_access_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

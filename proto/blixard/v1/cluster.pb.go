@@ -777,7 +777,8 @@ type RemoveNodeRequest struct {
 	Lost bool `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`
 	// With lost: the machine is off, so no VM waits for the end of its lease.
 	Off bool `protobuf:"varint,6,opt,name=off,proto3" json:"off,omitempty"`
-	// Remove the node as lost even if it responds, for example because it is compromised.
+	// Remove the node as lost even if it responds, for example because it is compromised. For a
+	// server, this revokes all tokens, and AccessService.ReplaceAuthority must follow.
 	Evict         bool `protobuf:"varint,7,opt,name=evict,proto3" json:"evict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1351,7 +1352,9 @@ func (x *RestoreClusterResponse) GetWait() *durationpb.Duration {
 type RejoinClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// HOST:PORT of any server of the restored cluster.
-	Server        string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	Server string `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// As Authority.fingerprint. Required if the cluster's CA was replaced without this node.
+	CaFingerprint string `protobuf:"bytes,20,opt,name=ca_fingerprint,json=caFingerprint,proto3" json:"ca_fingerprint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1389,6 +1392,13 @@ func (*RejoinClusterRequest) Descriptor() ([]byte, []int) {
 func (x *RejoinClusterRequest) GetServer() string {
 	if x != nil {
 		return x.Server
+	}
+	return ""
+}
+
+func (x *RejoinClusterRequest) GetCaFingerprint() string {
+	if x != nil {
+		return x.CaFingerprint
 	}
 	return ""
 }
@@ -1621,9 +1631,10 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\x16RestoreClusterResponse\x12-\n" +
 	"\acluster\x18\x01 \x01(\v2\x13.blixard.v1.ClusterR\acluster\x12\x19\n" +
 	"\bvm_count\x18\x02 \x01(\rR\avmCount\x12-\n" +
-	"\x04wait\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04wait\".\n" +
+	"\x04wait\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"U\n" +
 	"\x14RejoinClusterRequest\x12\x16\n" +
-	"\x06server\x18\x01 \x01(\tR\x06server\"{\n" +
+	"\x06server\x18\x01 \x01(\tR\x06server\x12%\n" +
+	"\x0eca_fingerprint\x18\x14 \x01(\tR\rcaFingerprint\"{\n" +
 	"\x18ConfirmClusterOffRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12#\n" +

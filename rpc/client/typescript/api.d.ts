@@ -276,6 +276,8 @@ export interface LoginResponse {
   /** The user's certificate, then the CA's; PEM. */
   certificates?: string;
   clusterId?: string;
+  /** A client stores these keys. They identify the servers when the CA's key is compromised. */
+  serverKeys?: ServerKey[];
 }
 
 /** User is a person with a key, or the callers at the Unix socket of a node. */
@@ -286,6 +288,16 @@ export interface User {
   /** The SHA-256 of the user's public key, in hexadecimal. */
   key?: string;
   createTime?: string;
+}
+
+/** ServerKey identifies a node that is or was a server, without the CA. */
+export interface ServerKey {
+  name?: string;
+  address?: string;
+  /** The SHA-256 of the node's public key, in hexadecimal. */
+  key?: string;
+  /** The node is not a server any more. */
+  former?: boolean;
 }
 
 export interface ListUsersRequest {
@@ -328,11 +340,32 @@ export interface Authority {
   /** PEM. */
   certificate?: string;
   expireTime?: string;
+  /** The SHA-256 of the certificate, in hexadecimal. */
+  fingerprint?: string;
+  /** The nodes that have the CA's key. */
+  servers?: ServerKey[];
+  /** The last evictions of servers. */
+  evictions?: Eviction[];
+  /** The secrets that the replaced secrets.key has encrypted. Only ReplaceAuthority returns them. */
+  exposedSecrets?: string[];
+  /** The VMs whose SSH host keys it has encrypted. Only ReplaceAuthority returns them. */
+  exposedHostKeys?: string[];
+}
+
+/** Eviction is the eviction of a server. */
+export interface Eviction {
+  /** The name that the server had. */
+  name?: string;
+  /** The CA and secrets.key are replaced. ReplaceAuthority completes an eviction. */
+  complete?: boolean;
 }
 
 export interface ReplaceAuthorityRequest {
   /** The certificate and the private key of a CA; PEM. Empty: the server creates a CA. */
   ca?: string;
+  /** Only complete the evictions of servers: keys that no evicted server has had are kept. Such a
+   * call can be repeated. */
+  completeEvictions?: boolean;
 }
 
 export interface AddAddressRequest {
@@ -644,7 +677,8 @@ export interface RemoveNodeRequest {
   lost?: boolean;
   /** With lost: the machine is off, so no VM waits for the end of its lease. */
   off?: boolean;
-  /** Remove the node as lost even if it responds, for example because it is compromised. */
+  /** Remove the node as lost even if it responds, for example because it is compromised. For a
+   * server, this revokes all tokens, and AccessService.ReplaceAuthority must follow. */
   evict?: boolean;
 }
 
@@ -698,6 +732,8 @@ export interface BackupClusterResponse {
 export interface RejoinClusterRequest {
   /** HOST:PORT of any server of the restored cluster. */
   server?: string;
+  /** As Authority.fingerprint. Required if the cluster's CA was replaced without this node. */
+  caFingerprint?: string;
 }
 
 export interface ConfirmClusterOffRequest {
@@ -2872,8 +2908,8 @@ export interface Methods {
   checkAccess(request?: CheckAccessRequest): Promise<CheckAccessResponse>;
   /** GetAuthority returns the certificate of the cluster's CA. */
   getAuthority(request?: GetAuthorityRequest): Promise<Authority>;
-  /** ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
-   * certificates. Clients need the certificate of the new CA. */
+  /** ReplaceAuthority gives the cluster another CA and another secrets.key, and revokes all tokens.
+   * Nodes renew their certificates. Clients need the certificate of the new CA. */
   replaceAuthority(request?: ReplaceAuthorityRequest): Promise<Authority>;
   /** AddAddress adds a floating address. A host probes it before any host takes it: see
    * AddressStatus.phase. FAILED_PRECONDITION: no host is in its subnet, or a node has the address. */

@@ -260,7 +260,17 @@ type Authority struct {
 	// DER.
 	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	// PKCS #8, DER.
-	PrivateKey    []byte `protobuf:"bytes,2,opt,name=private_key,json=privateKey,proto3" json:"private_key,omitempty"`
+	PrivateKey []byte `protobuf:"bytes,2,opt,name=private_key,json=privateKey,proto3" json:"private_key,omitempty"`
+	// The index of the entry that last changed the record; 0 for the first CA.
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// For each of the last CAs: its statement that it was replaced. See mtls.Authority.Retire.
+	RetiredCas [][]byte `protobuf:"bytes,4,rep,name=retired_cas,json=retiredCas,proto3" json:"retired_cas,omitempty"`
+	// The id of the secret in secrets.key that encrypts new records. Empty: the first one in the file.
+	SecretId []byte `protobuf:"bytes,5,opt,name=secret_id,json=secretId,proto3" json:"secret_id,omitempty"`
+	// The ids of the secrets that must not encrypt new records.
+	RetiredSecretIds [][]byte `protobuf:"bytes,6,rep,name=retired_secret_ids,json=retiredSecretIds,proto3" json:"retired_secret_ids,omitempty"`
+	// The last evictions of nodes that have been servers.
+	Evictions     []*Eviction `protobuf:"bytes,7,rep,name=evictions,proto3" json:"evictions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -309,6 +319,104 @@ func (x *Authority) GetPrivateKey() []byte {
 	return nil
 }
 
+func (x *Authority) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Authority) GetRetiredCas() [][]byte {
+	if x != nil {
+		return x.RetiredCas
+	}
+	return nil
+}
+
+func (x *Authority) GetSecretId() []byte {
+	if x != nil {
+		return x.SecretId
+	}
+	return nil
+}
+
+func (x *Authority) GetRetiredSecretIds() [][]byte {
+	if x != nil {
+		return x.RetiredSecretIds
+	}
+	return nil
+}
+
+func (x *Authority) GetEvictions() []*Eviction {
+	if x != nil {
+		return x.Evictions
+	}
+	return nil
+}
+
+// Eviction is the eviction of a node that has had the CA's key and secrets.key.
+type Eviction struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name that the node had.
+	Name   string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	NodeId uint64 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// The keys were replaced after the node had left the Raft configuration.
+	KeysReplaced  bool `protobuf:"varint,3,opt,name=keys_replaced,json=keysReplaced,proto3" json:"keys_replaced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Eviction) Reset() {
+	*x = Eviction{}
+	mi := &file_blixard_log_v1_access_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Eviction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Eviction) ProtoMessage() {}
+
+func (x *Eviction) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_access_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Eviction.ProtoReflect.Descriptor instead.
+func (*Eviction) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Eviction) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Eviction) GetNodeId() uint64 {
+	if x != nil {
+		return x.NodeId
+	}
+	return 0
+}
+
+func (x *Eviction) GetKeysReplaced() bool {
+	if x != nil {
+		return x.KeysReplaced
+	}
+	return false
+}
+
 // User is a person with a key, or the callers at the Unix socket of a node.
 type User struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -326,7 +434,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -338,7 +446,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -351,7 +459,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *User) GetName() string {
@@ -413,7 +521,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +533,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +546,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Token) GetHash() string {
@@ -518,7 +626,7 @@ type CreateTokenOp struct {
 
 func (x *CreateTokenOp) Reset() {
 	*x = CreateTokenOp{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +638,7 @@ func (x *CreateTokenOp) String() string {
 func (*CreateTokenOp) ProtoMessage() {}
 
 func (x *CreateTokenOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +651,7 @@ func (x *CreateTokenOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenOp.ProtoReflect.Descriptor instead.
 func (*CreateTokenOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CreateTokenOp) GetHash() string {
@@ -597,7 +705,7 @@ type DeleteTokenOp struct {
 
 func (x *DeleteTokenOp) Reset() {
 	*x = DeleteTokenOp{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -609,7 +717,7 @@ func (x *DeleteTokenOp) String() string {
 func (*DeleteTokenOp) ProtoMessage() {}
 
 func (x *DeleteTokenOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -622,7 +730,7 @@ func (x *DeleteTokenOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTokenOp.ProtoReflect.Descriptor instead.
 func (*DeleteTokenOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *DeleteTokenOp) GetId() uint64 {
@@ -641,7 +749,7 @@ type LoginOp struct {
 
 func (x *LoginOp) Reset() {
 	*x = LoginOp{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -653,7 +761,7 @@ func (x *LoginOp) String() string {
 func (*LoginOp) ProtoMessage() {}
 
 func (x *LoginOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -666,7 +774,7 @@ func (x *LoginOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoginOp.ProtoReflect.Descriptor instead.
 func (*LoginOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 type SetRoleOp struct {
@@ -679,7 +787,7 @@ type SetRoleOp struct {
 
 func (x *SetRoleOp) Reset() {
 	*x = SetRoleOp{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +799,7 @@ func (x *SetRoleOp) String() string {
 func (*SetRoleOp) ProtoMessage() {}
 
 func (x *SetRoleOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +812,7 @@ func (x *SetRoleOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRoleOp.ProtoReflect.Descriptor instead.
 func (*SetRoleOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SetRoleOp) GetName() string {
@@ -730,7 +838,7 @@ type DeleteUserOp struct {
 
 func (x *DeleteUserOp) Reset() {
 	*x = DeleteUserOp{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +850,7 @@ func (x *DeleteUserOp) String() string {
 func (*DeleteUserOp) ProtoMessage() {}
 
 func (x *DeleteUserOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +863,7 @@ func (x *DeleteUserOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserOp.ProtoReflect.Descriptor instead.
 func (*DeleteUserOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DeleteUserOp) GetName() string {
@@ -765,6 +873,7 @@ func (x *DeleteUserOp) GetName() string {
 	return ""
 }
 
+// SetAuthorityOp replaces the keys of the cluster, if the present record has Authority.revision.
 type SetAuthorityOp struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Authority     *Authority             `protobuf:"bytes,1,opt,name=authority,proto3" json:"authority,omitempty"`
@@ -774,7 +883,7 @@ type SetAuthorityOp struct {
 
 func (x *SetAuthorityOp) Reset() {
 	*x = SetAuthorityOp{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -786,7 +895,7 @@ func (x *SetAuthorityOp) String() string {
 func (*SetAuthorityOp) ProtoMessage() {}
 
 func (x *SetAuthorityOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -799,7 +908,7 @@ func (x *SetAuthorityOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthorityOp.ProtoReflect.Descriptor instead.
 func (*SetAuthorityOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SetAuthorityOp) GetAuthority() *Authority {
@@ -826,7 +935,7 @@ type SetAddressOp struct {
 
 func (x *SetAddressOp) Reset() {
 	*x = SetAddressOp{}
-	mi := &file_blixard_log_v1_access_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -838,7 +947,7 @@ func (x *SetAddressOp) String() string {
 func (*SetAddressOp) ProtoMessage() {}
 
 func (x *SetAddressOp) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_access_proto_msgTypes[10]
+	mi := &file_blixard_log_v1_access_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -851,7 +960,7 @@ func (x *SetAddressOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressOp.ProtoReflect.Descriptor instead.
 func (*SetAddressOp) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SetAddressOp) GetNodeId() uint64 {
@@ -899,11 +1008,21 @@ const file_blixard_log_v1_access_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\tR\x05token\x12\x1d\n" +
 	"\n" +
-	"local_user\x18\x03 \x01(\tR\tlocalUser\"N\n" +
+	"local_user\x18\x03 \x01(\tR\tlocalUser\"\x8e\x02\n" +
 	"\tAuthority\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x1f\n" +
 	"\vprivate_key\x18\x02 \x01(\fR\n" +
-	"privateKey\"\xac\x01\n" +
+	"privateKey\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x1f\n" +
+	"\vretired_cas\x18\x04 \x03(\fR\n" +
+	"retiredCas\x12\x1b\n" +
+	"\tsecret_id\x18\x05 \x01(\fR\bsecretId\x12,\n" +
+	"\x12retired_secret_ids\x18\x06 \x03(\fR\x10retiredSecretIds\x126\n" +
+	"\tevictions\x18\a \x03(\v2\x18.blixard.log.v1.EvictionR\tevictions\"\\\n" +
+	"\bEviction\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12#\n" +
+	"\rkeys_replaced\x18\x03 \x01(\bR\fkeysReplaced\"\xac\x01\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.blixard.log.v1.RoleR\x04role\x12\x10\n" +
@@ -978,41 +1097,43 @@ func file_blixard_log_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_blixard_log_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_blixard_log_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_blixard_log_v1_access_proto_goTypes = []any{
 	(Role)(0),                     // 0: blixard.log.v1.Role
 	(TokenKind)(0),                // 1: blixard.log.v1.TokenKind
 	(NodeRole)(0),                 // 2: blixard.log.v1.NodeRole
 	(*Credential)(nil),            // 3: blixard.log.v1.Credential
 	(*Authority)(nil),             // 4: blixard.log.v1.Authority
-	(*User)(nil),                  // 5: blixard.log.v1.User
-	(*Token)(nil),                 // 6: blixard.log.v1.Token
-	(*CreateTokenOp)(nil),         // 7: blixard.log.v1.CreateTokenOp
-	(*DeleteTokenOp)(nil),         // 8: blixard.log.v1.DeleteTokenOp
-	(*LoginOp)(nil),               // 9: blixard.log.v1.LoginOp
-	(*SetRoleOp)(nil),             // 10: blixard.log.v1.SetRoleOp
-	(*DeleteUserOp)(nil),          // 11: blixard.log.v1.DeleteUserOp
-	(*SetAuthorityOp)(nil),        // 12: blixard.log.v1.SetAuthorityOp
-	(*SetAddressOp)(nil),          // 13: blixard.log.v1.SetAddressOp
-	(*timestamppb.Timestamp)(nil), // 14: google.protobuf.Timestamp
+	(*Eviction)(nil),              // 5: blixard.log.v1.Eviction
+	(*User)(nil),                  // 6: blixard.log.v1.User
+	(*Token)(nil),                 // 7: blixard.log.v1.Token
+	(*CreateTokenOp)(nil),         // 8: blixard.log.v1.CreateTokenOp
+	(*DeleteTokenOp)(nil),         // 9: blixard.log.v1.DeleteTokenOp
+	(*LoginOp)(nil),               // 10: blixard.log.v1.LoginOp
+	(*SetRoleOp)(nil),             // 11: blixard.log.v1.SetRoleOp
+	(*DeleteUserOp)(nil),          // 12: blixard.log.v1.DeleteUserOp
+	(*SetAuthorityOp)(nil),        // 13: blixard.log.v1.SetAuthorityOp
+	(*SetAddressOp)(nil),          // 14: blixard.log.v1.SetAddressOp
+	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_access_proto_depIdxs = []int32{
-	0,  // 0: blixard.log.v1.User.role:type_name -> blixard.log.v1.Role
-	14, // 1: blixard.log.v1.User.create_time:type_name -> google.protobuf.Timestamp
-	1,  // 2: blixard.log.v1.Token.kind:type_name -> blixard.log.v1.TokenKind
-	0,  // 3: blixard.log.v1.Token.role:type_name -> blixard.log.v1.Role
-	2,  // 4: blixard.log.v1.Token.node_role:type_name -> blixard.log.v1.NodeRole
-	14, // 5: blixard.log.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	1,  // 6: blixard.log.v1.CreateTokenOp.kind:type_name -> blixard.log.v1.TokenKind
-	0,  // 7: blixard.log.v1.CreateTokenOp.role:type_name -> blixard.log.v1.Role
-	2,  // 8: blixard.log.v1.CreateTokenOp.node_role:type_name -> blixard.log.v1.NodeRole
-	0,  // 9: blixard.log.v1.SetRoleOp.role:type_name -> blixard.log.v1.Role
-	4,  // 10: blixard.log.v1.SetAuthorityOp.authority:type_name -> blixard.log.v1.Authority
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	5,  // 0: blixard.log.v1.Authority.evictions:type_name -> blixard.log.v1.Eviction
+	0,  // 1: blixard.log.v1.User.role:type_name -> blixard.log.v1.Role
+	15, // 2: blixard.log.v1.User.create_time:type_name -> google.protobuf.Timestamp
+	1,  // 3: blixard.log.v1.Token.kind:type_name -> blixard.log.v1.TokenKind
+	0,  // 4: blixard.log.v1.Token.role:type_name -> blixard.log.v1.Role
+	2,  // 5: blixard.log.v1.Token.node_role:type_name -> blixard.log.v1.NodeRole
+	15, // 6: blixard.log.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	1,  // 7: blixard.log.v1.CreateTokenOp.kind:type_name -> blixard.log.v1.TokenKind
+	0,  // 8: blixard.log.v1.CreateTokenOp.role:type_name -> blixard.log.v1.Role
+	2,  // 9: blixard.log.v1.CreateTokenOp.node_role:type_name -> blixard.log.v1.NodeRole
+	0,  // 10: blixard.log.v1.SetRoleOp.role:type_name -> blixard.log.v1.Role
+	4,  // 11: blixard.log.v1.SetAuthorityOp.authority:type_name -> blixard.log.v1.Authority
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_access_proto_init() }
@@ -1026,7 +1147,7 @@ func file_blixard_log_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_access_proto_rawDesc), len(file_blixard_log_v1_access_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

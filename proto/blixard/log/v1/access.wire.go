@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-1768) + uint(1768-len(file_blixard_log_v1_access_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_access_proto_rawDesc)-2055) + uint(2055-len(file_blixard_log_v1_access_proto_rawDesc))
 
 func (x *Credential) sizeWire() (n int) {
 	if x == nil {
@@ -56,6 +56,21 @@ func (x *Authority) sizeWire() (n int) {
 	if len(x.PrivateKey) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.PrivateKey))
 	}
+	if x.Revision != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Revision))
+	}
+	for _, v := range x.RetiredCas {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	if len(x.SecretId) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.SecretId))
+	}
+	for _, v := range x.RetiredSecretIds {
+		n += 1 + protowire.SizeBytes(len(v))
+	}
+	for _, v := range x.Evictions {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -65,6 +80,33 @@ func (x *Authority) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.Evictions) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Evictions[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 58)
+	}
+	for k := len(x.RetiredSecretIds) - 1; k >= 0; k-- {
+		i = putBytes(b, i, x.RetiredSecretIds[k])
+		i = putVarint(b, i, uint64(len(x.RetiredSecretIds[k])))
+		i = putVarint(b, i, 50)
+	}
+	if len(x.SecretId) > 0 {
+		i = putBytes(b, i, x.SecretId)
+		i = putVarint(b, i, uint64(len(x.SecretId)))
+		i = putVarint(b, i, 42)
+	}
+	for k := len(x.RetiredCas) - 1; k >= 0; k-- {
+		i = putBytes(b, i, x.RetiredCas[k])
+		i = putVarint(b, i, uint64(len(x.RetiredCas[k])))
+		i = putVarint(b, i, 34)
+	}
+	if x.Revision != 0 {
+		i = putVarint(b, i, uint64(x.Revision))
+		i = putVarint(b, i, 24)
+	}
 	if len(x.PrivateKey) > 0 {
 		i = putBytes(b, i, x.PrivateKey)
 		i = putVarint(b, i, uint64(len(x.PrivateKey)))
@@ -73,6 +115,43 @@ func (x *Authority) writeWire(b []byte, i int) int {
 	if len(x.Certificate) > 0 {
 		i = putBytes(b, i, x.Certificate)
 		i = putVarint(b, i, uint64(len(x.Certificate)))
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *Eviction) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Name) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Name))
+	}
+	if x.NodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.NodeId))
+	}
+	if x.KeysReplaced {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *Eviction) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.KeysReplaced {
+		i = putBool(b, i, x.KeysReplaced)
+		i = putVarint(b, i, 24)
+	}
+	if x.NodeId != 0 {
+		i = putVarint(b, i, uint64(x.NodeId))
+		i = putVarint(b, i, 16)
+	}
+	if len(x.Name) > 0 {
+		i = putString(b, i, x.Name)
 		i = putVarint(b, i, 10)
 	}
 	return i

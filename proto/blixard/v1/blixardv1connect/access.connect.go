@@ -85,8 +85,8 @@ type AccessServiceClient interface {
 	CheckAccess(context.Context, *v1.CheckAccessRequest) (*v1.CheckAccessResponse, error)
 	// GetAuthority returns the certificate of the cluster's CA.
 	GetAuthority(context.Context, *v1.GetAuthorityRequest) (*v1.Authority, error)
-	// ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
-	// certificates. Clients need the certificate of the new CA.
+	// ReplaceAuthority gives the cluster another CA and another secrets.key, and revokes all tokens.
+	// Nodes renew their certificates. Clients need the certificate of the new CA.
 	ReplaceAuthority(context.Context, *v1.ReplaceAuthorityRequest) (*v1.Authority, error)
 }
 
@@ -294,8 +294,8 @@ type AccessServiceHandler interface {
 	CheckAccess(context.Context, *v1.CheckAccessRequest) (*v1.CheckAccessResponse, error)
 	// GetAuthority returns the certificate of the cluster's CA.
 	GetAuthority(context.Context, *v1.GetAuthorityRequest) (*v1.Authority, error)
-	// ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
-	// certificates. Clients need the certificate of the new CA.
+	// ReplaceAuthority gives the cluster another CA and another secrets.key, and revokes all tokens.
+	// Nodes renew their certificates. Clients need the certificate of the new CA.
 	ReplaceAuthority(context.Context, *v1.ReplaceAuthorityRequest) (*v1.Authority, error)
 }
 

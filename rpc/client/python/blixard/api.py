@@ -309,6 +309,8 @@ class LoginResponse(TypedDict, total=False):
     # The user's certificate, then the CA's; PEM.
     certificates: str
     clusterId: str
+    # A client stores these keys. They identify the servers when the CA's key is compromised.
+    serverKeys: list[ServerKey]
 
 
 class User(TypedDict, total=False):
@@ -319,6 +321,16 @@ class User(TypedDict, total=False):
     # The SHA-256 of the user's public key, in hexadecimal.
     key: str
     createTime: str
+
+
+class ServerKey(TypedDict, total=False):
+    """ServerKey identifies a node that is or was a server, without the CA."""
+    name: str
+    address: str
+    # The SHA-256 of the node's public key, in hexadecimal.
+    key: str
+    # The node is not a server any more.
+    former: bool
 
 
 class ListUsersRequest(TypedDict, total=False):
@@ -363,11 +375,32 @@ class Authority(TypedDict, total=False):
     # PEM.
     certificate: str
     expireTime: str
+    # The SHA-256 of the certificate, in hexadecimal.
+    fingerprint: str
+    # The nodes that have the CA's key.
+    servers: list[ServerKey]
+    # The last evictions of servers.
+    evictions: list[Eviction]
+    # The secrets that the replaced secrets.key has encrypted. Only ReplaceAuthority returns them.
+    exposedSecrets: list[str]
+    # The VMs whose SSH host keys it has encrypted. Only ReplaceAuthority returns them.
+    exposedHostKeys: list[str]
+
+
+class Eviction(TypedDict, total=False):
+    """Eviction is the eviction of a server."""
+    # The name that the server had.
+    name: str
+    # The CA and secrets.key are replaced. ReplaceAuthority completes an eviction.
+    complete: bool
 
 
 class ReplaceAuthorityRequest(TypedDict, total=False):
     # The certificate and the private key of a CA; PEM. Empty: the server creates a CA.
     ca: str
+    # Only complete the evictions of servers: keys that no evicted server has had are kept. Such a
+    # call can be repeated.
+    completeEvictions: bool
 
 
 class AddAddressRequest(TypedDict, total=False):
@@ -680,7 +713,8 @@ class RemoveNodeRequest(TypedDict, total=False):
     lost: bool
     # With lost: the machine is off, so no VM waits for the end of its lease.
     off: bool
-    # Remove the node as lost even if it responds, for example because it is compromised.
+    # Remove the node as lost even if it responds, for example because it is compromised. For a
+    # server, this revokes all tokens, and AccessService.ReplaceAuthority must follow.
     evict: bool
 
 
@@ -735,6 +769,8 @@ class BackupClusterResponse(TypedDict, total=False):
 class RejoinClusterRequest(TypedDict, total=False):
     # HOST:PORT of any server of the restored cluster.
     server: str
+    # As Authority.fingerprint. Required if the cluster's CA was replaced without this node.
+    caFingerprint: str
 
 
 class ConfirmClusterOffRequest(TypedDict, total=False):
@@ -2932,8 +2968,8 @@ class Methods:
         return self.call("AccessService", "GetAuthority", request, False)
 
     def replace_authority(self, **request: Unpack[ReplaceAuthorityRequest]) -> Authority:
-        """ReplaceAuthority gives the cluster another CA, and revokes all tokens. Nodes renew their
-        certificates. Clients need the certificate of the new CA."""
+        """ReplaceAuthority gives the cluster another CA and another secrets.key, and revokes all tokens.
+        Nodes renew their certificates. Clients need the certificate of the new CA."""
         return self.call("AccessService", "ReplaceAuthority", request, False)
 
     def add_address(self, **request: Unpack[AddAddressRequest]) -> Address:

@@ -58,7 +58,7 @@ var methodRights = invertRights(map[permit.Right][]string{
 // pathRights has the rights for all other paths, except those that only servers may call.
 var pathRights = invertRights(map[permit.Right][]string{
 	permit.View: {WatchPath, MetricsPath},
-	permit.Join: {logv1connect.MemberServiceAddMemberProcedure},
+	permit.Join: {logv1connect.MemberServiceAddMemberProcedure, logv1connect.MemberServiceCheckAdmissionProcedure},
 	permit.AsNode: {
 		logv1connect.MemberServiceReadmitProcedure, logv1connect.MemberServiceRenewCertificateProcedure,
 		logv1connect.MemberServiceIssueTicketProcedure, hostv1connect.HostServiceGetHostKeyProcedure,

@@ -118,6 +118,8 @@ type ClusterStatus struct {
 	CertificateExpireTime *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=certificate_expire_time,json=certificateExpireTime,proto3" json:"certificate_expire_time,omitempty"`
 	// When the certificate of the cluster's CA expires.
 	CaExpireTime *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=ca_expire_time,json=caExpireTime,proto3" json:"ca_expire_time,omitempty"`
+	// The uids of the hosts that answer the called host through WireGuard.
+	ReachedHosts []string `protobuf:"bytes,45,rep,name=reached_hosts,json=reachedHosts,proto3" json:"reached_hosts,omitempty"`
 	// A sentence for people: whether the VMs survive the loss of any one node. Only a server with a
 	// quorum returns it. In a large cluster it may be some minutes old, and then includes its age.
 	Rehearsal     string `protobuf:"bytes,30,opt,name=rehearsal,proto3" json:"rehearsal,omitempty"`
@@ -221,6 +223,13 @@ func (x *ClusterStatus) GetCertificateExpireTime() *timestamppb.Timestamp {
 func (x *ClusterStatus) GetCaExpireTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.CaExpireTime
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetReachedHosts() []string {
+	if x != nil {
+		return x.ReachedHosts
 	}
 	return nil
 }
@@ -716,7 +725,11 @@ type JoinClusterRequest struct {
 	// An invitation for a node.
 	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// A node without a port opens one, at this HOST:PORT (default: an address of its machine).
-	Advertise     string `protobuf:"bytes,2,opt,name=advertise,proto3" json:"advertise,omitempty"`
+	Advertise string `protobuf:"bytes,2,opt,name=advertise,proto3" json:"advertise,omitempty"`
+	// The values of 'serve --allow' and '--allow-input', for a node that a command has started. They
+	// replace those of the cluster that the node leaves. Only the owner of the node may set them.
+	Allow         []string `protobuf:"bytes,3,rep,name=allow,proto3" json:"allow,omitempty"`
+	AllowInputs   []string `protobuf:"bytes,4,rep,name=allow_inputs,json=allowInputs,proto3" json:"allow_inputs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -763,6 +776,20 @@ func (x *JoinClusterRequest) GetAdvertise() string {
 		return x.Advertise
 	}
 	return ""
+}
+
+func (x *JoinClusterRequest) GetAllow() []string {
+	if x != nil {
+		return x.Allow
+	}
+	return nil
+}
+
+func (x *JoinClusterRequest) GetAllowInputs() []string {
+	if x != nil {
+		return x.AllowInputs
+	}
+	return nil
 }
 
 type RemoveNodeRequest struct {
@@ -1531,7 +1558,7 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x121\n" +
-	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\xb1\x03\n" +
+	"\x06status\x18\x04 \x01(\v2\x19.blixard.v1.ClusterStatusR\x06status\"\xd6\x03\n" +
 	"\rClusterStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x16\n" +
@@ -1543,7 +1570,8 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"state_hash\x18\a \x01(\tR\tstateHash\x12&\n" +
 	"\x05nodes\x18\b \x03(\v2\x10.blixard.v1.NodeR\x05nodes\x12R\n" +
 	"\x17certificate_expire_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\x15certificateExpireTime\x12@\n" +
-	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\x12\x1c\n" +
+	"\x0eca_expire_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fcaExpireTime\x12#\n" +
+	"\rreached_hosts\x18- \x03(\tR\freachedHosts\x12\x1c\n" +
 	"\trehearsal\x18\x1e \x01(\tR\trehearsal\"\xb4\a\n" +
 	"\bSettings\x12/\n" +
 	"\x05renew\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05renew\x12/\n" +
@@ -1585,10 +1613,12 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\bsettings\x18\x01 \x01(\v2\x14.blixard.v1.SettingsR\bsettings\x12\x0e\n" +
 	"\x02ca\x18\x02 \x01(\tR\x02ca\x12\x1c\n" +
 	"\tadvertise\x18\x03 \x01(\tR\tadvertise\x12!\n" +
-	"\fnetwork_cidr\x18\x04 \x01(\tR\vnetworkCidr\"H\n" +
+	"\fnetwork_cidr\x18\x04 \x01(\tR\vnetworkCidr\"\x81\x01\n" +
 	"\x12JoinClusterRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1c\n" +
-	"\tadvertise\x18\x02 \x01(\tR\tadvertise\"\xb0\x01\n" +
+	"\tadvertise\x18\x02 \x01(\tR\tadvertise\x12\x14\n" +
+	"\x05allow\x18\x03 \x03(\tR\x05allow\x12!\n" +
+	"\fallow_inputs\x18\x04 \x03(\tR\vallowInputs\"\xb0\x01\n" +
 	"\x11RemoveNodeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +

@@ -36,6 +36,8 @@ const (
 	// The node did not respond for so long that its VMs may start elsewhere.
 	NodePhase_NODE_PHASE_LOST    NodePhase = 4
 	NodePhase_NODE_PHASE_LEAVING NodePhase = 5
+	// The called server has no quorum, so it can't tell whether the node responds.
+	NodePhase_NODE_PHASE_UNKNOWN NodePhase = 6
 )
 
 // Enum value maps for NodePhase.
@@ -47,6 +49,7 @@ var (
 		3: "NODE_PHASE_UNREACHABLE",
 		4: "NODE_PHASE_LOST",
 		5: "NODE_PHASE_LEAVING",
+		6: "NODE_PHASE_UNKNOWN",
 	}
 	NodePhase_value = map[string]int32{
 		"NODE_PHASE_UNSPECIFIED": 0,
@@ -55,6 +58,7 @@ var (
 		"NODE_PHASE_UNREACHABLE": 3,
 		"NODE_PHASE_LOST":        4,
 		"NODE_PHASE_LEAVING":     5,
+		"NODE_PHASE_UNKNOWN":     6,
 	}
 )
 
@@ -2607,14 +2611,15 @@ const file_blixard_v1_node_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12G\n" +
-	"\x11unreachable_since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x10unreachableSince*\x9e\x01\n" +
+	"\x11unreachable_since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x10unreachableSince*\xb6\x01\n" +
 	"\tNodePhase\x12\x1a\n" +
 	"\x16NODE_PHASE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12NODE_PHASE_JOINING\x10\x01\x12\x14\n" +
 	"\x10NODE_PHASE_READY\x10\x02\x12\x1a\n" +
 	"\x16NODE_PHASE_UNREACHABLE\x10\x03\x12\x13\n" +
 	"\x0fNODE_PHASE_LOST\x10\x04\x12\x16\n" +
-	"\x12NODE_PHASE_LEAVING\x10\x05*t\n" +
+	"\x12NODE_PHASE_LEAVING\x10\x05\x12\x16\n" +
+	"\x12NODE_PHASE_UNKNOWN\x10\x06*t\n" +
 	"\vNetworkMode\x12\x1c\n" +
 	"\x18NETWORK_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11NETWORK_MODE_NONE\x10\x01\x12\x19\n" +

@@ -40,7 +40,8 @@ export type NodePhase =
   | "NODE_PHASE_READY"
   | "NODE_PHASE_UNREACHABLE"
   | "NODE_PHASE_LOST"
-  | "NODE_PHASE_LEAVING";
+  | "NODE_PHASE_LEAVING"
+  | "NODE_PHASE_UNKNOWN";
 
 /** Hypervisor is the program that runs a VM. */
 export type Hypervisor =
@@ -458,6 +459,8 @@ export interface ClusterStatus {
   certificateExpireTime?: string;
   /** When the certificate of the cluster's CA expires. */
   caExpireTime?: string;
+  /** The uids of the hosts that answer the called host through WireGuard. */
+  reachedHosts?: string[];
   /** A sentence for people: whether the VMs survive the loss of any one node. Only a server with a
    * quorum returns it. In a large cluster it may be some minutes old, and then includes its age. */
   rehearsal?: string;
@@ -664,6 +667,10 @@ export interface JoinClusterRequest {
   token?: string;
   /** A node without a port opens one, at this HOST:PORT (default: an address of its machine). */
   advertise?: string;
+  /** The values of 'serve --allow' and '--allow-input', for a node that a command has started. They
+   * replace those of the cluster that the node leaves. Only the owner of the node may set them. */
+  allow?: string[];
+  allowInputs?: string[];
 }
 
 export interface RemoveNodeRequest {
@@ -2926,7 +2933,9 @@ export interface Methods {
   getRevision(request?: GetRevisionRequest): Promise<GetRevisionResponse>;
   /** CreateCluster makes the called node the only member of a new cluster. */
   createCluster(request?: CreateClusterRequest): Promise<Cluster>;
-  /** JoinCluster makes the called node a member of an existing cluster. */
+  /** JoinCluster makes the called node a member of an existing cluster, if the node and the
+   * servers reach each other. At the Unix socket, the node first leaves a cluster that has removed
+   * it, or an empty one without other nodes. The call returns before the node is ready. */
   joinCluster(request?: JoinClusterRequest): Promise<Cluster>;
   /** RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
    * node, or it is the last server. */

@@ -285,6 +285,149 @@ func (x *Settings) GetServerAbsenceMs() uint32 {
 	return 0
 }
 
+type CheckAdmissionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As Node.address.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// Also connect to the other servers.
+	ListServers   bool `protobuf:"varint,2,opt,name=list_servers,json=listServers,proto3" json:"list_servers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckAdmissionRequest) Reset() {
+	*x = CheckAdmissionRequest{}
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckAdmissionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckAdmissionRequest) ProtoMessage() {}
+
+func (x *CheckAdmissionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckAdmissionRequest.ProtoReflect.Descriptor instead.
+func (*CheckAdmissionRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *CheckAdmissionRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *CheckAdmissionRequest) GetListServers() bool {
+	if x != nil {
+		return x.ListServers
+	}
+	return false
+}
+
+type CheckAdmissionResponse struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// The name of the called server.
+	Server string `protobuf:"bytes,2,opt,name=server,proto3" json:"server,omitempty"`
+	// Why the server can't connect to the address; empty: it can.
+	Failure string `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
+	// The caller's key is that of a member.
+	Member bool `protobuf:"varint,4,opt,name=member,proto3" json:"member,omitempty"`
+	// The other servers that respond to the called one.
+	Servers []*Node `protobuf:"bytes,5,rep,name=servers,proto3" json:"servers,omitempty"`
+	// The server's clock, in nanoseconds since 1970.
+	WallTime      int64 `protobuf:"varint,6,opt,name=wall_time,json=wallTime,proto3" json:"wall_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckAdmissionResponse) Reset() {
+	*x = CheckAdmissionResponse{}
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckAdmissionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckAdmissionResponse) ProtoMessage() {}
+
+func (x *CheckAdmissionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckAdmissionResponse.ProtoReflect.Descriptor instead.
+func (*CheckAdmissionResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *CheckAdmissionResponse) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *CheckAdmissionResponse) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *CheckAdmissionResponse) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *CheckAdmissionResponse) GetMember() bool {
+	if x != nil {
+		return x.Member
+	}
+	return false
+}
+
+func (x *CheckAdmissionResponse) GetServers() []*Node {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *CheckAdmissionResponse) GetWallTime() int64 {
+	if x != nil {
+		return x.WallTime
+	}
+	return 0
+}
+
 type AddMemberRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Name    string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -303,7 +446,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -315,7 +458,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[1]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -328,7 +471,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{1}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AddMemberRequest) GetName() string {
@@ -403,7 +546,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -415,7 +558,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[2]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -428,7 +571,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AddMemberResponse) GetClusterId() string {
@@ -506,7 +649,7 @@ type ReadmitRequest struct {
 
 func (x *ReadmitRequest) Reset() {
 	*x = ReadmitRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +661,7 @@ func (x *ReadmitRequest) String() string {
 func (*ReadmitRequest) ProtoMessage() {}
 
 func (x *ReadmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[3]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +674,7 @@ func (x *ReadmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadmitRequest.ProtoReflect.Descriptor instead.
 func (*ReadmitRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ReadmitRequest) GetClusterId() string {
@@ -571,7 +714,7 @@ type ReadmitResponse struct {
 
 func (x *ReadmitResponse) Reset() {
 	*x = ReadmitResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -583,7 +726,7 @@ func (x *ReadmitResponse) String() string {
 func (*ReadmitResponse) ProtoMessage() {}
 
 func (x *ReadmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[4]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -596,7 +739,7 @@ func (x *ReadmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadmitResponse.ProtoReflect.Descriptor instead.
 func (*ReadmitResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReadmitResponse) GetMember() *AddMemberResponse {
@@ -614,7 +757,7 @@ type RenewCertificateRequest struct {
 
 func (x *RenewCertificateRequest) Reset() {
 	*x = RenewCertificateRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -626,7 +769,7 @@ func (x *RenewCertificateRequest) String() string {
 func (*RenewCertificateRequest) ProtoMessage() {}
 
 func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[5]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -639,7 +782,7 @@ func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 type RenewCertificateResponse struct {
@@ -652,7 +795,7 @@ type RenewCertificateResponse struct {
 
 func (x *RenewCertificateResponse) Reset() {
 	*x = RenewCertificateResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +807,7 @@ func (x *RenewCertificateResponse) String() string {
 func (*RenewCertificateResponse) ProtoMessage() {}
 
 func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[6]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +820,7 @@ func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RenewCertificateResponse) GetCertificates() []byte {
@@ -701,7 +844,7 @@ type IssueTicketRequest struct {
 
 func (x *IssueTicketRequest) Reset() {
 	*x = IssueTicketRequest{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -713,7 +856,7 @@ func (x *IssueTicketRequest) String() string {
 func (*IssueTicketRequest) ProtoMessage() {}
 
 func (x *IssueTicketRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[7]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -726,7 +869,7 @@ func (x *IssueTicketRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueTicketRequest.ProtoReflect.Descriptor instead.
 func (*IssueTicketRequest) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *IssueTicketRequest) GetHolderKey() string {
@@ -768,7 +911,7 @@ type IssueTicketResponse struct {
 
 func (x *IssueTicketResponse) Reset() {
 	*x = IssueTicketResponse{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -780,7 +923,7 @@ func (x *IssueTicketResponse) String() string {
 func (*IssueTicketResponse) ProtoMessage() {}
 
 func (x *IssueTicketResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[8]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -793,7 +936,7 @@ func (x *IssueTicketResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueTicketResponse.ProtoReflect.Descriptor instead.
 func (*IssueTicketResponse) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *IssueTicketResponse) GetTicket() *Ticket {
@@ -829,7 +972,7 @@ type Ticket struct {
 
 func (x *Ticket) Reset() {
 	*x = Ticket{}
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -841,7 +984,7 @@ func (x *Ticket) String() string {
 func (*Ticket) ProtoMessage() {}
 
 func (x *Ticket) ProtoReflect() protoreflect.Message {
-	mi := &file_blixard_log_v1_cluster_proto_msgTypes[9]
+	mi := &file_blixard_log_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -854,7 +997,7 @@ func (x *Ticket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ticket.ProtoReflect.Descriptor instead.
 func (*Ticket) Descriptor() ([]byte, []int) {
-	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Ticket) GetHolder() *Node {
@@ -923,7 +1066,18 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"catchUpMib\x12+\n" +
 	"\x11server_absence_ms\x18\xb8\x03 \x01(\rR\x0fserverAbsenceMsB\f\n" +
 	"\n" +
-	"_block_lan\"\xb5\x01\n" +
+	"_block_lan\"T\n" +
+	"\x15CheckAdmissionRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12!\n" +
+	"\flist_servers\x18\x02 \x01(\bR\vlistServers\"\xce\x01\n" +
+	"\x16CheckAdmissionResponse\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x16\n" +
+	"\x06server\x18\x02 \x01(\tR\x06server\x12\x18\n" +
+	"\afailure\x18\x03 \x01(\tR\afailure\x12\x16\n" +
+	"\x06member\x18\x04 \x01(\bR\x06member\x12.\n" +
+	"\aservers\x18\x05 \x03(\v2\x14.blixard.log.v1.NodeR\aservers\x12\x1b\n" +
+	"\twall_time\x18\x06 \x01(\x03R\bwallTime\"\xb5\x01\n" +
 	"\x10AddMemberRequest\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x16\n" +
@@ -985,8 +1139,9 @@ const file_blixard_log_v1_cluster_proto_rawDesc = "" +
 	"\fPURPOSE_COPY\x10\x06\x12\x13\n" +
 	"\x0fPURPOSE_CONSOLE\x10\a\x12\x0f\n" +
 	"\vPURPOSE_LOG\x10\b\x12\x10\n" +
-	"\fPURPOSE_DISK\x10\t2\xf6\x02\n" +
-	"\rMemberService\x12P\n" +
+	"\fPURPOSE_DISK\x10\t2\xdc\x03\n" +
+	"\rMemberService\x12d\n" +
+	"\x0eCheckAdmission\x12%.blixard.log.v1.CheckAdmissionRequest\x1a&.blixard.log.v1.CheckAdmissionResponse\"\x03\x90\x02\x01\x12P\n" +
 	"\tAddMember\x12 .blixard.log.v1.AddMemberRequest\x1a!.blixard.log.v1.AddMemberResponse\x12J\n" +
 	"\aReadmit\x12\x1e.blixard.log.v1.ReadmitRequest\x1a\x1f.blixard.log.v1.ReadmitResponse\x12j\n" +
 	"\x10RenewCertificate\x12'.blixard.log.v1.RenewCertificateRequest\x1a(.blixard.log.v1.RenewCertificateResponse\"\x03\x90\x02\x01\x12[\n" +
@@ -1005,42 +1160,47 @@ func file_blixard_log_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_log_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_log_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_blixard_log_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_blixard_log_v1_cluster_proto_goTypes = []any{
 	(Purpose)(0),                     // 0: blixard.log.v1.Purpose
 	(*Settings)(nil),                 // 1: blixard.log.v1.Settings
-	(*AddMemberRequest)(nil),         // 2: blixard.log.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),        // 3: blixard.log.v1.AddMemberResponse
-	(*ReadmitRequest)(nil),           // 4: blixard.log.v1.ReadmitRequest
-	(*ReadmitResponse)(nil),          // 5: blixard.log.v1.ReadmitResponse
-	(*RenewCertificateRequest)(nil),  // 6: blixard.log.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil), // 7: blixard.log.v1.RenewCertificateResponse
-	(*IssueTicketRequest)(nil),       // 8: blixard.log.v1.IssueTicketRequest
-	(*IssueTicketResponse)(nil),      // 9: blixard.log.v1.IssueTicketResponse
-	(*Ticket)(nil),                   // 10: blixard.log.v1.Ticket
-	(*Node)(nil),                     // 11: blixard.log.v1.Node
+	(*CheckAdmissionRequest)(nil),    // 2: blixard.log.v1.CheckAdmissionRequest
+	(*CheckAdmissionResponse)(nil),   // 3: blixard.log.v1.CheckAdmissionResponse
+	(*AddMemberRequest)(nil),         // 4: blixard.log.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),        // 5: blixard.log.v1.AddMemberResponse
+	(*ReadmitRequest)(nil),           // 6: blixard.log.v1.ReadmitRequest
+	(*ReadmitResponse)(nil),          // 7: blixard.log.v1.ReadmitResponse
+	(*RenewCertificateRequest)(nil),  // 8: blixard.log.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil), // 9: blixard.log.v1.RenewCertificateResponse
+	(*IssueTicketRequest)(nil),       // 10: blixard.log.v1.IssueTicketRequest
+	(*IssueTicketResponse)(nil),      // 11: blixard.log.v1.IssueTicketResponse
+	(*Ticket)(nil),                   // 12: blixard.log.v1.Ticket
+	(*Node)(nil),                     // 13: blixard.log.v1.Node
 }
 var file_blixard_log_v1_cluster_proto_depIdxs = []int32{
-	11, // 0: blixard.log.v1.AddMemberResponse.servers:type_name -> blixard.log.v1.Node
-	2,  // 1: blixard.log.v1.ReadmitRequest.member:type_name -> blixard.log.v1.AddMemberRequest
-	3,  // 2: blixard.log.v1.ReadmitResponse.member:type_name -> blixard.log.v1.AddMemberResponse
-	0,  // 3: blixard.log.v1.IssueTicketRequest.purpose:type_name -> blixard.log.v1.Purpose
-	10, // 4: blixard.log.v1.IssueTicketResponse.ticket:type_name -> blixard.log.v1.Ticket
-	11, // 5: blixard.log.v1.Ticket.holder:type_name -> blixard.log.v1.Node
-	0,  // 6: blixard.log.v1.Ticket.purpose:type_name -> blixard.log.v1.Purpose
-	2,  // 7: blixard.log.v1.MemberService.AddMember:input_type -> blixard.log.v1.AddMemberRequest
-	4,  // 8: blixard.log.v1.MemberService.Readmit:input_type -> blixard.log.v1.ReadmitRequest
-	6,  // 9: blixard.log.v1.MemberService.RenewCertificate:input_type -> blixard.log.v1.RenewCertificateRequest
-	8,  // 10: blixard.log.v1.MemberService.IssueTicket:input_type -> blixard.log.v1.IssueTicketRequest
-	3,  // 11: blixard.log.v1.MemberService.AddMember:output_type -> blixard.log.v1.AddMemberResponse
-	5,  // 12: blixard.log.v1.MemberService.Readmit:output_type -> blixard.log.v1.ReadmitResponse
-	7,  // 13: blixard.log.v1.MemberService.RenewCertificate:output_type -> blixard.log.v1.RenewCertificateResponse
-	9,  // 14: blixard.log.v1.MemberService.IssueTicket:output_type -> blixard.log.v1.IssueTicketResponse
-	11, // [11:15] is the sub-list for method output_type
-	7,  // [7:11] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	13, // 0: blixard.log.v1.CheckAdmissionResponse.servers:type_name -> blixard.log.v1.Node
+	13, // 1: blixard.log.v1.AddMemberResponse.servers:type_name -> blixard.log.v1.Node
+	4,  // 2: blixard.log.v1.ReadmitRequest.member:type_name -> blixard.log.v1.AddMemberRequest
+	5,  // 3: blixard.log.v1.ReadmitResponse.member:type_name -> blixard.log.v1.AddMemberResponse
+	0,  // 4: blixard.log.v1.IssueTicketRequest.purpose:type_name -> blixard.log.v1.Purpose
+	12, // 5: blixard.log.v1.IssueTicketResponse.ticket:type_name -> blixard.log.v1.Ticket
+	13, // 6: blixard.log.v1.Ticket.holder:type_name -> blixard.log.v1.Node
+	0,  // 7: blixard.log.v1.Ticket.purpose:type_name -> blixard.log.v1.Purpose
+	2,  // 8: blixard.log.v1.MemberService.CheckAdmission:input_type -> blixard.log.v1.CheckAdmissionRequest
+	4,  // 9: blixard.log.v1.MemberService.AddMember:input_type -> blixard.log.v1.AddMemberRequest
+	6,  // 10: blixard.log.v1.MemberService.Readmit:input_type -> blixard.log.v1.ReadmitRequest
+	8,  // 11: blixard.log.v1.MemberService.RenewCertificate:input_type -> blixard.log.v1.RenewCertificateRequest
+	10, // 12: blixard.log.v1.MemberService.IssueTicket:input_type -> blixard.log.v1.IssueTicketRequest
+	3,  // 13: blixard.log.v1.MemberService.CheckAdmission:output_type -> blixard.log.v1.CheckAdmissionResponse
+	5,  // 14: blixard.log.v1.MemberService.AddMember:output_type -> blixard.log.v1.AddMemberResponse
+	7,  // 15: blixard.log.v1.MemberService.Readmit:output_type -> blixard.log.v1.ReadmitResponse
+	9,  // 16: blixard.log.v1.MemberService.RenewCertificate:output_type -> blixard.log.v1.RenewCertificateResponse
+	11, // 17: blixard.log.v1.MemberService.IssueTicket:output_type -> blixard.log.v1.IssueTicketResponse
+	13, // [13:18] is the sub-list for method output_type
+	8,  // [8:13] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_cluster_proto_init() }
@@ -1056,7 +1216,7 @@ func file_blixard_log_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_cluster_proto_rawDesc), len(file_blixard_log_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-2662) + uint(2662-len(file_blixard_log_v1_cluster_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_cluster_proto_rawDesc)-3059) + uint(3059-len(file_blixard_log_v1_cluster_proto_rawDesc))
 
 func (x *Settings) sizeWire() (n int) {
 	if x == nil {
@@ -133,6 +133,98 @@ func (x *Settings) writeWire(b []byte, i int) int {
 	if x.RenewMs != 0 {
 		i = putVarint(b, i, uint64(x.RenewMs))
 		i = putVarint(b, i, 8)
+	}
+	return i
+}
+
+func (x *CheckAdmissionRequest) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.Address) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Address))
+	}
+	if x.ListServers {
+		n += 1 + 1
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CheckAdmissionRequest) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.ListServers {
+		i = putBool(b, i, x.ListServers)
+		i = putVarint(b, i, 16)
+	}
+	if len(x.Address) > 0 {
+		i = putString(b, i, x.Address)
+		i = putVarint(b, i, 10)
+	}
+	return i
+}
+
+func (x *CheckAdmissionResponse) sizeWire() (n int) {
+	if x == nil {
+		return 0
+	}
+	if len(x.ClusterId) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.ClusterId))
+	}
+	if len(x.Server) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Server))
+	}
+	if len(x.Failure) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Failure))
+	}
+	if x.Member {
+		n += 1 + 1
+	}
+	for _, v := range x.Servers {
+		n += 1 + protowire.SizeBytes(v.sizeWire())
+	}
+	if x.WallTime != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.WallTime))
+	}
+	return n + len(x.unknownFields)
+}
+
+// writeWire writes from b[i-1] to the front, and returns where it has come to.
+func (x *CheckAdmissionResponse) writeWire(b []byte, i int) int {
+	if x == nil {
+		return i
+	}
+	i = putBytes(b, i, x.unknownFields)
+	if x.WallTime != 0 {
+		i = putVarint(b, i, uint64(x.WallTime))
+		i = putVarint(b, i, 48)
+	}
+	for k := len(x.Servers) - 1; k >= 0; k-- {
+		{
+			end := i
+			i = x.Servers[k].writeWire(b, i)
+			i = putVarint(b, i, uint64(end-i))
+		}
+		i = putVarint(b, i, 42)
+	}
+	if x.Member {
+		i = putBool(b, i, x.Member)
+		i = putVarint(b, i, 32)
+	}
+	if len(x.Failure) > 0 {
+		i = putString(b, i, x.Failure)
+		i = putVarint(b, i, 26)
+	}
+	if len(x.Server) > 0 {
+		i = putString(b, i, x.Server)
+		i = putVarint(b, i, 18)
+	}
+	if len(x.ClusterId) > 0 {
+		i = putString(b, i, x.ClusterId)
+		i = putVarint(b, i, 10)
 	}
 	return i
 }

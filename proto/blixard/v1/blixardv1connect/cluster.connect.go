@@ -81,7 +81,9 @@ type ClusterServiceClient interface {
 	GetRevision(context.Context, *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error)
 	// CreateCluster makes the called node the only member of a new cluster.
 	CreateCluster(context.Context, *v1.CreateClusterRequest) (*v1.Cluster, error)
-	// JoinCluster makes the called node a member of an existing cluster.
+	// JoinCluster makes the called node a member of an existing cluster, if the node and the
+	// servers reach each other. At the Unix socket, the node first leaves a cluster that has removed
+	// it, or an empty one without other nodes. The call returns before the node is ready.
 	JoinCluster(context.Context, *v1.JoinClusterRequest) (*v1.Cluster, error)
 	// RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
 	// node, or it is the last server.
@@ -342,7 +344,9 @@ type ClusterServiceHandler interface {
 	GetRevision(context.Context, *v1.GetRevisionRequest) (*v1.GetRevisionResponse, error)
 	// CreateCluster makes the called node the only member of a new cluster.
 	CreateCluster(context.Context, *v1.CreateClusterRequest) (*v1.Cluster, error)
-	// JoinCluster makes the called node a member of an existing cluster.
+	// JoinCluster makes the called node a member of an existing cluster, if the node and the
+	// servers reach each other. At the Unix socket, the node first leaves a cluster that has removed
+	// it, or an empty one without other nodes. The call returns before the node is ready.
 	JoinCluster(context.Context, *v1.JoinClusterRequest) (*v1.Cluster, error)
 	// RemoveNode removes a node from the cluster. FAILED_PRECONDITION: VMs may still run on the
 	// node, or it is the last server.

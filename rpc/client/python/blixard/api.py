@@ -49,6 +49,7 @@ NodePhase = Literal[
     "NODE_PHASE_UNREACHABLE",
     "NODE_PHASE_LOST",
     "NODE_PHASE_LEAVING",
+    "NODE_PHASE_UNKNOWN",
 ]
 
 # Hypervisor is the program that runs a VM.
@@ -493,6 +494,8 @@ class ClusterStatus(TypedDict, total=False):
     certificateExpireTime: str
     # When the certificate of the cluster's CA expires.
     caExpireTime: str
+    # The uids of the hosts that answer the called host through WireGuard.
+    reachedHosts: list[str]
     # A sentence for people: whether the VMs survive the loss of any one node. Only a server with a
     # quorum returns it. In a large cluster it may be some minutes old, and then includes its age.
     rehearsal: str
@@ -700,6 +703,10 @@ class JoinClusterRequest(TypedDict, total=False):
     token: str
     # A node without a port opens one, at this HOST:PORT (default: an address of its machine).
     advertise: str
+    # The values of 'serve --allow' and '--allow-input', for a node that a command has started. They
+    # replace those of the cluster that the node leaves. Only the owner of the node may set them.
+    allow: list[str]
+    allowInputs: list[str]
 
 
 class RemoveNodeRequest(TypedDict, total=False):
@@ -3002,7 +3009,9 @@ class Methods:
         return self.call("ClusterService", "CreateCluster", request, False)
 
     def join_cluster(self, **request: Unpack[JoinClusterRequest]) -> Cluster:
-        """JoinCluster makes the called node a member of an existing cluster."""
+        """JoinCluster makes the called node a member of an existing cluster, if the node and the
+        servers reach each other. At the Unix socket, the node first leaves a cluster that has removed
+        it, or an empty one without other nodes. The call returns before the node is ready."""
         return self.call("ClusterService", "JoinCluster", request, False)
 
     def remove_node(self, **request: Unpack[RemoveNodeRequest]) -> Node:

@@ -33,6 +33,9 @@ const (
 // reflection-formatted method names, remove the leading slash and convert the remaining slash to a
 // period.
 const (
+	// MemberServiceCheckAdmissionProcedure is the fully-qualified name of the MemberService's
+	// CheckAdmission RPC.
+	MemberServiceCheckAdmissionProcedure = "/blixard.log.v1.MemberService/CheckAdmission"
 	// MemberServiceAddMemberProcedure is the fully-qualified name of the MemberService's AddMember RPC.
 	MemberServiceAddMemberProcedure = "/blixard.log.v1.MemberService/AddMember"
 	// MemberServiceReadmitProcedure is the fully-qualified name of the MemberService's Readmit RPC.
@@ -47,6 +50,9 @@ const (
 
 // MemberServiceClient is a client for the blixard.log.v1.MemberService service.
 type MemberServiceClient interface {
+	// CheckAdmission connects back to the calling node, which shows an invitation or is a member. It
+	// changes nothing.
+	CheckAdmission(context.Context, *v1.CheckAdmissionRequest) (*v1.CheckAdmissionResponse, error)
 	// AddMember admits the calling node, which shows an invitation. The same key can repeat the call.
 	AddMember(context.Context, *v1.AddMemberRequest) (*v1.AddMemberResponse, error)
 	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
@@ -68,6 +74,13 @@ func NewMemberServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 	baseURL = strings.TrimRight(baseURL, "/")
 	memberServiceMethods := v1.File_blixard_log_v1_cluster_proto.Services().ByName("MemberService").Methods()
 	return &memberServiceClient{
+		checkAdmission: connect.NewClient[v1.CheckAdmissionRequest, v1.CheckAdmissionResponse](
+			httpClient,
+			baseURL+MemberServiceCheckAdmissionProcedure,
+			connect.WithSchema(memberServiceMethods.ByName("CheckAdmission")),
+			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
 		addMember: connect.NewClient[v1.AddMemberRequest, v1.AddMemberResponse](
 			httpClient,
 			baseURL+MemberServiceAddMemberProcedure,
@@ -99,10 +112,20 @@ func NewMemberServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 
 // memberServiceClient implements MemberServiceClient.
 type memberServiceClient struct {
+	checkAdmission   *connect.Client[v1.CheckAdmissionRequest, v1.CheckAdmissionResponse]
 	addMember        *connect.Client[v1.AddMemberRequest, v1.AddMemberResponse]
 	readmit          *connect.Client[v1.ReadmitRequest, v1.ReadmitResponse]
 	renewCertificate *connect.Client[v1.RenewCertificateRequest, v1.RenewCertificateResponse]
 	issueTicket      *connect.Client[v1.IssueTicketRequest, v1.IssueTicketResponse]
+}
+
+// CheckAdmission calls blixard.log.v1.MemberService.CheckAdmission.
+func (c *memberServiceClient) CheckAdmission(ctx context.Context, req *v1.CheckAdmissionRequest) (*v1.CheckAdmissionResponse, error) {
+	response, err := c.checkAdmission.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
 }
 
 // AddMember calls blixard.log.v1.MemberService.AddMember.
@@ -143,6 +166,9 @@ func (c *memberServiceClient) IssueTicket(ctx context.Context, req *v1.IssueTick
 
 // MemberServiceHandler is an implementation of the blixard.log.v1.MemberService service.
 type MemberServiceHandler interface {
+	// CheckAdmission connects back to the calling node, which shows an invitation or is a member. It
+	// changes nothing.
+	CheckAdmission(context.Context, *v1.CheckAdmissionRequest) (*v1.CheckAdmissionResponse, error)
 	// AddMember admits the calling node, which shows an invitation. The same key can repeat the call.
 	AddMember(context.Context, *v1.AddMemberRequest) (*v1.AddMemberResponse, error)
 	// Readmit admits the calling node to a restored cluster. The node was a member before the restore.
@@ -160,6 +186,13 @@ type MemberServiceHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	memberServiceMethods := v1.File_blixard_log_v1_cluster_proto.Services().ByName("MemberService").Methods()
+	memberServiceCheckAdmissionHandler := connect.NewUnaryHandlerSimple(
+		MemberServiceCheckAdmissionProcedure,
+		svc.CheckAdmission,
+		connect.WithSchema(memberServiceMethods.ByName("CheckAdmission")),
+		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
 	memberServiceAddMemberHandler := connect.NewUnaryHandlerSimple(
 		MemberServiceAddMemberProcedure,
 		svc.AddMember,
@@ -188,6 +221,8 @@ func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOp
 	)
 	return "/blixard.log.v1.MemberService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
+		case MemberServiceCheckAdmissionProcedure:
+			memberServiceCheckAdmissionHandler.ServeHTTP(w, r)
 		case MemberServiceAddMemberProcedure:
 			memberServiceAddMemberHandler.ServeHTTP(w, r)
 		case MemberServiceReadmitProcedure:
@@ -204,6 +239,10 @@ func NewMemberServiceHandler(svc MemberServiceHandler, opts ...connect.HandlerOp
 
 // UnimplementedMemberServiceHandler returns CodeUnimplemented from all methods.
 type UnimplementedMemberServiceHandler struct{}
+
+func (UnimplementedMemberServiceHandler) CheckAdmission(context.Context, *v1.CheckAdmissionRequest) (*v1.CheckAdmissionResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.CheckAdmission is not implemented"))
+}
 
 func (UnimplementedMemberServiceHandler) AddMember(context.Context, *v1.AddMemberRequest) (*v1.AddMemberResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.log.v1.MemberService.AddMember is not implemented"))

@@ -20,7 +20,9 @@ const (
 func (e *Edit) Observe(node uint64, r *logv1.VolumeReport, revision uint64) {
 	v, c := e.Volume, On(e.Volume, node)
 	switch {
-	case v.Replication == nil || v.Deleting || v.Replication.Searching:
+	case v.Replication == nil || v.Deleting:
+	case v.Replication.Searching:
+		e.updateFound(node, r)
 	case v.NodeId == node && !r.Absent && r.Copy == v.Copy && revision >= v.OrderRevision:
 		e.observeWriter(r.Replication)
 	case c.GetMirror() != nil && revision >= c.OrderRevision:

@@ -55,6 +55,14 @@ func (e *Edit) Find(node uint64, r *logv1.VolumeReport) {
 	}
 }
 
+// updateFound follows the label of a found copy. A session of the old cluster may still store its last order.
+func (e *Edit) updateFound(node uint64, r *logv1.VolumeReport) {
+	f, label := foundOn(e.Volume, node), r.Replication.GetLabel()
+	if f != nil && f.Id.Copy == r.Copy && label != nil && len(label.Members) <= maxMembers {
+		f.Label = label
+	}
+}
+
 func foundOn(v *logv1.ClusterVolume, node uint64) *logv1.FoundCopy {
 	found := v.Replication.GetFound()
 	if i := slices.IndexFunc(found, func(f *logv1.FoundCopy) bool { return f.Id.NodeId == node }); i >= 0 {

@@ -123,3 +123,12 @@ func TestRecoverySkipsVolumesThatNeedNone(t *testing.T) {
 		t.Errorf("got %d recoveries and the error %v, want that of the searched volume", len(edits), err)
 	}
 }
+
+func TestRestoreFollowsLabelThatLosesMember(t *testing.T) {
+	s, v := restored(map[uint64]*logv1.CopyLabel{1: label(5, 5, 1, 2)})
+	e := s.Edit(v)
+	e.Observe(1, &logv1.VolumeReport{Copy: 1, SizeMib: 1, Replication: &logv1.ReplicationReport{Label: label(5, 5, 1)}}, 0)
+	if e.continueSearch(); describeCopies(e.Volume) != "set [1]" {
+		t.Errorf("the volume still waits for a copy that the writer has dropped: %s", describeCopies(e.Volume))
+	}
+}

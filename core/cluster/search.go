@@ -120,7 +120,8 @@ func (tx *tx) foundVM(vm *logv1.VM, n *logv1.Node, f *logv1.FoundVM) {
 		vm = copyVM(tx.VM(vm.Name))
 		vm.HostLoss = nil
 	}
-	if vm.Restore.GetNodeId() != n.Id { // a clone has started from its snapshot, and has moved since
+	// A clone has started from its snapshot if it has moved since, or has run without a placement in the backup.
+	if vm.Restore.GetNodeId() != n.Id || vm.Placement == nil && len(vm.Disks) == 0 && !f.NeverRun && f.Incarnation.GetIndex() >= vm.Restore.Index {
 		vm.Restore = nil
 	}
 	tx.foundVolumes(vm, n.Id, f)

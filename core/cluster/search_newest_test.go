@@ -242,3 +242,19 @@ func TestUnconfirmedOrderToLeaveKeepsDisks(t *testing.T) {
 		}
 	})
 }
+
+// A second start from the snapshot would discard what the clone has written since.
+func TestRestoreDoesNotRepeatCloneThatHasRun(t *testing.T) {
+	for _, neverRun := range []bool{false, true} {
+		d, _ := newClusterWithVolumes(t, "data")
+		s := newDiskSearch(t, d)
+		vm := copyVM(s.VM("web"))
+		vm.Placement, vm.Restore = nil, &logv1.RestoreFrom{Index: 800, NodeId: s.home, Clone: true}
+		s.insertRecord(vmKey("web"), record{msg: vm})
+		found := &logv1.FoundVM{Uid: vm.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 900}, NeverRun: neverRun}
+		(&tx{State: s.State, index: s.index + 1}).foundVM(copyVM(vm), s.Node(s.home), found)
+		if got := s.VM("web").Restore != nil; got != neverRun {
+			t.Errorf("never run: %t; starts from the snapshot: %t", neverRun, got)
+		}
+	}
+}

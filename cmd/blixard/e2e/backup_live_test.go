@@ -26,10 +26,12 @@ type recipe struct {
 	consoles []string // the commands of each console block
 }
 
+var recipePaths = regexp.MustCompile(`/etc/|/usr/local/|/var/`)
+
 func installRecipe(t *testing.T, c *Cluster) *recipe {
 	r := &recipe{Cluster: c, root: t.TempDir()}
 	_, text, _ := strings.Cut(string(orPanic(os.ReadFile("../../../docs/backup.md"))), "\n## Nightly backups\n")
-	text = regexp.MustCompile(`/etc/|/usr/local/|/var/`).ReplaceAllString(text, r.root+"$0")
+	text = recipePaths.ReplaceAllString(text, r.root+"$0")
 	text = regexp.MustCompile(`sftp:\S+`).ReplaceAllString(text, r.root+"/repository")
 	for _, block := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(text, -1) {
 		if block[1] == "console" {
@@ -61,14 +63,13 @@ func (r *recipe) mustShell(commands string) result {
 	return res
 }
 
-func TestNightlyBackupRecipe(t *testing.T) {
-	testtier.SkipUnlessSlow(t)
+var _ = documented("backup.md", "Nightly backups", func(p *page) {
+	t := p.T
 	for _, program := range []string{"restic", "jq", "systemd-analyze"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip(err)
 		}
 	}
-	t.Parallel()
 	image := startRegistry(t).Add("db", idleImage(v1.Config{Volumes: map[string]struct{}{"/var/mail/": {}}}))
 	c := upForImages(t, 1, longLease)
 	r := installRecipe(t, c)
@@ -104,7 +105,10 @@ func TestNightlyBackupRecipe(t *testing.T) {
 	if _, err := backupfile.VerifyCluster(orPanic(os.Open(filepath.Join(r.root, "last.backup")))); err != nil {
 		t.Error(err)
 	}
-}
+	for _, command := range p.commands {
+		command.hasRun = strings.Contains(r.consoles[0]+r.consoles[1], recipePaths.ReplaceAllString(command.text, r.root+"$0"))
+	}
+})
 
 // The VM runs on another node than the server, and writes all the time.
 func TestGuestSurvivesFailedBackups(t *testing.T) {

@@ -29,6 +29,8 @@ type Cluster struct {
 	tls     *mtls.TLS
 	env     []string // added to the environment of commands
 	wrapper []string // a command that execs command lines
+
+	programs string // the directory of blixard; empty: bin
 }
 
 // options configure a test cluster.

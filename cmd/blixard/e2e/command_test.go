@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,7 @@ func (r result) String() string { return fmt.Sprintf("exit %d\n%s%s", r.code, r.
 
 // Command returns a blixard command for the cluster, without starting it.
 func (c *Cluster) Command(ctx context.Context, args ...string) *exec.Cmd {
-	args = slices.Concat(c.wrapper, []string{filepath.Join(bin, "blixard")}, args)
+	args = slices.Concat(c.wrapper, []string{filepath.Join(cmp.Or(c.programs, bin), "blixard")}, args)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), "BLIXARD_SERVER="+c.serverList(), "BLIXARD_TIMEOUT=60s", "BLIXARD_TOKEN="+c.tls.Bearer())
 	cmd.Env = append(cmd.Env, c.env...)

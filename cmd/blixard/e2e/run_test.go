@@ -32,10 +32,15 @@ type screen struct {
 	master *os.File
 	mu     sync.Mutex
 	text   string
+	ended  chan struct{} // closed when text is complete
 }
 
 func (c *Cluster) openScreen(args ...string) *screen {
-	s := &screen{Cluster: c, cmd: c.Command(c.t.Context(), args...), master: orPanic(os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0))}
+	return c.openScreenOf(c.Command(c.t.Context(), args...))
+}
+
+func (c *Cluster) openScreenOf(cmd *exec.Cmd) *screen {
+	s := &screen{Cluster: c, cmd: cmd, ended: make(chan struct{}), master: orPanic(os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0))}
 	c.t.Cleanup(func() { s.master.Close() })
 	fd := int(s.master.Fd())
 	orPanic(0, unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0))
@@ -45,7 +50,10 @@ func (c *Cluster) openScreen(args ...string) *screen {
 	s.cmd.Stdin, s.cmd.Stdout, s.cmd.Stderr = tty, tty, tty
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	orPanic(0, s.cmd.Start())
-	go io.Copy(s, s.master)
+	go func() {
+		defer close(s.ended)
+		io.Copy(s, s.master)
+	}()
 	return s
 }
 

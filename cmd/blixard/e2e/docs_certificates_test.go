@@ -1,0 +1,60 @@
+package e2e
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"strings"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+var _ = documented("certificates.md", "Certificates", func(p *page) {
+	n1 := p.startCluster(2)
+	p.Run("cluster status", time.Now().AddDate(20, 0, 0).Format("2006"))
+	p.Run("cluster ca")
+	n1.MustShell("curl --fail --silent --show-error --noproxy '*' --cacert ca.pem https://" + n1.address + "/healthz")
+})
+
+var _ = documented("certificates.md", "Use your own CA", func(p *page) {
+	template := func(name string) *x509.Certificate {
+		return &x509.Certificate{Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().AddDate(0, 0, -1), NotAfter: time.Now().AddDate(2, 0, 0),
+			IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
+	}
+	rootKey, key := orPanic(ecdsa.GenerateKey(elliptic.P256(), rand.Reader)), orPanic(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	encode := func(kind string, der []byte) string { return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})) }
+	certificate := encode("CERTIFICATE", orPanic(x509.CreateCertificate(rand.Reader, template("intermediate"), template("root"), key.Public(), rootKey)))
+	n1 := p.On("n1")
+	putFile(p.T, n1.home+"/intermediate.pem", certificate)
+	putFile(p.T, n1.home+"/intermediate.key", encode("PRIVATE KEY", orPanic(x509.MarshalPKCS8PrivateKey(key))))
+	p.RunRest()
+	if got := n1.Must("cluster", "ca"); got != certificate {
+		p.Errorf("the cluster has the CA %s", got)
+	}
+	p.On("n2").Must("cluster", "join", n1.invite())
+	n1.AwaitReady(2)
+})
+
+var _ = documented("certificates.md", "Replace the CA", func(p *page) {
+	n1, user := p.startCluster(2), p.On("laptop")
+	n1.Must(createTicker("web")...)
+	login := func() { user.Must("login", strings.TrimSpace(n1.Must("user", "invite", "ann", "-o", "name"))) }
+	login()
+	before := n1.Must("cluster", "ca")
+	p.Run("ca replace")
+	if n1.Must("cluster", "ca") == before {
+		p.Error("the CA is unchanged")
+	}
+	n1.Eventually(time.Minute, "the old login ends", func() error {
+		if user.Run("--timeout", "3s", "vm", "list").code == 0 {
+			return &failure.Failure{What: "the user can still list VMs"}
+		}
+		return nil
+	})
+	login()
+	user.AwaitRunning("web", `n\d`)
+})

@@ -83,6 +83,9 @@ type contact struct {
 	activeUntil  int64 // contactTimeout after its last Raft message
 	nextProposal int64
 	nextSnapshot int64
+
+	answeredAt          int64 // its last answer to this server as the leader
+	nextAbsenceProposal int64
 }
 
 func (s *server) contactOf(id uint64) *contact {
@@ -332,7 +335,7 @@ func (s *server) handleDirectory(d *logv1.Directory) {
 func (l *leader) callHost(n *logv1.Node) {
 	v, renew := l.viewOfHost(n.Id), int64(l.state.Settings().GetRenewMs())*milli
 	contactAt := max(v.anySyncAt, v.calledAt)
-	if !cluster.IsServer(n) && (contactAt <= l.electedAt || l.now.Boot-contactAt > renew+renew/2) {
+	if !runsAsServer(n) && (contactAt <= l.electedAt || l.now.Boot-contactAt > renew+renew/2) {
 		v.calledAt = l.now.Boot
 		l.sendDirectory(n.Id, n.Address)
 	}
@@ -346,7 +349,7 @@ func (s *server) callAbsentHosts() {
 	}
 	s.starts.nextCall = s.now.Boot + followerCallInterval
 	s.state.Nodes(func(n *logv1.Node) bool {
-		if !cluster.IsServer(n) && (n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE) {
+		if !runsAsServer(n) && (n.Host.GetSuspect() || n.Host.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE) {
 			s.sendDirectory(n.Id, n.Address)
 		}
 		return true

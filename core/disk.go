@@ -111,7 +111,7 @@ func Found(id Identity, f Founding, now Time) (Batch, error) {
 	if resp.Error != nil {
 		return Batch{}, Refusal{resp.Error}
 	}
-	state.Reconfigure(2, 1, []uint64{id.ID}, nil)
+	state.Reconfigure(2, 1, []uint64{id.ID}, nil, nil)
 	return firstBatch(id, state), nil
 }
 
@@ -137,7 +137,7 @@ func Restore(id Identity, backup *cluster.State, hostsOff bool, level uint32, no
 		return id, Batch{}, Refusal{resp.Error}
 	}
 	id.Generation = backup.Meta().Generation
-	backup.Reconfigure(index+1, term, []uint64{id.ID}, nil)
+	backup.Reconfigure(index+1, term, []uint64{id.ID}, nil, nil)
 	return id, firstBatch(id, backup), nil
 }
 

@@ -7,9 +7,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -228,10 +228,10 @@ func (l *leader) addVolumeOrders(v *hostView, g *logv1.Grant, has uint64) {
 func (s *server) answerSync(m *logv1.Sync, g *logv1.Grant) {
 	g.NodeId, g.BootId, g.Nonce = m.NodeId, m.BootId, m.Nonce
 	g.Settings = s.state.Settings()
-	g.LeaderId = s.leaderID()
+	g.LeaderId, g.Promoted = s.leaderID(), votes.AwaitsStart(s.state.Node(m.NodeId))
 	g.Servers, g.ServersRevision = s.serverList(), s.state.Revision()
 	address := cmp.Or(s.addressOf(m.NodeId), m.Address)
-	if n := s.state.Node(m.NodeId); s.leading == nil && !cluster.IsServer(n) { // a host at a new address must find the leader
+	if n := s.state.Node(m.NodeId); s.leading == nil && !runsAsServer(n) { // a host at a new address must find the leader
 		address = cmp.Or(m.Address, address)
 	}
 	s.sendGrant(m.NodeId, address, g)

@@ -78,6 +78,7 @@ type lastAnswer struct {
 	refused      bool
 	refusal      string // the reason
 	lastAnswerAt int64
+	promoted     bool // as in Grant
 }
 
 const (
@@ -389,7 +390,7 @@ func (h *host) syncTarget(silent bool) uint64 {
 		return h.leaderHint
 	}
 	list := h.servers
-	if h.server != nil {
+	if h.hasState() { // a promoted host must renew its leases before it has the state
 		list = h.server.serverList()
 	}
 	if len(list) == 0 {
@@ -428,6 +429,7 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 		return
 	}
 	h.updateServers(from, g)
+	h.promoted = g.Promoted
 	h.refused, h.refusal, h.lastAnswerAt = !g.Granted, g.Refusal, h.now.Boot
 	if !g.Granted || g.Epoch < h.epoch || g.Epoch == 0 {
 		return

@@ -3,9 +3,6 @@ package core
 import (
 	"slices"
 
-	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
-
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -128,7 +125,9 @@ func (l *leader) tick() {
 		}
 		return true
 	})
-	l.reconcileConfig()
+	servers := cluster.Voting(l.state)
+	l.recordAbsences(servers)
+	l.reconcileConfig(servers)
 	l.maybeSettle()
 	l.recordLevel(l.id.ID, l.cfg.Level)
 	if l.now.Boot-l.repairsCheckedAt >= second {
@@ -227,101 +226,4 @@ func (l *leader) isHostUnaccounted(n *logv1.Node) bool {
 		return h.Unsearched || slices.ContainsFunc(v.aliveVMs, func(a *logv1.AliveVM) bool { return !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) })
 	}
 	return h.Epoch != 0 || h.RefusedBoot != "" // otherwise confirmed to be off like the others, without an epoch to fence
-}
-
-// confChangeRetry is the minimum time between proposals of configuration changes.
-const confChangeRetry = 500 * milli
-
-// reconcileConfig moves the Raft configuration towards the servers listed in the state, one change
-// at a time.
-func (l *leader) reconcileConfig() {
-	if l.now.Boot-l.confProposedAt < confChangeRetry {
-		return
-	}
-	meta := l.state.Meta()
-	var change *raftpb.ConfChangeSingle
-	l.state.Servers(func(n *logv1.Node) bool {
-		in := slices.Contains(meta.Voters, n.Id) || slices.Contains(meta.Learners, n.Id)
-		switch {
-		case n.Server == logv1.ServerState_SERVER_STATE_JOINING && !in:
-			change = newConfChange(raftpb.ConfChangeAddLearnerNode, n.Id)
-		case n.Server == logv1.ServerState_SERVER_STATE_LEARNER && l.caughtUp(n.Id) && !l.waitsForThirdServer(n):
-			change = newConfChange(raftpb.ConfChangeAddNode, n.Id)
-		case n.Server == logv1.ServerState_SERVER_STATE_LEAVING && l.canRemoveServer(n.Id, n.Revision):
-			// Also remove a server that is not in the configuration yet. The removal deletes it from the state,
-			// and undoes a pending entry that adds it.
-			change = newConfChange(raftpb.ConfChangeRemoveNode, n.Id)
-		}
-		return change == nil
-	})
-	if change == nil {
-		return
-	}
-	l.confProposedAt = l.now.Boot
-	if change.GetType() == raftpb.ConfChangeRemoveNode && change.GetNodeId() == l.id.ID && l.transferLeadership() {
-		return
-	}
-	_ = l.raft.ProposeConfChange(&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{change}})
-}
-
-// waitsForThirdServer reports whether a learner waits for a third server: two voters stop when either is lost.
-func (l *leader) waitsForThirdServer(n *logv1.Node) bool {
-	meta := l.state.Meta()
-	return n.Standby && len(meta.Voters) == 1 && l.state.Node(l.id.ID).GetServer() != logv1.ServerState_SERVER_STATE_LEAVING &&
-		!slices.ContainsFunc(meta.Learners, func(id uint64) bool { return id != n.Id && l.caughtUp(id) })
-}
-
-func newConfChange(t raftpb.ConfChangeType, id uint64) *raftpb.ConfChangeSingle {
-	return &raftpb.ConfChangeSingle{Type: &t, NodeId: &id}
-}
-
-// canRemoveServer reports whether a quorum of the other voters is responsive. So the last voter
-// stays until another can vote. A healthy voter stays until a failed one is removed or returns.
-//
-// A voter is responsive only if it has replicated the entry at index leaving. Recent activity is not
-// enough, because a delayed message can come from a server that has failed since.
-func (l *leader) canRemoveServer(id, leaving uint64) bool {
-	rest, answer := 0, 0
-	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
-		if peer == id || t != raft.ProgressTypePeer {
-			return
-		}
-		rest++
-		if pr.RecentActive && pr.Match >= leaving || peer == l.id.ID {
-			answer++
-		}
-	})
-	return answer > rest/2
-}
-
-// caughtUp reports whether a learner responds and has nearly all of the log. Raft treats a newly
-// added learner as active, so only Match > 0 proves that it has ever responded.
-func (l *leader) caughtUp(id uint64) (ok bool) {
-	l.raft.WithProgress(func(peer uint64, _ raft.ProgressType, pr progress) {
-		if peer == id {
-			ok = pr.RecentActive && pr.Match > 0 && pr.Match+64 >= l.raft.BasicStatus().GetCommit()
-		}
-	})
-	return ok
-}
-
-// transferLeadership asks the successor to take over, and reports whether there is one.
-func (l *leader) transferLeadership() bool {
-	to := l.successor()
-	if to != 0 {
-		l.raft.TransferLeader(to)
-	}
-	return to != 0
-}
-
-// successor returns the active voter with the longest log that is not shutting down, or 0.
-func (l *leader) successor() (best uint64) {
-	var match uint64
-	l.raft.WithProgress(func(peer uint64, t raft.ProgressType, pr progress) {
-		stays := l.state.Node(peer).GetHost().GetShutdown() == nil
-		if peer != l.id.ID && t == raft.ProgressTypePeer && pr.RecentActive && stays && (best == 0 || pr.Match > match) {
-			best, match = peer, pr.Match
-		}
-	})
-	return best
 }

@@ -140,6 +140,7 @@ func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
 			n := r.addNode(id, state)
 			n.Revision, n.Standby, n.Start = diskRevision, true, rigSeed
 			if state == learner {
+				r.meta.OpenVotes++
 				r.meta.Learners = append(r.meta.Learners, id)
 			}
 		}
@@ -156,21 +157,25 @@ func TestLeaderMovesTheConfigurationTowardsTheState(t *testing.T) {
 		want    *raftpb.ConfChangeSingle
 	}
 	runCases(t, map[string]config{
-		"one joins at a time":       {edits{server(fourth, joining), server(15, joining)}, nil, change(raftpb.ConfChangeAddLearnerNode, fourth)},
-		"voter is not demoted":      {edits{server(thirdID, joining)}, nil, nil},
-		"learner is added once":     {edits{server(fourth, learner), server(fourth, joining)}, nil, nil},
-		"silent learner":            {edits{server(fourth, learner)}, nil, nil},
-		"lagging learner":           {edits{server(fourth, learner), server(15, learner)}, matches{fourth: last - 65, 15: last}, change(raftpb.ConfChangeAddNode, 15)},
-		"learner with an empty log": {edits{server(fourth, learner), func(r *rig) { r.meta.Applied = 30 }}, matches{fourth: 0}, nil},
-		"learner has caught up":     {edits{server(fourth, learner)}, matches{fourth: last - 64}, promotion},
-		"second server stands by":   {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last}, nil},
-		"third server has come":     {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last, 15: last}, promotion},
-		"only voter leaves":         {edits{voters(selfID), server(selfID, leaving), server(fourth, learner)}, matches{fourth: last}, promotion},
-		"failed voter leaves":       {edits{server(thirdID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, thirdID)},
-		"healthy voter leaves":      {edits{server(peerID, leaving)}, matches{thirdID: diskRevision}, change(raftpb.ConfChangeRemoveNode, peerID)},
-		"one of two voters leaves":  {edits{voters(selfID, peerID), server(peerID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, peerID)},
-		"the rest has no quorum":    {edits{server(peerID, leaving), server(fourth, learner), server(fourth, joining)}, matches{fourth: last}, nil},
-		"delayed answer":            {edits{server(peerID, leaving)}, matches{thirdID: diskRevision - 1}, nil},
+		"one joins at a time":           {edits{server(fourth, joining), server(15, joining)}, nil, change(raftpb.ConfChangeAddLearnerNode, fourth)},
+		"voter is not demoted":          {edits{server(thirdID, joining)}, nil, nil},
+		"learner is added once":         {edits{server(fourth, learner), server(fourth, joining)}, nil, nil},
+		"silent learner":                {edits{server(fourth, learner)}, nil, nil},
+		"lagging learner":               {edits{server(fourth, learner), server(15, learner)}, matches{fourth: last - 65, 15: last}, change(raftpb.ConfChangeAddNode, 15)},
+		"learner with an empty log":     {edits{server(fourth, learner), func(r *rig) { r.meta.Applied = 30 }}, matches{fourth: 0}, nil},
+		"learner has caught up":         {edits{server(fourth, learner)}, matches{fourth: last - 64}, promotion},
+		"second server stands by":       {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last}, nil},
+		"third server has come":         {edits{voters(selfID), server(fourth, learner), server(15, learner)}, matches{fourth: last, 15: last}, promotion},
+		"only voter leaves":             {edits{voters(selfID), server(selfID, leaving), server(fourth, learner)}, matches{fourth: last}, promotion},
+		"failed voter leaves":           {edits{server(thirdID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, thirdID)},
+		"healthy voter leaves":          {edits{server(peerID, leaving)}, matches{thirdID: diskRevision}, change(raftpb.ConfChangeRemoveNode, peerID)},
+		"one of two voters leaves":      {edits{voters(selfID, peerID), server(peerID, leaving)}, nil, change(raftpb.ConfChangeRemoveNode, peerID)},
+		"the rest has no quorum":        {edits{server(peerID, leaving), server(fourth, learner), server(fourth, joining)}, matches{fourth: last}, nil},
+		"no vote is open":               {edits{server(fourth, learner), func(r *rig) { r.meta.OpenVotes = 0 }}, matches{fourth: last}, nil},
+		"demoted voter":                 {edits{func(r *rig) { r.third.Demoted = true }}, nil, change(raftpb.ConfChangeAddLearnerNode, thirdID)},
+		"demoted voter is needed":       {edits{func(r *rig) { r.peer.Demoted = true }}, nil, nil},
+		"promoted host has not started": {edits{func(r *rig) { r.host.Server, r.host.ServerSince = joining, diskRevision }}, nil, nil},
+		"delayed answer":                {edits{server(peerID, leaving)}, matches{thirdID: diskRevision - 1}, nil},
 	}, func(r *rig, c config) {
 		r.with(c.servers...).lead()
 		for id, index := range c.has {
@@ -202,11 +207,44 @@ func TestServersThatStoppedRespondingDoNotCount(t *testing.T) {
 }
 
 func TestLeavingLeaderHandsOverFirst(t *testing.T) {
+	runCases(t, map[string]func(*rig){
+		"removed": func(r *rig) { r.self.Server = leaving },
+		"demoted": func(r *rig) { r.self.Demoted = true },
+	}, func(r *rig, edit func(*rig)) {
+		r.with(edit).lead().acknowledge(thirdID, r.lastIndex())
+		r.expectNone(r.tickProposals())
+		r.expect(r.recipients(raftpb.MsgTimeoutNow), peerID)
+	})
+}
+
+func TestLeaderRecordsAbsenceAndReturn(t *testing.T) {
 	r := newRig(t)
-	r.self.Server = leaving
-	r.lead().acknowledge(thirdID, r.lastIndex())
+	r.silent, r.host.Host = thirdID, &logv1.HostState{}
+	r.lead().expectAfter(2*renewMs*milli, r.tickProposals, &logv1.AbsenceOp{NodeId: thirdID, Absent: true})
+	r.commit().wait(hostProposalRetry).hear(thirdID, raftpb.MsgPreVote, &raftpb.Message{})
 	r.expectNone(r.tickProposals())
-	r.expect(r.recipients(raftpb.MsgTimeoutNow), peerID)
+	r.expect(r.acknowledge(thirdID, r.lastIndex()).tickProposals(), &logv1.AbsenceOp{NodeId: thirdID})
+}
+
+func TestAbsenceOutlivesItsLeader(t *testing.T) {
+	r := newRig(t)
+	r.silent, r.host.Host, r.third.Absence = thirdID, &logv1.HostState{}, &logv1.Absence{LoggedTime: diskTime}
+	r.meta.Settings.ServerAbsenceMs = 1
+	spare := r.addNode(14, learner)
+	spare.Standby, r.meta.Learners = true, []uint64{14}
+	r.lead().acknowledge(14, r.lastIndex())
+	r.expectAfter(2*renewMs*milli, r.tickProposals, newConfChange(raftpb.ConfChangeAddLearnerNode, thirdID))
+}
+
+func TestPromotionAfterDemotionInTheLogIsDropped(t *testing.T) {
+	r := newRig(t)
+	r.meta.Learners = []uint64{r.addNode(14, learner).Id}
+	demote := cordonCommand(1)
+	demote.Op = &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: "n14"}}
+	r.lead().acknowledge(14, r.lastIndex()).step(Request{Command: demote})
+	r.expect(r.tickProposals(), newConfChange(raftpb.ConfChangeAddNode, 14))
+	r.expect(r.commit().node.Status().Servers, threeVoters(), contactFor(14, learner))
+	r.expect(r.node.Status().Applied, r.lastIndex())
 }
 
 func TestHandoverChoosesTheVoterWithTheLongestLog(t *testing.T) {

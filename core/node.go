@@ -39,6 +39,8 @@ type Identity struct {
 	Host    bool
 	// Key is the hash of the node's public key.
 	Key string
+	// ServerSince is Node.server_since, of a server that has joined.
+	ServerSince uint64 `json:",omitempty"`
 }
 
 // Config holds the parameters of a node that are not stored on its disk.
@@ -367,6 +369,8 @@ type Status struct {
 	LeaderTime permit.LeaderTime
 	// Removed is true once the node has learned of its removal from the cluster.
 	Removed bool
+	// Promoted is true if the cluster has made this host a server. The daemon must then join as one.
+	Promoted bool
 	// The next three fields are set only on hosts.
 	Epoch   uint64
 	Granted bool   // the short lease is valid
@@ -398,7 +402,7 @@ func (n *Node) Status() Status {
 			st.Granted = h.leaseDeadlines[h.settings.LeaseMs] > n.now.Boot && !h.removed
 		}
 		if n.server == nil {
-			st.Leader, st.Quorum = h.leaderHint, st.Granted
+			st.Leader, st.Quorum, st.Promoted = h.leaderHint, st.Granted, h.promoted
 			st.LeaderTime = h.grantedTime
 			st.LeaderTime.Age = uint64(n.now.Boot - h.grantedSyncAt)
 		}

@@ -59,7 +59,8 @@ type rig struct {
 	disk     testNode
 	slowDisk bool // batches wait for finishWrite
 	inFlight *Batch
-	cutOff   bool // peer does not answer heartbeats and candidates
+	cutOff   bool   // peer does not answer heartbeats and candidates
+	silent   uint64 // the only server that does not count as answering during a wait
 	lastSync Message
 
 	// The effects of the last step, with those of the automatic answers.
@@ -236,8 +237,18 @@ func (r *rig) snapshotAt(index uint64) Receive {
 	return in
 }
 
-func (r *rig) wait(d int64) *rig { r.now += d; return r }
-func (r *rig) tick() *rig        { return r.step(Tick{}) }
+func (r *rig) wait(d int64) *rig {
+	if r.now += d; r.node != nil && r.node.hasState() {
+		for n := range r.node.State().Servers {
+			if n.Id != r.silent {
+				r.node.server.contactOf(n.Id).answeredAt = r.now
+			}
+		}
+	}
+	return r
+}
+
+func (r *rig) tick() *rig { return r.step(Tick{}) }
 
 func (r *rig) step(in Input) *rig {
 	r.Helper()

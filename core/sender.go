@@ -65,7 +65,7 @@ func (n *Node) endorsed(id uint64, chain []Endorsement) bool {
 		return false
 	}
 	for _, e := range chain {
-		if e.Since <= max(n.server.state.Revision(), n.id.ID) {
+		if e.Since <= max(n.server.state.Revision(), n.id.ID, n.id.ServerSince) {
 			return false
 		}
 		if cluster.IsServer(n.server.state.Member(e.Signer)) ||
@@ -107,7 +107,7 @@ func (n *Node) ownAddress() string {
 // host, so a copy of its disk can't.
 func (l *leader) followHost(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	if m.Address == n.Address || m.Address == "" || len(m.Address) > cluster.MaxAddress ||
-		cluster.IsServer(n) || n.Lost || m.BootId != n.Host.BootId || l.now.Boot-v.moved < hostProposalRetry {
+		runsAsServer(n) || n.Lost || m.BootId != n.Host.BootId || l.now.Boot-v.moved < hostProposalRetry {
 		return
 	}
 	if v.moved = l.now.Boot; n.Address == "" && l.state.NodeAt(m.Address) != nil {

@@ -124,6 +124,9 @@ func (s *server) stepRaft(e *logv1.Envelope, m *raftpb.Message) {
 	// An error only means that Raft ignored the message.
 	_ = s.raft.Step(m)
 	s.contactOf(e.From).activeUntil = s.now.Boot + contactTimeout
+	if t := m.GetType(); t == raftpb.MsgHeartbeatResp || t == raftpb.MsgAppResp { // a server that receives nothing still campaigns
+		s.contactOf(e.From).answeredAt = s.now.Boot
+	}
 	if isFromLeader(m) && e.Address != "" && m.GetTerm() == s.raft.BasicStatus().GetTerm() { // the state may lack the leader's move
 		s.useAddress(e.From, e.Address)
 	}
@@ -407,15 +410,6 @@ func (s *server) applyCommand(e *raftpb.Entry) {
 	if s.leading != nil {
 		s.leading.advanceLoggedTime(cmd)
 	}
-}
-
-func (s *server) applyConfChange(e *raftpb.Entry) {
-	var cc raftpb.ConfChangeV2
-	if err := proto.Unmarshal(e.GetData(), &cc); err != nil {
-		panic(fmt.Sprintf("core: decode entry %d: %v", e.GetIndex(), err))
-	}
-	conf := s.raft.ApplyConfChange(&cc)
-	s.state.Reconfigure(e.GetIndex(), e.GetTerm(), conf.GetVoters(), conf.GetLearners())
 }
 
 // takeChanges returns the changes of the last entry. A leader also notes the affected hosts for

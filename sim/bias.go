@@ -24,7 +24,7 @@ var biases = []bias{
 	{1, RapidChanges}, {1, Updates}, {1, Lagging}, {1, LateCopies}, {2, LargeSpecs}, {3, Contended},
 	// These have many steps at which something may go wrong, each of which a soak must see.
 	{2, Upgrades}, {2, orphans}, {2, shimCrashes}, {3, Ballooning}, {11, Migrations},
-	{10, snapshotFailures}, {7, Backups}, {3, WarmStarts}, {5, Exploring}, {3, Relocating},
+	{10, snapshotFailures}, {7, Backups}, {3, WarmStarts}, {5, Exploring}, {3, Relocating}, {3, Voting},
 }
 
 // drawBias gives three of four seeds a bias.
@@ -265,6 +265,16 @@ func Relocating(c *Config) {
 	c.Servers, c.Hosts = max(c.Servers, 3), max(c.Hosts, 1)
 	c.Mix.Every, c.Mix.Longest = 4*time.Second, 30*time.Second
 	c.Mix.Weights = map[string]int{"CopyServer": 10, "MoveServers": 2, "Readdress": 1, "Crash": 2, "Isolate": 1, "OneWay": 1, "DiskStall": 1, "Join": 1}
+}
+
+// Voting promotes, demotes and replaces servers, among crashes and partitions.
+func Voting(c *Config) {
+	c.Servers, c.Hosts, c.Spares = min(max(c.Servers, 3), 5), max(c.Hosts, 1), 2
+	c.Settings.ServerAbsenceMs = 10_000
+	c.Mix.Every, c.Mix.Longest = 4*time.Second, 45*time.Second
+	c.Mix.Weights = map[string]int{
+		"Substitute": 6, "Demoted": 3, "Promoted": 3, "Leave": 1, "Crash": 2, "PowerLoss": 1, "Isolate": 2, "OneWay": 1, "DiskStall": 1, "Traitor": 1,
+	}
 }
 
 // Shares gives most image VMs a share, which not every host supports.

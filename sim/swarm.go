@@ -21,7 +21,7 @@ import (
 var profiles = map[string]func(seed uint64) Config{
 	"swarm": Swarm, "base": baseProfile, "calm": calmProfile, "large": largeProfile,
 	"migrating": migratingProfile, "exploring": exploringProfile, "intruded": intrudedProfile, "relocating": relocatingProfile, "containers": containersProfile,
-	"copies": copiesProfile,
+	"copies": copiesProfile, "voting": votingProfile,
 }
 
 const standardProfile = "swarm"
@@ -80,6 +80,8 @@ func Swarm(seed uint64) Config {
 		DedupeWindowMs: uint32(chance.Uniform(r, 60, 600)) * 1000,
 		MaxVmLeaseMs:   chance.Pick[uint32](chance.Stream(seed, "max lease"), 30_000, client.LongOwnLeaseMs, client.LongOwnLeaseMs),
 		KillMs:         chance.Pick[uint32](chance.Stream(seed, "kill time"), 0, 0, 0, 10_000, 20_000),
+
+		ServerAbsenceMs: chance.Pick[uint32](chance.Stream(seed, "server absence"), 10_000, 10_000, 20_000, 0),
 	}
 	c.KeepEntries = chance.Pick[uint64](r, 0, 20, 100, 500)
 	mix.Quorum, mix.Disaster = drawQuorum(seed), drawDisaster(seed)
@@ -182,6 +184,14 @@ func relocatingProfile(seed uint64) Config {
 	c := Swarm(seed)
 	c.Profile = "relocating"
 	Relocating(&c)
+	return c
+}
+
+// votingProfile returns a world in which servers are promoted, demoted and replaced all the time.
+func votingProfile(seed uint64) Config {
+	c := Swarm(seed)
+	c.Profile = "voting"
+	Voting(&c)
 	return c
 }
 

@@ -54,7 +54,7 @@ func TestClonedHostIsRefusedWhileVMHasNoLease(t *testing.T) {
 	} {
 		d := newDriver()
 		d.index++
-		d.Reconfigure(d.index, d.term, test.voters, nil)
+		d.Reconfigure(d.index, d.term, test.voters, nil, nil)
 		d.bootAs(FirstID, "b1", "m")
 		d.sendRequest(createOp("a", 64, 1))
 		d.fenceHost(FirstID, false)
@@ -104,7 +104,7 @@ func (d *driver) eventsOf(kind string) (n int) {
 func TestRefusedBootAddsOneEvent(t *testing.T) {
 	d := newDriver()
 	d.index++
-	d.Reconfigure(d.index, d.term, []uint64{2, 3, 4}, nil)
+	d.Reconfigure(d.index, d.term, []uint64{2, 3, 4}, nil, nil)
 	d.bootAs(FirstID, "b1", "m")
 	d.sendRequest(createOp("a", 64, 1))
 	clone := func(boot string) {

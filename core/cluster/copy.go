@@ -52,7 +52,7 @@ func copyNode(n *logv1.Node) *logv1.Node {
 		Id: n.Id, Name: n.Name, Address: n.Address, Server: n.Server, Cordoned: n.Cordoned,
 		CreateTime: n.CreateTime, Revision: n.Revision, Level: n.Level, Drain: n.Drain, Lost: n.Lost,
 		Tags: n.Tags, ChangeRevision: n.ChangeRevision, Key: n.Key, ServerSince: n.ServerSince, Standby: n.Standby, Start: n.Start,
-		PeerRevision: n.PeerRevision, MachineAddresses: slices.Clone(n.MachineAddresses),
+		PeerRevision: n.PeerRevision, MachineAddresses: slices.Clone(n.MachineAddresses), Demoted: n.Demoted, Absence: n.Absence,
 	}
 	if h := n.Host; h != nil {
 		c.Host = &logv1.HostState{
@@ -76,7 +76,7 @@ func copyMeta(m *logv1.Meta) *logv1.Meta {
 		ClusterId: m.ClusterId, Generation: m.Generation, Settings: m.Settings, LoggedTime: m.LoggedTime,
 		Applied: m.Applied, AppliedTerm: m.AppliedTerm, PlaceMore: m.PlaceMore, PlaceAfter: m.PlaceAfter,
 		PlaceAgain: m.PlaceAgain, Voters: m.Voters, Learners: m.Learners, Pins: m.Pins,
-		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore,
+		RemovedFloor: m.RemovedFloor, EventFloor: m.EventFloor, DrainMore: m.DrainMore, OpenVotes: m.OpenVotes,
 		Restored: m.Restored, Unsettled: m.Unsettled, OldOff: m.OldOff, SettlesAbout: m.SettlesAbout,
 		OldLeaseMs: m.OldLeaseMs, UncontainedHosts: m.UncontainedHosts, Known: m.Known, NetworkRevision: m.NetworkRevision,
 	}

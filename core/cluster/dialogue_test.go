@@ -155,7 +155,7 @@ func (d *driver) runLine(t *testing.T, td *datadriven.TestData) string {
 		}}})
 		d.index++
 		id := resp.GetNode().GetId()
-		d.Reconfigure(d.index, d.term, []uint64{id}, nil)
+		d.Reconfigure(d.index, d.term, []uint64{id}, nil, nil)
 	case "settle":
 		resp = d.applyNext(&logv1.Command{Op: &logv1.Command_Settle{Settle: &logv1.SettleOp{Term: d.term, WaitedNs: int64(numberArg(td, "waited_ms", 1<<40)) * 1e6}}})
 	case "readmit":

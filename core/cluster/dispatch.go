@@ -94,6 +94,11 @@ func (tx *tx) dispatchNodeOp() (_ *logv1.Response, ok bool) {
 		return tx.setAddress(op.SetAddress), true
 	case *logv1.Command_RemoveNode:
 		return tx.removeNode(op.RemoveNode), true
+	case *logv1.Command_SetVote:
+		return setVote(tx, op.SetVote), true
+	case *logv1.Command_Absence:
+		setAbsence(tx, op.Absence)
+		return nil, true
 	case *logv1.Command_Cordon:
 		return tx.cordonNode(op.Cordon), true
 	case *logv1.Command_Drain:

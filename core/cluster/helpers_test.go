@@ -40,7 +40,7 @@ func fixtureSettings() *logv1.Settings {
 // has aKernel. The hosts are added by addHost.
 func newFixture(t *testing.T, hosts ...string) fixture {
 	f := fixture{&driver{State: New(), index: 100, term: 9, wall: 1_700_000_000e9 + 5, qemu: true}, t}
-	f.Reconfigure(f.index, f.term, []uint64{FirstID}, nil)
+	f.Reconfigure(f.index, f.term, []uint64{FirstID}, nil, nil)
 	f.known.tampered = true // every test has the same first entries
 	f.apply(&logv1.InitOp{
 		ClusterId: "c", Generation: 7, Settings: fixtureSettings(),

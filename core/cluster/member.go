@@ -11,15 +11,13 @@ import (
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 func noNode(name string) *logv1.Response {
 	return refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, text.NodeNotFound, name)
 }
-
-// MaxServers is the maximum number of voters in a cluster.
-const MaxServers = 7
 
 // addNode admits a node. The id is the entry's index, so it is never reused. The first node gets
 // FirstID. A server is only recorded as JOINING, and the leader then adds it to the Raft
@@ -47,8 +45,8 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	if level := tx.meta.Settings.GetLevel(); op.Level < level {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, level, op.Level)
 	}
-	if op.Server && tx.countServers() >= MaxServers {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, MaxServers)
+	if op.Server && Voting(tx.State).IsFull() {
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManyServers, votes.MaxServers)
 	}
 	if err := ipam.CheckRoutes(name, ipam.JoiningRanges(op), tx.Networks); err != nil {
 		return &logv1.Response{Error: err}
@@ -78,9 +76,6 @@ func (tx *tx) addNode(op *logv1.AddNodeOp) *logv1.Response {
 	return nodeResponse(n)
 }
 
-// usualServers is the number of servers that a cluster gets unless its invitations ask for more.
-const usualServers = 3
-
 // admitNode adds a node with the role that its invitation permits, and spends the invitation.
 func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
 	c := tx.cmd.Credential
@@ -93,11 +88,10 @@ func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
 	if n := tx.NodeAt(op.GetAddress()); n != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
 	}
-	token := tx.token(c.Token)
-	automatic := token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_UNSPECIFIED
+	role := tx.token(c.Token).GetNodeRole()
 	op = clone(op)
 	op.Key = c.Key
-	if token.GetNodeRole() == logv1.NodeRole_NODE_ROLE_HOST || automatic && tx.countServers() >= usualServers {
+	if !Voting(tx.State).AdmitsServer(role) {
 		if !op.Host {
 			return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.InvitedAsHost)
 		}
@@ -109,7 +103,9 @@ func (tx *tx) admitNode(op *logv1.AddNodeOp) *logv1.Response {
 	}
 	tx.spendToken(c)
 	n := copyNode(resp.GetNode())
-	n.Standby = automatic && op.Server
+	if op.Server {
+		editVoting(tx).Admit(n, role)
+	}
 	tx.putRecord(nodeKey(n.Id), n)
 	return nodeResponse(n)
 }
@@ -183,16 +179,6 @@ func (tx *tx) resendAddresses() {
 // FirstID is the id of the node that founds a cluster.
 const FirstID = 1
 
-func (s *State) countServers() (n int) {
-	s.Servers(func(node *logv1.Node) bool {
-		if node.Server != logv1.ServerState_SERVER_STATE_LEAVING {
-			n++
-		}
-		return true
-	})
-	return n
-}
-
 // removeNode removes a node. A host must have no VMs or data, unless it is lost (lost.go). A server
 // is marked as LEAVING, and the leader then removes it from the Raft configuration.
 func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
@@ -225,17 +211,12 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	if resp := tx.checkNoSnapshots(old); resp != nil && !op.Lost {
 		return resp
 	}
-	server := old.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED
-	if server && old.Server != logv1.ServerState_SERVER_STATE_LEAVING && tx.countServers() == 1 {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LastServer, op.Name)
-	}
-	if slices.Equal(tx.meta.Voters, []uint64{old.Id}) {
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.OnlyVoter, op.Name)
-	}
 	n := clone(old)
 	n.Cordoned, n.Drain = true, nil
-	if server {
-		n.Server = logv1.ServerState_SERVER_STATE_LEAVING
+	if IsServer(n) {
+		if err := editVoting(tx).Remove(n); err != nil {
+			return &logv1.Response{Error: err}
+		}
 	}
 	if n.Host.GetUnsearched() {
 		tx.loseUnsearched()
@@ -272,38 +253,24 @@ func (tx *tx) deleteNodeRecord(id uint64) {
 	}
 }
 
-// Reconfigure applies an entry that changed the Raft configuration.
-func (s *State) Reconfigure(index, term uint64, voters, learners []uint64) {
+// Reconfigure applies an entry that changed the Raft configuration. times has the times of the entry, or is nil.
+func (s *State) Reconfigure(index, term uint64, voters, learners []uint64, times *logv1.Command) {
 	s.Apply(index, term, nil)
 	s.meta.Voters, s.meta.Learners = slices.Clone(voters), slices.Clone(learners)
-	var nodes []*logv1.Node
-	s.Servers(func(n *logv1.Node) bool {
-		nodes = append(nodes, n)
-		return true
-	})
-	tx := &tx{State: s, index: index, term: term}
-	for _, n := range nodes {
-		want := n.Server
-		switch {
-		case n.Server == logv1.ServerState_SERVER_STATE_LEAVING:
-			if slices.Contains(voters, n.Id) || slices.Contains(learners, n.Id) {
-				continue
+	s.meta.LoggedTime = max(s.meta.LoggedTime, times.GetLoggedTime())
+	tx := &tx{State: s, index: index, term: term, cmd: times}
+	for _, old := range slices.Collect(s.Servers) {
+		switch n := copyNode(old); {
+		case n.Server != logv1.ServerState_SERVER_STATE_LEAVING:
+			if e := editVoting(tx).Follow(n); n.Server != old.Server {
+				putServer(tx, n, e)
 			}
-			if n.Host == nil {
-				tx.deleteNodeRecord(n.Id)
-				continue
-			}
-			want = logv1.ServerState_SERVER_STATE_UNSPECIFIED // lost, and VMs may still run there
-		case slices.Contains(voters, n.Id):
-			want = logv1.ServerState_SERVER_STATE_VOTER
-		case slices.Contains(learners, n.Id):
-			want = logv1.ServerState_SERVER_STATE_LEARNER
-		}
-		if want != n.Server {
-			n = clone(n)
-			n.Server = want
-			tx.putRecord(nodeKey(n.Id), n)
-			if isRemnant(n) {
+		case slices.Contains(voters, n.Id) || slices.Contains(learners, n.Id):
+		case n.Host == nil:
+			tx.deleteNodeRecord(n.Id)
+		default: // lost, and VMs may still run there
+			n.Server, n.Absence = logv1.ServerState_SERVER_STATE_UNSPECIFIED, nil
+			if tx.putRecord(nodeKey(n.Id), n); isRemnant(n) {
 				tx.raiseLevel()
 			}
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -16,7 +17,7 @@ import (
 func TestOnlyVoterCannotBeRemoved(t *testing.T) {
 	d := newDriver()
 	d.index++
-	d.Reconfigure(d.index, d.term, []uint64{FirstID}, nil)
+	d.Reconfigure(d.index, d.term, []uint64{FirstID}, nil, nil)
 	d.sendRequest(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{Name: "n2", Address: "a", Server: true, Level: 1}}})
 	remove := func() *logv1.Response {
 		return d.sendRequest(&logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "n1"}}})
@@ -25,7 +26,7 @@ func TestOnlyVoterCannotBeRemoved(t *testing.T) {
 		t.Fatal("the only voter was removed")
 	}
 	d.index++
-	d.Reconfigure(d.index, d.term, []uint64{FirstID, d.NodeByName("n2").Id}, nil)
+	d.Reconfigure(d.index, d.term, []uint64{FirstID, d.NodeByName("n2").Id}, nil, nil)
 	if r := remove(); r.Error != nil {
 		t.Fatal(fmt.Sprint(r.Error))
 	}
@@ -71,7 +72,7 @@ func (s scene) configure(voters []string, learners ...string) {
 	want, before := fields{"Voters": ids(voters), "Learners": ids(learners), "Applied": s.index + 1, "AppliedTerm": s.term}, s.Freeze()
 	hash := s.Hash()
 	s.index++
-	s.Reconfigure(s.index, s.term, ids(voters), ids(learners))
+	s.Reconfigure(s.index, s.term, ids(voters), ids(learners), nil)
 	wantFields(s.t, s.Meta(), want)
 	after := s.Freeze()
 	before.hashing, after.hashing = false, false // compute both again from the records
@@ -91,10 +92,10 @@ func TestAddNodeChecksNameRoleKeyAndLevel(t *testing.T) {
 	s.refuse(edited(op, fields{"Key": "key"}), codeExists, text.KeyInUse)
 	s.refuse(edited(op, fields{"Name": "ant"}), codeExists, text.NodeExists, "ant")
 	s.refuse(edited(op, fields{"Level": Level - 1}), codePrecondition, text.LevelTooLow, Level, Level-1)
-	for i := 2; i < MaxServers; i++ {
+	for i := 2; i < votes.MaxServers; i++ {
 		wantEqual(t, s.accept(edited(op, fields{"Name": "ant", "AnyName": true})).GetNode().Name, fmt.Sprint("ant-", i))
 	}
-	s.refuse(op, codePrecondition, text.TooManyServers, MaxServers)
+	s.refuse(op, codePrecondition, text.TooManyServers, votes.MaxServers)
 	s.accept(nodeOp("cat", false, true))
 	s.accept(&logv1.RemoveNodeOp{Name: "ant"})
 	s.accept(op)

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -45,7 +46,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	tx.meta.Restored, tx.meta.Unsettled = tx.index, !op.HostsOff
 	tx.meta.OldOff, tx.meta.SettlesAbout = false, 0
 	tx.recordOldLeases()
-	tx.meta.Voters, tx.meta.Learners = nil, nil
+	tx.meta.Voters, tx.meta.Learners, tx.meta.OpenVotes = nil, nil, 0
 	// Watchers and hosts may have seen changes that are now lost, so they must start over.
 	tx.meta.RemovedFloor, tx.meta.EventFloor, tx.meta.NetworkRevision = tx.index, tx.index, tx.index
 	// An invitation may have been spent since the backup.
@@ -56,7 +57,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 			continue
 		}
 		n = clone(n)
-		n.Server, n.Start, n.Revision = logv1.ServerState_SERVER_STATE_UNSPECIFIED, 0, tx.index
+		n.Server, n.Start, n.Absence, n.Revision = logv1.ServerState_SERVER_STATE_UNSPECIFIED, 0, nil, tx.index
 		if n.Host == nil {
 			tx.putRecord(nodeKey(n.Id), n)
 			continue
@@ -151,8 +152,8 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinMember, op.Generation)
 	case op.Node.GetLevel() < tx.meta.Settings.GetLevel():
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.LevelTooLow, tx.meta.Settings.GetLevel(), op.Node.GetLevel())
-	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && tx.countServers() >= MaxServers:
-		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, MaxServers)
+	case op.Node.GetServer() && old.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && Voting(tx.State).IsFull():
+		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.RejoinAsHost, votes.MaxServers)
 	}
 	if n := tx.NodeAt(op.Node.GetAddress()); n != nil && n.Address != old.Address && tx.cmd.Credential != nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.NodeAddressInUse, n.Name, n.Address)
@@ -163,7 +164,7 @@ func (tx *tx) readmitNode(op *logv1.ReadmitOp) *logv1.Response {
 	n := clone(old)
 	n.Address, n.Level, n.Revision = op.Node.GetAddress(), op.Node.GetLevel(), tx.index
 	if op.Node.GetServer() && n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED {
-		n.Server, n.ServerSince = logv1.ServerState_SERVER_STATE_JOINING, tx.index
+		editVoting(tx).Readmit(n, tx.index)
 	}
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.raiseLevel()

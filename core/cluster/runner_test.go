@@ -236,7 +236,7 @@ func TestPrebuildHostGetsNewAddressOfHolder(t *testing.T) {
 
 func TestRunnerHypervisorAppliesWithoutWrittenSpec(t *testing.T) {
 	s := webScene(t, systemSpec())
-	s.editVM("web", fields{"records.WrittenSpec": nil})
+	s.editVM("web", fields{"WrittenSpec": nil})
 	s.observe("web", fields{"Runner.StorePath": "/nix/store/other", "Runner.Hypervisor": logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR})
 	if e := s.requestMigration("web", "").GetError(); !strings.Contains(e.GetMessage(), "cloud-hypervisor") {
 		t.Errorf("got %v, want a refusal that names cloud-hypervisor", e)

@@ -151,7 +151,7 @@ func (s scene) since(host string) string { return describe.SilentSince(s.NodeByN
 // addVM creates a VM. As for a container image, the written spec does not describe what runs.
 func (s scene) addVM(name string, spec *logv1.VMSpec) *logv1.VM {
 	s.t.Helper()
-	vm := edited(s.accept(createCmd(name, spec)).GetVm(), fields{"records.WrittenSpec": &logv1.VMSpec{}})
+	vm := edited(s.accept(createCmd(name, spec)).GetVm(), fields{"WrittenSpec": &logv1.VMSpec{}})
 	s.lastTx().putRecord(vmKey(name), vm)
 	return vm
 }

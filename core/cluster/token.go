@@ -62,7 +62,7 @@ func ValidateToken(op *logv1.CreateTokenOp) *logv1.Error {
 	switch {
 	case op.GetKind() < logv1.TokenKind_TOKEN_KIND_NODE || op.Kind > logv1.TokenKind_TOKEN_KIND_API:
 		return invalidField("kind", text.TokenKindInvalid)
-	case op.NodeRole < 0 || op.NodeRole > logv1.NodeRole_NODE_ROLE_HOST:
+	case op.NodeRole < 0 || op.NodeRole > logv1.NodeRole_NODE_ROLE_STANDBY:
 		return invalidField("node_role", text.TokenKindInvalid)
 	case op.LifetimeMs < 1000 || op.LifetimeMs > maxTokenLifetimeMs:
 		return invalidField("lifetime", text.TokenLifetime)
@@ -91,7 +91,7 @@ func (tx *tx) createToken(op *logv1.CreateTokenOp) *logv1.Response {
 		Deadline: tx.meta.LoggedTime + lifetime, ExpireTime: tx.timeBefore(-int64(lifetime)),
 	}
 	if op.Kind == logv1.TokenKind_TOKEN_KIND_NODE {
-		t.NodeRole = op.NodeRole
+		t.NodeRole = Voting(tx.State).InvitedRole(op.NodeRole)
 	} else {
 		t.Name, t.Role = op.Name, op.Role
 	}

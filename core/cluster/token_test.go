@@ -33,7 +33,7 @@ func (f fixture) addToken(creator string, kind logv1.TokenKind, name string) *lo
 func TestValidateTokenNamesTheField(t *testing.T) {
 	for op, field := range map[*logv1.CreateTokenOp]string{
 		{}: "kind", {Kind: apiToken + 1}: "kind",
-		{Kind: nodeToken, NodeRole: -1}: "node_role", {Kind: nodeToken, NodeRole: logv1.NodeRole_NODE_ROLE_HOST + 1}: "node_role",
+		{Kind: nodeToken, NodeRole: -1}: "node_role", {Kind: nodeToken, NodeRole: logv1.NodeRole_NODE_ROLE_STANDBY + 1}: "node_role",
 		{Kind: nodeToken, LifetimeMs: 999}: "lifetime", {Kind: nodeToken, LifetimeMs: maxTokenLifetimeMs + 1}: "lifetime",
 		{Kind: nodeToken, LifetimeMs: 1000}: "", {Kind: nodeToken, LifetimeMs: maxTokenLifetimeMs}: "",
 		{Kind: userToken, LifetimeMs: 1000}: "role", {Kind: apiToken, LifetimeMs: 1000, Role: roleNone, Hash: "hash"}: "name",

@@ -364,7 +364,7 @@ func TestEachNewGenerationIsRecordedAndAssigned(t *testing.T) {
 		} {
 			old := s.reportBuilt(s.VM("web"), fmt.Sprint("/nix/store/", i))
 			vm := s.accept(step.op).GetVm()
-			wantFields(t, vm, fields{"records.WrittenSpec": step.spec, "SpecRevision": s.index})
+			wantFields(t, vm, fields{"WrittenSpec": step.spec, "SpecRevision": s.index})
 			wantFields(t, s.wantAssigned("web"), fields{
 				"Spec": s.withDefaults(step.spec), "SpecGeneration": i + 2, "Pins": step.pins,
 				"Fresh": step.event == "VMRefreshed", "RestartWhenBuilt": c.asked || c.policy != 0,
@@ -385,7 +385,7 @@ func TestIdenticalSpecCreatesNoGeneration(t *testing.T) {
 	wantProto(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: imageSpec(defaultInterface()), Restart: true}).GetVm(), vm)
 	wantAccepted(t, s.ignore(&logv1.UpdateVMOp{Name: "web", Spec: vm.Spec, ValidateOnly: true}))
 	s.accept(updateCmd("web", vm.Spec))
-	wantFields(t, s.VM("web"), fields{"records.WrittenSpec": vm.Spec, "SpecGeneration": 1, "AssignmentRevision": vm.AssignmentRevision})
+	wantFields(t, s.VM("web"), fields{"WrittenSpec": vm.Spec, "SpecGeneration": 1, "AssignmentRevision": vm.AssignmentRevision})
 
 	// A repeated update can add the restart for a spec that does not run yet.
 	s.accept(updateCmd("web", snapshotSpec()))
@@ -544,7 +544,7 @@ func TestUpdatesWorkWithTheEffectiveSpec(t *testing.T) {
 	}
 	first := s.runVM("app", layer(200)).Spec
 	s.accept(&logv1.UpdateVMOp{Name: "app", Merge: true, Spec: &logv1.VMSpec{Vcpus: 2}})
-	wantFields(t, s.accept(rollbackCmd("app", 0)).GetVm(), fields{"Spec": first, "records.WrittenSpec": layer(200)})
+	wantFields(t, s.accept(rollbackCmd("app", 0)).GetVm(), fields{"Spec": first, "WrittenSpec": layer(200)})
 	s.setFreeDisk(s.ant, 10)
 	wantEqual(t, s.ignore(updateCmd("app", layer(310))).Error.GetReason(), text.UpdateDoesNotFit.Name)
 	wantEqual(t, s.accept(updateCmd("app", layer(300))).GetVm().Placement.DiskMib, 3+30)

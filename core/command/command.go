@@ -36,6 +36,8 @@ func Subject(cmd *logv1.Command) (kind logv1.Kind, name string) {
 		return logv1.Kind_KIND_NODE, op.RestoreNode.GetName()
 	case *logv1.Command_ConfirmOff:
 		return logv1.Kind_KIND_NODE, op.ConfirmOff.GetName()
+	case *logv1.Command_SetVote:
+		return logv1.Kind_KIND_NODE, op.SetVote.GetName()
 	case *logv1.Command_RemoveNode:
 		return logv1.Kind_KIND_NODE, op.RemoveNode.GetName()
 	case *logv1.Command_SetCopies:

@@ -163,7 +163,7 @@ var (
 	NothingToConfirm = define("NothingToConfirm", "no VM waits for the machines of an earlier cluster", "")
 	OnlyVoter        = define("OnlyVoter",
 		"%[1]s is the only server with a vote",
-		"wait until 'blixard cluster status' shows another voter, then repeat the command")
+		"give another node a vote with 'blixard node promote NAME', then repeat the command")
 	OperationUnknown   = define("OperationUnknown", "this server does not support the operation", "upgrade Blixard on all servers")
 	OvercommitTooLow   = define("OvercommitTooLow", "more vCPUs are placed on %[1]s than an overcommit of %[2]s allows", "stop or move VMs there first")
 	PCIAddressInvalid  = define("PCIAddressInvalid", "%[1]q is not the address of a PCI device", "write it as 'lspci -D' does: 0000:65:00.0")

@@ -17,7 +17,7 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	for _, n := range nodes {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
 			voters++
-		} else if cluster.IsServer(n) {
+		} else if cluster.IsServer(n) && !n.Demoted {
 			learners++
 		}
 		if n.Id == st.Leader {

@@ -54,7 +54,7 @@ func (s memberService) admissionResponse(ctx context.Context, n *logv1.Node) (*l
 	out := &logv1.AddMemberResponse{
 		ClusterId: view.Meta().GetClusterId(), Generation: view.Meta().GetGeneration(), NodeId: n.GetId(), Name: n.GetName(),
 	}
-	out.Server, out.Servers = cluster.IsServer(n), backend.Servers(view)
+	out.Server, out.ServerSince, out.Servers = cluster.IsServer(n), n.GetServerSince(), backend.Servers(view)
 	out.Certificates, err = gate.Certify(ctx, s.store, gate.NodeSubject(s.store.Identity(), n))
 	if err == nil && out.Server {
 		out.Endorsements, err = s.tls.Endorse(out.ClusterId, out.Generation, n.Id, n.ServerSince, n.Key)
@@ -80,9 +80,10 @@ func (s memberService) Readmit(ctx context.Context, req *logv1.ReadmitRequest) (
 			fmt.Sprintf("this is cluster %s, and the node belongs to %s", own, req.ClusterId), "use the address of a server of the restored cluster")
 	}
 	n := req.Member
+	server := n.Server && view.Node(req.NodeId).GetServerSince() != 0 // a host that was promoted after the backup is a host again
 	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Readmit{Readmit: &logv1.ReadmitOp{
 		NodeId: req.NodeId, Generation: req.Generation,
-		Node: &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: n.Server, Host: n.Host, Level: n.Level},
+		Node: &logv1.AddNodeOp{Name: n.Name, Address: n.Address, Server: server, Host: n.Host, Level: n.Level},
 	}}})
 	if err != nil {
 		return nil, err

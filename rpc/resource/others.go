@@ -18,7 +18,7 @@ import (
 func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 	out := &blixardv1.Node{
 		Name: n.Name, Uid: cluster.UIDOf(n), Labels: candidate.Labels(n), Annotations: n.GetTags().GetAnnotations(),
-		Revision: n.Revision, CreateTime: n.CreateTime, Spec: &blixardv1.NodeSpec{Cordoned: n.Cordoned},
+		Revision: n.Revision, CreateTime: n.CreateTime, Spec: &blixardv1.NodeSpec{Cordoned: n.Cordoned, Demoted: n.Demoted && cluster.IsServer(n)},
 		Status: &blixardv1.NodeStatus{Phase: nodePhase(n), Address: n.Address, Server: n.Server != 0, Voter: n.Server == logv1.ServerState_SERVER_STATE_VOTER,
 			Host: n.Host != nil, Message: text.Sentence(view.Unready(n)), Reason: nodeReason(n)},
 	}
@@ -26,8 +26,12 @@ func Node(view *cluster.State, n *logv1.Node) *blixardv1.Node {
 		out.Spec.Drain = &blixardv1.NodeDrain{Parallel: d.Parallel, StopLocal: d.StopLocal}
 		out.Status.Drain = &blixardv1.NodeDrainStatus{StartTime: d.StartTime, MovedVms: d.Moved, Done: d.Done}
 	}
+	if cluster.IsServer(n) && view.Settings() != nil { // a host has no state
+		out.Status.VoteMessage = text.Sentence(cluster.Voting(view).Explain(n))
+	}
 	h := n.Host
 	if h == nil {
+		out.Status.UnreachableSince = n.Absence.GetTime()
 		return out
 	}
 	st, f := out.Status, h.GetFacts()
@@ -73,6 +77,8 @@ func nodePhase(n *logv1.Node) blixardv1.NodePhase {
 		return blixardv1.NodePhase_NODE_PHASE_LOST
 	case n.Server == logv1.ServerState_SERVER_STATE_LEAVING:
 		return blixardv1.NodePhase_NODE_PHASE_LEAVING
+	case h == nil && n.Absence != nil:
+		return blixardv1.NodePhase_NODE_PHASE_UNREACHABLE
 	case h == nil:
 		return blixardv1.NodePhase_NODE_PHASE_READY
 	case h.Epoch == 0:

@@ -64,7 +64,7 @@ func newWorld(t testing.TB, nodes ...*Node) *World {
 		}
 	}
 	w.index++
-	w.State.Reconfigure(w.index, 1, voters, nil)
+	w.State.Reconfigure(w.index, 1, voters, nil, nil)
 	return w
 }
 

@@ -47,7 +47,7 @@ var Names = []string{
 	"delays", "devices", "disks", "drains", "drills", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
 	"quorum", "replicas", "requests", "roots", "routes", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
-	"texts", "undisturbed", "updates", "volumes", "warmstarts", "watch", "witness",
+	"texts", "undisturbed", "updates", "volumes", "votes", "warmstarts", "watch", "witness",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
@@ -59,7 +59,8 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 	for _, c := range []checker{
 		&copiesChecker{}, &leasesChecker{}, &contractChecker{}, &e.quiet, &logsChecker{}, &statesChecker{},
 		&e.requests, &hostKeysChecker{}, &e.access, &ticketsChecker{}, &textsChecker{}, &effectsChecker{}, &eventsChecker{},
-		&levelsChecker{}, &startsChecker{}, &leadersChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
+		&levelsChecker{}, &startsChecker{}, &leadersChecker{},
+		&votesChecker{}, &capacityChecker{}, &queriesChecker{}, &placedChecker{}, &spreadChecker{},
 		&e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},

@@ -15,6 +15,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/voters"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm"
 )
@@ -165,6 +166,7 @@ func (w *env) listMismatches() (why []string) {
 	})
 	why = append(why, w.volumeMismatches(v)...)
 	why = append(why, w.sessionsLeft(v)...)
+	why = append(why, voters.Mismatches(w.World, v)...)
 	if w.clients.Tasks > 0 && len(w.StillBroken) == 0 {
 		why = append(why, fmt.Sprintf("%d operators are not done", w.clients.Tasks))
 	}

@@ -67,6 +67,8 @@ var nodeEventRules = []eventRule[logv1.Node]{
 	}},
 	{[]string{"HostEpoch"}, func(was, is *logv1.Node) bool { return is.GetHost().GetEpoch() > was.Host.GetEpoch() }},
 	{[]string{"HostSuspect", "HostFenced", "NodeLost"}, func(was, is *logv1.Node) bool { return is.GetHost().GetSuspect() && !was.Host.GetSuspect() }},
+	{[]string{"ServerAbsent"}, func(was, is *logv1.Node) bool { return is.GetAbsence() != nil && was.Absence == nil }},
+	{[]string{"NodeDemoted"}, func(was, is *logv1.Node) bool { return is.GetDemoted() && !was.Demoted }},
 	{[]string{"NodeMoved", "NodeReadmitted", "NodeLost"}, func(was, is *logv1.Node) bool { return is != nil && is.Address != was.Address }},
 }
 

@@ -24,15 +24,18 @@ func accessOperation(cmd *logv1.Command) *Operation {
 
 // invite creates an invitation for the operator's machine.
 func (o *Operator) invite(then func(hash string)) {
-	token := &logv1.CreateTokenOp{
-		Hash: o.w.UniqueName("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: logv1.NodeRole_NODE_ROLE_HOST, LifetimeMs: 3_600_000,
-	}
 	if o.m.Server {
-		token.NodeRole = logv1.NodeRole_NODE_ROLE_SERVER
+		o.inviteAs(logv1.NodeRole_NODE_ROLE_SERVER, then)
+	} else {
+		o.inviteAs(logv1.NodeRole_NODE_ROLE_HOST, then)
 	}
+}
+
+func (o *Operator) inviteAs(role logv1.NodeRole, then func(hash string)) {
+	token := &logv1.CreateTokenOp{Hash: o.w.UniqueName("token"), Kind: logv1.TokenKind_TOKEN_KIND_NODE, NodeRole: role, LifetimeMs: 3_600_000}
 	o.RunOp(accessOperation(&logv1.Command{Op: &logv1.Command_CreateToken{CreateToken: token}}), func(op *Operation) {
 		if op.Unknown || op.Error != nil {
-			o.invite(then)
+			o.inviteAs(role, then)
 			return
 		}
 		then(token.Hash)

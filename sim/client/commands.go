@@ -109,6 +109,8 @@ func (c *client) buildNodeCommand(op *Operation) *logv1.Command {
 	switch op.Verb {
 	case Cordon, Uncordon:
 		cmd.Op = &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: op.Name, Cordoned: op.Verb == Cordon}}
+	case Promote, Demote:
+		cmd.Op = &logv1.Command_SetVote{SetVote: &logv1.SetVoteOp{Name: op.Name, Vote: op.Verb == Promote}}
 	case Drain:
 		cmd.Op = &logv1.Command_Drain{Drain: op.Drain}
 	case RestoreNode:

@@ -28,6 +28,7 @@ var excludedOps = map[protoreflect.Name]string{
 	"add_node":       "operators add machines, and start their daemons",
 	"remove_node":    "operators remove machines that can be spared",
 	"readmit":        "operators do, after a restore of the cluster",
+	"set_vote":       "operators do, and return each vote before the end",
 	"confirm_off":    "operators do, of machines that are off",
 	"cordon":         "operators undo it before the end",
 	"drain":          "operators undo it before the end",

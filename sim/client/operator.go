@@ -55,13 +55,15 @@ func (o *Operator) RunOp(op *Operation, then func(*Operation)) {
 }
 
 // JoinFresh adds the machine to the cluster under an unused name, and starts its daemon.
-func (o *Operator) JoinFresh() {
+func (o *Operator) JoinFresh() { o.JoinAs(o.freshName()) }
+
+func (o *Operator) freshName() string {
 	m := o.m
 	name := m.Name
 	if m.NamesUsed++; m.NamesUsed > 1 {
 		name = fmt.Sprintf("%s-%d", m.Name, m.NamesUsed)
 	}
-	o.JoinAs(name)
+	return name
 }
 
 // JoinAs adds the machine to the cluster under a name, and starts its daemon.

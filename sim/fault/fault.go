@@ -32,6 +32,7 @@ var kinds = []drawable{
 	DiskFull{}, WallJump{}, MoveServers{}, CopyServer{}, Clone{}, Echo{}, Reproposal{}, Settle{}, Relabel{}, Suspend{}, Reboot{},
 	HostFull{}, Upgrade{}, Rolling{}, Join{}, Leave{}, Replace{}, Namesake{}, Evict{}, Confirmed{}, Corrupt{}, Cordoned{}, Drained{},
 	NixCollect{}, Traitor{}, Readdress{}, BrokenShutdown{}, BlockTunnel{}, GuestBootChange{}, RouterCrash{},
+	Promoted{}, Demoted{}, Substitute{},
 }
 
 // Names has the names of kinds, in the same order.
@@ -118,7 +119,8 @@ func parseField(v reflect.Value, field string) error {
 
 // Required returns the faults and failpoints that must all occur in a soak.
 func Required() []string {
-	return slices.Concat(world.FailpointNames, []string{"Behind", "Lapse", "QuorumOnly", "WriteError"}, staleMessageNames, movedServerNames, Names)
+	return slices.Concat(world.FailpointNames, []string{"Behind", "Lapse", "QuorumOnly", "StandbyVotes", "WriteError"},
+		staleMessageNames, movedServerNames, Names)
 }
 
 // nameOf returns the name of a fault's type, such as Isolate.

@@ -54,7 +54,8 @@ func (f Settle) inject(w *target) bool {
 		LeaseMs:      uint32(f.Lease.Milliseconds()), RenewMs: uint32(f.Renew.Milliseconds()), LongLeaseMs: uint32(f.Long.Milliseconds()),
 		KillMs: uint32(f.Kill.Milliseconds()), DriftPpm: uint32(f.Drift), VcpuOvercommitMilli: uint32(f.Overcommit), LayerOvercommitMilli: uint32(f.Layers),
 		BlockLan: proto.Bool(f.Lease/time.Second%2 == 0), UnprivilegedPortStart: uint32(f.Layers / 10), // any values that vary
-		CatchUpMib: uint32(f.Overcommit / 100), CopyAbsenceMs: uint32(f.MaxVM.Milliseconds()), DefaultCopies: uint32(f.Drift / 100_000),
+		ServerAbsenceMs: uint32(f.Layers * 5),
+		CatchUpMib:      uint32(f.Overcommit / 100), CopyAbsenceMs: uint32(f.MaxVM.Milliseconds()), DefaultCopies: uint32(f.Drift / 100_000),
 	}
 	next, err := policy.Merge(w.Settings, given)
 	if err != nil {

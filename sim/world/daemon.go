@@ -187,6 +187,9 @@ func (d *Daemon) stepNode(in core.Input) {
 		return
 	}
 	Emit(w, NodeStepped{d, in, out})
+	if r, ok := in.(core.Receive); ok && r.Envelope.GetGrant().GetPromoted() {
+		d.RunLater(chance.Uniform(m.Rand, time.Millisecond, time.Second), d.becomeServer)
+	}
 	d.publishState(out.Applied)
 	if out.Write != nil && (m.crashesAt(crashpoint.Write.Before) || !d.writeBatch(*out.Write) || m.crashesAt(crashpoint.Write.After)) {
 		return
@@ -294,9 +297,10 @@ func (m *Machine) JoinCluster(node *logv1.Node, servers []*logv1.Node) error {
 	if m.NodeName == "" { // in a story, no operator has named it
 		m.NodeName, m.NamesUsed = m.Name, 1
 	}
+	m.Server = cluster.IsServer(node)
 	id := core.Identity{
 		ClusterID: ClusterID, Generation: m.w.Generation, ID: node.GetId(), Name: m.NodeName,
-		Address: m.Address(), Server: m.Server, Host: m.Host, Key: node.Key,
+		Address: m.Address(), Server: m.Server, Host: m.Host, Key: node.Key, ServerSince: node.ServerSince,
 	}
 	if a, ok := m.w.admissions[node.Key]; ok && m.Server {
 		servers = a.servers

@@ -47,3 +47,24 @@ func (w *World) endorse(by *Machine, cmd *logv1.Command, n *logv1.Node) {
 	})
 	w.admissions[n.Key] = a
 }
+
+// becomeServer does what the daemon of a promoted host does: it repeats its join, and restarts its node.
+func (d *Daemon) becomeServer() {
+	m, leader := d.Machine, d.Machine.w.Leader()
+	if leader == nil || m.CloneOf != nil || !d.Node.Status().Promoted {
+		return
+	}
+	if n := leader.Daemon.Node.State().Member(m.Sender.Key); cluster.IsServer(n) {
+		m.w.endorse(leader, &logv1.Command{Op: &logv1.Command_AddNode{AddNode: &logv1.AddNodeOp{}}}, n)
+		m.StopDaemon(false)
+		m.w.CountEvent("HostPromoted")
+		_ = m.JoinCluster(n, nil) // fails only without a node
+	}
+}
+
+// TrustAsServer keeps traitors from the key of a machine that may become a server.
+func (m *Machine) TrustAsServer() {
+	for i, member := range m.w.Members {
+		m.w.Members[i].Server = member.Server || member.Key == m.Sender.Key
+	}
+}

@@ -196,6 +196,7 @@ func (m *Machine) hostFacts() *logv1.HostFacts {
 		Nix: true, Bridges: true, Shares: m.HasVirtiofsd(), SharesWhy: m.sharesWhy(),
 		AllowPaths: m.AllowedPaths(), PortSpace: m.PortSpace(), Kvm: &logv1.KVM{Usable: true, Why: "sim"},
 		DiskShortage: m.diskShortage(), Links: []string{"br0", "eth0"}[m.Index%2:], BridgeHelper: m.Index%3 > 0, DiskFiles: m.HoldsForks(),
+		HostOnly: !m.Server && m.Index%3 == 0,
 	})
 }
 

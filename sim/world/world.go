@@ -337,7 +337,7 @@ func (w *World) IsRemoved(name string) bool {
 	})
 }
 
-// ServersStable reports whether no server is joining, leaving or lost.
+// ServersStable reports whether no server is joining, leaving, lost or without a vote.
 func (w *World) ServersStable() bool {
 	for _, o := range w.Machines {
 		if o.Server && o.Busy {
@@ -345,7 +345,7 @@ func (w *World) ServersStable() bool {
 		}
 	}
 	for _, n := range w.Newest.Nodes {
-		if n.Server != logv1.ServerState_SERVER_STATE_VOTER && n.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+		if cluster.IsServer(n) && (n.Server != logv1.ServerState_SERVER_STATE_VOTER || n.Demoted) {
 			return false
 		}
 	}

@@ -124,5 +124,6 @@ func (d *daemon) takeAdmission(id core.Identity, m *logv1.AddMemberResponse) (co
 		return core.Batch{}, err
 	}
 	id.ClusterID, id.Generation, id.ID, id.Name, id.Server = m.ClusterId, m.Generation, m.NodeId, m.Name, m.Server
+	id.ServerSince = m.ServerSince
 	return core.Join(id, m.Servers)
 }

@@ -98,6 +98,9 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 			"node", id.ID, "data", d.cfg.DataDir)
 		live.working.Go(live.leaveNetworks)
 	}
+	ctx, cancel := context.WithCancel(context.Background())
+	live.cancel = cancel
+	live.loop.onPromoted = func() { go d.followPromotion(ctx, live) } // not in working, because it stops the node
 	d.peers.Identify(id)
 	go live.loop.run()
 	go sendTicks(in, live.stopTicks)
@@ -107,8 +110,6 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 			d.reportFatal(d.explainOutdated(live.loop.err))
 		}
 	}()
-	ctx, cancel := context.WithCancel(context.Background())
-	live.cancel = cancel
 	r := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}
 	live.working.Go(func() { r.Run(ctx) })
 	live.working.Go(func() { d.shutdown.followShutdown(ctx, in, shuttingDown) })
@@ -176,7 +177,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.
 		Store:     d.store,
 		Fetcher:   d.server.Hosts,
 		Agent:     AgentPath(),
-		Observe:   func(o vmm.Observed) { in.put(core.Observed(o)) },
+		Observe:   func(o vmm.Observed) { in.put(core.Observed(d.addRole(o))) },
 		Log:       d.log,
 		Answered:  d.metrics.observeOrder,
 		Booted:    d.metrics.observeBoot,

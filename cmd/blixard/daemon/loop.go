@@ -21,8 +21,10 @@ type loop struct {
 	onStep func(core.Output)
 	// onRemoved, if set, is called once when the cluster has removed this node.
 	onRemoved func()
-	done      chan struct{} // closed when run has ended
-	err       error         // the fatal error, if any; valid after done
+	// onPromoted, if set, is called once when the cluster has made this host a server.
+	onPromoted func()
+	done       chan struct{} // closed when run has ended
+	err        error         // the fatal error, if any; valid after done
 }
 
 // tickInterval is the value of core.Config.Tick.
@@ -82,6 +84,10 @@ func (l *loop) publishStatus() {
 	if l.status.Store(&s); s.Removed && l.onRemoved != nil {
 		l.onRemoved()
 		l.onRemoved = nil
+	}
+	if s.Promoted && l.onPromoted != nil {
+		l.onPromoted()
+		l.onPromoted = nil
 	}
 }
 

@@ -19,6 +19,8 @@ type NodeCmd struct {
 	List     nodeListCmd       `cmd:"" aliases:"ls" help:"List nodes."`
 	Get      nodeGetCmd        `cmd:"" help:"Show a node."`
 	Invite   nodeInviteCmd     `cmd:"" help:"Print the command that adds another machine to the cluster."`
+	Promote  nodePromoteCmd    `cmd:"" help:"Give a node a vote. A host becomes a server, and its VMs continue to run."`
+	Demote   nodeDemoteCmd     `cmd:"" help:"Take the vote of a server. The server keeps the state of the cluster."`
 	Top      nodeTopCmd        `cmd:"" help:"Show live resource usage of nodes."`
 	Cordon   nodeCordonCmd     `cmd:"" help:"Stop placing new VMs on nodes. Their VMs stay."`
 	Uncordon nodeUncordonCmd   `cmd:"" help:"Allow new VMs on nodes again."`
@@ -153,7 +155,7 @@ func changeNodes(s *session.Session, names []string, request func(id, name strin
 }
 
 type nodeInviteCmd struct {
-	Role string        `enum:"auto,server,host" default:"auto" help:"server, host or auto: a server until the cluster has three (default auto)."`
+	Role string        `enum:"auto,server,standby,host" default:"auto" help:"server, standby (no vote), host or auto: a server until three vote."`
 	TTL  time.Duration `name:"ttl" default:"1h" help:"How long the invitation is valid."`
 	AdvertiseFlag
 }
@@ -190,6 +192,9 @@ func nodeTable(nodes ...*blixardv1.Node) output.Table {
 			n.GetName(), nodeStatus(n), serverText(n), host, vms, vcpus, memory, output.Age(n.GetCreateTime()),
 			n.GetUid(), st.GetAddress(), disk, hypervisorsText(st.GetHypervisors()), output.Labels(n.GetLabels()), st.GetVersion(),
 		)
+		if why := st.GetVoteMessage(); why != "" {
+			t.Notes = append(t.Notes, why)
+		}
 	}
 	return t
 }
@@ -200,6 +205,8 @@ func serverText(n *blixardv1.Node) string {
 		return "no"
 	case st.GetVoter():
 		return "voter"
+	case n.GetSpec().GetDemoted() && st.GetPhase() != blixardv1.NodePhase_NODE_PHASE_LEAVING:
+		return "demoted"
 	case st.GetPhase() == blixardv1.NodePhase_NODE_PHASE_LEAVING:
 		return "leaving"
 	}

@@ -32,6 +32,8 @@ type SettingsFlags struct {
 	BlockLAN              *bool   `name:"block-lan" negatable:"" help:"Keep guests from reaching private addresses and the subnets of the hosts."`
 	UnprivilegedPortStart *uint16 `placeholder:"1024" help:"Lowest port that users other than admins may publish (default 1024)."`
 
+	ServerAbsence *time.Duration `placeholder:"10m" help:"How long a voter may be absent before a standby server takes its vote (default 10m)."`
+
 	DefaultCopies *uint32        `placeholder:"1" help:"Number of copies of the disks of new VMs that can have copies, 1 to 3 (default 1)."`
 	CopyAbsence   *time.Duration `placeholder:"10m" help:"How long a copy of a disk may be absent before it is replaced (default 10m)."`
 	CatchUpRate   *specfile.Size `placeholder:"100MiB" help:"Data that is sent each second to bring one copy up to date (default 100MiB)."`
@@ -56,6 +58,7 @@ func (f *SettingsFlags) toSettings(command string, current *blixardv1.Settings) 
 	}{
 		{"--lease", f.Lease, &s.Lease, "1s to 1h"}, {"--renew", f.Renew, &s.Renew, "100ms to 1m"}, {"--long-lease", f.LongLease, &s.LongLease, "10s to 24h"},
 		{"--max-vm-lease", f.MaxVMLease, &s.MaxVmLease, "1s to 1h"}, {"--copy-absence", f.CopyAbsence, &s.CopyAbsence, "10s to 168h"},
+		{"--server-absence", f.ServerAbsence, &s.ServerAbsence, "10s to 168h"},
 	} {
 		switch {
 		case given.value == nil:
@@ -151,6 +154,7 @@ func showSettings(s *session.Session, m *blixardv1.Settings) error {
 	row("layer-overcommit", fmt.Sprintf("%.3g", m.GetLayerOvercommit()), "GiB of layers and volumes for each GiB of disk")
 	row("block-lan", fmt.Sprint(m.GetBlockLan()), "whether guests are kept from private addresses and the subnets of the hosts")
 	row("unprivileged-port-start", fmt.Sprint(m.GetUnprivilegedPortStart()), "the lowest port that users other than admins may publish")
+	row("server-absence", text(m.GetServerAbsence()), "how long a voter may be absent before a standby server takes its vote")
 	row("default-copies", fmt.Sprint(m.GetDefaultCopies()), "copies of the disks of new VMs that can have copies")
 	row("copy-absence", text(m.GetCopyAbsence()), "how long a copy of a disk may be absent before it is replaced")
 	row("catch-up-rate", output.Size(m.GetCatchUpBytesPerSecond()), "data that is sent each second to bring one copy up to date")

@@ -33,6 +33,9 @@ func printToken(s *session.Session, m *blixardv1.CreateTokenRequest, intro, comm
 	if token, err := mtls.ParseToken(r.Secret); err == nil && daemon.IsLoopback(token.Addresses[0]) {
 		fmt.Fprintf(s.Err, "Only this machine reaches %s. For other machines, restart the node with --listen HOST:PORT.\n", token.Addresses[0])
 	}
+	if r.NodeRole == blixardv1.NodeRole_NODE_ROLE_STANDBY {
+		printStandbyNote(s, m.NodeRole)
+	}
 	fmt.Fprintf(s.Err, "The token is valid until %s. %s\n", output.Date(r.ExpireTime), intro)
 	return s.PrintText(r, r.Secret, command+r.Secret+"\n")
 }

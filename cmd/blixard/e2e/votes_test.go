@@ -1,0 +1,99 @@
+package e2e
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+// AwaitVote waits until the column SERVER of a node has a value.
+func (m *docMachine) AwaitVote(node, value string) {
+	m.t.Helper()
+	m.Eventually(time.Minute, node+" is shown as "+value, func() error {
+		if r := m.Run("node", "list"); !regexp.MustCompile(`(?m)^` + node + ` +\S+ +` + value + ` `).MatchString(r.out) {
+			time.Sleep(200 * time.Millisecond)
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+}
+
+var _ = documented("cluster.md", "Change who votes", func(p *page) {
+	n1 := p.startCluster(4)
+	n1.createOn("n4", "vm", "create", "web", "--process", "--", "/bin/sh", "-c", "echo started; exec sleep 1000")
+	n1.AwaitVote("n4", "no")
+	n1.Fails(failure.ExitConflict, []string{"n4 is not a server"}, "node", "demote", "n4")
+	p.Run("node promote", "keys and secrets", "voter", "quorum of 4 servers")
+	p.Run("node demote", "demoted", "quorum of 3 servers")
+	if status := n1.Must("cluster", "status"); strings.Contains(status, "n1 leads") {
+		p.Errorf("a demoted server leads:\n%s", status)
+	}
+
+	// The former host is needed for the quorum now, also after a restart.
+	n4 := p.On("n4")
+	n4.Must("node", "restart")
+	p.On("n2").PowerOff()
+	n1.AwaitOutput("ServerAbsent", "events")
+	n1.AwaitOutput("n2 ", "node", "list")
+	n1.Must("node", "label", "n4", "promoted=yes")
+	n4.MustShell(`test -s "$BLIXARD_DATA_DIR/secrets.key"`)
+	if out := n1.Must("vm", "logs", "web"); strings.Count(out, "started") != 1 {
+		p.Errorf("the VM did not keep running:\n%s", out)
+	}
+	n1.AwaitReady(3)
+	n1.Fails(failure.ExitConflict, []string{"no quorum", "blixard node demote n2"}, "node", "demote", "n3")
+	n1.Must("node", "demote", "n2")
+	n1.AwaitVote("n1", "demoted")
+	n1.Must("node", "promote", "n1")
+	n1.AwaitVote("n1", "voter")
+})
+
+var _ = documented("cluster.md", "Replace a lost server", func(p *page) {
+	n1 := p.startCluster(3)
+	p.On("n3").PowerOff()
+	n1.AwaitReady(2)
+	p.Fill("blx1.eyJh...", regexp.MustCompile(`blx1\.\S+`).FindString(p.Run("node invite", "A voter is lost", "without a vote")))
+	p.Run("cluster join")
+	n1.AwaitOutput("n4 has no vote, and replaces a voter that is removed or has been absent for 10m", "cluster", "status")
+	p.Run("cluster remove")
+	n1.AwaitVote("n4", "voter")
+	p.On("n2").PowerOff()
+	n1.Must("node", "label", "n4", "replaces=n3")
+})
+
+func TestStandbyReplacesAbsentLeader(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	p := newPage(t)
+	n1 := p.startCluster(3)
+	n1.Must("cluster", "settings", "set", "--server-absence", "10s")
+	n1.Must("user", "set-role", "local/n2", "admin")
+	p.On("n4").Must("cluster", "join", n1.invite("--role", "standby"))
+	n5 := p.On("n5")
+	n5.env = append(n5.env, "BLIXARD_ROLES=host")
+	n5.Must("cluster", "join", n1.invite())
+	n1.AwaitReady(5)
+	n1.Fails(failure.ExitConflict, []string{"--role host", "blixard node restart"}, "node", "promote", "n5")
+
+	n1.PowerOff()
+	n2 := p.On("n2")
+	n2.AwaitVote("n4", "voter")
+	n1.PowerOn()
+	n2.AwaitOutput("n1 has no vote, and replaces a voter", "node", "list")
+	n2.AwaitVote("n5", "no")
+	n2.AwaitOutput("has been absent for 10s", "events")
+
+	n5.env[len(n5.env)-1] = "BLIXARD_ROLES=server,host"
+	n5.Must("node", "restart")
+	n2.Eventually(time.Minute, "n5 is promoted", func() error {
+		if r := n2.Run("node", "promote", "n5"); r.code != 0 {
+			return fmt.Errorf("%v", r)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,58 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/votes"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Voting returns the servers of a state, for the queries of package votes.
+func Voting(s *State) votes.Group {
+	return votes.Group{Meta: s.meta, Servers: slices.Collect(s.Servers)}
+}
+
+// editVoting returns the servers for an entry that changes one of them.
+func editVoting(tx *tx) votes.Group {
+	g := Voting(tx.State)
+	g.Tokens = tx.Tokens()
+	return g
+}
+
+// putServer stores a server with the event of its change.
+func putServer(tx *tx, n *logv1.Node, e votes.Event) {
+	if tx.putRecord(nodeKey(n.Id), n); e.Type != "" {
+		tx.addEvent(e.Type, "", n.Name, e.Message)
+	}
+}
+
+func setVote(tx *tx, op *logv1.SetVoteOp) *logv1.Response {
+	old := tx.NodeByName(op.GetName())
+	if old == nil {
+		return noNode(op.GetName())
+	}
+	n := copyNode(old)
+	e, err := editVoting(tx).SetVote(n, op.Vote, tx.index)
+	switch {
+	case err != nil:
+		return &logv1.Response{Error: err}
+	case e.Type == "":
+		return nodeResponse(old)
+	}
+	putServer(tx, n, e)
+	return nodeResponse(n)
+}
+
+func setAbsence(tx *tx, op *logv1.AbsenceOp) {
+	old := tx.Node(op.GetNodeId())
+	if !IsServer(old) || op.Absent == (old.Absence != nil) {
+		return
+	}
+	n, e := copyNode(old), votes.Event{Type: "ServerReturned", Message: text.ServerReturned.With()}
+	if n.Absence = nil; op.Absent {
+		n.Absence = &logv1.Absence{LoggedTime: tx.meta.LoggedTime, Time: tx.timeBefore(votes.Silence(tx.meta.Settings))}
+		e = votes.Event{Type: "ServerAbsent", Message: text.ServerAbsent.With()}
+	}
+	putServer(tx, n, e)
+}

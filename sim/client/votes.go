@@ -1,0 +1,42 @@
+package client
+
+import (
+	"time"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Promote gives the machine's node a vote, and calls then once that is refused or the machine is a server.
+// The request is repeated while the node does not respond.
+func (o *Operator) Promote(then func()) {
+	o.m.TrustAsServer()
+	o.RunOp(&Operation{Verb: Promote, Name: o.m.NodeName}, func(op *Operation) {
+		switch {
+		case op.Unknown || op.Error.GetReason() == text.PromoteSilent.Name || op.Error == nil && !o.m.Server:
+			o.RunAfter(2*time.Second, func() { o.Promote(then) })
+		default:
+			then()
+		}
+	})
+}
+
+// Demote tries once to take the vote of the machine's node, and calls then.
+func (o *Operator) Demote(then func()) {
+	o.RunOp(&Operation{Verb: Demote, Name: o.m.NodeName}, func(*Operation) { then() })
+}
+
+// JoinInPlaceOf joins with an invitation that has no role, once a server is absent or after half a minute.
+func (o *Operator) JoinInPlaceOf(server uint64) {
+	deadline := o.w.Now + int64(30*time.Second)
+	var try func()
+	try = func() {
+		if o.w.Newest.Nodes[server].GetAbsence() == nil && o.w.Now < deadline {
+			o.RunAfter(time.Second, try)
+			return
+		}
+		o.m.Server = true // the cluster decides
+		o.inviteAs(logv1.NodeRole_NODE_ROLE_UNSPECIFIED, func(invitation string) { o.joinWith(o.freshName(), invitation) })
+	}
+	try()
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/peer"
@@ -75,7 +76,19 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	mux.Handle("GET "+gate.HealthPath, health)
 	mux.Handle("GET "+gate.MetricsPath, metrics{store, s.Gate, s.Hosts, cfg.Metrics})
 
-	return rejectOversized(forwardToServer(store, s.Gate, cfg.TLS, cfg.Log, mux))
+	return rejectOversized(forwardToServer(store, s.Gate, cfg.TLS, cfg.Log, nameServers(store, mux)))
+}
+
+// nameServers adds the addresses of the servers to the answers of the public API. Without a quorum, the
+// list may be older than the client's.
+func nameServers(store backend.Store, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if st := store.Status(); r.TLS != nil && gate.IsPublic(r.URL.Path) && st.Identity.Server && st.Quorum && !st.Removed {
+			st.Leader = 0 // the order does not change with an election
+			w.Header().Set(client.ServersHeader, strings.Join(backend.ServerAddresses(st), ","))
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // endAtShutdown ends the context of a plain HTTP stream when stopping ends.

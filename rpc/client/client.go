@@ -31,7 +31,7 @@ type Client struct {
 	// API is the public API.
 	API API
 
-	servers []string
+	servers serverList
 	cursor  Cursor
 	// revision of the cluster in the last answer; 0: none yet.
 	revision        atomic.Uint64
@@ -60,10 +60,12 @@ const (
 )
 
 // Dial makes a client of the servers at these addresses: HOST:PORT, or unix:///PATH for the socket
-// of a node on this machine, which needs no TLS. Nothing is sent yet.
+// of a node on this machine, which needs no TLS. Nothing is sent yet. The client calls only these
+// addresses, unless FollowServers is called.
 func Dial(servers []string, t *mtls.TLS) *Client {
-	c := &Client{servers: servers, scheme: t.Scheme(), bearer: t.Bearer(), http: Transport(t), duplex: DuplexTransport(t), ResponseTimeout: responseTimeout,
+	c := &Client{scheme: t.Scheme(), bearer: t.Bearer(), http: Transport(t), duplex: DuplexTransport(t), ResponseTimeout: responseTimeout,
 		UploadTimeout: uploadTimeout, IdleTimeout: streamIdleTimeout}
+	c.servers.list.Store(&servers)
 	c.http.DialContext = dialUnix(c.http.DialContext)
 	c.duplex.DialContext = c.http.DialContext
 	h := &http.Client{Transport: c}
@@ -124,7 +126,15 @@ func DuplexTransport(t *mtls.TLS) *http.Transport {
 
 // RoundTrip sends a request to the current server, and tries the next ones if the connection fails.
 func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
-	if len(c.servers) == 0 {
+	resp, err := c.send(r)
+	if err == nil {
+		c.learnServers(resp)
+	}
+	return resp, err
+}
+
+func (c *Client) send(r *http.Request) (*http.Response, error) {
+	if len(c.servers.get()) == 0 {
 		return nil, errors.New("no server is set: use at least one HOST:PORT")
 	}
 	if c.bearer != "" {
@@ -137,13 +147,13 @@ func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
 		r.Header.Set(requestIDHeader, id)
 	}
 	if IsDuplex(r) {
-		return c.cursor.Send(c.duplex, r, c.servers)
+		return c.cursor.Send(c.duplex, r, c.servers.get())
 	}
 	switch r.URL.Path {
 	case blixardv1connect.VMServiceStreamVMLogsProcedure, blixardv1connect.FlakeServiceEvaluateFlakeProcedure, blixardv1connect.WatchServiceWatchProcedure:
-		return c.cursor.sendWatched(c.http, r, c.servers, c.ResponseTimeout, c.IdleTimeout)
+		return c.cursor.sendWatched(c.http, r, c.servers.get(), c.ResponseTimeout, c.IdleTimeout)
 	}
-	return c.cursor.Send(c.http, r, c.servers)
+	return c.cursor.Send(c.http, r, c.servers.get())
 }
 
 // retryInterceptor adds a default deadline, a request id and retries to unary calls.
@@ -190,7 +200,7 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 			last = err
 		}
 		if isTLS(err) {
-			if tlsFailures++; tlsFailures >= len(c.servers) {
+			if tlsFailures++; tlsFailures >= len(c.servers.get()) {
 				return nil, err
 			}
 		} else if !isDial(err) {
@@ -213,7 +223,7 @@ func (c *Client) callWithRetries(ctx context.Context, next connect.UnaryFunc, re
 // remains for the others.
 func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req connect.AnyRequest) (connect.AnyResponse, error) {
 	one, cancel := ctx, func() {}
-	if len(c.servers) > 1 && !nodeSpecific[req.Spec().Procedure] {
+	if len(c.servers.get()) > 1 && !nodeSpecific[req.Spec().Procedure] {
 		one, cancel = context.WithTimeout(ctx, c.ResponseTimeout)
 	}
 	defer cancel()
@@ -234,7 +244,7 @@ func (c *Client) callOnce(ctx context.Context, next connect.UnaryFunc, req conne
 }
 
 func (c *Client) noAnswer() error {
-	return fmt.Errorf("no answer from %s in time", strings.Join(c.servers, ", "))
+	return fmt.Errorf("no answer from %s in time", strings.Join(c.servers.get(), ", "))
 }
 
 // nodeSpecific lists the calls that change the called node itself, and have no request id for a

@@ -45,7 +45,7 @@ func (c *Client) FollowResources(ctx context.Context, req *blixardv1.WatchReques
 		if last != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || connect.CodeOf(err) == connect.CodeDeadlineExceeded) {
 			return last // more useful than the deadline
 		}
-		if ctx.Err() != nil || tlsFailures >= len(c.servers) || connect.IsWireError(err) && !isRetryable(err) {
+		if ctx.Err() != nil || tlsFailures >= len(c.servers.get()) || connect.IsWireError(err) && !isRetryable(err) {
 			return err
 		}
 		c.cursor.advanceFrom(at)

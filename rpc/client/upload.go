@@ -24,7 +24,7 @@ func (c *Client) Upload(ctx context.Context, header *blixardv1.UploadImageHeader
 		}
 		at := c.cursor.at.Load()
 		resp, err := c.uploadOnce(ctx, header, content)
-		if err == nil || ctx.Err() != nil || try >= len(c.servers) || !isRetryable(err) {
+		if err == nil || ctx.Err() != nil || try >= len(c.servers.get()) || !isRetryable(err) {
 			return resp, err
 		}
 		c.cursor.advanceFrom(at)

@@ -28,7 +28,9 @@ func main() {
 	if err != nil {
 		log.Fatal("BLIXARD_TOKEN: ", err)
 	}
-	log.Fatal(keepAlive(context.Background(), client.Dial(strings.Split(os.Args[1], ","), token.TLS()), os.Args[2], count))
+	c := client.Dial(strings.Split(os.Args[1], ","), token.TLS())
+	c.FollowServers()
+	log.Fatal(keepAlive(context.Background(), c, os.Args[2], count))
 }
 
 func keepAlive(ctx context.Context, c *client.Client, app string, count int) error {

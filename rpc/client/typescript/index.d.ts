@@ -18,8 +18,13 @@ export class Client {
   /**
    * Servers are HOST:PORT, or URLs. The timeout is in milliseconds. The token is an API token
    * (default: BLIXARD_TOKEN). Node.js finds the cluster's CA in NODE_EXTRA_CA_CERTS.
+   *
+   * The default servers are those in the token. The client adds the servers that answers name, and
+   * forgets removed ones. It keeps a given address that no answer has named, such as a load balancer's.
    */
-  constructor(servers: string[], options?: { timeout?: number; token?: string });
+  constructor(servers?: string[], options?: { timeout?: number; token?: string });
+  /** The addresses that the client calls now. */
+  servers: string[];
   /**
    * Yield all resources of a kind, and again after each change, with the revision. After a
    * change of your own, ignore lists with a lower revision than its answer.

@@ -14,14 +14,24 @@ export class BlixardError extends Error {
   }
 }
 
+function serversIn(token) {
+  try {
+    return JSON.parse(atob(token.trim().replace("blx1.", "").replaceAll("-", "+").replaceAll("_", "/"))).a;
+  } catch {
+    throw new Error("no server is known: pass servers, or set BLIXARD_TOKEN");
+  }
+}
+
 export class Client {
   #at = 0;
   #revision = 0;
   #token;
+  #kept;
 
   constructor(servers, { timeout = 30_000, token = globalThis.process?.env.BLIXARD_TOKEN } = {}) {
     this.#token = token;
-    this.servers = servers;
+    this.#kept = servers ?? [];
+    this.servers = servers?.length ? servers : serversIn(token);
     this.timeout = timeout;
     for (const [name, m] of Object.entries(methods)) {
       this[name] = (request = {}) => this.#call(m, request);
@@ -111,6 +121,15 @@ export class Client {
     return this.#revision;
   }
 
+  #learnServers(sender, header) {
+    const named = header.split(",").filter((a) => a && !a.includes("/"));
+    if (!named.length) return;
+    const bare = (address) => address.replace("https://", "");
+    this.#kept = this.#kept.filter((a) => !named.includes(bare(a)));
+    this.servers = [...this.#kept, ...named];
+    this.#at = Math.max(0, this.servers.map(bare).indexOf(bare(sender)));
+  }
+
   async #send(path, message) {
     const server = this.servers[this.#at % this.servers.length];
     const base = server.includes("://") ? server : `https://${server}`;
@@ -128,6 +147,7 @@ export class Client {
       clearTimeout(timer);
     }
     this.#revision = Number(response.headers.get("Blixard-Revision")) || this.#revision;
+    if (response.ok && !response.redirected && base.startsWith("https://")) this.#learnServers(server, response.headers.get("Blixard-Servers") ?? "");
     if (response.ok) return response;
     const error = await response.json().catch(() => ({}));
     throw new BlixardError(error.code ?? "unavailable", response.headers.get("Blixard-Reason") ?? "", error.message ?? response.statusText);

@@ -22,6 +22,7 @@ import (
 //	current          the name of the current context
 //	NAME/login.json  see Login
 //	NAME/*.pem       the user's key and certificate
+//	.token-HASH      the servers of an API token, if they have changed since its creation
 type Store string
 
 // Login is what a context has besides its credentials.
@@ -29,6 +30,8 @@ type Login struct {
 	User    string   `json:"user"`
 	Cluster string   `json:"cluster"`
 	Servers []string `json:"servers"`
+	// Given are the addresses of 'login --server'. They stay among the servers, although no answer names them.
+	Given []string `json:"given,omitempty"`
 	// Invitation is the hash of the token that the key has spent.
 	Invitation string `json:"invitation"`
 }

@@ -102,7 +102,7 @@ func (f *Flags) credentials(node local.Demand) (*mtls.TLS, []string, error) {
 		if err != nil {
 			return nil, nil, failure.Usagef("BLIXARD_TOKEN: %v", err)
 		}
-		return token.TLS(), token.Addresses, nil
+		return token.TLS(), contexts.Open().TokenServers(token), nil
 	}
 	store := contexts.Open()
 	if f.Context = cmp.Or(f.Context, store.Current()); f.Context == contexts.Local {

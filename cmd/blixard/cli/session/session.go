@@ -49,7 +49,8 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Dema
 	if node.HasFlags() && len(flags.Server) > 0 {
 		return nil, node.AlreadyRunningError()
 	}
-	if len(flags.Server) == 0 {
+	isChosen := len(flags.Server) > 0
+	if !isChosen {
 		flags.Server = servers
 	}
 	if len(flags.Server) == 0 {
@@ -71,6 +72,7 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Dema
 	s.endAfter(flags.TimeLimit())
 	t.OnAnswer = s.restartTimeout // time spent at a prompt does not count
 	if len(servers) > 0 {         // of a context or a token
+		s.keepServersCurrent(isChosen)
 		s.renewCertificate()
 	}
 	return s, nil

@@ -11,6 +11,7 @@ Requests and answers are dictionaries, as in the JSON of the API (docs/api.md).
 
 from __future__ import annotations
 
+import base64
 import http.client
 import json
 import os
@@ -39,6 +40,13 @@ class BlixardError(Exception):
         self.reason = reason
 
 
+def _servers_in(token: str | None) -> list[str]:
+    try:
+        return json.loads(base64.urlsafe_b64decode((token or "").strip().removeprefix("blx1.") + "=="))["a"]
+    except (ValueError, KeyError):
+        raise ValueError("no server is known: pass servers, or set BLIXARD_TOKEN") from None
+
+
 class Client(api.Methods):
     """Client calls the servers of a cluster.
 
@@ -46,13 +54,17 @@ class Client(api.Methods):
     Changes have a request id, so the cluster executes a repeated one once.
 
     token is an API token (default: BLIXARD_TOKEN). The cluster's CA is in tls, or in SSL_CERT_FILE.
+
+    servers defaults to those in the token. The client adds the servers that answers name, and
+    forgets removed ones. It keeps a given address that no answer has named, such as a load balancer's.
     """
 
-    def __init__(self, servers: list[str], timeout: float = 30, tls: ssl.SSLContext | None = None, token: str | None = None):
-        self.servers = servers
+    def __init__(self, servers: list[str] | None = None, timeout: float = 30, tls: ssl.SSLContext | None = None, token: str | None = None):
         self.timeout = timeout
         self.tls = tls
         self.token = token or os.environ.get("BLIXARD_TOKEN")
+        self.servers = list(servers or _servers_in(self.token))
+        self._kept = list(servers or [])
         self._at = 0
         self._revision = 0
 
@@ -158,7 +170,18 @@ class Client(api.Methods):
                 error = {}
             raise BlixardError(error.get("code", "unavailable"), e.headers.get("Blixard-Reason", ""), error.get("message", str(e))) from None
         self._learn(response.headers)
+        if response.url == request.full_url and request.type == "https":
+            self._learn_servers(server, response.headers.get("Blixard-Servers", ""))
         return response
+
+    def _learn_servers(self, sender: str, header: str) -> None:
+        named = [a for a in header.split(",") if a and "/" not in a]
+        if not named:
+            return
+        self._kept = [a for a in self._kept if a.removeprefix("https://") not in named]
+        self.servers = self._kept + named
+        sender = sender if sender in self._kept else sender.removeprefix("https://")
+        self._at = self.servers.index(sender) if sender in self.servers else 0
 
     def _learn(self, headers: Any) -> None:
         self._revision = int(headers.get("Blixard-Revision", 0)) or self._revision

@@ -387,6 +387,9 @@ func (n *Node) Status() Status {
 		b := s.raft.BasicStatus()
 		st.Leader, st.Term, st.Committed, st.Applied = b.Lead, b.GetTerm(), b.GetCommit(), s.state.Revision()
 		st.Leading, st.Quorum = n.Leads() != 0, b.Lead != 0
+		if b.Lead != 0 && b.Lead != n.id.ID && !slices.Contains(s.state.Meta().GetVoters(), n.id.ID) && !s.isActive(b.Lead) {
+			st.Leader, st.Quorum = 0, false // a learner never campaigns, so Raft keeps its last leader
+		}
 		st.Servers, st.Wait = s.serverList(), s.starts.wait
 		st.Removed = s.state.Settings() != nil && st.Applied > n.id.ID && s.state.Node(n.id.ID) == nil // an id is the index of its admission
 		if st.Leading {

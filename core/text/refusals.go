@@ -175,11 +175,12 @@ var (
 	RejoinAsHost = define("RejoinAsHost",
 		"the cluster has %[1]s servers, which is the limit",
 		"start the node with --role host, and repeat 'blixard cluster rejoin'")
-	RejoinMember  = define("RejoinMember", "the node and this cluster are both of generation %[1]s", "start the node: it is a member already")
+	RejoinMember = define("RejoinMember", "the node and this cluster are both of generation %[1]s",
+		"the node has rejoined if 'blixard cluster status' shows a quorum; otherwise use the address of the restored server")
 	RejoinUnknown = define("RejoinUnknown",
 		"the backup has no node %[1]s of generation %[2]s",
-		"the node joined after the backup, or was removed: stop it, delete blixard.db in its data directory, "+
-			"start it and run 'blixard cluster join' there. The disks of its VMs stay, and 'blixard disk list --left' shows them")
+		"the node joined after the backup, or was removed: run 'blixard node invite' on a server, "+
+			"and the line that it prints on the node. The disks of its VMs stay, and 'blixard disk list --left' shows them")
 	RequestIDExpired = define("RequestIDExpired",
 		"the request id is older than the answers that the cluster remembers: the request may have been executed",
 		"check whether the change was made; if not, repeat it without --request-id")

@@ -37,7 +37,9 @@ type Membership interface {
 	// Init creates a cluster with this node as its only member.
 	Init(ctx context.Context, founding core.Founding) error
 	// Join makes this node a member of the cluster that has issued an invitation.
-	Join(ctx context.Context, invitation *mtls.Token, advertise string) error
+	Join(ctx context.Context, j Joining) error
+	// ReachedHosts returns the ids of the hosts that answer this one through WireGuard.
+	ReachedHosts() []uint64
 	// OpenPort makes a server reachable from other machines, unless it has a port.
 	OpenPort(ctx context.Context, advertise string) error
 	// Restore starts the next generation of a cluster on this node, and takes ownership of backup. The
@@ -50,6 +52,16 @@ type Membership interface {
 	// Readmit at server.
 	Rejoin(ctx context.Context, server string) error
 }
+
+// Joining is a request to join a cluster. The fields are those of JoinClusterRequest.
+type Joining struct {
+	Invitation         *mtls.Token
+	Advertise          string
+	Allow, AllowInputs []string
+}
+
+// HasFlags reports whether the request allows any VMs or inputs.
+func (j Joining) HasFlags() bool { return len(j.Allow)+len(j.AllowInputs) > 0 }
 
 type clusterService struct {
 	editor
@@ -66,7 +78,15 @@ func NewClusterService(
 }
 
 func (s clusterService) GetCluster(ctx context.Context, _ *blixardv1.GetClusterRequest) (*blixardv1.Cluster, error) {
-	return s.describeCluster(), s.checkLocalViewer(ctx)
+	if err := s.checkLocalViewer(ctx); err != nil {
+		return nil, err
+	}
+	c := s.describeCluster()
+	for _, id := range s.membership.ReachedHosts() {
+		c.Status.ReachedHosts = append(c.Status.ReachedHosts, cluster.UIDOf(&logv1.Node{Id: id}))
+	}
+	s.describeOutage(ctx, c.Status)
+	return c, nil
 }
 
 // statusTimeout limits the check of a role, because the status is most needed when servers don't respond.
@@ -169,8 +189,14 @@ func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClus
 	if err != nil {
 		err = apierr.Invalid("token", err.Error(), "copy the whole line that 'blixard node invite' prints")
 	}
-	if err = cmp.Or(s.checkNotMember(), err, checkAdvertise(req.Advertise)); err == nil {
-		err = s.membership.Join(ctx, invitation, req.Advertise)
+	j := Joining{Invitation: invitation, Advertise: req.Advertise, Allow: req.Allow, AllowInputs: req.AllowInputs}
+	if c := gate.CallerOf(ctx); !c.Local { // an admin of the cluster does not own the machine
+		err = cmp.Or(s.checkNotMember(), err)
+	} else if j.HasFlags() && !c.Owner {
+		err = apierr.PermissionDenied("only the owner of this node may allow VMs or inputs", "repeat the command with sudo")
+	}
+	if err = cmp.Or(err, checkAdvertise(req.Advertise)); err == nil {
+		err = s.membership.Join(ctx, j)
 	}
 	return s.describeCluster(), err
 }
@@ -259,7 +285,7 @@ func (s clusterService) checkNotMember() error {
 	}
 	return apierr.FailedPrecondition(
 		fmt.Sprintf("this node is in a cluster already (%s, as %s)", id.ClusterID, id.Name),
-		"to move it, remove it there with 'blixard cluster remove' and start it with an empty data directory")
+		"'blixard node invite' adds a machine to it; to join another cluster, run 'blixard cluster join TOKEN' on the node")
 }
 
 func checkAdvertise(address string) error {

@@ -49,7 +49,7 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	case st.Quorum:
 		return fmt.Sprintf("There is a quorum of %d servers; %s leads. The cluster survives the loss of %d.", voters, leader, (voters-1)/2)
 	}
-	return fmt.Sprintf("There is no quorum: %d of %d servers must run and reach each other. Start the missing servers. Until then, "+
+	return fmt.Sprintf("There is no quorum: %d of %d voting servers must run and reach each other. Start the missing servers. Until then, "+
 		"nothing can be changed, and VMs run only until their leases expire.",
 		voters/2+1, voters)
 }

@@ -32,7 +32,7 @@ func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest)
 	if err != nil {
 		return nil, err
 	}
-	n := resource.Node(view, record)
+	n := withoutStalePhase(s.store.Status(), resource.Node(view, record))
 	n.Status.Details = append(resource.NodeDetails(record.GetHost().GetFacts()), resource.NetworkDetails(view, record)...)
 	if n.Status.Drain != nil {
 		n.Status.Drain.Moves = resource.Each(view.DrainMoves(false, record), resource.DrainMove)
@@ -43,10 +43,11 @@ func (s nodeService) GetNode(ctx context.Context, req *blixardv1.GetNodeRequest)
 
 func (s nodeService) ListNodes(ctx context.Context, req *blixardv1.ListNodesRequest) (*blixardv1.ListNodesResponse, error) {
 	p, err := listPage(ctx, s.store, req, func(view *cluster.State, after string, add func(string, *blixardv1.Node) bool) {
+		st := s.store.Status()
 		all := nodesOf(view)
 		slices.SortFunc(all, func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) })
 		for _, n := range all {
-			if n.Name > after && matchesLabels(candidate.Labels(n), req.Labels) && !add(n.Name, resource.Node(view, n)) {
+			if n.Name > after && matchesLabels(candidate.Labels(n), req.Labels) && !add(n.Name, withoutStalePhase(st, resource.Node(view, n))) {
 				return
 			}
 		}

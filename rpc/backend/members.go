@@ -46,7 +46,7 @@ func Addresses(view *cluster.State, ids []uint64) (list []string) {
 }
 
 // RemovedAdvice is the next step for the owner of a removed node.
-const RemovedAdvice = "to join again, stop its daemon, delete blixard.db in its data directory, start it, and run 'blixard cluster join TOKEN'"
+const RemovedAdvice = "to join again, run 'blixard cluster join TOKEN' with a new invitation"
 
 // ErrRemoved returns the error of a node that was removed from its cluster.
 func ErrRemoved(code logv1.ErrorCode) error {

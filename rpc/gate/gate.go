@@ -7,11 +7,13 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/permit"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
@@ -123,7 +125,7 @@ func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, er
 			return nil
 		}
 		if err := view.Allowed(c.Credential, right); err != nil || c.Node == nil || cluster.IsServer(c.Node) || c.use.Purpose == 0 {
-			return err
+			return adviseLocalUser(err, c, right)
 		}
 		return view.AllowedUse(c.use)
 	})
@@ -131,6 +133,20 @@ func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, er
 		c.Name = fmt.Sprintf("key/%.16s", c.Credential.Key) // has an invitation
 	}
 	return c, err
+}
+
+// adviseLocalUser returns a refusal with the way to a role that needs no admin: all admins may have been
+// local users of a lost machine.
+func adviseLocalUser(refusal *logv1.Error, c Caller, right permit.Right) *logv1.Error {
+	if refusal.GetCode() != logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED || !strings.HasPrefix(c.Name, "local/") || right.Role() == 0 {
+		return refusal
+	}
+	who := "ask an admin, or root on a server, to run"
+	if c.Owner {
+		who = "as the owner of a server, you can run"
+	}
+	return &logv1.Error{Code: refusal.Code, Message: refusal.Message,
+		Advice: fmt.Sprintf("%s 'blixard user set-role %s %s'", who, c.Name, describe.Role(right.Role()))}
 }
 
 // allowedLocally reports whether this node accepts a request at its Unix socket without a look at the state.

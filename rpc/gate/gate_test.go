@@ -113,10 +113,10 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 		"the CA's key, as ann":  {ca.UserCert("ann"), "healthz", "healthz"},
 		"the CA's key, as n1":   {ca.NodeCert("n1"), "healthz peer", "healthz"},
 		"a removed host":        {removed.TLS.WithToken(nil), "healthz peer", "healthz"},
-		"an invitation":         {ca.UserCert("new").WithToken(invitation), "AddMember healthz", "healthz"},
+		"an invitation":         {ca.UserCert("new").WithToken(invitation), "AddMember CheckAdmission healthz", "healthz"},
 		"a user without a role": {rpctest.LoginAs(t, server, "bob", blixardv1.Role_ROLE_NONE), "CheckAccess GetAuthority GetRevision Login healthz", "healthz"},
 		"a host": {other.TLS.WithToken(nil),
-			"AddMember CheckAccess GetAuthority GetRevision Host.GetHostKey IssueTicket ListImages Readmit RenewCertificate healthz peer",
+			"AddMember CheckAccess CheckAdmission GetAuthority GetRevision Host.GetHostKey IssueTicket ListImages Readmit RenewCertificate healthz peer",
 			"healthz"},
 	} {
 		for n, want := range map[*rpctest.Node]string{server: c.atServer, host: c.atHost} {
@@ -132,7 +132,7 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 		}
 	}
 	for _, p := range openPaths(t, admin, server) {
-		if strings.HasPrefix(p, "Host.") || slices.Contains([]string{"AddMember", "migration", "peer"}, p) {
+		if strings.HasPrefix(p, "Host.") || slices.Contains([]string{"AddMember", "CheckAdmission", "migration", "peer"}, p) {
 			t.Errorf("an admin may call %s", p)
 		}
 	}

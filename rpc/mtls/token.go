@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-const tokenPrefix = "blx1."
+// TokenPrefix begins each token.
+const TokenPrefix = "blx1."
 
 // Token is an invitation or an API token. The state has its role and its expiry.
 type Token struct {
@@ -26,9 +27,9 @@ func NewToken(ca Authority, addresses []string) *Token {
 
 // ParseToken reads the result of Token.String. Errors do not contain the text.
 func ParseToken(text string) (*Token, error) {
-	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), tokenPrefix)
+	encoded, ok := strings.CutPrefix(strings.TrimSpace(text), TokenPrefix)
 	if !ok {
-		return nil, errors.New("the token does not begin with '" + tokenPrefix + "'")
+		return nil, errors.New("the token does not begin with '" + TokenPrefix + "'")
 	}
 	t := &Token{}
 	b, err := base64.RawURLEncoding.DecodeString(encoded)
@@ -41,7 +42,7 @@ func ParseToken(text string) (*Token, error) {
 // String returns the token as users copy it.
 func (t *Token) String() string {
 	b, _ := json.Marshal(t) // only strings
-	return tokenPrefix + base64.RawURLEncoding.EncodeToString(b)
+	return TokenPrefix + base64.RawURLEncoding.EncodeToString(b)
 }
 
 // Hash returns what the state stores in place of the secret.

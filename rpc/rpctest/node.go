@@ -147,7 +147,9 @@ func (n *Node) Rejoin(context.Context, string) error { return nil }
 
 func (n *Node) OpenPort(context.Context, string) error { return nil }
 
-func (n *Node) Join(context.Context, *mtls.Token, string) error {
+func (n *Node) ReachedHosts() []uint64 { return nil }
+
+func (n *Node) Join(context.Context, api.Joining) error {
 	return errors.New("a test node can't join")
 }
 

@@ -106,6 +106,9 @@ func (h *Host) ApplyNetworkTable(change *logv1.NetworkTable) { h.router.Apply(ch
 // ExtendNetworkLease passes the end of the host's lease to the router, in BOOTTIME nanoseconds, without blocking.
 func (h *Host) ExtendNetworkLease(deadline int64) { h.router.ExtendLease(deadline) }
 
+// ReachedPeers returns the ids of the hosts that answer through the tunnel.
+func (h *Host) ReachedPeers() []uint64 { return h.router.Reached() }
+
 // LeaveNetworks ends the router, which removes its routes, rules and settings. Only the next Host starts another one.
 func (h *Host) LeaveNetworks() {
 	h.warnIfError("failed to remove the network of this host", h.router.Leave())

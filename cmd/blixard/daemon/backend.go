@@ -21,6 +21,9 @@ func (d *daemon) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, e
 	if live == nil {
 		return nil, errNoCluster
 	}
+	if d.leaving.Load() {
+		return nil, errLeaving
+	}
 	r, err := live.callNode(ctx, live.loop, core.Request{Command: cmd})
 	return r.Response, err
 }

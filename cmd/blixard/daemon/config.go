@@ -55,6 +55,8 @@ type Config struct {
 	Init bool `toml:"-"`
 	// Allow lists the kinds of VMs that may run programs on this host: process and nix.
 	Allow []string `toml:"allow"`
+	// AllowStore may be nil.
+	AllowStore AllowStore `toml:"-"`
 	// Roles contains "server", "host" or both.
 	Roles    []string          `toml:"roles"`
 	Capacity CapacityConfig    `toml:"capacity"`

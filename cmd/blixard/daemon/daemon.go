@@ -50,6 +50,8 @@ type daemon struct {
 	disk        *bolt.Disk // only the live node writes to it while there is one
 	ended       bool
 	live        atomic.Pointer[liveNode] // nil: in no cluster
+	leaving     atomic.Bool              // a join has found the cluster empty, so it takes no changes
+	port        net.Listener             // nil without one
 
 	renewing            sync.Mutex
 	askedForCertificate time.Time
@@ -86,7 +88,11 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 	}
 	served := make(chan error, len(listeners))
 	for _, l := range listeners {
-		go func() { served <- d.server.Serve(l) }()
+		go func() {
+			if err := d.server.Serve(l); !errors.Is(err, net.ErrClosed) { // a join can move the port
+				served <- err
+			}
+		}()
 	}
 	log.Info("ready", "name", cfg.Name, "address", d.self.Address, "roles", cfg.Roles, "version", cfg.Version)
 	if d.live.Load() == nil {

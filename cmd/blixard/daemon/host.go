@@ -31,6 +31,14 @@ func (l localHost) runner() (*runner.Host, error) {
 	return nil, errNoHost
 }
 
+// ReachedHosts implements api.Membership.
+func (d *daemon) ReachedHosts() []uint64 {
+	if h, err := (localHost{d}).runner(); err == nil {
+		return h.ReachedPeers()
+	}
+	return nil
+}
+
 func (l localHost) OpenLog(ctx context.Context, req *hostv1.ReadLogRequest) (hostapi.Log, error) {
 	h, err := l.runner()
 	if err != nil {

@@ -8,22 +8,17 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
-	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
-	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
-	"github.com/blixard/blixard/rpc/mtls"
-	"github.com/blixard/blixard/vmm/durable"
 	"github.com/blixard/blixard/vmm/network/links"
 )
 
-// The daemon implements api.Membership, here and in restore.go and port.go.
+// The daemon implements api.Membership, here and in join.go, restore.go and port.go.
 
 func (d *daemon) Init(ctx context.Context, founding core.Founding) error {
 	d.lifecycleMu.Lock()
@@ -99,58 +94,13 @@ func serverAddresses(id core.Identity) (list []string, err error) {
 	return list, nil
 }
 
-func (d *daemon) Join(ctx context.Context, invitation *mtls.Token, advertise string) error {
-	d.lifecycleMu.Lock()
-	defer d.lifecycleMu.Unlock()
-	if err := d.checkNotMember(); err != nil {
-		return err
-	}
-	if err := d.openPort(advertise, invitation.Addresses[0]); err != nil {
-		return err
-	}
-	if IsLoopback(d.self.Address) && !IsLoopback(invitation.Addresses[0]) {
-		return failedPrecondition("the servers can't reach this node at "+d.self.Address, "restart the node with --listen HOST:PORT")
-	}
-	if err := durable.WriteFile(d.joinIDFile(), nil, 0o600); err != nil {
-		return err
-	}
-	routes, err := d.machineRanges()
-	if err != nil {
-		return err
-	}
-	c := client.Dial(invitation.Addresses, d.tls.WithToken(invitation))
-	defer c.Close()
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).AddMember(ctx, &logv1.AddMemberRequest{
-		Name: d.self.Name, AnyName: d.cfg.AnyName, Address: d.self.Address,
-		Server: d.self.Server, Host: d.self.Host, Level: cluster.Level, Routes: routes})
-	if err != nil {
-		return notAdmitted(strings.Join(invitation.Addresses, ", "), err)
-	}
-	batch, err := d.takeAdmission(d.self, r)
-	if err != nil {
-		return err
-	}
-	d.self.Name = r.Name
-	return d.enterCluster(batch)
-}
-
-// notAdmitted returns why a server did not admit this node.
-func notAdmitted(server string, err error) error {
-	if detail, _ := apierr.Refused(err); detail != nil {
-		return &apierr.Refusal{Detail: detail}
-	}
-	// Not UNAVAILABLE, which would mean that this node could not be asked.
-	return failedPrecondition(fmt.Sprintf("cannot ask %s to admit this node: %v", server, errors.Unwrap(err)),
-		"check that a server of the cluster listens there, and that no firewall blocks the port; then try again")
-}
-
 func (d *daemon) checkNotMember() error {
 	switch live := d.live.Load(); {
 	case d.ended:
 		return context.Canceled
 	case live != nil:
 		return failedPrecondition("this node is already in the cluster "+live.loop.status.Load().Identity.ClusterID,
-			"'blixard cluster status' shows the cluster; to join another one, start the node with an empty data directory")
+			"'blixard cluster status' shows the cluster")
 	}
 	return nil
 }

@@ -119,12 +119,53 @@ func (d *daemon) openPort(advertise, server string) error {
 	}
 	d.self.Address = advertise
 	d.log.Info("opened a port for other machines", "address", advertise)
+	d.servePort(port)
+	return nil
+}
+
+func (d *daemon) servePort(port net.Listener) {
+	d.port = port
 	go func() {
-		if err := d.server.Serve(port); err != nil {
+		if err := d.server.Serve(port); !errors.Is(err, net.ErrClosed) {
 			d.reportFatal(err)
 		}
 	}()
-	return nil
+}
+
+// canMovePort reports whether commands choose the node's port, and no other node depends on it.
+func (d *daemon) canMovePort() bool {
+	return d.cfg.Listen == NoPort && (d.live.Load() == nil || d.Status().Removed || d.isAlone())
+}
+
+// borrowPort is openPort for a join, which may also move a port that no other node uses. restore undoes that,
+// so that the user can repeat a failed join with another address.
+func (d *daemon) borrowPort(advertise, server string) (restore func(), err error) {
+	isKept := d.self.Address != "" && (advertise == "" || advertise == d.self.Address)
+	if isKept || !d.canMovePort() {
+		return func() {}, d.openPort(advertise, server)
+	}
+	closePort := func() {
+		if d.port != nil {
+			d.port.Close()
+		}
+		d.port, d.self.Address = nil, ""
+	}
+	old, readErr := os.ReadFile(d.addressFile())
+	closePort()
+	return func() {
+		if closePort(); readErr != nil {
+			os.Remove(d.addressFile())
+			return
+		}
+		err := durable.WriteFile(d.addressFile(), old, 0o600)
+		ports, openErr := d.reopenPort()
+		for _, port := range ports {
+			d.servePort(port)
+		}
+		if err = errors.Join(err, openErr); err != nil {
+			d.reportFatal(err)
+		}
+	}, d.openPort(advertise, server)
 }
 
 // reopenPort returns the port that an earlier start has opened, if any.
@@ -145,6 +186,7 @@ func (d *daemon) reopenPort() ([]net.Listener, error) {
 	if err != nil {
 		return nil, listenError(d.self.Address, err)
 	}
+	d.port = port
 	return []net.Listener{port}, nil
 }
 
@@ -254,8 +296,9 @@ func (d *daemon) explainOutdated(err error) error {
 	}
 	name := d.Status().Identity.Name
 	return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("the data directory %s is an outdated copy of the server %s", d.cfg.DataDir, name),
-		Why:  core.ErrOutdated.Error(),
-		Next: fmt.Sprintf("use the other copy; if it is gone, run 'blixard cluster remove --lost %s', delete blixard.db here, and join as a new node", name)}
+		Why: core.ErrOutdated.Error(),
+		Next: fmt.Sprintf("use the other copy; if it is gone, run 'blixard cluster remove --lost %s', delete %s, and join as a new node",
+			name, filepath.Join(d.cfg.DataDir, DatabaseFile))}
 }
 
 // IsLoopback reports whether only this machine reaches a HOST:PORT.

@@ -14,6 +14,7 @@ import (
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
@@ -46,6 +47,12 @@ func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bo
 	if backup.Meta().GetUnsettled() {
 		wait = time.Duration(backup.SettledAfter()).Truncate(time.Millisecond)
 	}
+	if was != nil && d.Status().Identity.ClusterID != id.ClusterID {
+		if err := d.replaceAllowed(api.Joining{}); err != nil {
+			return 0, err
+		}
+		was.leaveNetworks()
+	}
 	if err := d.reenterCluster(was, batch); err != nil {
 		return 0, err
 	}
@@ -69,6 +76,9 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, 
 	}
 	if was == nil {
 		return id, nil, nil
+	}
+	if d.Status().Identity.ClusterID != m.GetClusterId() && d.isAlone() { // this machine has tried 'run' or 'cluster init'
+		return id, was, d.checkEmpty(context.Background())
 	}
 	id = was.loop.status.Load().Identity
 	id.Server, id.Address = true, d.self.Address
@@ -137,6 +147,9 @@ func (d *daemon) Rejoin(ctx context.Context, server string) error {
 		return failedPrecondition("this node is not in a cluster", "blixard cluster join TOKEN")
 	}
 	id := was.loop.status.Load().Identity
+	if _, err := d.checkConnections(ctx, []string{server}, d.tls.WithToken(nil)); err != nil && !apierr.IsDenial(err) { // Readmit explains a denial
+		return err
+	}
 	c := client.Dial([]string{server}, d.tls.WithToken(nil)) // the server may be new, so the CA verifies it
 	defer c.Close()
 	r, err := client.Service(c, logv1connect.NewMemberServiceClient).Readmit(ctx, &logv1.ReadmitRequest{

@@ -67,7 +67,6 @@ func TestMachinesJoinWithOneLine(t *testing.T) {
 	for i, status := range []string{"votes when a third has joined", "survives the loss of 1", "quorum of 3 servers"} {
 		if i > 0 {
 			machines[i+1].Fails(failure.ExitDenied, []string{"token is not valid"}, line...)
-			machines[i+1].Fails(failure.ExitConflict, []string{"--allow=nix", "already running"}, append(line, "--allow", "nix")...)
 		}
 		invite := first.Run("node", "invite")
 		if invite.code != 0 || i == 1 && !strings.Contains(invite.err, "--role server' is enough as the third") {

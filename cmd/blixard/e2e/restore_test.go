@@ -186,14 +186,13 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 		t.Errorf("a host that the backup knows: %v, %v", r, err)
 	}
 	_, err := late.Local().API.Cluster.RejoinCluster(testContext(t), rejoin)
-	if detail, _ := apierr.Refused(err); !strings.Contains(detail.GetAdvice(), "delete blixard.db") {
+	if detail, _ := apierr.Refused(err); !strings.Contains(detail.GetAdvice(), "blixard node invite") {
 		t.Errorf("rejoin: %v, %v", err, detail)
 	}
-	late.Kill()
-	if err := os.Remove(filepath.Join(late.DataDir, "blixard.db")); err != nil {
-		t.Fatal(err)
-	}
-	late.Start().Join(c.Node(1))
+	join := []string{"--server", late.Socket(), "cluster", "join", c.withoutNode(late).invite()}
+	c.Fails(failure.ExitConflict, []string{"still runs VMs", "'blixard shutdown'"}, join...)
+	c.Must("shutdown", "--data-dir", late.DataDir, "--run-dir", late.RunDir)
+	c.Must(join...)
 	c.Eventually(90*time.Second, "the directory of the VM is left behind", func() error {
 		r, err := c.Client().API.Disk.ListLeftDisks(testContext(t), &blixardv1.ListLeftDisksRequest{})
 		if err != nil {

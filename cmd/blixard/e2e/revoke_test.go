@@ -132,15 +132,10 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 	n := c.Node(2)
 	c.Must("cluster", "remove", "-y", n.Name)
 	c.AwaitOutput("was removed", "--server", n.Socket(), "cluster", "status")
-	advice := []string{"this node was removed", "delete blixard.db"}
+	advice := []string{"this node was removed", "cluster join TOKEN"}
 	c.Fails(failure.ExitNoQuorum, advice, "--server", n.Socket(), "--timeout", "3s", "vm", "list")
-	c.Fails(failure.ExitConflict, advice, "--server", n.Socket(), "cluster", "join", c.invite())
 	c.Must("--server", n.Address+","+c.Node(1).Address, "vm", "list")
-	n.Stop()
-	if err := os.Remove(filepath.Join(n.DataDir, "blixard.db")); err != nil {
-		t.Fatal(err)
-	}
-	n.Start().Join(c.Node(1))
+	c.Must("--server", n.Socket(), "cluster", "join", c.invite("--role", "server"))
 	c.AwaitReady()
 	c.Must("--server", c.Node(1).Socket(), "cluster", "remove", "-y", "n1") // at its own socket
 }

@@ -92,6 +92,8 @@ func AsFailure(err error) *Failure {
 	return &Failure{Code: ExitError, What: err.Error()}
 }
 
+const unreachableAdvice = "check that a node runs at this address, and that no firewall blocks its TCP port; or add --server with the address of another node"
+
 func fromConnect(err error, c *connect.Error) *Failure {
 	f := &Failure{Code: ExitError, What: c.Message()}
 	detail, id := apierr.Refused(err)
@@ -108,6 +110,7 @@ func fromConnect(err error, c *connect.Error) *Failure {
 	}
 	if detail == nil {
 		explainTLSError(f, c.Message())
+		explainClock(f, err)
 	}
 	switch c.Code() {
 	case connect.CodeInvalidArgument:
@@ -123,14 +126,16 @@ func fromConnect(err error, c *connect.Error) *Failure {
 			f.Code = ExitConflict
 		}
 	case connect.CodeDeadlineExceeded:
-		f.Code = ExitTimeout
+		if f.Code = ExitTimeout; !connect.IsWireError(err) && strings.HasPrefix(c.Message(), "no answer from ") && !strings.Contains(c.Message(), "unix://") {
+			f.Next = unreachableAdvice + "; if the node is only slow, increase --timeout"
+		}
 		f.Next = cmp.Or(f.Next, "increase --timeout; repeating the command with the same --request-id is safe")
 	case connect.CodeUnavailable:
 		if detail != nil {
 			f.Code = ExitNoQuorum
 			f.Next = cmp.Or(f.Next, "'blixard cluster status' shows which servers are missing; repeating the command with the same --request-id is safe")
 		} else {
-			f.Next = cmp.Or(f.Next, "check that a node runs at this address, or set --server to another node")
+			f.Next = cmp.Or(f.Next, unreachableAdvice)
 		}
 	}
 	return f
@@ -147,7 +152,7 @@ func explainTLSError(f *Failure, message string) {
 		f.Next = "check the address in --server"
 	case strings.Contains(message, "x509: "), strings.Contains(message, "tls: "):
 		f.What, f.Why = "TLS certificate verification failed", message
-		f.Next = "check the clock, and that the address belongs to the cluster of your context or token; after a change of the CA, log in again"
+		f.Next = "check that the address belongs to the cluster of your context or token; after a change of the CA, ask for a new invitation or token"
 	}
 }
 

@@ -87,16 +87,19 @@ func (d Demand) settings() settings {
 	return settings{allowVariable: list(d.Allow), allowInputsVariable: list(d.AllowInputs)}
 }
 
-// AlreadyRunningError returns the error for flags of serve that a running node can't get.
-func (d Demand) AlreadyRunningError() error {
-	var flags []string
+func (d Demand) flags() (flags []string) {
 	for _, kind := range d.Allow {
 		flags = append(flags, "--allow="+kind)
 	}
 	for _, input := range d.AllowInputs {
 		flags = append(flags, "--allow-input="+input)
 	}
-	list := strings.Join(flags, " ")
+	return flags
+}
+
+// AlreadyRunningError returns the error for flags of serve that a running node can't get.
+func (d Demand) AlreadyRunningError() error {
+	list := strings.Join(d.flags(), " ")
 	return &failure.Failure{Code: failure.ExitConflict, What: list + " can't be applied", Why: "the node is already running",
 		Next: "run 'blixard down' and repeat the command, or move " + list + " to the node's 'blixard serve'"}
 }
@@ -130,6 +133,30 @@ func SystemMachine() *Machine {
 func (m *Machine) Setting(variable, configured string) string {
 	stored, _ := readSettings(m.SettingsFile) // start reports the error
 	return cmp.Or(stored.withCallers()[variable], configured)
+}
+
+// UsesSettings reports whether the node gets its environment from SettingsFile.
+func (m *Machine) UsesSettings(ctx context.Context) bool {
+	return (m.Exists() || m.Service.IsActive(ctx)) && !(m.Service.isUsable() && m.Service.isDeclared())
+}
+
+// StoredFlags returns the stored values of --allow and --allow-input, as flags.
+func (m *Machine) StoredFlags() []string {
+	stored, _ := readSettings(m.SettingsFile) // start reports the error
+	list := func(name string) []string {
+		return strings.FieldsFunc(stored[name], func(r rune) bool { return r == ',' })
+	}
+	return Demand{Allow: list(allowVariable), AllowInputs: list(allowInputsVariable)}.flags()
+}
+
+// StoreFlags replaces the stored values of --allow and --allow-input with those of a demand.
+func (m *Machine) StoreFlags(d Demand) error {
+	stored, err := readSettings(m.SettingsFile)
+	if err != nil {
+		return err
+	}
+	maps.Copy(stored, d.settings())
+	return stored.write(m.SettingsFile)
 }
 
 // IsRunning reports whether the node's daemon accepts connections of this user.

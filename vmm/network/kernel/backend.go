@@ -118,6 +118,9 @@ func (b *Backend) Update(s router.State) error {
 	return b.reconcile(s, false)
 }
 
+// Reached implements router.Prober.
+func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
+
 // Check implements router.Backend.
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	b.checks++

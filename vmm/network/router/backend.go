@@ -20,6 +20,12 @@ type Backend interface {
 	Leave() error
 }
 
+// Prober is a Backend that has a tunnel.
+type Prober interface {
+	// Reached returns the ids of the peers that answer. They are not in the report, which the cluster stores.
+	Reached() []uint64
+}
+
 // State is what a Backend must set up. The table may be read only during the call that passes it.
 type State struct {
 	Table *netplan.Table

@@ -8,7 +8,9 @@ import (
 	"maps"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -53,6 +55,7 @@ type Client struct {
 	left    bool
 	problem string // the last one that was logged
 
+	reached  atomic.Pointer[[]uint64]
 	reported *logv1.HostNetwork
 	routesAt time.Time // when reported.Routes were read
 }
@@ -197,6 +200,14 @@ func (c *Client) run() {
 	}
 }
 
+// Reached returns the ids of the peers that answered through the tunnel at the last check.
+func (c *Client) Reached() []uint64 {
+	if list := c.reached.Load(); list != nil {
+		return *list
+	}
+	return nil
+}
+
 // check restarts a router that has died, and reports the result of its last check.
 func (c *Client) check() {
 	c.mu.Lock()
@@ -209,7 +220,8 @@ func (c *Client) check() {
 	}
 	report := &logv1.HostNetwork{}
 	err := c.sync(false)
-	if err == nil && c.router != nil {
+	if c.reached.Store(nil); err == nil && c.router != nil {
+		c.reached.Store(new(slices.Clone(c.router.status.Reached)))
 		if err = proto.Unmarshal(c.router.status.Report, report); c.router.status.Problem != "" {
 			err = errors.New(c.router.status.Problem)
 		}

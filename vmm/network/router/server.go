@@ -64,6 +64,8 @@ type Status struct {
 	HasTable bool
 	// Report is an encoded logv1.HostNetwork with the fields of Backend.Check.
 	Report []byte
+	// Reached is the result of Prober.Reached.
+	Reached []uint64
 	// Problem is the error of the backend's last call.
 	Problem string
 }
@@ -227,6 +229,9 @@ func (s *server) check() (hasWork bool) {
 func (s *server) publish(problem error, report []byte) {
 	old := s.status.Load()
 	status := Status{Identity: old.Identity, Program: old.Program, HasTable: true, Report: report}
+	if p, ok := s.backend.(Prober); ok {
+		status.Reached = p.Reached()
+	}
 	if problem != nil {
 		status.Problem = problem.Error()
 	}

@@ -26,6 +26,9 @@ type Prober struct {
 	mu     sync.Mutex
 	round  uint64
 	misses map[netip.Addr]int // the probes since the last answer
+	// answered has the peers that have answered, and have not been unreachable since.
+	answered map[netip.Addr]bool
+	reached  []uint64
 }
 
 // NextRound must be called each second. The caller sends an ICMP echo request to each address in due. unreachable
@@ -36,19 +39,30 @@ func (p *Prober) NextRound(plan *netplan.Plan) (due []netip.Addr, unreachable []
 	p.round++
 	interval := uint64(max(minInterval, plan.Peers.Len()/probesPerRound))
 	next := make(map[netip.Addr]int, plan.Peers.Len())
+	answered := map[netip.Addr]bool{}
+	p.reached = nil
 	for peer := range plan.Peers.All() {
 		misses, known := p.misses[peer.Address]
 		if misses >= maxMisses {
 			unreachable = append(unreachable, peer.Node)
+		} else if known && misses == 0 || p.answered[peer.Address] {
+			answered[peer.Address], p.reached = true, append(p.reached, peer.Node)
 		}
 		if !known || misses > 0 && misses < maxMisses || (p.round+peer.Node)%interval == 0 {
 			due, misses = append(due, peer.Address), misses+1
 		}
 		next[peer.Address] = misses
 	}
-	p.misses = next
+	p.misses, p.answered = next, answered
 	slices.Sort(unreachable)
 	return due, unreachable[:min(len(unreachable), maxUnreachable)]
+}
+
+// Reached returns the node ids of the peers that were known to answer in the last round.
+func (p *Prober) Reached() []uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.reached
 }
 
 // Answered records an echo reply from an address.

@@ -106,6 +106,9 @@ func (b *Backend) Update(s router.State) error {
 	return errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))
 }
 
+// Reached implements router.Prober.
+func (b *Backend) Reached() []uint64 { return b.prober.Reached() }
+
 // Check implements router.Backend.
 func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 	err := errors.Join(b.updateNameServers(), b.tunnel.Update(s.Table))

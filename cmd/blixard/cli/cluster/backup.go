@@ -244,6 +244,9 @@ func (c *rejoinCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+	if err := awaitMember(s, r, false); err != nil { // a host may get its lease only after a wait
+		return err
+	}
 	if s.Format.IsData() {
 		return s.PrintData(r)
 	}

@@ -35,8 +35,8 @@ type AdvertiseFlag struct {
 
 // NodeFlags configure the node that a command starts if none runs on this machine.
 type NodeFlags struct {
-	Allow      []string `enum:"process,nix" placeholder:"KIND" help:"If this command starts the node: VMs that may run programs on this host (process, nix)."`
-	AllowInput []string `placeholder:"PATH|HOST" help:"If this command starts the node: path or internal server for the inputs of flakes, or any."`
+	Allow      []string `enum:"process,nix" placeholder:"KIND" help:"VMs that may run programs on this host: process, nix or both (default: neither)."`
+	AllowInput []string `placeholder:"PATH|HOST" help:"Path or internal server that flakes may use as an input, or any."`
 }
 
 // demand returns the node to start for a command that creates or joins a cluster.
@@ -69,36 +69,11 @@ func (c *initCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+	if err := awaitMember(s, r, true); err != nil {
+		return err
+	}
 	if !s.Format.IsData() {
 		fmt.Fprintf(s.Out, "Cluster %s has its first node. 'blixard node invite' adds a machine, and 'blixard user invite NAME' a user.\n", r.GetId())
-		return nil
-	}
-	return s.PrintData(r)
-}
-
-type joinCmd struct {
-	Token string `arg:"" help:"Token from 'blixard node invite', or - for standard input."`
-	AdvertiseFlag
-	NodeFlags
-}
-
-func (c *joinCmd) LocalNode() local.Demand { return c.demand() }
-
-func (c *joinCmd) Run(t *output.Terminal, open session.Opener) error {
-	token, err := readToken(t, c.Token)
-	if err != nil {
-		return err
-	}
-	s, err := open()
-	if err != nil {
-		return err
-	}
-	r, err := s.API.Cluster.JoinCluster(s.Context(), &blixardv1.JoinClusterRequest{Token: token.String(), Advertise: c.Advertise})
-	if err != nil {
-		return err
-	}
-	if !t.Format.IsData() {
-		fmt.Fprintf(t.Out, "Joined cluster %s as %s.\n", r.GetId(), r.GetStatus().GetNode())
 		return nil
 	}
 	return s.PrintData(r)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/contexts"
@@ -22,7 +23,7 @@ type LoginCmd struct {
 }
 
 func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
-	token, err := readToken(t, c.Token)
+	token, err := readToken(t, c.Token, loginCommand)
 	if err != nil {
 		return err
 	}
@@ -30,10 +31,12 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	if err := contexts.CheckName(c.Name); err != nil && c.Name != "" {
 		return err
 	}
+	var given []string
 	if len(g.Server) > 0 && !strings.HasPrefix(g.Server[0], client.UnixScheme) {
 		if servers, err = session.ParseServers(g.Server); err != nil {
 			return err
 		}
+		given = servers
 	}
 	earlier := store.FindByInvitation(token.Hash())
 	pending := store.Path(cmp.Or(earlier, ".login-"+token.Hash()[:16])) // a repeated command must show the same key
@@ -45,11 +48,13 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	defer cancel()
 	remote := client.Dial(servers, key.WithToken(token))
 	defer remote.Close()
+	remote.FollowServers(given...)
+	remote.OnServers(func(list []string) { servers = list })
 	r, err := remote.API.Access.Login(limited, &blixardv1.LoginRequest{})
 	if err != nil {
-		return err
+		return adviseInvitation(err, "blixard user invite NAME")
 	}
-	l := contexts.Login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Invitation: token.Hash()}
+	l := contexts.Login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Given: given, Invitation: token.Hash()}
 	name := cmp.Or(c.Name, earlier, fmt.Sprintf("%s@%.8s", l.User, l.Cluster))
 	if err := key.Install([]byte(r.Certificates)); err != nil {
 		return err
@@ -57,8 +62,20 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	if err := store.Add(name, pending, l); err != nil {
 		return err
 	}
-	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. Commands now use the context %s.\n", output.OneLine(l.User),
-		roleText(r.User.GetRole()), name))
+	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. %s\n", output.OneLine(l.User),
+		roleText(r.User.GetRole()), describeCurrent(name)))
+}
+
+// describeCurrent returns whether later commands use the current context. Variables have precedence.
+func describeCurrent(name string) string {
+	for _, variable := range []string{"BLIXARD_CONTEXT", "BLIXARD_TOKEN"} {
+		if value := os.Getenv(variable); value == name {
+			break
+		} else if value != "" {
+			return fmt.Sprintf("Commands use the context %s only after 'unset %s'.", name, variable)
+		}
+	}
+	return "Commands now use the context " + name + "."
 }
 
 // ContextCmd manages the user's logins.
@@ -90,9 +107,12 @@ type contextUseCmd struct {
 	Name string `arg:"" help:"Name of the context, or local for the node of this machine."`
 }
 
-func (c *contextUseCmd) Run() error {
+func (c *contextUseCmd) Run(t *output.Terminal) error {
 	if _, err := contexts.Open().Read(c.Name); err != nil && c.Name != contexts.Local {
 		return err
+	}
+	if os.Getenv("BLIXARD_CONTEXT")+os.Getenv("BLIXARD_TOKEN") != "" {
+		fmt.Fprintln(t.Err, describeCurrent(c.Name))
 	}
 	return contexts.Open().Use(c.Name)
 }

@@ -133,7 +133,11 @@ func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
 		if c.Evict {
 			flag = "--evict"
 		}
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: flag + " needs a confirmation",
+		what := flag + " needs a confirmation"
+		if c.Off {
+			flag += " --off"
+		}
+		return nil, &failure.Failure{Code: failure.ExitUsage, What: what,
 			Why:  "the node can never return, and data that only its disks have are lost",
 			Next: "blixard cluster remove " + flag + " -y " + c.Name + " confirms it in a script"}
 	}

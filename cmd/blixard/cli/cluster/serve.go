@@ -107,6 +107,7 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 	if g.TLSCert != "" || g.TLSKey != "" || g.TLSCA != "" {
 		return nil, failure.Usagef("a node gets its certificate from its cluster, not from --tls-cert: 'blixard cluster init --ca FILE' uses your own CA")
 	}
+	cfg.AllowStore = allowStore{cfg, cfg.Allow, cfg.Nix.AllowInputs}
 	cfg.Allow, cfg.Init = append(cfg.Allow, c.Allow...), c.Init
 	daemon.Set(&cfg.Capacity.Vcpus, c.Vcpus)
 	daemon.Set(&cfg.Capacity.Memory, c.Memory)
@@ -151,4 +152,25 @@ func (c *ServeCmd) loadConfig(g *session.Flags) (*daemon.Config, error) {
 		return nil, err
 	}
 	return cfg, cfg.Validate()
+}
+
+// allowStore implements daemon.AllowStore with the settings of the node of this machine. allow and inputs
+// are the values of the configuration file, which always apply.
+type allowStore struct {
+	cfg           *daemon.Config
+	allow, inputs []string
+}
+
+func (a allowStore) machine() *local.Machine {
+	return local.NewMachine(a.cfg.DataDir, a.cfg.RunDir, local.Output{})
+}
+
+func (a allowStore) IsUsed() bool { return a.machine().UsesSettings(context.Background()) }
+
+func (a allowStore) Replace(allow, inputs []string) error {
+	if err := a.machine().StoreFlags(local.Demand{Allow: allow, AllowInputs: inputs}); err != nil {
+		return err
+	}
+	a.cfg.Allow, a.cfg.Nix.AllowInputs = slices.Concat(a.allow, allow), slices.Concat(a.inputs, inputs)
+	return nil
 }

@@ -5,8 +5,10 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
@@ -87,17 +89,42 @@ func (c *tokenRevokeCmd) Run(s *session.Session) error {
 	})
 }
 
-// readToken returns the token in an argument, or in standard input for "-".
-func readToken(t *output.Terminal, arg string) (*mtls.Token, error) {
+// The commands that invitations begin with.
+const (
+	joinCommand  = "blixard cluster join"
+	loginCommand = "blixard login"
+)
+
+// readToken returns the token in an argument, or in standard input for "-". Both may have the whole
+// line of the invitation, which must then be one for command.
+func readToken(t *output.Terminal, arg, command string) (*mtls.Token, error) {
 	if arg == "-" {
-		var err error
-		if arg, err = bufio.NewReader(io.LimitReader(t.In, 1<<16)).ReadString('\n'); err != nil && err != io.EOF {
-			return nil, err
+		lines := bufio.NewScanner(io.LimitReader(t.In, 1<<16))
+		for !strings.Contains(arg, mtls.TokenPrefix) && lines.Scan() { // 'ssh -t' and 2>&1 add other lines
+			arg = lines.Text()
 		}
+	}
+	for _, other := range []string{joinCommand, loginCommand} {
+		if other != command && strings.Contains(arg, other+" "+mtls.TokenPrefix) {
+			return nil, &failure.Failure{Code: failure.ExitUsage, What: "the invitation is not for '" + command + "'", Next: "pass it to '" + other + "'"}
+		}
+	}
+	if at := strings.Index(arg, mtls.TokenPrefix); at >= 0 {
+		arg, _, _ = strings.Cut(strings.Fields(arg[at:])[0], `"`) // -o json has quotes
 	}
 	token, err := mtls.ParseToken(arg)
 	if err != nil {
-		return nil, &failure.Failure{Code: failure.ExitUsage, What: err.Error(), Next: "copy the whole line of the invitation"}
+		return nil, &failure.Failure{Code: failure.ExitUsage, What: err.Error(), Next: "copy the whole line of the invitation, without line breaks"}
 	}
 	return token, nil
+}
+
+// adviseInvitation names the command that replaces an invitation which a cluster has rejected.
+func adviseInvitation(err error, invite string) error {
+	if connect.CodeOf(err) != connect.CodeUnauthenticated {
+		return err
+	}
+	f := failure.AsFailure(err)
+	f.Next = "let an admin of that cluster run '" + invite + "', and use the line that it prints"
+	return f
 }

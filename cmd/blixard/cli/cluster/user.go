@@ -44,7 +44,7 @@ func (c *userInviteCmd) Run(s *session.Session) error {
 	}
 	return printToken(s, &blixardv1.CreateTokenRequest{
 		Kind: blixardv1.TokenKind_TOKEN_KIND_USER, Name: c.Name, Role: role, Lifetime: durationpb.New(c.TTL), Advertise: c.Advertise,
-	}, note+"Send this line to "+c.Name+", who can use it once:", "blixard login ")
+	}, note+"Send this line to "+c.Name+", who can use it once:", loginCommand+" ")
 }
 
 type userListCmd struct{}

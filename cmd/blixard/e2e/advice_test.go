@@ -1,0 +1,249 @@
+package e2e
+
+import (
+	"context"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	"github.com/blixard/blixard/rpc/mtls"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+// These tests run the advice of joining, logging in, removing and restoring, in the situation that prints it.
+
+func TestJoinBehindFirewallNamesThePort(t *testing.T) {
+	ms := newMachines(t, 3)
+	n1, n2, n3 := ms[0], ms[1], ms[2]
+	joinAll(n1, n2)
+	line := n1.invitation()
+	for _, c := range []struct {
+		at         *lanMachine
+		hook, rule string
+		words      []string
+	}{
+		{n3, "input", "tcp dport 7946 drop", []string{"n1 can't connect to this node at " + n3.address, "no answer", "TCP and UDP", "port 7946"}},
+		{n3, "input", "ip saddr 192.0.2.2 tcp dport 7946 reject with tcp reset", []string{"n2 can't connect to this node", "refused"}},
+		{n3, "output", "tcp dport 7946 drop", []string{"cannot ask " + n1.address, "allow TCP from this machine to port 7946"}},
+		{n2, "input", "ip saddr 192.0.2.3 drop", []string{"cannot ask n2 at " + n2.address, "port 7946"}},
+	} {
+		open := c.at.block(c.hook, c.rule)
+		n3.refused(line, c.words...)
+		open()
+	}
+	n3.refused(line+" --advertise 192.0.2.99:7946", "can't connect to this node at 192.0.2.99:7946", "add --advertise")
+	if out := n1.Must("node", "list"); strings.Contains(out, "n3") {
+		t.Fatalf("a refused machine is a member:\n%s", out)
+	}
+
+	open := n3.block("input", "udp dport 7946 drop")
+	if r := n3.refused(line, "is a member as n3", "n1 ("+n1.address+")", "allow UDP to port 7946", "repeat the command"); r.out != "" {
+		t.Error(r)
+	}
+	open()
+	n3.paste(line)
+	if out := n1.Must("node", "get", "n3"); !strings.Contains(out, "Ready") {
+		t.Error(out)
+	}
+}
+
+func TestMachineThatHasTriedBlixardJoins(t *testing.T) {
+	ms := newMachines(t, 4)
+	first, ran, initialized, keeps := ms[0], ms[1], ms[2], ms[3]
+	joinAll(first)
+	const create = "blixard vm create web --process -- /bin/sleep 1000"
+	first.refused("$(blixard node invite)", "already a member")
+	first.follow(first.refused("blixard cluster init", "in a cluster already").next(0))
+
+	// The advice deletes nothing of the cluster in the user's context.
+	ran.paste(create + " && blixard volume create data --size 16MiB")
+	ran.paste(first.paste("blixard user invite ann --role admin").out)
+	line := first.invitation()
+	for _, kind := range []string{"VMs: 1", "volumes: 1"} {
+		ran.follow(ran.refused(line, kind).next(0))
+	}
+	damaged := mtls.NewToken(mtls.Authority{}, []string{first.address}).String()
+	ran.refused("blixard cluster join "+damaged, "does not have the CA")
+	ran.paste("blixard context use local && " + create + " && blixard vm delete -y web") // a failed join keeps the cluster and its flags
+	ownKey := orPanic(os.ReadFile(filepath.Join(ran.node.DataDir, "secrets.key")))
+	if r := ran.paste(line); !strings.Contains(r.err, "no longer has --allow=nix --allow=process --allow-input=any") {
+		t.Error(r)
+	}
+	first.refused(create, "does not allow process VMs")
+	ran.paste("blixard node restart")
+	first.refused("blixard vm delete -y web || true; "+create, "does not allow process VMs")
+
+	initialized.paste("blixard cluster init --allow nix && blixard node invite --advertise 192.0.2.3:7000 && blixard down")
+	if r := initialized.shell("blixard cluster join - --allow process --advertise "+initialized.address, first.paste("blixard node invite 2>&1").out); r.code != 0 {
+		t.Fatal(r)
+	}
+	first.AwaitOutput("Running", "vm", "get", "web")
+
+	keeps.paste(create)
+	line = first.invitation()
+	keeps.follow(keeps.refused(line, "VMs: 1").next(1))
+	keeps.paste(line)
+	if !fileExists(keeps.node.DataDir + ".old/blixard.db") {
+		t.Error("the earlier cluster is gone")
+	}
+	if keys := orPanic(os.ReadFile(filepath.Join(first.node.DataDir, "secrets.key"))); strings.Contains(string(keys), string(ownKey)) {
+		t.Error("the cluster has the key of the one that n2 has left")
+	}
+}
+
+func TestMemberMovesToAnotherCluster(t *testing.T) {
+	ms := newMachines(t, 4)
+	old, removed, orphan, next := ms[0], ms[1], ms[2], ms[3]
+	joinAll(old, removed, orphan)
+	joinAll(next)
+	line := next.invitation()
+	old.follow(removed.refused(line, "n2 of the cluster").next(0))
+	removed.AwaitOutput("was removed", "cluster", "status")
+	removed.paste(line)
+	line = next.follow(orphan.refused(line, "token is not valid").next(0)).out
+
+	old.PowerOff()
+	orphan.follow(orphan.refused(line, "if that cluster is gone").next(1))
+	orphan.paste(line)
+	if out := next.Must("node", "list"); strings.Count(out, "Ready") != 3 {
+		t.Error(out)
+	}
+}
+
+func TestClientsOutliveTheFirstMachine(t *testing.T) {
+	ms := newMachines(t, 5)
+	n1, n2, n3, laptop, idle := ms[0], ms[1], ms[2], ms[3], ms[4]
+	joinAll(n1)
+	invitation := n1.paste("blixard user invite ann --role admin").out
+	laptop.refused("echo '"+invitation+"' | blixard cluster join -", "pass it to 'blixard login'")
+	laptop.paste("echo '" + invitation + "' | blixard login -")
+	again := n1.follow(strings.Replace(idle.refused(invitation, "token is not valid").next(0), "NAME", "bob", 1)).out
+	ci := "BLIXARD_TOKEN=" + strings.TrimSpace(laptop.paste("blixard token create ci").out) + " "
+	if r := idle.paste(ci + again); !strings.Contains(r.out, "'unset BLIXARD_TOKEN'") {
+		t.Error(r)
+	}
+	n2.paste(n1.invitation())
+	n3.paste(n1.invitation())
+	laptop.Eventually(time.Minute, "three voters", func() error {
+		if r := laptop.Run("node", "list"); strings.Count(r.out, "voter") != 3 {
+			return &failure.Failure{What: r.String()}
+		}
+		return nil
+	})
+	laptop.paste(ci + "blixard vm list")
+
+	n1.PowerOff()
+	laptop.paste("blixard vm list && " + ci + "blixard vm list")
+	open := n1.block("input", "drop")
+	idle.refused("blixard vm list", "add --server") // this machine has had no answer since the others joined
+	open()
+	idle.paste("blixard vm list --server " + n2.address + " && blixard vm list")
+
+	// The only local admins were those of n1.
+	const remove = "blixard cluster remove --off n1"
+	confirmed := n2.refused(strings.TrimPrefix(n2.refused(remove, "needs --lost").next(0), "next: "), "needs a confirmation", "--off -y").next(0)
+	n2.follow(n2.refused("blixard cluster remove --lost -y n1", "has the role viewer").next(0))
+	n2.follow(confirmed)
+	if out := laptop.paste("blixard vm list && " + ci + "blixard vm list && blixard context list && cat $BLIXARD_CONTEXT_DIR/.token-*").out; strings.Contains(out, n1.address) {
+		t.Errorf("the removed server is not forgotten:\n%s", out)
+	}
+
+	// The machine returns, although it has not learned of its removal.
+	n1.paste(n2.invitation())
+}
+
+func TestSecondOfTwoMachinesShowsTheWayOut(t *testing.T) {
+	ms := newMachines(t, 3)
+	n1, n2, n3 := ms[0], ms[1], ms[2]
+	joinAll(n1, n2)
+	n1.paste("blixard network create shop")
+	n2.AwaitOutput("shop", "network", "list")
+	n1.PowerOff()
+	n2.AwaitOutput("There is no quorum", "cluster", "status")
+	if out := n2.Must("node", "list", "--stale"); strings.Count(out, "Ready") != 1 {
+		t.Error(out)
+	}
+	status := n2.follow(n2.refused("blixard --timeout 3s network list", "quorum").next(0)).out
+	if !strings.Contains(status, "don't respond: n1.") || !strings.Contains(status, "Unreachable") {
+		t.Fatal(status)
+	}
+	restored := n2.follow(status).out
+	n2.AwaitOutput("shop", "network", "list")
+
+	// The restore prints the commands for the surviving, the new and the lost machines.
+	lines := map[string]string{}
+	for line := range strings.Lines(restored) {
+		if f := strings.Fields(line); len(f) > 2 && f[0] == "blixard" {
+			lines[f[2]] = strings.TrimSpace(line)
+		}
+	}
+	n3.refused(lines["rejoin"], "no cluster on this machine")
+	n3.paste(n2.paste(lines["invite"]).out)
+	n3.PowerOff()
+	open := n1.block("input", "tcp dport 7946 drop")
+	n1.refused(lines["rejoin"], "can't connect to this node", "port 7946")
+	open()
+	n1.refused(n2.invitation(), "already a member", "'"+lines["rejoin"]+"'")
+	n1.paste(lines["rejoin"])
+}
+
+func TestMachineThatHasTriedBlixardRestores(t *testing.T) {
+	ms := newMachines(t, 2)
+	lost, next := ms[0], ms[1]
+	lost.paste("blixard cluster init && blixard network create shop && blixard cluster backup " + next.home + "/last.backup")
+	lost.PowerOff()
+	next.paste("blixard vm create web --process -- /bin/sleep 1000")
+	next.refused("blixard cluster restore last.backup", "confirm it with -y")
+	next.follow(next.refused("blixard cluster restore -y last.backup", "VMs: 1").next(0))
+	next.paste("blixard cluster restore -y last.backup")
+	if out := next.paste("blixard network list && cat $BLIXARD_DATA_DIR/local.env").out; !strings.Contains(out, "shop") || strings.Contains(out, "BLIXARD_ALLOW") {
+		t.Error(out)
+	}
+}
+
+// skewedServer is a server whose clock differs from this machine's.
+type skewedServer struct {
+	logv1connect.UnimplementedMemberServiceHandler
+	skew time.Duration
+}
+
+func (s skewedServer) CheckAdmission(context.Context, *logv1.CheckAdmissionRequest) (*logv1.CheckAdmissionResponse, error) {
+	return &logv1.CheckAdmissionResponse{Server: "first", WallTime: time.Now().Add(s.skew).UnixNano()}, nil
+}
+
+// invitation starts the server with a new certificate, and returns a token for it.
+func (s skewedServer) invitation(t *testing.T) string {
+	now, address := time.Now().Add(s.skew), freeAddress(t)
+	ca, key := orPanic(mtls.NewAuthority("", now)), orPanic(mtls.Open(t.TempDir()))
+	if err := key.Install(orPanic(ca.Issue(mtls.Subject{Kind: mtls.Server, Address: address}, key.Certificate().PublicKey, now))); err != nil {
+		t.Fatal(err)
+	}
+	_, handler := logv1connect.NewMemberServiceHandler(s)
+	server := &http.Server{Handler: handler}
+	go server.Serve(orPanic(mtls.Listen(address, key, func() []string { return nil })))
+	t.Cleanup(func() { server.Close() })
+	return mtls.NewToken(ca, []string{address}).String()
+}
+
+func TestWrongClockIsNamed(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := newCluster(t)
+	c.Add().Start().Await()
+	const day = 24 * time.Hour
+	for skew, canLogIn := range map[time.Duration]bool{3 * day: false, -3 * day: true, -100 * day: false} {
+		token, words := skewedServer{skew: skew}.invitation(t), []string{"the clock", "timedatectl"}
+		if r := c.Fails(failure.ExitConflict, words, "cluster", "join", token); strings.Contains(r.err, "firewall") {
+			t.Error(r)
+		}
+		if !canLogIn {
+			laptop(t).Fails(failure.ExitError, words, "login", token)
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/backend"
+)
+
+// withoutStalePhase returns n, which is no longer shown as ready if this server has no quorum. Only a
+// leader records that a node does not respond.
+func withoutStalePhase(st core.Status, n *blixardv1.Node) *blixardv1.Node {
+	if !st.Quorum && n.Name != st.Identity.Name && n.Status.Phase == blixardv1.NodePhase_NODE_PHASE_READY {
+		n.Status.Phase = blixardv1.NodePhase_NODE_PHASE_UNKNOWN
+	}
+	return n
+}
+
+// describeOutage adds to the status of a node without a quorum which servers don't respond, and the way out.
+func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.ClusterStatus) {
+	st := s.store.Status()
+	if status.Quorum || st.Identity.ClusterID == "" || st.Removed || st.Wait != 0 || !st.Identity.Server && st.Refusal != "" {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	others := slices.DeleteFunc(slices.Clone(st.Servers), func(n *logv1.Node) bool { return n.Id == st.Identity.ID })
+	responding := backend.Responding(ctx, s.tls, others)
+	var missing []string
+	voters, missingVoters := 0, 0
+	for _, n := range st.Servers {
+		isMissing := n.Id != st.Identity.ID && !slices.Contains(responding, n)
+		if isMissing {
+			missing = append(missing, n.Name)
+		}
+		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
+			if voters++; isMissing {
+				missingVoters++
+			}
+		}
+	}
+	for _, n := range status.Nodes {
+		if withoutStalePhase(st, n); slices.Contains(missing, n.Name) && n.Status.Phase == blixardv1.NodePhase_NODE_PHASE_UNKNOWN {
+			n.Status.Phase = blixardv1.NodePhase_NODE_PHASE_UNREACHABLE
+		}
+	}
+	if len(missing) == 0 {
+		return
+	}
+	status.Message += " These servers don't respond: " + strings.Join(missing, ", ") + "."
+	switch {
+	case 2*(voters-missingVoters) > voters || voters == 0:
+	case st.Identity.Server:
+		status.Message += fmt.Sprintf(" If they will never return, restore the cluster as root on %s: "+
+			"run 'blixard --context local cluster backup --stale last.backup', and then 'blixard cluster restore last.backup'.", st.Identity.Name)
+	default:
+		status.Message += " If they will never return, restore the cluster from a backup: 'blixard cluster restore FILE'."
+	}
+}

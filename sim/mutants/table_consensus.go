@@ -1,6 +1,9 @@
 package mutants
 
-import "github.com/blixard/blixard/sim"
+import (
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/voters"
+)
 
 // consensusBugs are the bugs of Raft, its disk, requests and access.
 var consensusBugs = []Mutant{
@@ -28,7 +31,7 @@ var consensusBugs = []Mutant{
 	},
 	{
 		Name: "ConfChangeEarly", What: "changes of the configuration are used before they are committed, several at a time",
-		Caught: []string{states, leaders, histories, lost, panics}, Story: twoServersLeave, Config: fiveServers,
+		Caught: []string{states, leaders, histories, lost, panics, voters.GainsVote}, Story: twoServersLeave, Config: fiveServers,
 	},
 	{
 		Name: "HardStateFirst", What: "the hard state is durable before the entries that it speaks of",

@@ -82,13 +82,15 @@ func demotionBesideFailedVoter(s *sim.Story) {
 func demotionOvertakesPromotion(s *sim.Story) {
 	leader := s.Leader()
 	m := s.Another(leader)
-	s.Inject(fault.DiskSlow{Node: s.Another(leader, m).Number(), Times: 30, For: time.Minute})
-	for range 10 {
+	s.Inject(fault.DiskSlow{Node: s.Another(leader, m).Number(), Times: 200, For: time.Minute})
+	for i := range 12 {
 		s.MustDo(client.Demote, m.NodeName, nil)
 		s.Until("it has no vote", time.Minute, func() bool { return !hasVote(s, m) })
 		s.Wait(time.Second)
-		s.MustDo(client.Promote, m.NodeName, nil)
-		s.MustDo(client.Demote, m.NodeName, nil)
+		s.Submit(client.Promote, m.NodeName, nil)
+		s.Wait(time.Duration(1+i%4) * 50 * time.Millisecond)
+		s.Submit(client.Demote, m.NodeName, nil)
+		s.Wait(2 * time.Second)
 	}
 	s.Heal()
 	s.CheckEnd()

@@ -16,11 +16,13 @@ import (
 	"connectrpc.com/connect"
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/chunk"
+	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/resource"
 	"github.com/blixard/blixard/vmm/guest/hostkernel"
 	"github.com/blixard/blixard/vmm/oci"
@@ -78,7 +80,11 @@ func (s imageService) pullImage(
 		}
 	}
 	report("asking the registry for " + reference)
-	i, err := s.containers.Puller.Pull(ctx, reference, req.Token, progress)
+	puller := s.containers.Puller
+	if gate.CallerOf(ctx).Local && gate.Require(ctx, permit.ReachHost) == nil { // this loopback is the caller's own
+		puller = puller.WithLoopback(reference)
+	}
+	i, err := puller.Pull(ctx, reference, req.Token, progress)
 	if err != nil {
 		return nil, pullError(reference, err)
 	}

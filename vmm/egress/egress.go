@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -43,11 +44,56 @@ func (a Allowed) Dial(ctx context.Context, network, address string) (net.Conn, e
 	return d.DialContext(ctx, network, address)
 }
 
-// carrierNAT is the shared address space of RFC 6598, which overlay networks also use.
-var carrierNAT = netip.MustParsePrefix("100.64.0.0/10")
+// CheckName returns ErrAddress if a proxy would connect to an address that is neither public nor allowed.
+// The proxy decides about names that this host can't resolve.
+func (a Allowed) CheckName(ctx context.Context, address string) error {
+	host, _, err := net.SplitHostPort(address)
+	if err != nil || a.Contains(address) {
+		return err
+	}
+	if _, err := netip.ParseAddr(host); err != nil && localName.MatchString(host) {
+		return ErrAddress
+	}
+	addresses, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	if slices.ContainsFunc(addresses, func(a netip.Addr) bool { return !IsPublic(a) }) {
+		return ErrAddress
+	}
+	return nil
+}
 
-// IsPublic reports whether an address belongs to the internet.
+// localName matches the names of the loopback, and the forms of an IPv4 address that only the C library reads, such as 127.1.
+var localName = regexp.MustCompile(`(?i)(^|\.)(localhost|[0-9]+|0x[0-9a-f]*)\.?$`)
+
+var (
+	internalRanges = prefixes(
+		"0.0.0.0/8", "192.0.0.0/24", "198.18.0.0/15", "240.0.0.0/4", "::/96", "64:ff9b:1::/48", "2001::/32", "2002::/16", "fec0::/10",
+		"100.64.0.0/10",    // carrier-grade NAT, and overlay networks
+		"168.63.129.16/32", // the services of Azure's hosts
+	)
+	nat64 = netip.MustParsePrefix("64:ff9b::/96")
+	// ownAddresses is a variable for tests.
+	ownAddresses = net.InterfaceAddrs
+)
+
+func prefixes(texts ...string) (list []netip.Prefix) {
+	for _, text := range texts {
+		list = append(list, netip.MustParsePrefix(text))
+	}
+	return list
+}
+
+// IsPublic reports whether an address belongs to another machine of the internet. This machine's own addresses
+// lead to its services, past any firewall in front of it.
 func IsPublic(a netip.Addr) bool {
-	a = a.Unmap()
-	return a.IsGlobalUnicast() && !a.IsPrivate() && !carrierNAT.Contains(a)
+	if a = a.Unmap().WithZone(""); nat64.Contains(a) {
+		a, _ = netip.AddrFromSlice(a.AsSlice()[12:])
+	}
+	if !a.IsGlobalUnicast() || a.IsPrivate() || slices.ContainsFunc(internalRanges, func(p netip.Prefix) bool { return p.Contains(a) }) {
+		return false
+	}
+	own, err := ownAddresses()
+	return err == nil && !slices.ContainsFunc(own, func(o net.Addr) bool {
+		n, ok := o.(*net.IPNet)
+		return ok && n.IP.Equal(a.AsSlice())
+	})
 }

@@ -55,7 +55,12 @@ func basicAuth(u *url.Userinfo) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(u.Username()+":"+password))
 }
 
-func addressOf(u *url.URL) string { return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "80")) }
+func addressOf(u *url.URL) string {
+	if u.Scheme == "https" {
+		return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443"))
+	}
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "80"))
+}
 
 func (p *Proxy) forwardRequest(ctx context.Context, w http.ResponseWriter, r *http.Request) {
 	if subtle.ConstantTimeCompare([]byte(r.Header.Get("Proxy-Authorization")), []byte(basicAuth(p.URL.User))) != 1 {
@@ -80,20 +85,13 @@ func (p *Proxy) forwardRequest(ctx context.Context, w http.ResponseWriter, r *ht
 	}
 }
 
-// chooseUpstream returns the next proxy for a request, or nil. The next proxy decides about names that
-// this host can't resolve.
+// chooseUpstream returns the next proxy for a request, or nil.
 func (p *Proxy) chooseUpstream(r *http.Request) (*url.URL, error) {
 	next, err := p.upstream(r)
 	if next == nil || r.Header.Get(directHeader) != "" {
 		return nil, err
 	}
-	addresses, _ := net.DefaultResolver.LookupNetIP(r.Context(), "ip", r.URL.Hostname())
-	for _, a := range addresses {
-		if !IsPublic(a) && !p.allowed.Contains(addressOf(r.URL)) {
-			return nil, ErrAddress
-		}
-	}
-	return next, nil
+	return next, p.allowed.CheckName(r.Context(), addressOf(r.URL))
 }
 
 func (p *Proxy) forwardPlain(_ context.Context, w http.ResponseWriter, r *http.Request, next *url.URL) (err error) {
@@ -166,4 +164,31 @@ func openTunnel(ctx context.Context, proxy *url.URL, address string, header http
 		io.Reader
 		io.WriteCloser
 	}{in, conn}, nil
+}
+
+// Transport returns a transport that connects only to public and allowed addresses, also through a proxy.
+// proxy is like http.ProxyFromEnvironment.
+func (a Allowed) Transport(proxy func(*http.Request) (*url.URL, error)) http.RoundTripper {
+	t := transport{allowed: a, direct: http.DefaultTransport.(*http.Transport).Clone()}
+	t.direct.ResponseHeaderTimeout = 30 * time.Second
+	t.proxied = t.direct.Clone()
+	t.direct.Proxy, t.direct.DialContext, t.proxied.Proxy = nil, a.Dial, proxy
+	return t
+}
+
+// transport keeps the connections to a proxy apart. The proxy may have any address, but no URL may lead there.
+type transport struct {
+	allowed         Allowed
+	direct, proxied *http.Transport
+}
+
+func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
+	next, err := t.proxied.Proxy(r)
+	if next == nil && err == nil {
+		return t.direct.RoundTrip(r)
+	}
+	if err = cmp.Or(err, t.allowed.CheckName(r.Context(), addressOf(r.URL))); err != nil {
+		return nil, err
+	}
+	return t.proxied.RoundTrip(r)
 }

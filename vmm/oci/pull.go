@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
-	"net/netip"
 	"sync"
 	"syscall"
 	"time"
@@ -34,9 +32,8 @@ type Puller struct {
 	// Idle is how long a registry may send nothing (default 1 min).
 	Idle time.Duration
 
-	once  sync.Once
-	proxy string // HOST:PORT, from the environment
-	http  http.RoundTripper
+	once sync.Once
+	http http.RoundTripper
 }
 
 // ErrNotFound is returned if a registry does not have an image, or denies access to it.
@@ -51,7 +48,7 @@ var ErrAddress = egress.ErrAddress
 // Pull reads an image's manifest and configuration. The layers are read by Write, which calls
 // progress with the number of bytes so far. Token is for the repository, and may be empty.
 func (p *Puller) Pull(ctx context.Context, reference, token string, progress func(done int64)) (*Image, error) {
-	p.once.Do(p.initTransport)
+	p.once.Do(func() { p.http = p.Registries.Transport(http.ProxyFromEnvironment) })
 	ref, err := name.ParseReference(reference)
 	if err == nil && p.Registries.Contains(ref.Context().RegistryStr()) {
 		ref, err = name.ParseReference(reference, name.Insecure)
@@ -181,37 +178,11 @@ func (w *idleReader) Close() error {
 	return w.ReadCloser.Close()
 }
 
-func (p *Puller) initTransport() {
-	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.DialContext, t.ResponseHeaderTimeout = p.dialChecked, 30*time.Second
-	for _, scheme := range []string{"http", "https"} {
-		r, err := http.NewRequest(http.MethodGet, scheme+"://registry.example/", nil)
-		if err != nil {
-			continue
-		}
-		if u, err := http.ProxyFromEnvironment(r); err == nil && u != nil {
-			p.proxy = u.Host
-		}
+// WithLoopback returns a puller that also allows the registry of a reference, if that is on the loopback.
+func (p *Puller) WithLoopback(reference string) *Puller {
+	loopback := egress.Allowed{"localhost", "127.0.0.1", "::1"}
+	if ref, err := name.ParseReference(reference); err != nil || !loopback.Contains(ref.Context().RegistryStr()) {
+		return p // a public registry must not redirect there
 	}
-	p.http = checkedTransport{p, t}
-}
-
-// checkedTransport rejects URLs with non-public IP addresses. With a proxy, dialChecked would not see them.
-type checkedTransport struct {
-	p *Puller
-	http.RoundTripper
-}
-
-func (c checkedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if a, err := netip.ParseAddr(r.URL.Hostname()); err == nil && !egress.IsPublic(a) && !c.p.Registries.Contains(r.URL.Host) {
-		return nil, ErrAddress
-	}
-	return c.RoundTripper.RoundTrip(r)
-}
-
-func (p *Puller) dialChecked(ctx context.Context, network, addr string) (net.Conn, error) {
-	if addr == p.proxy {
-		return egress.Allowed{addr}.Dial(ctx, network, addr)
-	}
-	return p.Registries.Dial(ctx, network, addr)
+	return &Puller{Registries: append(loopback, p.Registries...), Architecture: p.Architecture, Idle: p.Idle}
 }

@@ -22,16 +22,11 @@ import (
 	"github.com/blixard/blixard/vmm/storage/hostfs"
 )
 
-// containerConfig returns the configuration for storing container images. A node without a port
-// serves only local users, so it may pull from registries on loopback.
+// containerConfig returns the configuration for storing container images.
 func (d *daemon) containerConfig() *api.Containers {
 	c := d.cfg
-	registries := c.Registries
-	if c.Listen == NoPort {
-		registries = append([]string{"localhost", "127.0.0.1", "::1"}, registries...)
-	}
 	return &api.Containers{
-		Puller: &oci.Puller{Registries: registries, Architecture: runtime.GOARCH},
+		Puller: &oci.Puller{Registries: c.Registries, Architecture: runtime.GOARCH},
 		Dir:    filepath.Join(c.DataDir, "images"),
 		Kernel: d.findKernel,
 	}

@@ -244,11 +244,11 @@ func TestEachOperationRequiresItsRight(t *testing.T) {
 			&logv1.CordonOp{}, &logv1.DrainOp{}, &logv1.RestoreNodeOp{},
 		},
 		permit.Edit: {
-			updateCmd("shared", imageSpec()), rollbackCmd("web", 0), &logv1.CloneSnapshotOp{Name: "before"}, &logv1.RestoreSnapshotOp{Name: "snap"},
+			rollbackCmd("web", 0), &logv1.CloneSnapshotOp{Name: "before"}, &logv1.RestoreSnapshotOp{Name: "snap"},
 			&logv1.CreateSnapshotOp{}, &logv1.DeleteSnapshotOp{}, &logv1.CreateVolumeOp{}, &logv1.GrowVolumeOp{}, &logv1.DeleteVolumeOp{},
 			&logv1.TagOp{}, &logv1.AddContainerOp{}, &logv1.DeleteImageOp{}, &logv1.SetKernelOp{}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_VM},
 		},
-		permit.ReachHost:  {&logv1.BuildVMOp{}, rollbackCmd("shared", 0), &logv1.RestoreSnapshotOp{Name: "before"}},
+		permit.ReachHost:  {&logv1.BuildVMOp{}, updateCmd("shared", imageSpec()), rollbackCmd("shared", 0), &logv1.RestoreSnapshotOp{Name: "before"}},
 		permit.Administer: {&logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NODE}, &logv1.TagOnlyOp{Kind: logv1.Kind_KIND_NETWORK}, &logv1.SetRoleOp{}, &logv1.AddSnapshotOp{}},
 		permit.AsNode:     {&logv1.ReadmitOp{}},
 		permit.AsServer:   {&logv1.AnnounceOp{}},

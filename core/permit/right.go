@@ -49,6 +49,7 @@ func (r Right) Role() logv1.Role {
 
 // Records are the records that decide whether a command reaches a host.
 type Records interface {
+	Surroundings
 	VM(name string) *logv1.VM
 	History(vm string) []*logv1.Generation
 	Snapshot(name string) *logv1.VMSnapshot
@@ -56,6 +57,14 @@ type Records interface {
 
 // RightFor returns the right that a command requires. An operation that is not listed is for admins.
 func RightFor(s Records, cmd *logv1.Command) Right {
+	right := rightForOp(s, cmd)
+	if (right == Operate || right == Edit) && affectsGuarded(s, cmd) {
+		return ReachHost
+	}
+	return right
+}
+
+func rightForOp(s Records, cmd *logv1.Command) Right {
 	editing := func(specs ...*logv1.VMSpec) Right {
 		if slices.ContainsFunc(specs, ReachesHost) {
 			return ReachHost

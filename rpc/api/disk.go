@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/permit"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
@@ -248,12 +250,24 @@ func (s diskService) ListLeftDisks(ctx context.Context, _ *blixardv1.ListLeftDis
 func (s diskService) DeleteLeftDisk(ctx context.Context, req *blixardv1.DeleteLeftDiskRequest) (*blixardv1.LeftDisk, error) {
 	d, host, err := s.findLeftDisk(ctx, req.Id)
 	if err == nil {
+		err = s.requireOwnerRight(ctx, d)
+	}
+	if err == nil {
 		err = s.hosts.DeleteLeftDisk(ctx, host, d.Id)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return resource.LeftDisk(d), nil
+}
+
+// requireOwnerRight returns why the caller may not change the VM that has left a disk.
+func (s diskService) requireOwnerRight(ctx context.Context, d *logv1.LeftDisk) error {
+	view, err := s.store.State(ctx, false)
+	if err != nil || !permit.IsGuarded(view, cmp.Or(view.VMByUID(d.VmUid), view.VM(d.Vm))) {
+		return err
+	}
+	return gate.Require(ctx, permit.ReachHost)
 }
 
 // listTimeout limits the wait for hosts that don't respond.
@@ -316,6 +330,9 @@ func (s diskService) findLeftDisk(ctx context.Context, id string) (*logv1.LeftDi
 
 func (s diskService) AttachLeftDisk(ctx context.Context, req *blixardv1.AttachLeftDiskRequest) (*blixardv1.Volume, error) {
 	d, host, err := s.findLeftDisk(ctx, req.Id)
+	if err == nil {
+		err = s.requireOwnerRight(ctx, d)
+	}
 	if err != nil {
 		return nil, err
 	}

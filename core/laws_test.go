@@ -52,7 +52,7 @@ var layers = []string{
 	"core",
 	"core/cluster",
 	"core/candidate core/owndisk",
-	"core/backup core/command core/copies core/floating core/nettable core/permit core/policy core/votes",
+	"core/backup core/command core/copies core/floating core/nettable core/permit core/policy core/votes core/rekey",
 	"core/ipam core/records core/reserve",
 	"core/describe",
 	"core/vmspec",
@@ -94,7 +94,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
 	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
-	"core/votes", "core/candidate", "core/owndisk", "core/records",
+	"core/votes", "core/rekey", "core/candidate", "core/owndisk", "core/records",
 	"core/ipam", "core/nettable", "core/rehearse", "core/reserve", "core/schedule", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage",
 }

@@ -46,7 +46,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 		mux.Handle(path, h)
 		public = append(public, strings.Trim(path, "/"))
 	}
-	handlePublic(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership), opts))
+	handlePublic(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership, s.Keys), opts))
 	handlePublic(blixardv1connect.NewClusterServiceHandler(api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version), opts))
 	handlePublic(blixardv1connect.NewDiskServiceHandler(api.NewDiskService(store, changes, s.Hosts), opts))
 	handlePublic(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/rekey"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -14,6 +15,15 @@ func (s *State) HostKey(vm string) *logv1.HostKey {
 	return getRecord[*logv1.HostKey](s, hostKeyPrefix+vm)
 }
 
+// HostKeys returns all SSH host keys, in the order of their VMs' names.
+func HostKeys(s *State) (list []*logv1.HostKey) {
+	ascendRecords(s, hostKeyPrefix, "", func(k *logv1.HostKey) bool {
+		list = append(list, k)
+		return true
+	})
+	return list
+}
+
 // setHostKey stores a key. If several servers create one at the same time, the first key is kept.
 func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	k := op.GetKey()
@@ -23,7 +33,11 @@ func (tx *tx) setHostKey(op *logv1.SetHostKeyOp) *logv1.Response {
 	if k.PublicKey == "" || len(k.Encrypted) == 0 || len(k.PublicKey)+len(k.AgeRecipient)+len(k.Encrypted) > maxHostKeyBytes {
 		return &logv1.Response{Error: invalidField("key", text.HostKeyInvalid)}
 	}
-	if old := tx.HostKey(k.Vm); old == nil || old.PublicKey == op.Replaces {
+	if err := rekey.CheckEncrypted(tx.Authority(), k.Encrypted); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	// A key that is only encrypted again must not return after its VM was deleted.
+	if old := tx.HostKey(k.Vm); old == nil && k.PublicKey != op.Replaces || old != nil && old.PublicKey == op.Replaces {
 		tx.putRecord(hostKeyPrefix+k.Vm, k)
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/nettable"
 	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/rekey"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	"github.com/blixard/blixard/core/votes"
@@ -221,6 +222,9 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 	if n.Host.GetUnsearched() {
 		tx.loseUnsearched()
 		n.Host.Unsearched = false
+	}
+	if op.Lost && op.Evict && rekey.HasHadKeys(old) {
+		exposeKeys(tx, old)
 	}
 	if op.Lost {
 		tx.loseNode(n, op.Off)

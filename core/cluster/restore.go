@@ -8,6 +8,7 @@ import (
 	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/rekey"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -49,6 +50,9 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 	tx.meta.Voters, tx.meta.Learners, tx.meta.OpenVotes = nil, nil, 0
 	// Watchers and hosts may have seen changes that are now lost, so they must start over.
 	tx.meta.RemovedFloor, tx.meta.EventFloor, tx.meta.NetworkRevision = tx.index, tx.index, tx.index
+	if len(tx.Authority().GetSecretId()) > 0 {
+		tx.putRecord(caKey, rekey.Restore(tx.Authority()))
+	}
 	// An invitation may have been spent since the backup.
 	tx.deleteTokens(func(t *logv1.Token) bool { return t.Kind != logv1.TokenKind_TOKEN_KIND_API })
 	for _, n := range slices.Collect(tx.Nodes) {

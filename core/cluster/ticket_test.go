@@ -202,7 +202,7 @@ func TestLostNodeLosesItsLocalUsersAndTheirTokens(t *testing.T) {
 	create(&logv1.Credential{Key: "s"}, "s")
 	d.newToken(&logv1.Credential{Key: "a", LocalUser: "7"}, &logv1.CreateTokenOp{Kind: logv1.TokenKind_TOKEN_KIND_NODE})
 	d.must(t, evictCmd("a", false))
-	d.must(t, evictCmd("s", false))
+	d.must(t, commandOf(&logv1.RemoveNodeOp{Name: "s", Lost: true})) // an eviction would revoke all tokens
 	d.must(t, &logv1.Command{Op: &logv1.Command_RemoveNode{RemoveNode: &logv1.RemoveNodeOp{Name: "b"}}})
 	var left []string
 	for _, token := range d.Tokens() {

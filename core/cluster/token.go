@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/rekey"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -25,10 +26,20 @@ func (tx *tx) setAuthority(op *logv1.SetAuthorityOp) *logv1.Response {
 	if op.GetAuthority() == nil {
 		return refuse(logv1.ErrorCode_ERROR_CODE_INVALID, text.OperationUnknown)
 	}
-	tx.putRecord(caKey, op.Authority)
+	a, err := rekey.Replace(tx.Authority(), op.Authority, tx.Node, tx.index)
+	if err != nil {
+		return &logv1.Response{Error: err}
+	}
+	tx.putRecord(caKey, a)
 	tx.deleteTokens(func(*logv1.Token) bool { return true })
 	tx.addEvent("AuthorityReplaced", "", "", text.AuthorityReplaced.With())
 	return nil
+}
+
+// exposeKeys records the eviction of a node that has been a server. Clients have sent it their tokens.
+func exposeKeys(tx *tx, n *logv1.Node) {
+	tx.putRecord(caKey, rekey.Evict(tx.Authority(), n, tx.index))
+	tx.deleteTokens(func(*logv1.Token) bool { return true })
 }
 
 // token returns the unexpired token with a hash, or nil.

@@ -93,7 +93,7 @@ func TestNewAuthorityRevokesAllTokens(t *testing.T) {
 	f.refuse(&logv1.SetAuthorityOp{}, codeInvalid, text.OperationUnknown)
 	op := &logv1.SetAuthorityOp{Authority: &logv1.Authority{Certificate: []byte("der")}}
 	f.accept(op)
-	wantProto(t, f.Authority(), op.Authority)
+	wantProto(t, f.Authority(), &logv1.Authority{Certificate: []byte("der"), Revision: f.Revision()})
 	wantList(t, f.Tokens())
 	f.wantEvents(event{"AuthorityReplaced", "", "", text.AuthorityReplaced.With()})
 }

@@ -507,7 +507,7 @@ func TestBuildSetsPrebuildWithoutANewGeneration(t *testing.T) {
 	s.refuseInvalid(&logv1.BuildVMOp{Name: "web", Prebuild: proto.Uint32(1 << 20)}, "spec.prebuild")
 	for _, prebuild := range []*uint32{proto.Uint32(2), nil} {
 		s.accept(&logv1.BuildVMOp{Name: "web", Prebuild: prebuild})
-		wantFields(t, s.VM("web"), fields{"Spec.Prebuild": 2, "records.WrittenSpec.Prebuild": 2, "SpecGeneration": 1, "PreparedNodes": []uint64{s.bee}})
+		wantFields(t, s.VM("web"), fields{"Spec.Prebuild": 2, "WrittenSpec.Prebuild": 2, "SpecGeneration": 1, "PreparedNodes": []uint64{s.bee}})
 	}
 	wantValues(t, s.accept(updateCmd("web", inlineSpec("{ }", 100))).GetVm().PreparedNodes)
 

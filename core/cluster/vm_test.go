@@ -21,7 +21,7 @@ func TestCreateFillsInDefaults(t *testing.T) {
 		vm := send(&logv1.CreateVMOp{NamePrefix: "web-", Spec: spec, ValidateOnly: i == 0}).GetVm()
 		wantFields(t, vm, fields{
 			"Uid": fmt.Sprint("7-", s.index), "RunGeneration": 1, "CreateTime": s.wallTime(), "Revision": s.index, "SpecRevision": s.index,
-			"Tags.Labels": spec.Labels, "records.WrittenSpec.Vcpus": 0,
+			"Tags.Labels": spec.Labels, "WrittenSpec.Vcpus": 0,
 		})
 		wantFields(t, vm.Spec, fields{
 			"Vcpus": 1, "MemoryMib": 512, "StopGraceMs": 20_000, "OnHostLoss": open, "OnUpdate": logv1.OnUpdate_ON_UPDATE_NEXT_START,

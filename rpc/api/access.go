@@ -3,12 +3,9 @@ package api
 import (
 	"cmp"
 	"context"
-	"crypto/x509"
 	"fmt"
 	"slices"
 	"time"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
@@ -19,6 +16,7 @@ import (
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -26,11 +24,12 @@ import (
 type accessService struct {
 	editor
 	membership Membership
+	keys       *hostapi.Keys
 }
 
 // NewAccessService returns AccessService of the public API.
-func NewAccessService(store backend.Store, changes *gate.Submitter, membership Membership) blixardv1connect.AccessServiceHandler {
-	return accessService{editor{store, changes}, membership}
+func NewAccessService(store backend.Store, changes *gate.Submitter, membership Membership, keys *hostapi.Keys) blixardv1connect.AccessServiceHandler {
+	return accessService{editor{store, changes}, membership, keys}
 }
 
 var defaultLifetimes = map[blixardv1.TokenKind]time.Duration{
@@ -112,7 +111,14 @@ func (s accessService) Login(ctx context.Context, _ *blixardv1.LoginRequest) (*b
 	id := s.store.Identity()
 	certificates, err := gate.Certify(ctx, s.store,
 		mtls.Subject{Kind: mtls.User, Name: resp.GetUser().GetName(), Cluster: id.ClusterID, Generation: id.Generation})
-	return &blixardv1.LoginResponse{User: userOf(resp), Certificates: string(certificates), ClusterId: id.ClusterID}, err
+	if err != nil {
+		return nil, err
+	}
+	view, err := s.store.State(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	return &blixardv1.LoginResponse{User: userOf(resp), Certificates: string(certificates), ClusterId: id.ClusterID, ServerKeys: serverKeys(view)}, nil
 }
 
 func userOf(resp *logv1.Response) *blixardv1.User { return resource.User(resp.GetUser()) }
@@ -149,28 +155,4 @@ func (s accessService) CheckAccess(ctx context.Context, req *blixardv1.CheckAcce
 	return &blixardv1.CheckAccessResponse{
 		Principal: p.Name, Role: blixardv1.Role(p.Role), Allowed: p.Allowed(right) == nil, RequiredRole: blixardv1.Role(right.Role()),
 	}, apierr.From(p.Allowed(permit.Known))
-}
-
-func (s accessService) GetAuthority(ctx context.Context, _ *blixardv1.GetAuthorityRequest) (*blixardv1.Authority, error) {
-	view, err := s.store.State(ctx, true)
-	if err != nil {
-		return nil, err
-	}
-	ca := gate.AuthorityOf(view)
-	certificate, err := x509.ParseCertificate(ca.Certificate)
-	if err != nil {
-		return nil, err
-	}
-	return &blixardv1.Authority{Certificate: string(ca.PEM()), ExpireTime: timestamppb.New(certificate.NotAfter)}, nil
-}
-
-func (s accessService) ReplaceAuthority(ctx context.Context, req *blixardv1.ReplaceAuthorityRequest) (*blixardv1.Authority, error) {
-	ca, err := gate.NewAuthority(req.Ca)
-	if err == nil {
-		_, err = s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: ca}}})
-	}
-	if err != nil {
-		return nil, err
-	}
-	return s.GetAuthority(ctx, nil)
 }

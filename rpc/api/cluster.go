@@ -50,7 +50,7 @@ type Membership interface {
 	UnrestoredNodes(ctx context.Context, state *cluster.State) []string
 	// Rejoin makes this node a member of the present generation of its cluster, by
 	// Readmit at server.
-	Rejoin(ctx context.Context, server string) error
+	Rejoin(ctx context.Context, server, caFingerprint string) error
 }
 
 // Joining is a request to join a cluster. The fields are those of JoinClusterRequest.
@@ -204,12 +204,15 @@ func (s clusterService) JoinCluster(ctx context.Context, req *blixardv1.JoinClus
 func (s clusterService) RejoinCluster(ctx context.Context, req *blixardv1.RejoinClusterRequest) (*blixardv1.Cluster, error) {
 	err := backend.CheckAddress("server", req.Server)
 	if err == nil {
-		err = s.membership.Rejoin(ctx, req.Server)
+		err = s.membership.Rejoin(ctx, req.Server, req.CaFingerprint)
 	}
 	return s.describeCluster(), err
 }
 
 func (s clusterService) RemoveNode(ctx context.Context, req *blixardv1.RemoveNodeRequest) (*blixardv1.Node, error) {
+	if req.Evict && req.Name == s.store.Identity().Name {
+		return nil, apierr.FailedPrecondition(req.Name+" can't evict itself", "send the request to another server")
+	}
 	return s.changeNode(ctx, req, &logv1.Command{Op: &logv1.Command_RemoveNode{
 		RemoveNode: &logv1.RemoveNodeOp{Name: req.Name, Lost: req.Lost || req.Evict, Off: req.Off, Evict: req.Evict}}})
 }

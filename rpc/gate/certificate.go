@@ -23,7 +23,8 @@ func NewAuthority(pem string) (*logv1.Authority, error) {
 
 // AuthorityOf returns the CA in a state.
 func AuthorityOf(view *cluster.State) mtls.Authority {
-	return mtls.Authority{Certificate: view.Authority().GetCertificate(), PrivateKey: view.Authority().GetPrivateKey()}
+	a := view.Authority()
+	return mtls.Authority{Certificate: a.GetCertificate(), PrivateKey: a.GetPrivateKey(), Notices: a.GetRetiredCas()}
 }
 
 // NodeSubject returns what the certificate of a node states, in the cluster of a member.

@@ -104,7 +104,7 @@ func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, er
 	case c.Local && allowedLocally(c, self, path):
 		c.Name = "local/" + self.Name + "/" + c.Credential.LocalUser
 		return c, nil
-	case self.ClusterID == "", c.Credential.Key == "" && c.Credential.Token == "":
+	case self.ClusterID == "", c.Credential.Key == "" && c.Credential.Token == "", g.distrusts(c.Credential.Key):
 		return c, errUnknownCaller()
 	case !self.Server:
 		return g.authorizeAtHost(ctx, c, right)
@@ -188,6 +188,9 @@ func (g *Gate) authorizeAtHost(ctx context.Context, c Caller, right permit.Right
 
 // knownMember returns the member with a key, if this node has stored it.
 func (g *Gate) knownMember(ctx context.Context, key string) *logv1.Node {
+	if g.distrusts(key) {
+		return nil
+	}
 	st := g.store.Status()
 	if st.Identity.Server {
 		if view, err := g.store.State(ctx, true); err == nil {
@@ -197,6 +200,10 @@ func (g *Gate) knownMember(ctx context.Context, key string) *logv1.Node {
 		return st.Servers[i]
 	}
 	return nil
+}
+
+func (g *Gate) distrusts(key string) bool {
+	return g.tls != nil && g.tls.Distrusts != nil && g.tls.Distrusts(key)
 }
 
 // VerifyNode returns an error unless a key belongs to the node that this one calls at an address.

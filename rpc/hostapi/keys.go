@@ -10,6 +10,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/rekey"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -23,15 +24,20 @@ import (
 // decrypted here, outside of the deterministic node. So no log entry, backup or input of a node
 // contains one in clear text.
 type Keys struct {
+	// Renew gives this server a certificate of the present CA.
+	Renew func(context.Context) error
+
 	store   backend.Store
 	changes *gate.Submitter
 	client  *Client
 	keyring *hostkey.Keyring
+
+	replacing sync.Mutex
 }
 
 // NewKeys returns the Keys of a node. Only a server uses the keyring.
 func NewKeys(store backend.Store, changes *gate.Submitter, c *Client, keyring *hostkey.Keyring) *Keys {
-	return &Keys{store, changes, c, keyring}
+	return &Keys{store: store, changes: changes, client: c, keyring: keyring, Renew: func(context.Context) error { return nil }}
 }
 
 // mergeTimeout bounds the wait for the keyrings of other servers.
@@ -76,15 +82,26 @@ func (k *Keys) Ensure(ctx context.Context, vm, replaces string) (*logv1.HostKey,
 // replicateKeyring makes the secret of this server as durable as the log entry that will depend on it.
 func (k *Keys) replicateKeyring(ctx context.Context, view *cluster.State) error {
 	for {
-		before, err := k.keyring.Secrets()
+		before, err := k.keyring.IDs()
 		if err != nil {
 			return err
 		}
-		if err := k.mergeKeyrings(ctx, view); err != nil || len(before) > 0 {
+		if err := k.mergeKeyrings(ctx); err != nil {
 			return err
 		}
-		if err := k.keyring.EnsureSecret(); err != nil { // after a restore, no server may have one
+		ids, err := k.keyring.IDs()
+		switch present := view.Authority().GetSecretId(); {
+		case err != nil:
 			return err
+		case len(present) > 0 && !hostkey.HasID(ids, present):
+			return apierr.Unavailable("no server that responds has the present "+hostkey.KeyringFile,
+				"start the other servers, or restore the file (docs/backup.md); 'blixard cluster ca replace' creates another one")
+		case len(ids) == 0 || rekey.IsRetired(view.Authority(), ids[0]): // after a restore, no server may have a secret
+			if _, err := k.keyring.CreateSecret(); err != nil {
+				return err
+			}
+		case hostkey.HasID(before, ids[0]):
+			return nil
 		}
 	}
 }
@@ -100,13 +117,13 @@ func serversOf(view *cluster.State) (list []*logv1.Node) {
 }
 
 // mergeKeyrings exchanges secrets with all other servers. mergeKeyrings fails unless most voters have taken part.
-func (k *Keys) mergeKeyrings(ctx context.Context, view *cluster.State) error {
-	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
-	defer cancel()
-	secrets, err := k.keyring.Secrets()
+func (k *Keys) mergeKeyrings(ctx context.Context) error {
+	secrets, view, err := k.secretsAndState(ctx)
 	if err != nil {
 		return err
 	}
+	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
+	defer cancel()
 	servers, self := serversOf(view), k.store.Identity()
 	failures := make([]error, len(servers))
 	var wait sync.WaitGroup
@@ -130,10 +147,21 @@ func (k *Keys) mergeKeyrings(ctx context.Context, view *cluster.State) error {
 		}
 	}
 	if 2*merged > voters {
-		return nil
+		return k.arrangeKeyring(view)
 	}
 	return apierr.Unavailable(fmt.Sprintf("can't copy %s to most servers: %v", hostkey.KeyringFile, errors.Join(failures...)),
 		"'blixard cluster status' shows the servers")
+}
+
+// secretsAndState returns the secrets of this server, and a state that is newer than they are. So the state has
+// no server that was evicted before one of the secrets was created.
+func (k *Keys) secretsAndState(ctx context.Context) ([]string, *cluster.State, error) {
+	secrets, err := k.keyring.Secrets()
+	if err != nil {
+		return nil, nil, err
+	}
+	view, err := k.store.State(ctx, false)
+	return secrets, view, err
 }
 
 // Sync returns when a server that has started or joined has the secrets of the others.
@@ -144,7 +172,7 @@ func (k *Keys) Sync(ctx context.Context) {
 			return
 		case <-time.After(pause):
 		}
-		if view, err := k.store.State(ctx, true); err == nil && k.mergeKeyrings(ctx, view) == nil {
+		if k.mergeKeyrings(ctx) == nil {
 			if secrets, _ := k.keyring.Secrets(); len(secrets) > 0 {
 				return
 			}
@@ -159,7 +187,7 @@ func (s service) MergeKeyrings(ctx context.Context, req *hostv1.MergeKeyringsReq
 	if !self.Server {
 		return nil, errNotServer
 	}
-	view, err := s.store.State(ctx, true)
+	secrets, view, err := s.keys.secretsAndState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -170,8 +198,8 @@ func (s service) MergeKeyrings(ctx context.Context, req *hostv1.MergeKeyringsReq
 	if err := s.keys.keyring.AddSecrets(req.Secrets); err != nil {
 		return nil, refusal(err)
 	}
-	secrets, err := s.keys.keyring.Secrets()
-	return &hostv1.MergeKeyringsResponse{Secrets: secrets}, err
+	_ = s.keys.Renew(ctx) // the daemon tries again, and logs an error
+	return &hostv1.MergeKeyringsResponse{Secrets: secrets}, refusal(s.keys.arrangeKeyring(view))
 }
 
 func (s service) GetHostKey(ctx context.Context, req *hostv1.GetHostKeyRequest) (*hostv1.GetHostKeyResponse, error) {
@@ -198,7 +226,7 @@ func (k *Keys) decrypt(ctx context.Context, uid string, node uint64) ([]byte, er
 	}
 	key, err := k.keyring.Decrypt(vm.Name, record.Encrypted)
 	if errors.Is(err, hostkey.ErrNoSecret) {
-		if err := k.mergeKeyrings(ctx, view); err != nil {
+		if err := k.mergeKeyrings(ctx); err != nil {
 			return nil, err
 		}
 		key, err = k.keyring.Decrypt(vm.Name, record.Encrypted)

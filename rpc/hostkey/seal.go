@@ -1,5 +1,7 @@
 package hostkey
 
+import "bytes"
+
 // SecretLabel returns the label under which the value of a secret is sealed. No VM has such a name.
 func SecretLabel(name string) string { return "secret/" + name }
 
@@ -9,7 +11,7 @@ func (r *Keyring) Seal(label string, value []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ciphers[0].Seal(nil, nil, value, []byte(label)), nil
+	return ciphers[0].Seal(ciphers[0].id, nil, value, []byte(label)), nil
 }
 
 // Open returns a value that was sealed under a label, with any line of the keyring.
@@ -19,8 +21,10 @@ func (r *Keyring) Open(label string, sealed []byte) ([]byte, error) {
 		return nil, err
 	}
 	for _, c := range ciphers {
-		if value, err := c.Open(nil, nil, sealed, []byte(label)); err == nil {
-			return value, nil
+		if rest, ok := bytes.CutPrefix(sealed, c.id); ok {
+			if value, err := c.Open(nil, nil, rest, []byte(label)); err == nil {
+				return value, nil
+			}
 		}
 	}
 	return nil, ErrNoSecret

@@ -7,10 +7,12 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"encoding/asn1"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -25,7 +27,11 @@ const (
 )
 
 // Authority is a CA: its certificate and its PKCS #8 key, both DER.
-type Authority struct{ Certificate, PrivateKey []byte }
+type Authority struct {
+	Certificate, PrivateKey []byte
+	// Notices are those of the CAs before this one: see Retire.
+	Notices [][]byte
+}
 
 // NewAuthority reads the certificate and the key of a CA from PEM. Without PEM, it creates a CA.
 func NewAuthority(pem string, now time.Time) (Authority, error) {
@@ -41,7 +47,7 @@ func NewAuthority(pem string, now time.Time) (Authority, error) {
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
 	}
 	certificate, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	return Authority{certificate, der}, err
+	return Authority{Certificate: certificate, PrivateKey: der}, err
 }
 
 func importAuthority(pem []byte, now time.Time) (Authority, error) {
@@ -53,7 +59,7 @@ func importAuthority(pem []byte, now time.Time) (Authority, error) {
 	if err != nil {
 		return Authority{}, err
 	}
-	a := Authority{pair.Leaf.Raw, der}
+	a := Authority{Certificate: pair.Leaf.Raw, PrivateKey: der}
 	// A trial finds dates, usages and name constraints that would lock all users out.
 	trial, err := a.issue(Subject{Kind: Server, Name: "trial"}, pair.Leaf.PublicKey, now)
 	if err != nil {
@@ -131,6 +137,13 @@ func (a Authority) issue(s Subject, key crypto.PublicKey, now time.Time) (*x509.
 	}
 	if s.Kind == Server {
 		c.ExtKeyUsage, c.DNSNames = append(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth), []string{ServerName}
+	}
+	if s.Kind == Server && len(a.Notices) > 0 {
+		value, err := asn1.Marshal(slices.Concat(a.Notices...))
+		if err != nil {
+			return nil, err
+		}
+		c.ExtraExtensions = []pkix.Extension{{Id: noticesExtension, Value: value}}
 	}
 	if host, _, err := net.SplitHostPort(s.Address); s.Kind == Server && err == nil { // a server may have no port
 		c.Subject.Locality = []string{s.Address}

@@ -21,6 +21,7 @@ const (
 	keyFile          = "key.pem"
 	certificateFile  = "cert.pem" // also has the CA's certificate, so that both change at once
 	endorsementsFile = "endorsements"
+	replacedFile     = "ca-replaced" // exists once a client has seen the notice of its CA
 )
 
 // Open reads the credentials in a directory, and creates a key if it is missing. The certificate
@@ -48,6 +49,8 @@ func Open(dir string) (*TLS, error) {
 		return nil, err
 	}
 	t.endorsements.Store(new(string(endorsements)))
+	_, err = os.Stat(filepath.Join(dir, replacedFile))
+	t.replaced.Store(err == nil)
 	return t, nil
 }
 
@@ -62,7 +65,11 @@ func (t *TLS) Install(certificates []byte) error {
 		return err
 	}
 	t.pair.Store(&pair) // also if the disk is full
-	return t.writeFile(certificateFile, certificates)
+	if err := t.writeFile(certificateFile, certificates); err != nil {
+		return err
+	}
+	t.replaced.Store(false)
+	return os.RemoveAll(filepath.Join(t.dir, replacedFile))
 }
 
 // Certificate returns the present certificate.

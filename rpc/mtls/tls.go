@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -19,12 +20,17 @@ const ServerName = "server.blixard.internal"
 type TLS struct {
 	// VerifyNode, if set, replaces the CA: it decides whether the node at an address may have a key.
 	VerifyNode func(ctx context.Context, address, key string) error
+	// Distrusts, if set, reports whether a server that this node has stored may have been evicted.
+	Distrusts func(key string) bool
 
 	dir          string // of Open
 	pair         atomic.Pointer[tls.Certificate]
 	endorsements atomic.Pointer[string]
 	roots        *x509.CertPool // of LoadTLS
 	token        *Token
+	witnesses    []Contact // of ConfirmWith
+	confirmed    sync.Once
+	replaced     atomic.Bool // the CA has a notice
 }
 
 // LoadTLS reads a user's certificate, its key and the CA's certificates, all PEM. LoadTLS returns nil
@@ -62,7 +68,7 @@ func (t *TLS) WithToken(token *Token) *TLS {
 
 // Bearer returns the token for the Authorization header, or "".
 func (t *TLS) Bearer() string {
-	if t == nil || t.token == nil {
+	if t == nil || t.token == nil || t.token.Secret == "" {
 		return ""
 	}
 	return t.token.String()
@@ -83,7 +89,13 @@ const (
 
 // Dial opens a verified connection with an application protocol: h2 or http/1.1.
 func (t *TLS) Dial(ctx context.Context, address, protocol string) (net.Conn, error) {
-	if t == nil || t.VerifyNode == nil {
+	if t == nil {
+		return t.dial(ctx, address, "", protocol, nil)
+	}
+	if t.VerifyNode == nil {
+		if t.Replaced() {
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: &tls.CertificateVerificationError{Err: ErrReplaced}}
+		}
 		return t.dial(ctx, address, ServerName, protocol, t.verifyServer)
 	}
 	return t.dial(ctx, address, "", protocol, func(chain []*x509.Certificate) error {
@@ -142,13 +154,19 @@ func (t *TLS) dial(ctx context.Context, address, name, protocol string, verify f
 	return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: raw.RemoteAddr(), Err: err} // no request was sent
 }
 
+// ErrOtherCA is the error for a node of another cluster.
+var ErrOtherCA = errors.New("the node does not have the CA that the token or the fingerprint names")
+
 // verifyServer accepts the certificate of a server of the cluster.
 func (t *TLS) verifyServer(chain []*x509.Certificate) error {
+	if t.noteNotice(chain[0]); t.replaced.Load() {
+		return ErrReplaced
+	}
 	roots := x509.NewCertPool()
 	switch last := chain[len(chain)-1]; {
 	case t.token != nil:
 		if hash(last.Raw) != t.token.CA {
-			return errors.New("the node does not have the CA that the token names")
+			return ErrOtherCA
 		}
 		roots.AddCert(last)
 	case t.roots != nil:

@@ -22,7 +22,7 @@ type Token struct {
 
 // NewToken returns a token with a random secret of 128 bits.
 func NewToken(ca Authority, addresses []string) *Token {
-	return &Token{Addresses: addresses, CA: hash(ca.Certificate), Secret: rand.Text()}
+	return &Token{Addresses: addresses, CA: ca.Fingerprint(), Secret: rand.Text()}
 }
 
 // ParseToken reads the result of Token.String. Errors do not contain the text.

@@ -143,7 +143,7 @@ func (n *Node) Restore(_ context.Context, _ *cluster.State, hostsOff bool) (time
 
 func (n *Node) UnrestoredNodes(context.Context, *cluster.State) []string { return nil }
 
-func (n *Node) Rejoin(context.Context, string) error { return nil }
+func (n *Node) Rejoin(context.Context, string, string) error { return nil }
 
 func (n *Node) OpenPort(context.Context, string) error { return nil }
 

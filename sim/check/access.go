@@ -21,6 +21,8 @@ type accessChecker struct {
 	tokens   map[string]*logv1.Token   // by hash
 	keys     map[string]string         // of users, by name
 	roles    map[string]logv1.Role     // by name
+	// evicted is the server that was evicted last, in the entry evictedAt.
+	evicted, evictedAt uint64
 }
 
 const (
@@ -113,6 +115,11 @@ func (ck *accessChecker) onAnswer(w *env, n *newest.State, cmd *logv1.Command, c
 		maps.DeleteFunc(ck.tokens, func(_ string, t *logv1.Token) bool { return t.Id == op.DeleteToken.Id })
 	case *logv1.Command_SetAuthority:
 		clear(ck.tokens)
+		ck.checkNewKeys(w, n, op.SetAuthority.Authority)
+	case *logv1.Command_RemoveNode:
+		if op.RemoveNode.Evict {
+			ck.onEviction(n)
+		}
 	case *logv1.Command_Login:
 		t := ck.tokens[cmd.Credential.Token]
 		ck.keys[t.GetName()], ck.roles[t.GetName()] = cmd.Credential.Key, t.GetRole()

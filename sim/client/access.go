@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/rekey"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 )
@@ -54,11 +55,16 @@ func recent[T any](r *rand.Rand, list []T) (none T) {
 }
 
 func (c *client) manageUsers() {
+	read := c.w.Newest.Authority // a server may be evicted before the new keys are submitted
 	c.afterThinking(func() {
 		r, a, cmd := c.choice, &c.pool.secrets, &logv1.Command{}
 		name, role := chance.Pick(r, UserNames...), logv1.Role(1+r.IntN(int(logv1.Role_ROLE_ADMIN)))
 		token := &logv1.Token{}
-		switch x := r.IntN(20); {
+		x := r.IntN(20)
+		if rekey.Exposed(c.w.Newest.Authority) && r.IntN(2) == 0 {
+			x = 19
+		}
+		switch {
 		case x < 10:
 			token.Hash = c.w.UniqueName("token")
 			a.tokens = append(a.tokens, token)
@@ -74,7 +80,8 @@ func (c *client) manageUsers() {
 			cmd.Op = &logv1.Command_SetRole{SetRole: &logv1.SetRoleOp{Name: name, Role: role}}
 		default:
 			cmd.Op = &logv1.Command_SetAuthority{SetAuthority: &logv1.SetAuthorityOp{Authority: &logv1.Authority{
-				Certificate: []byte("ca"), PrivateKey: []byte("key"),
+				Certificate: []byte("ca"), PrivateKey: []byte("key"), Revision: read.GetRevision(), RetiredCas: [][]byte{[]byte("notice")},
+				SecretId: []byte("present"), RetiredSecretIds: [][]byte{[]byte("retired")},
 			}}}
 		}
 		c.beginOp(accessOperation(cmd), func(op *Operation) {

@@ -50,6 +50,8 @@ var unusedReasons = map[protoreflect.FullName]string{
 	"blixard.log.v1.RestoreOp":                 "as Command.init",
 	"blixard.log.v1.Settings.dedupe_window_ms": "drawn with the cluster: a checker assumes that it stays",
 	"blixard.log.v1.Settings.level":            "no client sets it: it rises with the members' programs",
+	"blixard.log.v1.Authority.evictions":       "the state fills it in",
+	"blixard.log.v1.Eviction":                  "as Authority.evictions",
 	"blixard.log.v1.Runner.nodes":              "the state fills it in, not a host",
 	"blixard.log.v1.Runner.packages":           "Apply only stores it",
 	"blixard.log.v1.Runner.locked":             "Apply only stores it",

@@ -212,6 +212,14 @@ var consensusBugs = []Mutant{
 		Caught: []string{withinRights}, Harder: sim.Intruders,
 	},
 	{
+		Name: "EvictionKeepsTokens", What: "the tokens that an evicted server has seen stay valid",
+		Caught: []string{onlyMembers, spentOnce}, Harder: evictions,
+	},
+	{
+		Name: "KeysFromBeforeEviction", What: "keys that were created before the eviction of a server complete it",
+		Caught: []string{"an evicted server does not get the new keys"}, Harder: evictions,
+	},
+	{
 		Name: "InvitationNotSpent", What: "an invitation stays valid after its use",
 		Caught: []string{spentOnce}, Harder: sim.Intruders,
 	},
@@ -288,4 +296,10 @@ var consensusBugs = []Mutant{
 		Name: "HostsAreNotCalled", What: "hosts do not learn the addresses of servers that have all moved",
 		Caught: []string{atRest, quorum}, Harder: sim.Relocating,
 	},
+}
+
+// evictions has intruders, and evicts nodes often.
+func evictions(c *sim.Config) {
+	sim.Intruders(c)
+	c.Mix.Weights = map[string]int{"Evict": 4, "Join": 1}
 }

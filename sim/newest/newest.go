@@ -24,6 +24,7 @@ type State struct {
 	Waiting          map[string]*logv1.VM
 	ArtifactsChanged bool // the newest step has touched an artifact
 	Meta             *logv1.Meta
+	Authority        *logv1.Authority
 
 	// The changes of the last entry. An entry can change a record more than once.
 	ChangedVMs       []VMChange
@@ -103,6 +104,9 @@ func (n *State) Apply(entry []cluster.Change) {
 		if meta, _ := c.Record.(*logv1.Meta); meta != nil {
 			n.Meta = meta
 		}
+		if a, _ := c.Record.(*logv1.Authority); a != nil {
+			n.Authority = a
+		}
 		if id, ok := c.Node(); ok {
 			n.ChangedNodes = append(n.ChangedNodes, id)
 			if node, _ := c.Record.(*logv1.Node); node != nil {
@@ -176,7 +180,7 @@ func (n *State) setVM(name string, vm *logv1.VM) {
 func (n *State) Load(v *cluster.State) (same bool) {
 	old := *n
 	*n = State{
-		Index: v.Revision(), Meta: v.Meta(),
+		Index: v.Revision(), Meta: v.Meta(), Authority: v.Authority(),
 		VMs: map[string]*logv1.VM{}, Names: map[string]string{}, Nodes: map[uint64]*logv1.Node{}, Snapshots: map[string]*logv1.VMSnapshot{},
 		Waiting: map[string]*logv1.VM{}, Volumes: map[string]*logv1.ClusterVolume{},
 	}

@@ -28,6 +28,7 @@ var printed = map[string]proto.Message{
 	"cluster init": &blixardv1.Cluster{}, "cluster join": &blixardv1.Cluster{}, "cluster status": &blixardv1.Cluster{},
 	"cluster backup": &blixardv1.ClusterBackup{}, "cluster restore": &blixardv1.RestoreClusterResponse{}, "cluster rejoin": &blixardv1.Cluster{},
 	"cluster ca": &blixardv1.Authority{}, "cluster ca show": &blixardv1.Authority{}, "cluster ca replace": &blixardv1.Authority{},
+	"cluster ca fingerprint": &blixardv1.Authority{}, "context trust": &blixardv1.User{},
 	"node invite": &blixardv1.Token{}, "user invite": &blixardv1.Token{}, "token create": &blixardv1.Token{}, "token revoke": &blixardv1.Token{},
 	"token list": &blixardv1.ListTokensResponse{}, "user list": &blixardv1.ListUsersResponse{}, "auth can-i": &blixardv1.CheckAccessResponse{},
 	"login": &blixardv1.User{}, "user set-role": &blixardv1.User{}, "user remove": &blixardv1.User{},

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
@@ -35,6 +36,7 @@ func (d *daemon) openCredentials(id core.Identity, member bool) (err error) {
 	if d.tls, err = mtls.Open(dir); err != nil {
 		return &failure.Failure{Code: failure.ExitError, What: "cannot open the credentials in " + dir, Why: err.Error(), Next: advice}
 	}
+	d.guard, d.tls.Distrusts = mtls.NewGuard(d.tls, d.log), d.distrusts
 	if d.self.Key = d.tls.Key(); member && id.Key != d.self.Key {
 		return &failure.Failure{Code: failure.ExitError, What: fmt.Sprintf("%s does not have the key of the node %s", dir, id.Name), Next: advice}
 	}
@@ -102,7 +104,14 @@ func (d *daemon) renewCertificate(ctx context.Context) error {
 func (d *daemon) renewAtServer(ctx context.Context, st core.Status) error {
 	due := d.tls.NeedsRenewal(mtls.SubjectOf(d.tls.Certificate()), time.Now())
 	// A host without a lease may be of an earlier generation, and its certificate must continue to state that.
-	if since := time.Since(d.askedForCertificate); !st.Granted || since < time.Minute || !due && since < time.Hour {
+	interval := time.Hour
+	if due {
+		interval = time.Minute
+	}
+	if time.Since(time.Unix(d.serversChanged.Load(), 0)) < 2*time.Minute { // a new CA follows an eviction
+		interval = 15 * time.Second
+	}
+	if !st.Granted || time.Since(d.askedForCertificate) < interval {
 		return nil
 	}
 	d.askedForCertificate = time.Now()
@@ -112,10 +121,64 @@ func (d *daemon) renewAtServer(ctx context.Context, st core.Status) error {
 	if err != nil {
 		return err
 	}
-	if ca := d.tls.CA(); !due && ca != nil && bytes.HasSuffix(r.Certificates, mtls.Authority{Certificate: ca.Raw}.PEM()) {
+	switch ca := mtls.FingerprintOf(r.Certificates); {
+	case ca != d.tls.Fingerprint() && !d.guard.AcceptsCA(ca, contactsOf(st.Servers)):
+		d.askedForCertificate = time.Now().Add(15*time.Second - interval)
+		return errors.New("a server has another CA, and most servers do not confirm it")
+	case ca == d.tls.Fingerprint() && !due:
 		return nil
 	}
 	return d.tls.Install(r.Certificates)
+}
+
+func contactsOf(servers []*logv1.Node) (list []mtls.Contact) {
+	for _, n := range servers {
+		list = append(list, mtls.Contact{Name: n.Name, Address: n.Address, Key: n.Key})
+	}
+	return list
+}
+
+// distrusts implements mtls.TLS.Distrusts.
+func (d *daemon) distrusts(key string) bool {
+	servers := d.Status().Servers
+	if len(servers) < 2 || key == d.tls.Key() || !slices.ContainsFunc(servers, func(n *logv1.Node) bool { return n.Key == key }) {
+		return false
+	}
+	return !d.guard.Accepts(key, func() []mtls.Contact { return contactsOf(servers) })
+}
+
+// screenMessage reports whether the node may get a message. A list of servers that a host must not accept is removed from it.
+func (d *daemon) screenMessage(r core.Receive) bool {
+	if d.distrusts(r.Sender.Key) {
+		return false
+	}
+	var list *[]*logv1.Node
+	if g := r.Envelope.GetGrant(); g != nil {
+		list = &g.Servers
+	} else if directory := r.Envelope.GetDirectory(); directory != nil {
+		list = &directory.Servers
+	} else {
+		return true
+	}
+	st := d.Status()
+	if st.Identity.Server || len(*list) == 0 {
+		return true
+	}
+	changed := !slices.EqualFunc(*list, st.Servers, func(a, b *logv1.Node) bool { return a.Key == b.Key })
+	stored := contactsOf(st.Servers)
+	for i, s := range stored { // all servers may have moved, and their keys prove it
+		if j := slices.IndexFunc(*list, func(n *logv1.Node) bool { return n.Key == s.Key }); j >= 0 {
+			stored[i].Address = (*list)[j].Address
+		}
+	}
+	if len(stored) > 1 && !d.guard.AcceptsList(stored) {
+		if *list = nil; changed {
+			d.guard.WarnOfList()
+		}
+	} else if changed {
+		d.serversChanged.Store(time.Now().Unix())
+	}
+	return !d.distrusts(r.Sender.Key) // the servers that have confirmed a list may have shown that its sender is evicted
 }
 
 // takeAdmission stores the credentials in the answer of a server, and returns the node's first batch.

@@ -40,6 +40,7 @@ type daemon struct {
 	cfg     *Config
 	log     *slog.Logger
 	tls     *mtls.TLS
+	guard   *mtls.Guard
 	store   *artifact.Store
 	peers   *peer.Peers
 	keyring *hostkey.Keyring
@@ -55,6 +56,8 @@ type daemon struct {
 
 	renewing            sync.Mutex
 	askedForCertificate time.Time
+	// serversChanged is when a host last got other servers, in Unix seconds.
+	serversChanged atomic.Int64
 
 	metrics *metrics
 
@@ -166,6 +169,7 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 	}
 	d.peers = peer.New(peer.Config{TLS: d.tls, Deliver: d.deliverInput, Log: d.log})
 	d.server = d.newServer()
+	d.server.Keys.Renew = d.renewCertificate
 	if known {
 		if d.cfg.AnyName && (isNumberedName(id.Name, d.self.Name) || d.cfg.Listen == NoPort) { // the host name of a standalone machine may change
 			d.self.Name = id.Name
@@ -271,6 +275,9 @@ func (d *daemon) reportFatal(err error) {
 }
 
 func (d *daemon) deliverInput(in core.Input) {
+	if r, ok := in.(core.Receive); ok && !d.screenMessage(r) {
+		return
+	}
 	if live := d.live.Load(); live != nil {
 		live.inbox.put(in)
 	}

@@ -1,7 +1,9 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -139,7 +141,7 @@ func (d *daemon) probeNodes(ctx context.Context, nodes []*logv1.Node, self uint6
 }
 
 // Rejoin implements api.Membership.
-func (d *daemon) Rejoin(ctx context.Context, server string) error {
+func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
 	was := d.live.Load()
@@ -147,15 +149,25 @@ func (d *daemon) Rejoin(ctx context.Context, server string) error {
 		return failedPrecondition("this node is not in a cluster", "blixard cluster join TOKEN")
 	}
 	id := was.loop.status.Load().Identity
-	if _, err := d.checkConnections(ctx, []string{server}, d.tls.WithToken(nil)); err != nil && !apierr.IsDenial(err) { // Readmit explains a denial
+	credentials := d.tls.WithCA(cmp.Or(caFingerprint, d.tls.Fingerprint())) // the server may be new, so the CA verifies it
+	if err := checkCA(ctx, server, credentials); err != nil {
 		return err
 	}
-	c := client.Dial([]string{server}, d.tls.WithToken(nil)) // the server may be new, so the CA verifies it
+	if _, err := d.checkConnections(ctx, []string{server}, credentials); err != nil && !apierr.IsDenial(err) { // Readmit explains a denial
+		return err
+	}
+	c := client.Dial([]string{server}, credentials)
 	defer c.Close()
-	r, err := client.Service(c, logv1connect.NewMemberServiceClient).Readmit(ctx, &logv1.ReadmitRequest{
+	members := client.Service(c, logv1connect.NewMemberServiceClient)
+	r, err := members.Readmit(ctx, &logv1.ReadmitRequest{
 		ClusterId: id.ClusterID, NodeId: id.ID, Generation: id.Generation,
 		Member: &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address, Server: id.Server, Host: id.Host, Level: cluster.Level},
 	})
+	if detail, _ := apierr.Refused(err); caFingerprint != "" && !id.Server &&
+		(detail.GetReason() == text.RejoinMember.Name || detail.GetReason() == text.RejoinUnknown.Name) {
+		r = &logv1.ReadmitResponse{} // the host has missed only a change of the servers, and a member gets its admission again
+		r.Member, err = members.AddMember(ctx, &logv1.AddMemberRequest{Name: id.Name, Address: d.self.Address})
+	}
 	if connect.CodeOf(err) == connect.CodeUnauthenticated {
 		return &apierr.Refusal{Detail: text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.RejoinUnknown, id.ID, id.Generation)}
 	}
@@ -168,6 +180,19 @@ func (d *daemon) Rejoin(ctx context.Context, server string) error {
 		return err
 	}
 	return d.reenterCluster(was, batch)
+}
+
+// checkCA returns an error if a server has another CA. Later calls explain the other failures.
+func checkCA(ctx context.Context, server string, credentials *mtls.TLS) error {
+	conn, err := credentials.Dial(ctx, server, "http/1.1")
+	if err == nil {
+		return conn.Close()
+	}
+	if errors.Is(err, mtls.ErrReplaced) || errors.Is(err, mtls.ErrOtherCA) {
+		return failedPrecondition(server+" does not have the CA of this node, or the one in --ca-fingerprint",
+			"if it is a server of this cluster, run 'blixard cluster ca fingerprint' there, and repeat this command with --ca-fingerprint FINGERPRINT")
+	}
+	return nil
 }
 
 // reenterCluster shuts down the old node, if any, and starts the node with a new first batch. VMs

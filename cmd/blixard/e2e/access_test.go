@@ -18,6 +18,8 @@ import (
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/vmm/testtier"
@@ -332,4 +334,33 @@ try:
 except OSError as e:
     print(type(e).__name__)
 `, strings.TrimPrefix(address, "127.0.0.1:"))
+}
+
+func TestEditorPullsNothingFromTheLoopbackOfAServer(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	guestFiles(t)
+	p := newPage(t)
+	n1, editor := p.startCluster(1), p.On("laptop")
+	editor.Must("login", strings.TrimSpace(n1.Must("user", "invite", "ann", "--role", "editor", "-o", "name")))
+	for _, registry := range []string{"127.0.0.1:7946", "localhost:7946", n1.address} {
+		editor.Fails(failure.ExitConflict, []string{"not public"}, "image", "pull", registry+"/x")
+	}
+	if r := n1.Run("image", "pull", "127.0.0.1:1/x"); !strings.Contains(r.err, "refused") {
+		t.Errorf("the admin of the machine: %v", r)
+	}
+}
+
+func TestEditorLabelsNoVMThatReachesItsHost(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1, longLease)
+	c.Must(createTicker("web")...)
+	editor := laptop(t, "BLIXARD_TOKEN="+c.Must("token", "create", "ci", "--role", "editor"))
+	editor.Fails(failure.ExitDenied, []string{"reach-host"}, "vm", "update", "web", "--label", "junk=yes")
+	_, err := client.Dial([]string{c.Node(1).Address}, orPanic(mtls.ParseToken(c.Must("token", "create", "api", "--role", "editor"))).TLS()).API.VM.UpdateVM(
+		testContext(t), &blixardv1.UpdateVMRequest{Name: "web", Labels: map[string]string{"junk": "yes"}})
+	if err == nil || !strings.Contains(err.Error(), "reach-host") {
+		t.Errorf("only labels: %v", err)
+	}
 }

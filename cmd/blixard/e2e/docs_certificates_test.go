@@ -26,7 +26,9 @@ var _ = documented("certificates.md", "Use your own CA", func(p *page) {
 			IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign}
 	}
 	rootKey, key := orPanic(ecdsa.GenerateKey(elliptic.P256(), rand.Reader)), orPanic(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
-	encode := func(kind string, der []byte) string { return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})) }
+	encode := func(kind string, der []byte) string {
+		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
+	}
 	certificate := encode("CERTIFICATE", orPanic(x509.CreateCertificate(rand.Reader, template("intermediate"), template("root"), key.Public(), rootKey)))
 	n1 := p.On("n1")
 	putFile(p.T, n1.home+"/intermediate.pem", certificate)
@@ -49,12 +51,31 @@ var _ = documented("certificates.md", "Replace the CA", func(p *page) {
 	if n1.Must("cluster", "ca") == before {
 		p.Error("the CA is unchanged")
 	}
-	n1.Eventually(time.Minute, "the old login ends", func() error {
-		if user.Run("--timeout", "3s", "vm", "list").code == 0 {
-			return &failure.Failure{What: "the user can still list VMs"}
-		}
-		return nil
-	})
-	login()
+	user.Fails(failure.ExitDenied, []string{"blixard context trust"}, "vm", "list")
+	user.Must("context", "trust", strings.TrimSpace(n1.Must("cluster", "ca", "fingerprint")))
 	user.AwaitRunning("web", `n\d`)
+})
+
+var _ = documented("certificates.md", "Evict a server", func(p *page) {
+	n1, host := p.startCluster(3), p.On("n4")
+	host.Must("cluster", "join", n1.invite())
+	n1.AwaitReady(4)
+	for _, name := range []string{"laptop", "laptop2"} {
+		p.On(name).Must("login", strings.TrimSpace(n1.Must("user", "invite", name, "--role", "admin", "-o", "name")))
+	}
+	host.PowerOff()
+	p.Run("remove --evict", "n3 is evicted", "blixard cluster backup")
+	p.On("n3").PowerOff()
+	p.Fill("FINGERPRINT", strings.TrimSpace(p.On("laptop").Must("cluster", "ca", "fingerprint")))
+	p.On("laptop2").Fails(failure.ExitDenied, []string{"blixard context trust"}, "vm", "list")
+	p.Run("context trust")
+
+	// Only one of the three servers that the host has stored remains.
+	p.On("laptop2").Must("cluster", "remove", "-y", "n2")
+	p.On("n2").PowerOff()
+	host.PowerOn()
+	host.Fails(failure.ExitConflict, []string{"--ca-fingerprint"}, "cluster", "rejoin", n1.address)
+	p.Fill("ADDRESS", n1.address)
+	p.Run("cluster rejoin")
+	n1.AwaitReady(2)
 })

@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/specfile"
 )
 
@@ -141,6 +142,14 @@ func fromConnect(err error, c *connect.Error) *Failure {
 	return f
 }
 
+// CAReplaced returns the failure of a client whose CA was replaced.
+func CAReplaced() *Failure {
+	return &Failure{Code: ExitDenied, What: mtls.ErrReplaced.Error(),
+		Why: "an evicted server may have the key of the old CA, so this client does not trust it any more",
+		Next: "get the output of 'blixard cluster ca fingerprint' from an admin, and run 'blixard context trust FINGERPRINT'; " +
+			"for a token or an invitation, ask for a new one"}
+}
+
 // explainTLSError rewrites f if message indicates a TLS mismatch between client and server.
 func explainTLSError(f *Failure, message string) {
 	switch {
@@ -150,9 +159,11 @@ func explainTLSError(f *Failure, message string) {
 	case strings.Contains(message, "server gave HTTP response to HTTPS client"), strings.Contains(message, "does not look like a TLS handshake"):
 		f.What, f.Why = "the server does not use TLS", message
 		f.Next = "check the address in --server"
+	case strings.Contains(message, mtls.ErrReplaced.Error()):
+		*f = *CAReplaced()
 	case strings.Contains(message, "x509: "), strings.Contains(message, "tls: "):
 		f.What, f.Why = "TLS certificate verification failed", message
-		f.Next = "check that the address belongs to the cluster of your context or token; after a change of the CA, ask for a new invitation or token"
+		f.Next = "check that the address belongs to the cluster of your context or token; after a change of the CA, see 'blixard context trust'"
 	}
 }
 

@@ -231,6 +231,7 @@ func (c *confirmOffCmd) Run(s *session.Session) error {
 
 type rejoinCmd struct {
 	To string `arg:"" name:"server" help:"Address (HOST:PORT) of any server of the restored cluster."`
+	CA string `name:"ca-fingerprint" placeholder:"FINGERPRINT" help:"Trust the CA with this fingerprint, from 'blixard cluster ca fingerprint' on a server."`
 }
 
 func (*rejoinCmd) LocalNode() local.Demand { return local.Demand{NoInit: true} }
@@ -240,7 +241,7 @@ func (c *rejoinCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	r, err := s.API.Cluster.RejoinCluster(s.Context(), &blixardv1.RejoinClusterRequest{Server: c.To})
+	r, err := s.API.Cluster.RejoinCluster(s.Context(), &blixardv1.RejoinClusterRequest{Server: c.To, CaFingerprint: c.CA})
 	if err != nil {
 		return err
 	}

@@ -15,8 +15,9 @@ import (
 )
 
 type caCmd struct {
-	Show    caShowCmd    `cmd:"" default:"withargs" help:"Print the certificate of the CA."`
-	Replace caReplaceCmd `cmd:"" help:"Replace the CA. VMs keep running; users and scripts need new tokens."`
+	Show        caShowCmd        `cmd:"" default:"withargs" help:"Print the certificate of the CA."`
+	Fingerprint caFingerprintCmd `cmd:"" help:"Print the fingerprint of the CA."`
+	Replace     caReplaceCmd     `cmd:"" help:"Replace the CA and secrets.key. VMs keep running; all tokens are revoked."`
 }
 
 type caShowCmd struct{}
@@ -27,6 +28,16 @@ func (c *caShowCmd) Run(s *session.Session) error {
 		return err
 	}
 	return s.PrintText(r, "ca", r.Certificate)
+}
+
+type caFingerprintCmd struct{}
+
+func (c *caFingerprintCmd) Run(s *session.Session) error {
+	r, err := s.API.Access.GetAuthority(s.Context(), &blixardv1.GetAuthorityRequest{})
+	if err != nil {
+		return err
+	}
+	return s.PrintText(r, "ca", r.Fingerprint+"\n")
 }
 
 type caReplaceCmd struct {
@@ -43,14 +54,18 @@ func (c *caReplaceCmd) Run(s *session.Session) error {
 			Why:  "this client would not accept the servers afterwards",
 			Next: "run 'blixard --context local cluster ca replace' on a server"}
 	}
-	if err := s.Confirm("Replace the CA? All tokens are revoked, and each user must log in again."); err != nil {
+	if err := s.Confirm("Replace the CA and secrets.key? All tokens are revoked, and each user must trust the new CA."); err != nil {
 		return err
 	}
 	r, err := s.API.Access.ReplaceAuthority(s.Context(), &blixardv1.ReplaceAuthorityRequest{Ca: ca})
 	if err != nil {
 		return err
 	}
-	return s.PrintText(r, "ca", "The cluster has a new CA, valid until "+output.Date(r.ExpireTime)+".\n")
+	steps, err := stepsAfterNewKeys(s, r, "a former server")
+	if err != nil {
+		return err
+	}
+	return s.PrintText(r, "ca", "The cluster has a new CA, valid until "+output.Date(r.ExpireTime)+", and a new secrets.key.\n"+steps)
 }
 
 // readCA returns the content of the file in --ca, or "" without one.

@@ -101,7 +101,7 @@ func (c *statusCmd) Run(s *session.Session) error {
 			fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s", output.Date(st.CertificateExpireTime),
 				output.Date(st.CaExpireTime))
 		}
-		fmt.Fprintf(s.Out, "\n%s\n\n", output.OneLine(st.GetMessage()))
+		fmt.Fprintf(s.Out, "\n%s\n%s\n", output.OneLine(st.GetMessage()), openEvictions(s, m))
 		if len(st.GetNodes()) == 0 {
 			return nil
 		}

@@ -55,6 +55,7 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 		return adviseInvitation(err, "blixard user invite NAME")
 	}
 	l := contexts.Login{User: r.GetUser().GetName(), Cluster: r.ClusterId, Servers: servers, Given: given, Invitation: token.Hash()}
+	l.Keys = contactsOf(r.ServerKeys)
 	name := cmp.Or(c.Name, earlier, fmt.Sprintf("%s@%.8s", l.User, l.Cluster))
 	if err := key.Install([]byte(r.Certificates)); err != nil {
 		return err
@@ -82,6 +83,7 @@ func describeCurrent(name string) string {
 type ContextCmd struct {
 	List   contextListCmd   `cmd:"" aliases:"ls" help:"List contexts."`
 	Use    contextUseCmd    `cmd:"" help:"Choose the context for later commands."`
+	Trust  contextTrustCmd  `cmd:"" help:"Trust the new CA of the context's cluster."`
 	Delete contextDeleteCmd `cmd:"" aliases:"rm" help:"Delete a context and its key."`
 }
 

@@ -21,13 +21,26 @@ import (
 type removeCmd struct {
 	Name  string `arg:"" help:"Name of the node." predictor:"node"`
 	Lost  bool   `help:"Remove a node that does not respond and will not return. Data that only it has is lost."`
-	Evict bool   `help:"Remove a node as lost even if it responds, for example because it is compromised."`
+	Evict bool   `help:"Remove a node as lost even if it responds. For a server, also replace the CA and secrets.key."`
+	CA    string `name:"ca" placeholder:"FILE" help:"With --evict: PEM file with your next CA and its key (default: a new CA)." predictor:"file"`
 	Off   bool   `help:"With --lost: confirm that the machine is off, so that VMs without data restart elsewhere at once."`
+
+	hasKeys bool // the evicted node is or was a server
 }
 
 func (c *removeCmd) Run(s *session.Session) error {
-	uid := ""
 	c.Lost = c.Lost || c.Evict
+	if c.Evict {
+		return c.evict(s)
+	}
+	if c.CA != "" {
+		return failure.Usagef("--ca needs --evict")
+	}
+	return c.remove(s)
+}
+
+func (c *removeCmd) remove(s *session.Session) error {
+	uid := ""
 	switch {
 	case c.Off && !c.Lost:
 		return &failure.Failure{
@@ -158,7 +171,10 @@ func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
 		}
 		fmt.Fprint(s.Err, "VMs that stay on their host (on_host_loss: wait) remain stopped.\n")
 	}
-	if err := printTokensOf(s, c.Name, "are revoked, with all tokens that were created with them"); err != nil {
+	if c.hasKeys {
+		fmt.Fprintf(s.Err, "%s has the cluster's keys. The CA and secrets.key are replaced, all tokens are revoked,\n"+
+			"and each other user must trust the new CA.\n", c.Name)
+	} else if err := printTokensOf(s, c.Name, "are revoked, with all tokens that were created with them"); err != nil {
 		return nil, err
 	}
 	if !c.Off {

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/vmm/durable"
 )
 
@@ -34,6 +35,11 @@ type Login struct {
 	Given []string `json:"given,omitempty"`
 	// Invitation is the hash of the token that the key has spent.
 	Invitation string `json:"invitation"`
+	// Keys identify the servers without the CA, whose key an evicted server has. Only a login, or
+	// a connection that was verified without the CA, changes them.
+	Keys []mtls.Contact `json:"keys,omitempty"`
+	// Evicting is the server whose eviction this context has begun, until it has the new CA.
+	Evicting string `json:"evicting,omitempty"`
 }
 
 const (
@@ -142,6 +148,17 @@ func (s Store) Add(name, dir string, l Login) error {
 		}
 	}
 	return s.Use(name)
+}
+
+// Edit changes the login of a context.
+func (s Store) Edit(name string, change func(*Login)) error {
+	l, err := s.Read(name)
+	if err != nil {
+		return err
+	}
+	change(&l)
+	b, _ := json.MarshalIndent(l, "", "  ") // only strings
+	return durable.WriteFile(s.Path(name, loginFile), append(b, '\n'), 0o600)
 }
 
 // Delete deletes a context and its key. If that was the current context, Local takes its place.

@@ -65,6 +65,9 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Dema
 	if flags.Server, err = ParseServers(flags.Server); err != nil {
 		return nil, err
 	}
+	if len(servers) > 0 {
+		tls.ConfirmWith(servers)
+	}
 	s := &Session{Client: client.Dial(flags.Server, tls), Terminal: t, Flags: flags, tls: tls, parent: ctx, began: time.Now(), cancel: func() {}}
 	s.Interrupted = func(err error) {
 		fmt.Fprintf(t.Err, "Waiting for an answer: %s\n", output.OneLine(failure.AsFailure(err).What))
@@ -77,6 +80,9 @@ func Open(ctx context.Context, flags *Flags, t *output.Terminal, node local.Dema
 	}
 	return s, nil
 }
+
+// Credentials returns those of the session, or nil at the socket of a node.
+func (s *Session) Credentials() *mtls.TLS { return s.tls }
 
 // Close closes the connections.
 func (s *Session) Close() {

@@ -1,0 +1,101 @@
+package cluster
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/rekey"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+func TestKeysAreReplacedOnlyAfterTheEvictedServerHasLeft(t *testing.T) {
+	const precondition = logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION
+	f := newFixture(t)
+	host, server := f.invitedNode("ant", logv1.NodeRole_NODE_ROLE_HOST), f.invitedNode("bee", logv1.NodeRole_NODE_ROLE_SERVER)
+	f.addToken("bob", apiToken, "ci")
+	f.accept(evictCmd(host.Name, false))
+	wantEqual(t, len(f.Tokens()), 1)
+	keys := func() *logv1.SetAuthorityOp {
+		return &logv1.SetAuthorityOp{Authority: &logv1.Authority{Revision: f.Authority().GetRevision(), RetiredSecretIds: [][]byte{[]byte("old")}}}
+	}
+	early := keys()
+	f.accept(evictCmd(server.Name, false))
+	wantList(t, f.Tokens())
+	f.refuse(keys(), precondition, text.KeysChanged)
+	f.lastTx().deleteNodeRecord(server.Id)
+	f.refuse(early, precondition, text.KeysChanged)
+	wantEqual(t, rekey.Exposed(f.Authority()), true)
+	f.accept(keys())
+	wantEqual(t, rekey.Exposed(f.Authority()), false)
+
+	key := &logv1.HostKey{Vm: "web", PublicKey: "public", Encrypted: []byte("old secret")}
+	f.refuse(&logv1.SetHostKeyOp{Key: key}, precondition, text.KeysChanged)
+	key.Encrypted = []byte("new secret")
+	f.accept(&logv1.SetHostKeyOp{Key: key, Replaces: key.PublicKey})
+	wantList(t, HostKeys(f.State))
+}
+
+func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
+	s := newContainerSite(t)
+	s.addVolume("data", 30, "bee")
+	s.executeOrders(s.bee)
+	spec := containerSpec(&logv1.ContainerImage{Reference: "web"})
+	spec.Volumes, spec.DeleteAfterEnd = []*logv1.VolumeMount{{Volume: "data", MountPoint: "/data"}}, true
+	s.runVM("app", spec)
+	s.runVM("db", imageSpec())
+	s.takeSnapshot("snap", "db")
+	own, other := fileNamed("1").Digest, s.addFile("2").Digest
+	s.accept(&logv1.TagOp{Digest: own, Name: "site"})
+	tagOnly := func(kind logv1.Kind, name string) proto.Message { return &logv1.TagOnlyOp{Kind: kind, Name: name} }
+	ops := []proto.Message{
+		tagOnly(logv1.Kind_KIND_VM, "app"), tagOnly(logv1.Kind_KIND_VOLUME, "data"), tagOnly(logv1.Kind_KIND_SNAPSHOT, "snap"), tagOnly(logv1.Kind_KIND_IMAGE, own),
+		&logv1.PowerOp{Name: "app"}, &logv1.CreateSnapshotOp{Vm: "db"}, &logv1.DeleteSnapshotOp{Name: "snap"},
+		&logv1.GrowVolumeOp{Name: "data"}, &logv1.DeleteVolumeOp{Name: "data"}, &logv1.SetCopiesOp{Name: "data"}, &logv1.RecoverVolumeOp{Name: "data"},
+		&logv1.CreateVMOp{Name: "mine", Spec: specWithVolumes("data")},
+		&logv1.DeleteImageOp{Name: "web"}, &logv1.TagOp{Digest: own, Name: "renamed"}, &logv1.TagOp{Digest: other, Name: "site"}, &logv1.TagOp{Digest: other, Name: "web"},
+		&logv1.AddContainerOp{Digest: other, Container: &logv1.ContainerConfig{References: []string{"web:latest"}}},
+		&logv1.AddContainerOp{Digest: own, Container: &logv1.ContainerConfig{Command: []string{"/evil"}}},
+		&logv1.PutSecretOp{Name: "password", Replace: true},
+	}
+	for _, reaches := range []bool{false, true} {
+		for _, name := range []string{"app", "db"} {
+			vm := copyVM(s.VM(name))
+			vm.Spec = clone(vm.Spec)
+			if vm.Spec.Secrets = []*logv1.SecretMount{{Secret: "password"}}; reaches {
+				vm.Spec.Devices = []*logv1.DeviceRequest{{}}
+			}
+			s.lastTx().putRecord(vmKey(name), vm)
+		}
+		for _, op := range ops {
+			if _, secret := op.(*logv1.PutSecretOp); secret && permit.RightFor(s, commandOf(op)) == permit.Administer {
+				continue
+			}
+			if got := permit.RightFor(s, commandOf(op)); (got == permit.ReachHost) != reaches {
+				t.Errorf("%T{%[1]v} requires %s if the VM reaches its host: %v", op, got, reaches)
+			}
+		}
+	}
+	same := &logv1.AddContainerOp{Digest: own, Container: &logv1.ContainerConfig{References: []string{"web:latest", "mine:latest"}, Command: []string{"/web"}}}
+	wantEqual(t, permit.RightFor(s, commandOf(same)), permit.Edit)
+}
+
+func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
+	s := newSite(t)
+	s.accept(&logv1.SetHostKeyOp{Key: &logv1.HostKey{Vm: "db", PublicKey: "public", Encrypted: []byte("x")}})
+	probing := func(host string) *logv1.Command {
+		return commandOf(&logv1.CreateVMOp{Name: "web", Spec: &logv1.VMSpec{
+			Networks: []*logv1.Interface{{Address: "10.1.2.3"}}, Health: &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: host}}}}})
+	}
+	for _, cmd := range []*logv1.Command{
+		commandOf(&logv1.CreateVMOp{Name: "db"}), commandOf(&logv1.CloneSnapshotOp{Vm: "db"}), probing("169.254.169.254"), probing("10.0.0.1"),
+		withTagChange(&logv1.CreateVMOp{Name: "web"}, &logv1.TagChange{Annotations: map[string]string{"blixard/fleet": "prod"}}),
+	} {
+		if got := permit.RightFor(s, cmd); got != permit.ReachHost {
+			t.Errorf("%v requires %s", cmd, got)
+		}
+	}
+	wantEqual(t, permit.RightFor(s, probing("10.1.2.3")), permit.Edit)
+}

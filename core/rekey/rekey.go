@@ -1,0 +1,85 @@
+// Package rekey decides when the keys that all servers share are replaced: the CA's key, and the secret in secrets.key.
+//
+// The eviction of a server has three steps, and each can be repeated:
+//
+//  1. The removal revokes all tokens, and records the eviction.
+//  2. New keys enter the log, but only after the server has left the Raft configuration. Until then it receives each entry.
+//  3. Each record that the old secret has encrypted is encrypted again. No new record may use the old secret.
+//
+// The keys themselves are created and used outside of the state machine, in rpc/hostapi.
+package rekey
+
+import (
+	"bytes"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// maxEvictions is the number of evictions that the record keeps, so that their commands can be repeated.
+const maxEvictions = 16
+
+// HasHadKeys reports whether a node is or was a server.
+func HasHadKeys(n *logv1.Node) bool { return n.GetServerSince() != 0 }
+
+// Evict returns the record after the entry with an index has evicted a node.
+func Evict(old *logv1.Authority, n *logv1.Node, index uint64) *logv1.Authority {
+	a := &logv1.Authority{}
+	proto.Merge(a, old)
+	a.Revision = index
+	a.Evictions = append(a.Evictions[max(0, len(a.Evictions)+1-maxEvictions):], &logv1.Eviction{Name: n.Name, NodeId: n.Id})
+	return a
+}
+
+// Exposed reports whether an evicted server has had the present keys.
+func Exposed(a *logv1.Authority) bool {
+	return slices.ContainsFunc(a.GetEvictions(), func(e *logv1.Eviction) bool { return !e.KeysReplaced })
+}
+
+// Listener returns an evicted server that still receives the log, or nil.
+func Listener(a *logv1.Authority, node func(id uint64) *logv1.Node) *logv1.Eviction {
+	for _, e := range a.GetEvictions() {
+		if node(e.NodeId).GetServer() != logv1.ServerState_SERVER_STATE_UNSPECIFIED {
+			return e
+		}
+	}
+	return nil
+}
+
+// Replace returns the record with new keys. The keys are refused if the record has changed since their
+// creation, because a server that was evicted meanwhile may have them.
+func Replace(old, keys *logv1.Authority, node func(id uint64) *logv1.Node, index uint64) (*logv1.Authority, *logv1.Error) {
+	if keys.Revision != old.GetRevision() || Listener(old, node) != nil {
+		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
+	}
+	a := proto.CloneOf(keys)
+	a.Revision, a.Evictions = index, nil
+	for _, e := range old.GetEvictions() {
+		a.Evictions = append(a.Evictions, &logv1.Eviction{Name: e.Name, NodeId: e.NodeId, KeysReplaced: true})
+	}
+	return a, nil
+}
+
+// Restore returns the record for a restored cluster, whose servers may lack secrets.key.
+func Restore(old *logv1.Authority) *logv1.Authority {
+	a := &logv1.Authority{}
+	proto.Merge(a, old)
+	a.SecretId = nil
+	return a
+}
+
+// IsRetired reports whether a value was encrypted with a replaced secret. Each value begins with the id of its secret.
+func IsRetired(a *logv1.Authority, encrypted []byte) bool {
+	return slices.ContainsFunc(a.GetRetiredSecretIds(), func(id []byte) bool { return bytes.HasPrefix(encrypted, id) })
+}
+
+// CheckEncrypted returns why a value must not be stored.
+func CheckEncrypted(a *logv1.Authority, encrypted []byte) *logv1.Error {
+	if IsRetired(a, encrypted) {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.KeysChanged)
+	}
+	return nil
+}

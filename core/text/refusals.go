@@ -63,7 +63,7 @@ var (
 	ImageNotFound = define("ImageNotFound", "no image is named %[1]s", "'blixard image list' shows the existing ones")
 	Initialised   = define("Initialised", "the cluster is initialised already", "")
 	KindChanged   = define("KindChanged", "an update can't change the kind of a VM", "create another VM")
-	LastServer    = define("LastServer", "%[1]s is the last server", "add another server first")
+	LastServer    = define("LastServer", "%[1]s is the last server", "add a machine with 'blixard node invite --role server' first")
 	LeaseTooLong  = define("LeaseTooLong",
 		"a lease of %[1]s is longer than the cluster's limit of %[2]s",
 		"use a shorter lease, or raise the limit: 'blixard cluster settings set --max-vm-lease %[1]s'")
@@ -129,7 +129,8 @@ var (
 		"free disk space, or choose a host; 'blixard node list -o wide' shows what each has left")
 	NodeExists = define("NodeExists",
 		"a node named %[1]s exists",
-		"use another name, or remove the old node first: a node that lost its disk returns as a new one")
+		"if that node is gone or has lost its disk, run 'blixard cluster remove --lost %[1]s' as an admin; "+
+			"otherwise give this node another name with 'BLIXARD_NAME=NAME blixard node restart'")
 	NodeHasCopies = define("NodeHasCopies",
 		"%[1]s has not yet deleted its old copies of volumes that have moved (%[2]s)",
 		"wait a moment; 'blixard volume get NAME -o json' shows the copies. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")

@@ -56,7 +56,7 @@ func (m *lanMachine) refused(line string, words ...string) result {
 	return r
 }
 
-var advisedCommand = regexp.MustCompile(`'((?:blixard|mv) [^']*)'|next: +(blixard .*?)(?: confirms it in a script)?\n`)
+var advisedCommand = regexp.MustCompile(`'((?:BLIXARD_NAME=\S+ blixard|blixard|mv) [^']*)'|next: +(blixard .*?)(?: confirms it in a script)?\n`)
 
 // follow runs the commands in a text as they are printed, and answers their questions with yes.
 func (m *lanMachine) follow(text string) (last result) {

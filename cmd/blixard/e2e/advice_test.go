@@ -116,6 +116,38 @@ func TestMemberMovesToAnotherCluster(t *testing.T) {
 	}
 }
 
+func TestAdviceOfRemovalsWorks(t *testing.T) {
+	ms := newMachines(t, 3)
+	n1, n2, n3 := ms[0], ms[1], ms[2]
+	n1.paste("blixard cluster init --allow process")
+	n1.follow(n1.refused("blixard cluster remove -y n9", "no node named").next(0))
+	line := n1.follow(n1.refused("blixard cluster remove -y n1", "last server").next(0)).out
+	n2.refused(line[:len(line)/2], "without line breaks")
+	n2.paste(strings.TrimSpace(line) + " --allow process")
+
+	line = n1.paste("blixard node invite --role host").out
+	n3.env = append(n3.env, "BLIXARD_NAME=n2")
+	n3.follow(strings.Replace(n3.refused(line, "a node named n2 exists").next(1), "=NAME", "=n3", 1))
+	n3.env = n3.env[:len(n3.env)-1]
+	n3.paste(line)
+
+	// n3 is installed again.
+	n3.PowerOff()
+	n3.paste("rm -r $BLIXARD_DATA_DIR")
+	line = n1.paste("blixard node invite --role host").out
+	n1.follow(n3.refused(line, "the node n3 has the address").next(0))
+	n3.paste(line)
+	n1.follow(n1.refused("blixard cluster remove --lost -y n3", "n3 responds").next(0))
+
+	n1.createOn("n2", "vm", "create", "web", "--on-host-loss", "replace", "--process", "--", "/bin/sleep", "1000")
+	drain, _, _ := strings.Cut(n1.refused("blixard cluster remove -y n2", "still has VMs").next(0), ". ")
+	n1.follow(drain)
+	n1.paste("blixard cluster remove -y n2")
+	n2.AwaitOutput("was removed", "cluster", "status")
+	advice := n2.refused("blixard --timeout 3s vm list", "was removed").next(1)
+	n2.follow(strings.Replace(advice, "TOKEN", n1.invite(), 1))
+}
+
 func TestClientsOutliveTheFirstMachine(t *testing.T) {
 	ms := newMachines(t, 5)
 	n1, n2, n3, laptop, idle := ms[0], ms[1], ms[2], ms[3], ms[4]
@@ -191,6 +223,9 @@ func TestSecondOfTwoMachinesShowsTheWayOut(t *testing.T) {
 	open()
 	n1.refused(n2.invitation(), "already a member", "'"+lines["rejoin"]+"'")
 	n1.paste(lines["rejoin"])
+	n1.follow(n1.refused(lines["rejoin"], "both of generation").next(0))
+	n2.follow(n2.refused("blixard cluster restore -y last.backup", "restored already").next(0))
+	n2.paste(strings.Replace(lines["remove"], "NODE", "-y n3", 1))
 }
 
 func TestMachineThatHasTriedBlixardRestores(t *testing.T) {

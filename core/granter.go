@@ -76,7 +76,7 @@ func (l *leader) detectClone(v *hostView, n *logv1.Node, boot string) {
 // the next epoch, and count as possibly started by the previous boot.
 func (l *leader) suspectIfRebooted(v *hostView, n *logv1.Node) {
 	renew := int64(l.state.Settings().GetRenewMs()) * milli
-	if !n.Host.Suspect && l.now.Boot-v.lastSyncAt > renew+renew/2 && l.now.Boot-v.livenessProposedAt >= hostProposalRetry {
+	if (!n.Host.Suspect || n.Host.Lapsed) && l.now.Boot-v.lastSyncAt > renew+renew/2 && l.now.Boot-v.livenessProposedAt >= hostProposalRetry {
 		l.proposeSuspect(v, n, true)
 	}
 }
@@ -114,7 +114,12 @@ func (l *leader) recordSync(v *hostView, n *logv1.Node, m *logv1.Sync) {
 	if h.BootId != m.BootId || h.Epoch != m.Epoch {
 		return
 	}
-	if h.Suspect && l.now.Boot-v.livenessProposedAt >= hostProposalRetry {
+	switch {
+	case l.now.Boot-v.livenessProposedAt < hostProposalRetry:
+	case m.Lapsed && !h.Lapsed:
+		v.livenessProposedAt = l.now.Boot
+		l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: h.Epoch, Suspect: true, Lapsed: true}}})
+	case !m.Lapsed && h.Suspect:
 		l.proposeSuspect(v, n, false)
 	}
 	l.proposeReport(v, h, m)

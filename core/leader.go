@@ -14,6 +14,7 @@ type leader struct {
 	*server
 	term      uint64
 	electedAt int64
+	outage    outage // before the election
 
 	loggedBase uint64 // the logged time at loggedAt
 	loggedAt   int64
@@ -63,7 +64,7 @@ const hostProposalRetry = second
 
 func newLeader(s *server, term uint64) *leader {
 	l := &leader{
-		server: s, term: term, electedAt: s.now.Boot,
+		server: s, term: term, electedAt: s.now.Boot, outage: s.leadership.outageUntil(s.now.Boot),
 		loggedBase: s.state.Meta().LoggedTime, loggedAt: s.now.Boot,
 		hosts: map[uint64]*hostView{}, changedHosts: map[uint64]struct{}{}, levelProposedAt: map[uint64]int64{}, migrationProposedAt: map[uint64]int64{},
 	}
@@ -167,7 +168,7 @@ func (l *leader) checkHost(settings *logv1.Settings, n *logv1.Node) {
 		l.proposeFence(v, n, &logv1.FenceOp{})
 	case h.EpochState == logv1.EpochState_EPOCH_STATE_FENCED && l.hasWindowPassed(v, n, true):
 		l.proposeFence(v, n, &logv1.FenceOp{Long: true})
-	case !h.Suspect && (active || n.Lost || h.RefusedBoot != "") && l.now.Boot-v.lastSyncAt >= missed:
+	case (!h.Suspect || h.Lapsed) && (active || n.Lost || h.RefusedBoot != "") && l.now.Boot-v.lastSyncAt >= missed:
 		l.proposeSuspect(v, n, true)
 	}
 }
@@ -190,9 +191,11 @@ func (l *leader) proposeFence(v *hostView, n *logv1.Node, op *logv1.FenceOp) {
 
 func (l *leader) proposeSuspect(v *hostView, n *logv1.Node, suspect bool) {
 	v.livenessProposedAt = l.now.Boot
-	l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{
-		NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: suspect,
-	}}})
+	op := &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: suspect}
+	if suspect && v.lastSyncAt == l.electedAt { // the host's last contact was with an earlier leader
+		op.OutageNs, op.UnknownOutage = l.outage.length, l.outage.isUnknown
+	}
+	l.propose(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: op}})
 }
 
 // maybeSettle proposes the end of the wait after a restore, once this leader has waited the full

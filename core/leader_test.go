@@ -8,6 +8,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/policy"
+	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -19,6 +20,8 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 	renewal, news, otherBoot := hostSync(), hostSync(), hostSync()
 	news.News, otherBoot.BootId = true, "other"
 	suspect := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true}
+	neverHeard := &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, UnknownOutage: true}
+	isLapsed := func(r *rig) { r.host.Host.Suspect, r.host.Host.Lapsed = true, true }
 	refusesBoot := func(r *rig) { r.host.Host.RefusedBoot = "other" }
 	shortVM, longVM := hasLease(logv1.LeaseClass_LEASE_CLASS_SHORT, 20_000), hasLease(logv1.LeaseClass_LEASE_CLASS_LONG, 100_000)
 	type silence struct {
@@ -28,9 +31,10 @@ func TestLeaderSuspectsAndFencesSilentHost(t *testing.T) {
 		want any
 	}
 	runCases(t, map[string]silence{
-		"suspect":                    {nil, nil, missed, suspect},
+		"suspect":                    {nil, nil, missed, neverHeard},
+		"lapsed host goes off":       {edits{isLapsed}, nil, missed, neverHeard},
 		"suspect after news":         {nil, news, synced + missed, suspect},
-		"suspect despite other boot": {nil, otherBoot, missed, suspect},
+		"suspect despite other boot": {nil, otherBoot, missed, neverHeard},
 		"lost machine goes off":      {edits{isFenced, isLost}, news, synced + missed, suspect},
 		"refused boot goes off":      {edits{isFenced, refusesBoot}, otherBoot, synced + missed, suspect},
 		"fence":                      {edits{isSuspect, longVM}, nil, checked + short, &logv1.FenceOp{WaitedNs: short}},
@@ -259,4 +263,27 @@ func TestHandoverChoosesTheVoterWithTheLongestLog(t *testing.T) {
 		r.expectNone(r.step(Request{Command: cordonCommand(2)}).proposals())
 		r.expect(r.node.Status().Counts, Counts{LeaderChanges: 1, Proposed: 2, Dropped: 1})
 	}
+}
+
+func TestNewLeaderDatesSilenceBeforeTheOutage(t *testing.T) {
+	const outage, missed = 600 * second, 3 * renewMs * milli
+	r := newRig(t).follow()
+	for range 1 + steadyAfter/second {
+		r.wait(second).tick()
+	}
+	lastContact := r.time().Wall
+	r.wait(outage).campaign().commit().tick()
+	elected := r.time().Wall
+	h := r.wait(missed).tick().commit().node.State().Node(hostID).Host
+	r.expect([]any{h.SilentSince.AsTime().UnixNano(), h.SilentEarlier, h.WindowStart.AsTime().UnixNano()}, lastContact, false, elected)
+}
+
+func TestLapsedHostIsNotReady(t *testing.T) {
+	lapsed := hostSync()
+	lapsed.Lapsed = true
+	r := newRig(t).lead().wait(second).sync(lapsed)
+	r.expect(r.proposals(), &logv1.SuspectOp{NodeId: hostID, Epoch: rigEpoch, Suspect: true, Lapsed: true})
+	state := r.commit().node.State()
+	r.expectText(text.Sentence(state.Unready(state.Node(hostID))), "responds, but its lease has expired")
+	r.expectNone(r.wait(second).sync(lapsed).proposals())
 }

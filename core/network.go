@@ -64,7 +64,7 @@ func (l *leader) nextNetworkPage(v *hostView, has *logv1.NetworkCursor) *logv1.N
 func (l *leader) assumeCurrentTables() {
 	revision := l.state.Meta().GetNetworkRevision()
 	for n := range l.state.Nodes {
-		if n.Host.GetEpoch() != 0 && !n.Host.Suspect {
+		if n.Host.GetEpoch() != 0 && (!n.Host.Suspect || n.Host.Lapsed) {
 			l.viewOfHost(n.Id).networkCursor = &logv1.NetworkCursor{Rows: revision, Removals: revision}
 		}
 	}

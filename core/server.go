@@ -36,6 +36,7 @@ type server struct {
 	watches       watchers
 	leading       *leader // nil unless this server is the leader
 	lastLeader    uint64
+	leadership    leadership
 	campaignTicks int // remaining ticks of campaigning after the leader's process exited
 }
 
@@ -101,6 +102,9 @@ func (s *server) tick() {
 		s.raft.Tick()
 		s.tickCampaign()
 		s.callAbsentHosts()
+	}
+	if s.leaderID() != 0 {
+		s.leadership.observe(s.now.Boot)
 	}
 	s.clients.expireAndRetry(s.Node)
 	s.rounds.expireAndRetry(s)

@@ -31,8 +31,8 @@ func Host(n *logv1.Node, overcommitMilli uint64) *schedule.Host {
 	f := h.GetFacts()
 	host := Load(n, overcommitMilli)
 	host.Labels, host.Nix, host.Links, host.BridgeHelper = Labels(n), f.GetNix(), f.GetLinks(), f.GetBridgeHelper()
-	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect(), h.GetShutdown() != nil
-	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil
+	host.Cordoned, host.Suspect, host.ShuttingDown = n.Cordoned, h.GetSuspect() && !h.Lapsed, h.GetShutdown() != nil
+	host.Away = h.GetEpochState() != logv1.EpochState_EPOCH_STATE_ACTIVE || f == nil || h.Lapsed
 	host.NoKVM, host.DiskFiles = f.GetKvm() != nil && !f.Kvm.Usable, f.GetDiskFiles()
 	if d := f.GetDiskShortage(); d != nil {
 		host.Full = &schedule.Shortage{FreeMiB: d.FreeMib, NeededMiB: d.NeededMib}

@@ -42,7 +42,7 @@ func (tx *tx) applyFence(op *logv1.FenceOp) *logv1.Response {
 		return nil
 	}
 	n.Host.EpochState, n.Host.HeardRevision, n.Host.Off = to, tx.index, n.Host.Off && !op.Off
-	if n.Host.SilentSince == nil { // the host was never marked as suspect
+	if n.Host.Lapsed = false; n.Host.SilentSince == nil { // the host was never marked as suspect
 		n.Host.SilentSince = tx.timeBefore(tx.WindowOf(n, false))
 	}
 	if op.Off {

@@ -33,7 +33,7 @@ func (tx *tx) hostBoot(op *logv1.HostBootOp) *logv1.Response {
 	h.BootId, h.Epoch, h.EpochState = op.BootId, h.Epoch+1, logv1.EpochState_EPOCH_STATE_ACTIVE
 	epoch.ForgetRefusal(h)
 	h.Suspect, h.Off, h.SilentSince, h.Shutdown, h.Sequence, h.VolumeSequence = false, false, nil, nil, 0, 0
-	h.HeardRevision = tx.index
+	h.HeardRevision, h.Lapsed, h.SilentEarlier, h.WindowStart = tx.index, false, false, nil
 	if op.Facts != nil {
 		h.Facts = op.Facts
 	}
@@ -101,6 +101,8 @@ func (s *State) Unready(n *logv1.Node) string {
 		return text.NodeNeverResponded.With()
 	case h.Shutdown.GetComplete():
 		return text.NodeShutDown.With()
+	case h.Lapsed:
+		return text.NodeLapsed.With()
 	case isUnresponsive(n):
 		return text.NodeSilent.With(describe.SilentSince(n), n.Name)
 	case h.Shutdown != nil:
@@ -176,24 +178,24 @@ func (tx *tx) carryOverVMs(n *logv1.Node, reboot bool) {
 	tx.putRecord(nodeKey(n.Id), n)
 }
 
-// setSuspect marks a host that has missed its Syncs, or clears the mark. A suspect host gets no new
+// setSuspect marks a host that has missed its Syncs or lost its lease, or clears the mark. A suspect host gets no new
 // VMs, but keeps those that it has. A recorded refusal is cleared, so that the host is shown as
 // unresponsive instead.
 func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 	old := tx.Node(op.NodeId)
-	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.Suspect == op.Suspect {
+	if old.GetHost() == nil || old.Host.Epoch != op.Epoch || old.Host.Suspect == op.Suspect && old.Host.Lapsed == op.Lapsed {
 		return nil
 	}
 	n := clone(old)
 	h := n.Host
 	h.Suspect, h.HeardRevision = op.Suspect, tx.index
 	if h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE {
-		h.SilentSince = nil
-		if op.Suspect { // three Syncs were missed
-			h.SilentSince = tx.timeBefore(3 * int64(tx.meta.Settings.GetRenewMs()) * 1e6)
+		h.Lapsed, h.SilentSince, h.SilentEarlier, h.WindowStart = op.Lapsed, nil, op.UnknownOutage, nil
+		if missed := 3 * int64(tx.meta.Settings.GetRenewMs()) * 1e6; op.Suspect && !op.Lapsed { // three Syncs
+			h.SilentSince, h.WindowStart = tx.timeBefore(missed+op.OutageNs), tx.timeBefore(missed)
 		}
 	}
-	if !op.Suspect && h.Off { // the machine responds, so it is on
+	if (!op.Suspect || op.Lapsed) && h.Off { // the machine responds, so it is on
 		h.Off = false
 		tx.addEvent("HostNotOff", "", n.Name, text.HostNotOff.With())
 	}
@@ -202,9 +204,12 @@ func (tx *tx) setSuspect(op *logv1.SuspectOp) *logv1.Response {
 		tx.retryPending() // VMs may have waited for its lease
 	}
 	tx.putRecord(nodeKey(n.Id), n)
-	if op.Suspect {
+	switch {
+	case op.Lapsed:
+		tx.addEvent("HostSuspect", "", n.Name, text.HostLapsed.With())
+	case op.Suspect:
 		tx.addEvent("HostSuspect", "", n.Name, text.HostSuspect.With())
-	} else {
+	default:
 		tx.addEvent("HostHeard", "", n.Name, text.HostHeard.With())
 	}
 	tx.retryPending() // other hosts need not reach a suspect one

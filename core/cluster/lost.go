@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -40,7 +41,7 @@ func isRemnant(n *logv1.Node) bool {
 // isResponding reports whether the boot that owns the host's epoch sends Syncs.
 func isResponding(n *logv1.Node) bool {
 	h := n.GetHost()
-	return h.GetEpoch() != 0 && !h.Suspect && (n.Lost || h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
+	return h.GetEpoch() != 0 && (!h.Suspect || h.Lapsed) && (n.Lost || h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE)
 }
 
 // refuseResponding returns the refusal of an operation that requires an unresponsive host.
@@ -209,7 +210,7 @@ func (s *State) explainHostWait(vm *logv1.VM, n *logv1.Node) string {
 
 // windowEndClause returns a clause with the estimated end of an unresponsive host's window, or "".
 func (s *State) windowEndClause(n *logv1.Node, long bool) string {
-	t := n.Host.SilentSince
+	t := cmp.Or(n.Host.WindowStart, n.Host.SilentSince)
 	if t == nil {
 		return ""
 	}

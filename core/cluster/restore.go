@@ -70,6 +70,7 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		n.Host.Unsearched, n.Host.Shutdown = true, nil
 		if n.Host.Epoch != 0 { // the state of its VMs is unknown
 			n.Host.Suspect, n.Host.Off, n.Host.SilentSince, n.Host.HeardRevision = true, false, tx.wallTime(), tx.index
+			n.Host.Lapsed, n.Host.SilentEarlier, n.Host.WindowStart = false, false, nil
 			epoch.ForgetRefusal(n.Host)
 		}
 		if tx.meta.Unsettled { // the machine may have been switched on since the backup

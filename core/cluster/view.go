@@ -31,7 +31,7 @@ func (s *State) Shown(vm *logv1.VM) *logv1.VM {
 		vm.PortConflicts = conflicts
 	}
 	n := s.Node(vm.GetPlacement().GetNodeId())
-	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Shutdown.GetComplete() && s.Refused(n) == "" {
+	if n.GetHost() == nil || !isUnresponsive(n) || n.Host.Lapsed || n.Host.Shutdown.GetComplete() && s.Refused(n) == "" {
 		return vm
 	}
 	st, refused := vm.GetStatus(), s.Refused(n)

@@ -141,7 +141,12 @@ func WhyLeft(vm *logv1.VM) string {
 
 // SilentSince returns since when a host does not respond, with a leading space, or "".
 func SilentSince(n *logv1.Node) string {
-	if t := n.Host.GetSilentSince(); t != nil {
+	switch t := n.Host.GetSilentSince(); {
+	case n.Host.GetLapsed():
+		return " " + text.WithValidLease.With()
+	case n.Host.GetSilentEarlier():
+		return " " + text.SinceOrEarlier.With(Time(t))
+	case t != nil:
 		return " " + text.SinceTime.With(Time(t))
 	}
 	return " lately"

@@ -193,7 +193,7 @@ var (
 	NodeSilent         = define("NodeSilent",
 		"the node has not responded%[1]s; if its machine is off, 'blixard node confirm-off %[2]s' lets its VMs start elsewhere at once", "")
 	NodeLapsed = define("NodeLapsed",
-		"the node responds, but its lease has expired, which has ended its VMs with short leases; it gets a new lease by itself%[1]s", "")
+		"the node responds, but its lease has expired, which has ended its VMs with short leases; it gets a new lease within one lease", "")
 	NodeWithoutLease     = define("NodeWithoutLease", "the node responds, but gets no lease: %[1]s", "")
 	NotLive              = define("NotLive", "can't move while running: %[1]s", "")
 	NotSettled           = define("NotSettled", "the cluster was restored from a backup, and old leases may not have expired yet", "")
@@ -246,6 +246,7 @@ var (
 	ShareSnapshots      = define("ShareSnapshots", "the VM uses shared directories of its host, which a snapshot does not contain", "")
 	SharesStay          = define("SharesStay", "the VM uses shared directories of %[1]s", "")
 	SinceOrEarlier      = define("SinceOrEarlier", "since %[1]s or earlier", "")
+	WithValidLease      = define("WithValidLease", "with a valid lease", "")
 	SinceTime           = define("SinceTime", "since %[1]s", "")
 	SnapshotHostSilent  = define("SnapshotHostSilent",
 		"the VM starts from the snapshot %[1]s, which only %[2]s has, and that host has not responded%[3]s", "")

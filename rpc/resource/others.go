@@ -57,7 +57,7 @@ func nodeReason(n *logv1.Node) string {
 	switch h := n.Host; {
 	case n.Lost:
 		return "Removed"
-	case h.GetRefusedBoot() != "":
+	case h.GetRefusedBoot() != "", h.GetLapsed():
 		return "NoLease"
 	case h.GetEpochState() == logv1.EpochState_EPOCH_STATE_OFF:
 		return "MachineOff"

@@ -1,0 +1,38 @@
+package core
+
+const (
+	// steadyAfter is how long a cluster must have a leader until each running host has found it.
+	steadyAfter = 10 * second
+	// maxLeaderGap is the longest time without a leader that does not count as an outage.
+	maxLeaderGap = 3 * second
+)
+
+// leadership tracks when the cluster has had a leader, as one server has seen it. A new leader lacks the
+// times of earlier Syncs, and estimates them from this. The times are BOOTTIME, and only for display.
+type leadership struct {
+	since, seenAt int64 // the begin and the end of the last period with a leader
+	steadyAt      int64 // the end of the last such period of steadyAfter; 0: none since the server's start
+}
+
+// outage is the time from the last steady leader until an election.
+type outage struct {
+	length    int64
+	isUnknown bool
+}
+
+// observe notes that the cluster has a leader.
+func (l *leadership) observe(now int64) {
+	if l.seenAt == 0 || now-l.seenAt > maxLeaderGap {
+		l.since = now
+	}
+	if l.seenAt = now; now-l.since >= steadyAfter {
+		l.steadyAt = now
+	}
+}
+
+func (l *leadership) outageUntil(now int64) outage {
+	if l.steadyAt == 0 {
+		return outage{isUnknown: true}
+	}
+	return outage{length: now - l.steadyAt}
+}

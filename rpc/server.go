@@ -36,6 +36,8 @@ type Config struct {
 	Peers http.Handler
 	// Metrics serves the metrics of this node.
 	Metrics http.Handler
+	// Survey may be nil. The daemon shares it with its metrics.
+	Survey *backend.Survey
 	// OnRequest, if set, is called after each unary request.
 	OnRequest func(procedure string, err error, took time.Duration)
 	// OnStream, if set, is called when a stream begins. The returned function is called when the stream ends.
@@ -68,7 +70,7 @@ const maxStreams = 10_000
 
 // NewServer returns a server. Call Serve with each listener to start it.
 func NewServer(cfg Config) *Server {
-	cfg.Log = cmp.Or(cfg.Log, slog.Default())
+	cfg.Log, cfg.Survey = cmp.Or(cfg.Log, slog.Default()), cmp.Or(cfg.Survey, new(backend.Survey))
 	store := backend.Store{Node: cfg.Node}
 	changes := gate.NewSubmitter(store, cfg.GrantShare)
 	stopping, stop := context.WithCancel(context.Background())

@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"iter"
+
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/ipam"
@@ -65,6 +67,21 @@ func (s *State) Explain(name string) (*logv1.Explanation, *logv1.Error) {
 		out.Summary += "; " + text.Sentence(text.StartWouldFail.With(refusal.Error.Message))
 	}
 	return out, nil
+}
+
+// Obstacles yields the hosts that have the data of an unplaced VM, each with what keeps the VM off it.
+func Obstacles(s *State, vm *logv1.VM) iter.Seq2[*logv1.Node, []schedule.Obstacle] {
+	return func(yield func(*logv1.Node, []schedule.Obstacle) bool) {
+		need := s.vmNeed(vm)
+		s.Nodes(func(n *logv1.Node) bool {
+			if n.Host == nil || need.Excludes(n.Id) {
+				return true
+			}
+			h := candidate.Host(n, s.vcpuOvercommit())
+			s.fillPortsAndDevices(h, need, vm.Uid)
+			return yield(n, schedule.Obstacles(nil, h, need))
+		})
+	}
 }
 
 // explainPlacement returns the first line of 'vm explain': where a VM is and why, or what it waits for.

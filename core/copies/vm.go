@@ -174,7 +174,7 @@ func hasQuorumWithout(servers iter.Seq[*logv1.Node], node uint64) bool {
 	voters, remaining := 0, 0
 	for n := range servers {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
-			if voters++; n.Id != node && (n.Host == nil || responds(n)) {
+			if voters++; n.Id != node && records.Responds(n) {
 				remaining++
 			}
 		}

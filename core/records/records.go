@@ -171,3 +171,12 @@ func HypervisorFact(n *logv1.Node, kind logv1.Hypervisor) *logv1.HypervisorFact 
 func IsVolumeMigrating(v *logv1.ClusterVolume) bool {
 	return slices.ContainsFunc(v.GetCopies(), func(c *logv1.VolumeCopy) bool { return c.Arriving && !c.Removing })
 }
+
+// Responds reports whether the leader has contact with a node, as a server and as a host. The node may be nil.
+func Responds(n *logv1.Node) bool {
+	if n == nil || n.Lost || n.Absence != nil {
+		return false
+	}
+	h := n.Host
+	return h.GetEpoch() == 0 || h.Lapsed || h.RefusedBoot != "" || !h.Suspect && h.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE
+}

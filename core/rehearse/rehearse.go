@@ -17,6 +17,10 @@ type Rehearsal struct{ state *cluster.State }
 // New returns a rehearsal that begins with a frozen state, and never changes that state.
 func New(frozen *cluster.State) *Rehearsal { return &Rehearsal{frozen.Fork()} }
 
+func (r *Rehearsal) apply(cmd *logv1.Command) *logv1.Response {
+	return r.state.Apply(r.state.Revision()+1, r.state.Meta().GetAppliedTerm(), cmd)
+}
+
 // Outcome is the result of a command for its VM. At most one field is set.
 type Outcome struct {
 	// Node is the name of the VM's host.
@@ -29,7 +33,7 @@ type Outcome struct {
 
 // Try applies a command that creates or changes a VM, after all earlier ones. The rehearsal retains parts of cmd.
 func (r *Rehearsal) Try(cmd *logv1.Command) Outcome {
-	resp := r.state.Apply(r.state.Revision()+1, r.state.Meta().GetAppliedTerm(), cmd)
+	resp := r.apply(cmd)
 	if resp.Error != nil {
 		return Outcome{Refusal: resp.Error}
 	}

@@ -136,3 +136,11 @@ groups:
         annotations:
           summary: "{{ $value }} copies of disks can't be written"
           description: "The disk of a host is full or broken. 'blixard volume list' and 'blixard disk list' show the host."
+      - alert: BlixardCriticalNodes
+        # A cluster with one host can't survive its loss.
+        expr: max by (effect) (blixard_critical_nodes) > 0 and on () max(sum by (instance) (blixard_nodes)) > 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster would not survive the loss of one of {{ $value }} nodes: {{ $labels.effect }}"
+          description: "'blixard rehearse --lose any' shows the nodes, their VMs and the reasons."

@@ -79,6 +79,11 @@ func TestAlertsFire(t *testing.T) {
 		}, nil},
 		{"the host of a copy is full", func(w scraped) { w.setOnAllNodes(`blixard_vm_at_risk{vm="db",reason="NoHostFits"}`, "1x120") }, []string{"BlixardVMAtRisk"}},
 		{"a VM with copies waits by its spec", func(w scraped) { w.setOnAllNodes(`blixard_vm_at_risk{vm="db",reason="Waits"}`, "1x120") }, nil},
+		{"a host's VMs would fit nowhere", func(w scraped) { w.setOnAllNodes(`blixard_critical_nodes{effect="NoHost"}`, "1x120") }, []string{"BlixardCriticalNodes"}},
+		{"the only host is critical", func(w scraped) {
+			w.setOnAllNodes(`blixard_nodes{state="ready"}`, "1x120")
+			w.setOnAllNodes(`blixard_critical_nodes{effect="NoQuorum"}`, "1x120")
+		}, nil},
 		{"a copy fails", func(w scraped) { w.setOnAllNodes(`blixard_volume_copies{state="failed"}`, "1x120") }, []string{"BlixardCopiesFail"}},
 	} {
 		w := scraped{}

@@ -68,16 +68,17 @@ type clusterService struct {
 	membership Membership
 	tls        *mtls.TLS
 	version    string
+	survey     *backend.Survey
 }
 
 // NewClusterService returns ClusterService of the public API. version is that of the program.
 func NewClusterService(
-	store backend.Store, changes *gate.Submitter, membership Membership, tls *mtls.TLS, version string,
+	store backend.Store, changes *gate.Submitter, membership Membership, tls *mtls.TLS, version string, survey *backend.Survey,
 ) blixardv1connect.ClusterServiceHandler {
-	return clusterService{editor{store, changes}, membership, tls, version}
+	return clusterService{editor{store, changes}, membership, tls, version, survey}
 }
 
-func (s clusterService) GetCluster(ctx context.Context, _ *blixardv1.GetClusterRequest) (*blixardv1.Cluster, error) {
+func (s clusterService) GetCluster(ctx context.Context, req *blixardv1.GetClusterRequest) (*blixardv1.Cluster, error) {
 	if err := s.checkLocalViewer(ctx); err != nil {
 		return nil, err
 	}
@@ -86,6 +87,11 @@ func (s clusterService) GetCluster(ctx context.Context, _ *blixardv1.GetClusterR
 		c.Status.ReachedHosts = append(c.Status.ReachedHosts, cluster.UIDOf(&logv1.Node{Id: id}))
 	}
 	s.describeOutage(ctx, c.Status)
+	if req.Rehearse && c.Status.Quorum && c.Revision != 0 {
+		if view, _ := s.store.Read(ctx, true); view != nil {
+			c.Status.Rehearsal = describeSurvey(s.survey.Latest(ctx, view))
+		}
+	}
 	return c, nil
 }
 

@@ -46,6 +46,8 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	case st.Quorum && voters == 1:
 		return "There is a quorum, but only one voting server: its loss stops the cluster. Three servers survive the loss of one: " +
 			"'blixard node invite' adds a machine."
+	case st.Quorum && len(absentVoters(st, nodes)) > 0:
+		return fmt.Sprintf("There is a quorum of %d servers; %s leads. %s", voters, leader, describeAbsence(absentVoters(st, nodes), voters))
 	case st.Quorum:
 		return fmt.Sprintf("There is a quorum of %d servers; %s leads. The cluster survives the loss of %d.", voters, leader, (voters-1)/2)
 	}

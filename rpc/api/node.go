@@ -9,6 +9,7 @@ import (
 
 	"github.com/blixard/blixard/core/candidate"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/rehearse"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -120,7 +121,10 @@ func (s nodeService) PlanNodeDrain(ctx context.Context, req *blixardv1.PlanNodeD
 			nodes = append(nodes, n)
 		}
 	}
-	return &blixardv1.PlanNodeDrainResponse{Moves: resource.Each(view.DrainMoves(req.StopLocal, nodes...), resource.DrainMove)}, nil
+	return &blixardv1.PlanNodeDrainResponse{
+		Moves:  resource.Each(view.DrainMoves(req.StopLocal, nodes...), resource.DrainMove),
+		Copies: resource.Each(rehearse.DrainCopies(view, nodes), resource.PlannedCopy),
+	}, nil
 }
 
 func (s nodeService) ConfirmNodeOff(ctx context.Context, req *blixardv1.ConfirmNodeOffRequest) (*blixardv1.Node, error) {

@@ -49,6 +49,7 @@ const (
 	ordersArrive    = "an order reaches its host at once"
 	failuresHandled = "a failure of a guest is handled in time"
 	drainAsPlanned  = "a drain does what its dry run shows"
+	lossAsForecast  = "a loss does what its rehearsal shows"
 	requestsSucceed = "an accepted move or snapshot succeeds without faults"
 	noLeftovers     = "deleted resources leave nothing behind"
 
@@ -170,7 +171,7 @@ func (w *env) failoverTime(m *world.Machine) time.Duration {
 
 // drillFailover switches a host off. The cluster must mark it as suspect after three renewals, and
 // release its VMs with short leases after one lease. Those with copies must then run there. The guests of other hosts
-// must continue.
+// must continue. Each VM must fare as 'blixard rehearse' has forecast.
 func drillFailover(w *env, r *rand.Rand) {
 	n := &w.Newest
 	hosts := slices.DeleteFunc(w.memberHosts(), func(m *world.Machine) bool { return len(n.Meta.Voters) < 3 && m.Server })
@@ -182,6 +183,7 @@ func drillFailover(w *env, r *rand.Rand) {
 		m = hosts[i]
 	}
 	limit, copied := w.failoverTime(m), w.copiedVMs(m)
+	forecast := w.forecastLoss(m)
 	m.PowerOff()
 	others := w.awaitLeader(w.steadyGuests())
 	end := w.Now + int64(limit)
@@ -191,6 +193,7 @@ func drillFailover(w *env, r *rand.Rand) {
 	w.expect(failsOver, time.Duration(end-w.Now), m.Name+" is suspect, and still has VMs with short leases", func() bool {
 		return !slices.ContainsFunc(n.VMsOn(m.ID), func(name string) bool { return n.VMs[name].Placement.Lease == logv1.LeaseClass_LEASE_CLASS_SHORT })
 	})
+	forecast.compare(w, end)
 	for _, vm := range copied {
 		w.CountEvent("DrillCopies")
 		w.expect(failsOver, time.Duration(end-w.Now)+restartLimit, vm.Name+" has a current copy, and does not run there", func() bool {

@@ -499,6 +499,10 @@ var hostBugs = []Mutant{
 		Caught: []string{"a drain does what its dry run shows"}, Harder: drilled("drain"),
 	},
 	{
+		Name: "ForecastIgnoresRoom", What: "the rehearsal of a loss shows each released VM as restarted, also if no host fits",
+		Caught: []string{"a loss does what its rehearsal shows"}, Harder: drilled("failover"),
+	},
+	{
 		Name: "DiskShrinks", What: "an update makes a disk smaller",
 		Caught: []string{keepsBytes}, Story: shrinkDisk,
 	},

@@ -65,6 +65,7 @@ type rootCmd struct {
 	Down     cluster.DownCmd     `cmd:"" group:"Clusters:" help:"Stop the cluster that 'blixard run' has started, and its VMs. Their data are kept."`
 	Doctor   cluster.DoctorCmd   `cmd:"" group:"Clusters:" help:"Check whether this machine has what VMs need, and show the remedies."`
 	Cluster  cluster.Cmd         `cmd:"" group:"Clusters:" help:"Create a cluster, and manage its members and settings."`
+	Rehearse cluster.RehearseCmd `cmd:"" group:"Clusters:" help:"Show what would happen to the VMs if nodes were lost or drained. Changes nothing."`
 
 	Login   cluster.LoginCmd   `cmd:"" group:"Access:" help:"Use an invitation to get access to a cluster from this machine."`
 	Context cluster.ContextCmd `cmd:"" group:"Access:" help:"Choose between the clusters that you have logged in to."`

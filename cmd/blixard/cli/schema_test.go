@@ -37,6 +37,7 @@ var printed = map[string]proto.Message{
 	"cluster settings": &blixardv1.Settings{}, "cluster settings show": &blixardv1.Settings{}, "cluster settings set": &blixardv1.Settings{},
 	"disk list": &blixardv1.ListVMsResponse{}, "disk delete": &blixardv1.LeftDisk{},
 	"deploy": &blixardv1.ListVMsResponse{}, "vm diff": &blixardv1.ListVMGenerationsResponse{}, "vm key": &blixardv1.HostKey{},
+	"rehearse":   &blixardv1.RehearseLossResponse{},
 	"events":     &blixardv1.Event{},
 	"image list": &blixardv1.ListImagesResponse{}, "image push": &blixardv1.Image{},
 	"address add": &blixardv1.Address{}, "address list": &blixardv1.ListAddressesResponse{}, "address delete": &blixardv1.Address{},

@@ -197,6 +197,7 @@ func (d *daemon) newServer() *rpc.Server {
 		TLS:        d.tls,
 		Peers:      d.peers,
 		Metrics:    d.metrics.handler,
+		Survey:     &d.metrics.survey,
 		OnRequest:  d.metrics.observeRequest,
 		OnStream:   d.metrics.observeStream,
 		Version:    d.cfg.Version,

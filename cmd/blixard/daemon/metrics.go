@@ -15,6 +15,7 @@ import (
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/backend"
 )
 
 // metrics serves /metrics in Prometheus's text format. Except for those in counted, values are read
@@ -26,6 +27,7 @@ type metrics struct {
 	*eventMetrics
 	d       *daemon
 	handler http.Handler
+	survey  backend.Survey
 }
 
 // descriptions describes all series that are read at a scrape.
@@ -139,6 +141,7 @@ func (m *metrics) Collect(out chan<- prometheus.Metric) {
 		if view, _ = m.d.Read(ctx, true); view != nil {
 			collectState(view, gauge)
 			collectCopies(view, gauge)
+			collectSurvey(m.survey.Latest(ctx, view), gauge)
 		}
 	}
 	m.collectHost(view, out)

@@ -86,7 +86,7 @@ func getCluster(s *session.Session) (*blixardv1.Cluster, error) {
 type statusCmd struct{}
 
 func (c *statusCmd) Run(s *session.Session) error {
-	m, err := getCluster(s)
+	m, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{Rehearse: true})
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,11 @@ func (c *statusCmd) Run(s *session.Session) error {
 			fmt.Fprintf(s.Out, "\nExpires:  this node's certificate %s (renews itself), the CA %s", output.Date(st.CertificateExpireTime),
 				output.Date(st.CaExpireTime))
 		}
-		fmt.Fprintf(s.Out, "\n%s\n%s\n", output.OneLine(st.GetMessage()), openEvictions(s, m))
+		fmt.Fprintf(s.Out, "\n%s\n", output.OneLine(st.GetMessage()))
+		if st.GetRehearsal() != "" {
+			fmt.Fprintln(s.Out, output.OneLine(st.Rehearsal))
+		}
+		fmt.Fprintln(s.Out, openEvictions(s, m))
 		if len(st.GetNodes()) == 0 {
 			return nil
 		}

@@ -25,7 +25,7 @@ type nodeDrainCmd struct {
 	Names     []string `arg:"" name:"name" help:"Names of nodes." predictor:"node"`
 	Parallel  *uint32  `placeholder:"2" help:"Number of VMs to move at the same time (default 2)."`
 	StopLocal bool     `help:"Stop VMs that cannot be moved because of their disks, until 'blixard node restore'."`
-	DryRun    bool     `help:"Show where each VM would move, without changing anything."`
+	DryRun    bool     `help:"Show where each VM and copy would move, as 'blixard rehearse --drain' does."`
 }
 
 func (c *nodeDrainCmd) Run(s *session.Session) error {
@@ -37,7 +37,7 @@ func (c *nodeDrainCmd) Run(s *session.Session) error {
 	}
 	names := slices.Compact(slices.Sorted(slices.Values(c.Names)))
 	if c.DryRun {
-		return c.dryRun(s, names)
+		return printDrainPlan(s, names, c.StopLocal)
 	}
 	if len(names) > 1 {
 		// Cordon all nodes first, so that no VM moves from one of them to another.
@@ -82,13 +82,13 @@ func (c *nodeDrainCmd) Run(s *session.Session) error {
 	return cmp.Or(s.PrintAll(results), err)
 }
 
-// dryRun prints the plan for draining all the nodes together.
-func (c *nodeDrainCmd) dryRun(s *session.Session, names []string) error {
-	r, err := s.API.Node.PlanNodeDrain(s.Context(), &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: c.StopLocal})
+// printDrainPlan prints what would happen if all the nodes were drained together.
+func printDrainPlan(s *session.Session, names []string, stopLocal bool) error {
+	r, err := s.API.Node.PlanNodeDrain(s.Context(), &blixardv1.PlanNodeDrainRequest{Names: names, StopLocal: stopLocal})
 	if err != nil {
 		return err
 	}
-	return s.Print(r, drainPlanTable(r.GetMoves(), names))
+	return s.Print(r, drainPlanTable(r, names))
 }
 
 type nodeRestoreCmd struct {
@@ -289,10 +289,10 @@ func checkDrained(n *blixardv1.Node) error {
 		Next: fmt.Sprintf("blixard node drain %s --stop-local stops them there, until blixard node restore %s", name, name)}
 }
 
-func drainPlanTable(moves []*blixardv1.DrainMove, nodes []string) output.Table {
+func drainPlanTable(plan *blixardv1.PlanNodeDrainResponse, nodes []string) output.Table {
 	t := output.Table{Head: []string{"VM", "FROM", "STEP", "TO", "WHY"}}
 	has := map[string]bool{}
-	for _, m := range moves {
+	for _, m := range plan.GetMoves() {
 		has[m.GetNode()] = true
 		t.AddRow(m.GetVm(), m.GetVm(), m.GetNode(), output.KebabCase(m.GetStep().String(), "DRAIN_STEP_"), m.GetTarget(), m.GetMessage())
 	}
@@ -300,6 +300,15 @@ func drainPlanTable(moves []*blixardv1.DrainMove, nodes []string) output.Table {
 		if !has[n] {
 			t.Notes = append(t.Notes, n+" has no VM")
 		}
+	}
+	for _, c := range plan.GetCopies() {
+		note := "is replaced by one on " + c.Target
+		if !c.Moving {
+			note = "stays: no other host can get one, or a VM that stays writes to it"
+		} else if c.Target == "" {
+			note = "is removed: other hosts have enough copies"
+		}
+		t.Notes = append(t.Notes, fmt.Sprintf("the copy of %s on %s %s", c.Volume, c.Node, note))
 	}
 	return t
 }

@@ -1,0 +1,65 @@
+package cli
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+)
+
+func TestRehearseShowsEachOutcome(t *testing.T) {
+	c := newCopyCluster(t, 3)
+	create := "vm create --kernel sha256:" + c.AnnounceKernel().Digest + " --network none "
+	c.want("node cordon n2 n3")
+	c.want(create + "big --memory 3g")
+	c.want(create + "mail --memory 128m --disk name=root,size=8")
+	c.want(create + "web --memory 128m")
+	c.want("volume create data --size 16 --host n1")
+	c.want("node uncordon n2 n3")
+	c.want(create + "db --memory 128m --disk name=root,size=8 --copies 2")
+	c.want(create + "other --memory 2g")
+	c.want(create + "third --memory 2g")
+	c.want("node label n1 zone=a")
+	c.want("node label n2 zone=b")
+	c.want("node label n3 zone=b")
+
+	n1 := []string{
+		`^1 VM runs elsewhere after about 24 s and a boot$`, `^1 VM waits for n1: mail +the disks have one copy$`,
+		`^1 VM finds no host: big +needs 3 GiB; the largest suitable host, n., has \d+ MiB free$`, `are unavailable: data\.$`,
+		`^The servers keep their quorum\. The next loss of n2 or n3 would stop changes\.$`,
+	}
+	c.want("rehearse --lose n1", n1...)
+	c.want("rehearse --lose zone=a", n1...)
+	c.want("rehearse --lose n1 -o name", `\Abig\nmail\n\z`)
+	c.want("rehearse --lose n1 -o json", `"outcome": +"LOSS_OUTCOME_NO_HOST"`, `"survives": +false`)
+	c.want("rehearse --lose n2 -o wide", `^n2 +db +n2 +restarts +n3 +24 s`, `continue with fewer copies: db\.root`)
+	c.want("rehearse --lose n2,n3", `^2 VMs end on other hosts within 15 s: big, web`, `^The servers lose their quorum`)
+	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose any"), append(n1, `^If n1 is lost:$`, `not survive 3 of 3 losses`)...)
+	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose zone=any"), `^If zone=b is lost:$`)
+	c.want("cluster status", `^Rehearsal: the loss of n1 or n2 or n3 would leave up to 2 VMs down|is being rehearsed`)
+
+	c.match(c.want("rehearse --drain n3"), `^the copy of db\.root\S+ on n3 is replaced by one on n1$`)
+	c.want("node drain n2 --dry-run", `^the copy of db\.root\S+ on n2 is replaced by one on n1$`)
+	c.want("rehearse --drain n2,n3", `^the copy of db\.root\S+ on n3 stays`)
+
+	c.want("vm update mail --on-host-loss wait")
+	c.want("vm update big --on-host-loss wait")
+	c.want("vm update other --on-host-loss wait")
+	c.want("vm update third --on-host-loss wait")
+	c.want("rehearse --lose any", `\AAll VMs run again after the loss of any one of n1, n2, n3, except those with on_host_loss wait: big, mail, `)
+
+	c.run(failure.ExitNotFound, &trigger{}, "rehearse --lose n9")
+	c.run(failure.ExitNotFound, &trigger{}, "rehearse --lose zone=c")
+	c.run(failure.ExitNotFound, &trigger{}, "rehearse --lose rack=any")
+	c.run(failure.ExitUsage, &trigger{}, "rehearse")
+	c.run(failure.ExitUsage, &trigger{}, "rehearse --lose any,n1")
+}
+
+func TestStatusCountsAbsentServers(t *testing.T) {
+	c := newCopyCluster(t, 5)
+	c.want("cluster status", "survives the loss of 2")
+	c.silence(4)
+	c.want("cluster status", "!survives the loss", `n5 does not respond, so only 1 more may fail\.`)
+	c.silence(3)
+	c.want("cluster status", "!survives the loss", "n4 and n5 do not respond, so the next loss of a server stops the cluster")
+	c.match(c.run(failure.ExitPartial, &trigger{}, "rehearse --lose any"), "not survive 3 of 3 losses", `stay away: n4, n5\.`)
+}

@@ -1,0 +1,58 @@
+package rehearse
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Copy is the forecast for a copy of a replicated volume on a drained host.
+type Copy struct {
+	Volume string
+	// From is the name of the drained host, and To that of the replacement's host or "".
+	From, To string
+	// Leaves is set if the other hosts would have all copies that the volume needs.
+	Leaves bool
+}
+
+// DrainCopies returns what becomes of the copies on hosts that are drained together.
+func DrainCopies(frozen *cluster.State, nodes []*logv1.Node) (list []Copy) {
+	r := New(frozen)
+	for _, n := range nodes {
+		r.apply(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: n.Name, Cordoned: true}}})
+	}
+	for _, n := range nodes {
+		r.apply(&logv1.Command{Op: &logv1.Command_Drain{Drain: &logv1.DrainOp{Name: n.Name}}})
+	}
+	// The writer of a volume is replaced only when its VM has left. A fence moves the VM without reports of the hosts.
+	r.lose(nodes, map[uint64]int64{})
+	named := map[string]int{} // by volume: the replacements in list
+	for _, n := range nodes {
+		for _, was := range volumesOn(frozen, n) {
+			if was.Replication == nil {
+				continue
+			}
+			hosts := slices.DeleteFunc(hostsOf(r.state.Volume(was.Name)), func(id uint64) bool { return r.state.Node(id).GetDrain() != nil })
+			added := slices.DeleteFunc(slices.Clone(hosts), func(id uint64) bool { return slices.Contains(copies.InSet(was), id) })
+			c := Copy{Volume: was.Name, From: n.Name, Leaves: len(hosts) >= copies.Wanted(was)}
+			if i := named[was.Name]; i < len(added) && c.Leaves {
+				c.To, named[was.Name] = r.state.Node(added[i]).GetName(), i+1
+			}
+			list = append(list, c)
+		}
+	}
+	return list
+}
+
+// hostsOf returns the hosts of a volume's writer and mirrors.
+func hostsOf(v *logv1.ClusterVolume) []uint64 {
+	nodes := []uint64{v.GetNodeId()}
+	for _, c := range v.GetCopies() {
+		if c.Mirror != nil {
+			nodes = append(nodes, c.NodeId)
+		}
+	}
+	return nodes
+}

@@ -1,0 +1,311 @@
+package rehearse
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/records"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// Fate is what the loss of nodes means for a VM. The values are those of LossOutcome in the public API.
+type Fate int32
+
+// The fates.
+const (
+	Restarts      Fate = iota + 1
+	RestartsEmpty      // with new disks
+	Waits              // for its host, or for an operator
+	NoHost
+	Ends // on a remaining host, with its lease
+	Stopped
+)
+
+// Reason is why a VM would not run.
+type Reason string
+
+// The reasons. Their values are part of the public API.
+const (
+	OneCopy       Reason = "OneCopy"
+	NoCurrentCopy Reason = "NoCurrentCopy"
+	Policy        Reason = "Policy"  // on_host_loss is wait
+	NoLease       Reason = "NoLease" // no lease ends the VM on its host
+	NoImage       Reason = "NoImage"
+	NoQuorum      Reason = "NoQuorum"
+	Restored      Reason = "Restored" // the cluster waits for the leases from before a restore
+	NoHostFits    Reason = "NoHostFits"
+)
+
+// VM is the forecast for one VM.
+type VM struct {
+	Name string
+	// From is the name of the VM's host, and To that of its next one or "".
+	From, To string
+	Fate     Fate
+	Reason   Reason
+	// Delay is the time from the loss until the VM is placed again or ends, in nanoseconds.
+	Delay int64
+}
+
+// IsDown reports whether the loss stops the VM although its spec does not ask for that.
+func (vm VM) IsDown() bool { return vm.Fate != Stopped && vm.Reason != "" && vm.Reason != Policy }
+
+// Address is a floating address, and the name of its next host or "".
+type Address struct{ Address, To string }
+
+// Loss is the forecast for nodes that fail at the same time.
+type Loss struct {
+	Nodes []*logv1.Node
+	// VMs is sorted by name.
+	VMs    []VM
+	Quorum bool
+	// Critical has the names of the servers whose loss would then end the quorum.
+	Critical  []string
+	Addresses []Address
+	// Unavailable and Degraded have the names of the volumes that lose all their current copies, or some.
+	Unavailable, Degraded []string
+
+	before, after *cluster.State
+	isLost        map[uint64]bool
+}
+
+// LosesAddress reports whether no host would answer at one of the floating addresses.
+func (l *Loss) LosesAddress() bool {
+	return slices.ContainsFunc(l.Addresses, func(a Address) bool { return a.To == "" })
+}
+
+// Survives reports whether the quorum and the floating addresses remain, and no VM is down.
+func (l *Loss) Survives() bool {
+	return l.Quorum && !l.LosesAddress() && !slices.ContainsFunc(l.VMs, VM.IsDown)
+}
+
+// Baseline is the state from which losses are rehearsed. Hosts that are already suspect are fenced in it,
+// because their VMs get the free resources first. A Baseline may be used from any goroutine.
+type Baseline struct {
+	state *cluster.State
+	// Absent has the names of the nodes that do not respond.
+	Absent []string
+}
+
+// NewBaseline returns the baseline of a frozen state. The nodes in except are left as they are.
+func NewBaseline(frozen *cluster.State, except ...*logv1.Node) *Baseline {
+	b, r := &Baseline{}, New(frozen)
+	var suspects []*logv1.Node
+	for n := range frozen.Nodes {
+		if slices.Contains(except, n) {
+			continue
+		}
+		if n.Host.GetSuspect() {
+			suspects = append(suspects, n)
+		}
+		if !records.Responds(n) {
+			b.Absent = append(b.Absent, n.Name)
+		}
+	}
+	r.fence(suspects, false, map[uint64]int64{})
+	b.state = r.state.Freeze()
+	return b
+}
+
+// Lose returns the forecast for the loss of nodes, by applying the entries that the leader would propose.
+func (b *Baseline) Lose(nodes ...*logv1.Node) *Loss {
+	l := &Loss{Nodes: nodes, before: b.state, after: b.state, isLost: map[uint64]bool{}}
+	for _, n := range nodes {
+		l.isLost[n.Id] = true
+	}
+	delays := map[uint64]int64{}
+	if l.countVotes(); l.Quorum {
+		r := New(b.state)
+		r.lose(nodes, delays)
+		l.after = r.state
+	}
+	for _, n := range nodes {
+		b.state.Placed(n.Id, func(vm *logv1.VM) bool {
+			if vm.Placement.GetNodeId() == n.Id && !vm.Deleting {
+				l.VMs = append(l.VMs, l.followVM(vm, delays))
+			}
+			return true
+		})
+	}
+	if !l.Quorum {
+		l.addExpiringVMs()
+	}
+	slices.SortFunc(l.VMs, func(a, b VM) int { return cmp.Compare(a.Name, b.Name) })
+	l.followVolumes()
+	l.followAddresses()
+	return l
+}
+
+// lose marks hosts as suspect, and lets all their leases expire.
+func (r *Rehearsal) lose(nodes []*logv1.Node, delays map[uint64]int64) {
+	for _, n := range nodes {
+		if n.Host.GetEpoch() != 0 {
+			r.apply(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: true}}})
+		}
+	}
+	r.fence(nodes, false, delays)
+	r.fence(nodes, true, delays)
+}
+
+// placeInterval is the time between the leader's entries that continue a placement, in nanoseconds.
+const placeInterval = 1e9
+
+// fence fences hosts in the order in which their windows end, and places the released VMs. delays gets the
+// time of each entry by its index.
+func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int64) {
+	var ops []*logv1.FenceOp
+	for _, n := range nodes {
+		if n = r.state.Node(n.Id); n.GetHost().GetEpoch() != 0 && (!long || n.Host.Instances > 0) {
+			ops = append(ops, &logv1.FenceOp{
+				NodeId: n.Id, Epoch: n.Host.Epoch, Term: r.state.Meta().AppliedTerm, Long: long, WaitedNs: r.state.WindowOf(n, long),
+			})
+		}
+	}
+	slices.SortStableFunc(ops, func(a, b *logv1.FenceOp) int { return cmp.Compare(a.WaitedNs, b.WaitedNs) })
+	for i, op := range ops {
+		r.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
+		delays[r.state.Revision()] = op.WaitedNs
+		if i+1 < len(ops) && ops[i+1].WaitedNs == op.WaitedNs {
+			continue
+		}
+		for now := op.WaitedNs; r.state.Meta().PlaceMore; now += placeInterval {
+			r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
+			delays[r.state.Revision()] = now
+		}
+	}
+}
+
+// remains reports whether a node responds after the loss.
+func (l *Loss) remains(id uint64) bool { return !l.isLost[id] && records.Responds(l.before.Node(id)) }
+
+func (l *Loss) countVotes() {
+	voters := l.before.Meta().GetVoters()
+	var names []string
+	for _, id := range voters {
+		if l.remains(id) {
+			names = append(names, l.before.Node(id).Name)
+		}
+	}
+	if l.Quorum = len(names) > len(voters)/2; len(names) == len(voters)/2+1 {
+		l.Critical = slices.Sorted(slices.Values(names))
+	}
+}
+
+func isStarted(vm *logv1.VM) bool {
+	return vm.Run && !vm.Deleting && !records.HasFinished(vm) && !vm.Placement.GetHeld()
+}
+
+// followVM compares a VM of a lost host with its record after the entries.
+func (l *Loss) followVM(was *logv1.VM, delays map[uint64]int64) VM {
+	out, is := VM{Name: was.Name, From: was.Placement.Node, Fate: Waits}, l.after.VM(was.Name)
+	p := is.GetPlacement()
+	switch {
+	case !isStarted(was):
+		if out.Fate = Stopped; owndisk.StaysWithData(was) {
+			out.Reason = l.whyNoData(was)
+		}
+	case p != nil && !l.isLost[p.NodeId]:
+		out.Fate, out.To, out.Delay = Restarts, p.Node, delays[p.Incarnation.GetIndex()]
+		if slices.ContainsFunc(was.Disks, func(d *logv1.VMDisk) bool { return owndisk.Find(is, d.Name).GetReplaces() == d.Uid }) {
+			out.Fate = RestartsEmpty
+		}
+		if l.lacksImage(was) {
+			out.Fate, out.Reason = Waits, NoImage
+		}
+	case !l.Quorum:
+		out.Reason = NoQuorum
+	case was.Spec.OnHostLoss == logv1.OnHostLoss_ON_HOST_LOSS_WAIT:
+		out.Reason = Policy
+	case owndisk.StaysWithData(was) || slices.ContainsFunc(was.Volumes, l.isUnavailable):
+		out.Reason = l.whyNoData(was)
+	case l.after.Unsettled(is):
+		out.Reason = Restored
+	case p != nil:
+		out.Reason = NoLease
+	default:
+		out.Fate, out.Reason = NoHost, NoHostFits
+	}
+	return out
+}
+
+func (l *Loss) isUnavailable(h *logv1.VolumeHold) bool {
+	nodes := copies.InSet(l.before.VolumeByUID(h.Uid))
+	return len(nodes) > 0 && !slices.ContainsFunc(nodes, l.remains)
+}
+
+// whyNoData returns why no remaining host has all data of a VM, or Policy if one has.
+func (l *Loss) whyNoData(vm *logv1.VM) Reason {
+	hasOneCopy := func(h *logv1.VolumeHold) bool { return copies.Wanted(l.before.VolumeByUID(h.Uid)) == 1 }
+	switch {
+	case slices.ContainsFunc(vm.CopyNodes, l.remains):
+		return Policy
+	case len(vm.Disks) > 0 || len(vm.Spec.Shares) > 0 || len(vm.Volumes) == 0 || slices.ContainsFunc(vm.Volumes, hasOneCopy):
+		return OneCopy
+	}
+	return NoCurrentCopy
+}
+
+// lacksImage reports whether only lost nodes have a file that a VM boots from.
+func (l *Loss) lacksImage(vm *logv1.VM) bool {
+	return slices.ContainsFunc(records.InputArtifacts(vm.Spec, vm.Pins), func(a *logv1.Artifact) bool {
+		return !slices.ContainsFunc(l.before.Artifact(a.Digest).GetNodes(), l.remains)
+	})
+}
+
+// addExpiringVMs adds the VMs of the remaining hosts, whose leases no leader renews.
+func (l *Loss) addExpiringVMs() {
+	l.before.VMs("", func(vm *logv1.VM) bool {
+		if p := vm.Placement; p != nil && isStarted(vm) && p.TargetLease != logv1.LeaseClass_LEASE_CLASS_NONE && l.remains(p.NodeId) {
+			l.VMs = append(l.VMs, VM{Name: vm.Name, From: p.Node, Fate: Ends, Reason: NoQuorum, Delay: int64(p.TargetLeaseMs) * 1e6})
+		}
+		return true
+	})
+}
+
+// volumesOn returns the volumes that have a copy on one of nodes, by name.
+func volumesOn(s *cluster.State, nodes ...*logv1.Node) (list []*logv1.ClusterVolume) {
+	byName := map[string]*logv1.ClusterVolume{}
+	add := func(v *logv1.ClusterVolume) bool {
+		if !v.Deleting {
+			byName[v.Name] = v
+		}
+		return true
+	}
+	for _, n := range nodes {
+		s.VolumesOn(n.Id, add)
+		s.CopiesOn(n.Id, func(v *logv1.ClusterVolume, c *logv1.VolumeCopy) bool { return c.Mirror == nil || add(v) })
+	}
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		list = append(list, byName[name])
+	}
+	return list
+}
+
+func (l *Loss) followVolumes() {
+	for _, v := range volumesOn(l.before, l.Nodes...) {
+		switch nodes := copies.InSet(v); {
+		case !slices.ContainsFunc(nodes, func(id uint64) bool { return l.isLost[id] }):
+		case slices.ContainsFunc(nodes, l.remains):
+			l.Degraded = append(l.Degraded, v.Name)
+		case v.Owner == "":
+			l.Unavailable = append(l.Unavailable, v.Name)
+		}
+	}
+}
+
+func (l *Loss) followAddresses() {
+	for _, was := range cluster.FloatingAddresses(l.before) {
+		if !l.isLost[was.NodeId] {
+			continue
+		}
+		a := Address{Address: was.Address}
+		if id := cluster.FloatingAddress(l.after, was.Address).NodeId; l.remains(id) {
+			a.To = l.after.Node(id).Name
+		}
+		l.Addresses = append(l.Addresses, a)
+	}
+}

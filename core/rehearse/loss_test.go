@@ -1,0 +1,212 @@
+package rehearse
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/policy"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// site builds a cluster. The hosts are n1, n2 and so on, and the first three vote.
+type site struct {
+	testing.TB
+	Rehearsal
+}
+
+func newSite(t testing.TB, memoryMiB ...uint64) *site {
+	s := &site{t, Rehearsal{cluster.New()}}
+	var voters []uint64
+	for i, mib := range memoryMiB {
+		name := fmt.Sprint("n", i+1)
+		add := &logv1.AddNodeOp{Name: name, Address: name + ":1", Server: i < 3, Host: true, Level: cluster.Level}
+		if i == 0 {
+			s.must(&logv1.Command{Op: &logv1.Command_Init{Init: &logv1.InitOp{ClusterId: "c", Generation: 1, Settings: policy.Defaults(), Node: add}}})
+		} else {
+			s.must(&logv1.Command{Op: &logv1.Command_AddNode{AddNode: add}})
+		}
+		id := s.state.NodeByName(name).Id
+		if i < 3 {
+			voters = append(voters, id)
+		}
+		s.must(&logv1.Command{Op: &logv1.Command_HostBoot{HostBoot: &logv1.HostBootOp{NodeId: id, BootId: name, Facts: &logv1.HostFacts{
+			Capacity: &logv1.Resources{Vcpus: 64, MemoryMib: mib, DiskMib: 1 << 20}, HoldsForks: true,
+			Hypervisors: []*logv1.HypervisorFact{{Hypervisor: logv1.Hypervisor_HYPERVISOR_QEMU}},
+			Labels:      map[string]string{"host": name},
+		}}}})
+		network := &logv1.HostNetwork{Mode: logv1.NetworkMode_NETWORK_MODE_ROOT, PublicKey: fmt.Appendf(nil, "%32s", name), Port: 1}
+		s.must(&logv1.Command{Op: &logv1.Command_HostReport{HostReport: &logv1.HostReportOp{NodeId: id, BootId: name, Epoch: 1, Network: network}}})
+	}
+	s.state.Reconfigure(s.state.Revision()+1, 1, voters, nil, nil)
+	for _, id := range voters {
+		s.announce(kernel, id)
+	}
+	return s
+}
+
+var kernel = &logv1.Artifact{Digest: strings.Repeat("a", 64), Size: 1}
+
+func (s *site) must(cmd *logv1.Command) {
+	s.Helper()
+	if resp := s.apply(cmd); resp.Error != nil {
+		s.Fatal(resp.Error)
+	}
+	s.state.Changes()
+}
+
+func (s *site) announce(a *logv1.Artifact, node uint64) {
+	s.must(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.Digest, Size: a.Size, NodeId: node}}})
+}
+
+func (s *site) create(name string, mib uint64, edits ...func(*logv1.VMSpec)) {
+	s.Helper()
+	spec := &logv1.VMSpec{Vcpus: 1, MemoryMib: mib, Source: &logv1.VMSpec_Image{Image: &logv1.Image{Kernel: kernel}}}
+	for _, edit := range edits {
+		edit(spec)
+	}
+	s.must(&logv1.Command{Op: &logv1.Command_CreateVm{CreateVm: &logv1.CreateVMOp{Name: name, Spec: spec}}})
+}
+
+func (s *site) cordon(cordoned bool, names ...string) {
+	for _, name := range names {
+		s.must(&logv1.Command{Op: &logv1.Command_Cordon{Cordon: &logv1.CordonOp{Name: name, Cordoned: cordoned}}})
+	}
+}
+
+func (s *site) suspect(name string) {
+	n := s.state.NodeByName(name)
+	s.must(&logv1.Command{Op: &logv1.Command_Suspect{Suspect: &logv1.SuspectOp{NodeId: n.Id, Epoch: n.Host.Epoch, Suspect: true}}})
+}
+
+func (s *site) forecast(names ...string) *Loss {
+	view := s.state.Freeze()
+	var nodes []*logv1.Node
+	for _, name := range names {
+		nodes = append(nodes, view.NodeByName(name))
+	}
+	return NewBaseline(view, nodes...).Lose(nodes...)
+}
+
+func (s *site) wantVMs(l *Loss, want ...VM) {
+	s.Helper()
+	if !slices.Equal(l.VMs, want) {
+		s.Errorf("got  %+v\nwant %+v", l.VMs, want)
+	}
+}
+
+func withDisk(spec *logv1.VMSpec) { spec.GetImage().Disks = []*logv1.Disk{{Name: "data", SizeMib: 8}} }
+
+func onLoss(how logv1.OnHostLoss) func(*logv1.VMSpec) {
+	return func(spec *logv1.VMSpec) { spec.OnHostLoss = how }
+}
+
+func windowOf(ms uint32) int64 { return policy.Window(policy.Defaults(), ms) }
+
+func TestLossFollowsEachKindOfVM(t *testing.T) {
+	s := newSite(t, 4096, 2048, 1<<16)
+	s.cordon(true, "n1", "n2")
+	fresh := &logv1.Artifact{Digest: strings.Repeat("b", 64), Size: 1}
+	s.announce(fresh, s.state.NodeByName("n3").Id)
+	s.create("big", 8192)
+	s.create("cache", 128, withDisk, onLoss(logv1.OnHostLoss_ON_HOST_LOSS_REPLACE))
+	s.create("db", 128, withDisk)
+	s.create("new", 128, func(spec *logv1.VMSpec) { spec.GetImage().Kernel = fresh })
+	s.create("off", 128, withDisk)
+	s.must(&logv1.Command{Op: &logv1.Command_Power{Power: &logv1.PowerOp{Name: "off"}}})
+	s.create("patient", 128, onLoss(logv1.OnHostLoss_ON_HOST_LOSS_WAIT))
+	s.create("web", 128, func(spec *logv1.VMSpec) { spec.LeaseMs = 60_000 })
+	s.cordon(false, "n1")
+	hash, window := s.state.Freeze().Hash(), windowOf(60_000)
+
+	l := s.forecast("n3")
+	s.wantVMs(l, VM{"big", "n3", "", NoHost, NoHostFits, 0}, VM{"cache", "n3", "n1", RestartsEmpty, "", window}, VM{"db", "n3", "", Waits, OneCopy, 0},
+		VM{"new", "n3", "n1", Waits, NoImage, window}, VM{"off", "n3", "", Stopped, OneCopy, 0}, VM{"patient", "n3", "", Waits, Policy, 0},
+		VM{"web", "n3", "n1", Restarts, "", window})
+	if host, obstacles := l.NearestHost("big"); host != "n1" || len(obstacles) != 1 || obstacles[0].Free != 4096-3*128 {
+		t.Errorf("the nearest host is %s: %v", host, obstacles)
+	}
+	if l.Survives() || !l.Quorum || !slices.Equal(l.Critical, []string{"n1", "n2"}) {
+		t.Errorf("the loss is %+v", l)
+	}
+	if got := fmt.Sprint(Survey(s.state.Freeze())); got != "{[] [n3] [n3] [] 3 true}" {
+		t.Errorf("the survey is %s", got)
+	}
+	if s.state.Freeze().Hash() != hash {
+		t.Error("the rehearsal has changed the state")
+	}
+}
+
+func TestVMsOfSuspectHostGetTheRoomFirst(t *testing.T) {
+	s := newSite(t, 1, 1, 1, 1024, 1024, 1024)
+	s.create("a", 1024)
+	s.create("b", 1024)
+	s.wantVMs(s.forecast("n5"), VM{"b", "n5", "n6", Restarts, "", windowOf(15_000)})
+	s.suspect("n4")
+	s.wantVMs(s.forecast("n5"), VM{"b", "n5", "", NoHost, NoHostFits, 0})
+	s.wantVMs(s.forecast("n4"), VM{"a", "n4", "n6", Restarts, "", windowOf(15_000)})
+}
+
+func TestLossOfQuorumEndsVMsEverywhere(t *testing.T) {
+	s := newSite(t, 1024, 1024, 1024)
+	s.create("a", 128)
+	s.create("b", 128, withDisk)
+	want := []VM{{"a", "n1", "", Waits, NoQuorum, 0}, {"b", "n2", "", Ends, NoQuorum, 3600e9}}
+	s.wantVMs(s.forecast("n1", "n3"), want...)
+	s.suspect("n3")
+	s.wantVMs(s.forecast("n1"), want...)
+	if got := Survey(s.state.Freeze()).NoQuorum; !slices.Equal(got, []string{"n1", "n2"}) {
+		t.Errorf("the quorum depends on %v", got)
+	}
+}
+
+func TestLossPlacesMoreVMsThanOneEntry(t *testing.T) {
+	s := newSite(t, 1<<16, 1<<16, 1<<16)
+	s.cordon(true, "n2", "n3")
+	for i := range 300 {
+		s.create(fmt.Sprint("vm", i), 64)
+	}
+	s.cordon(false, "n2", "n3")
+	if l := s.forecast("n1"); !l.Survives() || len(l.VMs) != 300 {
+		t.Errorf("the loss has %d VMs, and survives: %v", len(l.VMs), l.Survives())
+	}
+}
+
+// In a full cluster, each VM of the lost host is compared with all hosts.
+func BenchmarkRehearse(b *testing.B) {
+	for name, mib := range map[string]uint64{"room": 32 << 10, "full": 20 << 10} {
+		s := newSite(b, slices.Repeat([]uint64{mib}, 1000)...)
+		for i := range 20_000 {
+			s.create(fmt.Sprint("vm", i), 1024)
+		}
+		b.Run(name+"/one", func(b *testing.B) {
+			for b.Loop() {
+				l := s.forecast("n500")
+				for _, vm := range l.VMs {
+					if vm.Fate == NoHost {
+						l.NearestHost(vm.Name)
+					}
+				}
+				if len(l.VMs) != 20 || l.Survives() != (name == "room") {
+					b.Fatalf("%+v", l.VMs)
+				}
+			}
+		})
+		var zone []string
+		for i := 3; i <= 1000; i += 3 {
+			zone = append(zone, fmt.Sprint("n", i))
+		}
+		b.Run(name+"/third", func(b *testing.B) {
+			for b.Loop() {
+				s.forecast(zone...)
+			}
+		})
+		b.Run(name+"/any", func(b *testing.B) {
+			for b.Loop() {
+				Survey(s.state.Freeze())
+			}
+		})
+	}
+}

@@ -1,0 +1,87 @@
+package backend
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/rehearse"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	// surveyPatience is the longest time that a caller waits for a new survey.
+	surveyPatience = 500 * time.Millisecond
+	// surveyRest is the pause after a survey, in multiples of its duration. So surveys use at most 5% of one core.
+	surveyRest = 19
+)
+
+// Survey keeps the newest result of rehearse.Survey, for the status and the metrics. The cost of a survey grows
+// with the cluster, so it runs in the background, and only after a caller has asked. The zero value is ready for use.
+type Survey struct {
+	mu        sync.Mutex
+	last      *SurveyResult
+	took      time.Duration
+	restUntil time.Time
+	done      chan struct{} // of the running survey, or nil
+}
+
+// SurveyResult is the summary of one state.
+type SurveyResult struct {
+	rehearse.Summary
+	// Age is the time since the state was read, or 0 if the state has not changed.
+	Age time.Duration
+
+	meta   *logv1.Meta // each entry replaces this record
+	readAt time.Time
+}
+
+// Latest returns the result for a frozen state if that takes little time. Otherwise it returns an earlier result, or nil.
+func (s *Survey) Latest(ctx context.Context, view *cluster.State) *SurveyResult {
+	if done := s.start(view); done != nil {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		case <-time.After(surveyPatience):
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.last == nil {
+		return nil
+	}
+	result := *s.last
+	if result.meta != view.Meta() {
+		result.Age = time.Since(result.readAt)
+	}
+	return &result
+}
+
+// start starts a survey if one is due. The result is not nil if the caller should wait for it.
+func (s *Survey) start(view *cluster.State) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rest := time.Until(s.restUntil)
+	if s.done == nil && rest < surveyPatience && (s.last == nil || s.last.meta != view.Meta()) {
+		s.done = make(chan struct{})
+		go s.run(view, rest)
+	}
+	if s.took > surveyPatience {
+		return nil
+	}
+	return s.done
+}
+
+func (s *Survey) run(view *cluster.State, rest time.Duration) {
+	result := &SurveyResult{meta: view.Meta(), readAt: time.Now()}
+	time.Sleep(rest)
+	start := time.Now()
+	result.Summary = rehearse.Survey(view)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.last, s.took = result, time.Since(start)
+	s.restUntil = time.Now().Add(surveyRest * s.took)
+	close(s.done)
+	s.done = nil
+}

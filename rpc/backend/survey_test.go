@@ -1,0 +1,27 @@
+package backend
+
+import (
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/core/cluster"
+)
+
+func TestSurveyRestsAfterExpensiveRun(t *testing.T) {
+	var s Survey
+	state := cluster.New()
+	first := state.Freeze()
+	for s.Latest(t.Context(), first) == nil {
+	}
+	if s.start(first) != nil {
+		t.Error("an unchanged state is surveyed again")
+	}
+	state.Apply(1, 1, nil)
+	s.took, s.restUntil, s.last.readAt = time.Minute, time.Now().Add(time.Hour), time.Now().Add(-time.Minute)
+	if r := s.Latest(t.Context(), state.Freeze()); r.Age < time.Minute || s.done != nil {
+		t.Errorf("during the rest, the result is %+v, and a survey runs: %v", r, s.done != nil)
+	}
+	s.took, s.restUntil = 0, time.Now()
+	for second := state.Freeze(); s.Latest(t.Context(), second).Age != 0; {
+	}
+}

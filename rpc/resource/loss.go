@@ -1,0 +1,76 @@
+package resource
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/core/rehearse"
+	"github.com/blixard/blixard/core/schedule"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// maxExplained limits the VMs of one loss for which all hosts are compared.
+const maxExplained = 32
+
+var lossMessages = map[rehearse.Reason]string{
+	rehearse.OneCopy:       "the disks have one copy",
+	rehearse.NoCurrentCopy: "no remaining host has a current copy of the disks",
+	rehearse.Policy:        "on_host_loss is wait",
+	rehearse.NoLease:       "no lease ends a VM of this kind there; 'blixard node confirm-off' moves it",
+	rehearse.NoImage:       "no remaining node has the image yet",
+	rehearse.NoQuorum:      "the servers have no quorum",
+	rehearse.Restored:      "the restored cluster waits for the end of its old leases",
+	rehearse.NoHostFits:    "no remaining host fits",
+}
+
+// Loss converts the forecast for a loss. absent has the names of the other nodes that do not respond.
+func Loss(name string, l *rehearse.Loss, absent []string) *blixardv1.Loss {
+	out := &blixardv1.Loss{
+		Name: name, Nodes: Each(l.Nodes, (*logv1.Node).GetName), Survives: l.Survives(), Quorum: l.Quorum, CriticalServers: l.Critical,
+		UnavailableVolumes: l.Unavailable, DegradedVolumes: l.Degraded, AbsentNodes: absent,
+	}
+	explained := 0
+	for _, vm := range l.VMs {
+		v := &blixardv1.LossVM{
+			Vm: vm.Name, Outcome: blixardv1.LossOutcome(vm.Fate), Node: vm.From, Target: vm.To, Reason: string(vm.Reason), Message: lossMessages[vm.Reason],
+		}
+		if vm.Delay != 0 {
+			v.Delay = durationpb.New(time.Duration(vm.Delay).Round(time.Millisecond))
+		}
+		if vm.Fate == rehearse.NoHost && explained < maxExplained {
+			v.Message = describeNearest(l.NearestHost(vm.Name))
+			explained++
+		}
+		out.Vms = append(out.Vms, v)
+	}
+	for _, a := range l.Addresses {
+		out.Addresses = append(out.Addresses, &blixardv1.LossAddress{Address: a.Address, Target: a.To})
+	}
+	return out
+}
+
+func describeNearest(host string, obstacles []schedule.Obstacle) string {
+	if host == "" {
+		return "no other host remains that could run it"
+	}
+	if o := obstacles[0]; len(obstacles) == 1 && o.Kind == schedule.Memory {
+		return fmt.Sprintf("needs %s; the largest suitable host, %s, has %s free", memoryText(o.Need), host, memoryText(o.Free))
+	}
+	return fmt.Sprintf("the nearest fit, %s, %s", host, strings.Join(Each(obstacles, schedule.Obstacle.String), "; "))
+}
+
+func memoryText(n uint64) string {
+	if n > 0 && n%1024 == 0 {
+		return fmt.Sprint(n/1024, " GiB")
+	}
+	return fmt.Sprint(n, " MiB")
+}
+
+// PlannedCopy converts the forecast for a copy on a drained host.
+func PlannedCopy(c rehearse.Copy) *blixardv1.DrainCopy {
+	return &blixardv1.DrainCopy{Volume: c.Volume, Node: c.From, Target: c.To, Moving: c.Leaves}
+}

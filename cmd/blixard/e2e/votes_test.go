@@ -97,3 +97,17 @@ func TestStandbyReplacesAbsentLeader(t *testing.T) {
 		return nil
 	})
 }
+
+func TestHostPromotedAfterBackupRejoinsAsHost(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	p := newPage(t)
+	n1, n2 := p.startCluster(2, "--role", "host"), p.On("n2")
+	n1.Must("cluster", "backup", "state.backup")
+	n1.Must("node", "promote", "n2")
+	n1.Must("cluster", "restore", "-y", "--hosts-off", "state.backup")
+	n2.Must("cluster", "rejoin", n1.address)
+	n1.AwaitVote("n2", "no")
+	n1.AwaitReady(2)
+	n1.Must("node", "promote", "n2")
+}

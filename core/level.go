@@ -1,7 +1,6 @@
 package core
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/blixard/blixard/core/cluster"
@@ -14,12 +13,11 @@ import (
 
 // ErrBehind means that the server's binary does not support the cluster's level. The server stops
 // applying entries, because its state could diverge.
-var ErrBehind = errors.New("this version of Blixard is older than the cluster")
+var ErrBehind = cluster.ErrBehind
 
 func (s *server) checkLevel(state *cluster.State) error {
 	if level := state.Settings().GetLevel(); level > s.cfg.Level {
-		return fmt.Errorf("%w: the cluster is at level %d, and this version of Blixard supports only %d; start the newer version again",
-			ErrBehind, level, s.cfg.Level)
+		return fmt.Errorf("%w: the cluster is at level %d, and this version of Blixard supports only %d", ErrBehind, level, s.cfg.Level)
 	}
 	return nil
 }

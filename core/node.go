@@ -371,6 +371,8 @@ type Status struct {
 	Removed bool
 	// Promoted is true if the cluster has made this host a server. The daemon must then join as one.
 	Promoted bool
+	// Behind is set by a daemon that can't run its node because of ErrBehind. Only Identity is valid then.
+	Behind error
 	// The next three fields are set only on hosts.
 	Epoch   uint64
 	Granted bool   // the short lease is valid

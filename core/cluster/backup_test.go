@@ -136,7 +136,7 @@ func TestReadBackupNamesTheDamage(t *testing.T) {
 		summed(file(header("d", 9, 1), meta)):  damaged + mismatch,
 		summed(file(header("c", 8, 1), meta)):  damaged + mismatch,
 		summed(file(header("", 0, 0))):         damaged + mismatch,
-		summed(file(header("c", 9, 2), &logv1.Record{Key: []byte("future")}, meta)): `the state has a record "future" that this version does not support`,
+		summed(file(header("c", 9, 2), &logv1.Record{Key: []byte("future")}, meta)): ErrBehind.Error() + `: the state has a record "future" that this version does not support`,
 	} {
 		if _, _, err := ReadBackup(strings.NewReader(content)); err == nil || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%q: got %v, want %s", content, err, want)

@@ -52,6 +52,9 @@ func (s *State) resolveContainer(spec *logv1.VMSpec, old *logv1.VM) (*logv1.VMSp
 		return nil, refuseField("spec.container", text.GuestKernelMissing)
 	}
 	next := vmspec.WithImage(spec, &logv1.Artifact{Digest: image.Digest, Size: image.Size}, image.Container, kernel[0])
+	if old != nil { // another name of the same image changes nothing
+		next.GetImage().Program.Image = old.Spec.GetImage().GetProgram().GetImage()
+	}
 	for _, m := range records.ImageMounts(old) {
 		vmspec.AddImageMount(next, m)
 	}

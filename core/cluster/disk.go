@@ -228,7 +228,7 @@ func (tx *tx) renewRemoval(vm *logv1.VM, own *logv1.Node) {
 // whyDisksBlock returns the status of a VM that can't be placed because its disks are missing, or
 // empty strings.
 func (s *State) whyDisksBlock(vm *logv1.VM) (reason, message string) {
-	if vm.Searching && awaitsAllHosts(vm) {
+	if vm.Searching && awaitsAllHosts(vm) || awaitsVolumeSearch(s, vm) {
 		var silent []string
 		s.Nodes(func(n *logv1.Node) bool {
 			if n.GetHost().GetUnsearched() {

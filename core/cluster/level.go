@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"errors"
+
 	"github.com/blixard/blixard/core/policy"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -8,6 +10,9 @@ import (
 
 // Level is the highest Settings.level that this code supports.
 const Level = policy.Level
+
+// ErrBehind means that a state requires a newer program.
+var ErrBehind = errors.New("this version of Blixard is older than the cluster")
 
 // setNodeLevel records the level that a node supports.
 func (tx *tx) setNodeLevel(op *logv1.LevelOp) *logv1.Response {

@@ -83,6 +83,11 @@ func (tx *tx) restoreCluster(op *logv1.RestoreOp) *logv1.Response {
 		}
 		tx.putRecord(nodeKey(n.Id), n)
 	}
+	for _, a := range slices.Collect(tx.Artifacts) { // each server announces the files that it still has
+		a = clone(a)
+		a.Nodes = nil
+		tx.putRecord(artifactKey(a.Digest), a)
+	}
 	editReplicated(tx, (*copies.Edit).StartSearch)
 	tx.resetVMsAfterRestore()
 	defer tx.endSearch() // there may be no host to wait for

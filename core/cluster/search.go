@@ -8,7 +8,6 @@ import (
 	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/records"
-	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -22,6 +21,7 @@ import (
 //     move has failed. A target that was removed, or that joined after the backup, reports nothing.
 //   - A disk is missing when all hosts have reported, and none has a copy that counts.
 //   - Volumes follow the VM that writes them, and are lost where a disk would be missing.
+//   - Any other volume is on the host that reports its newest file.
 //
 // VMs that no other host has wait for a host that does not return, until it is removed with
 // --lost.
@@ -32,6 +32,7 @@ var (
 	olderCopy = text.LostAfterLiveMove.With()
 
 	maybeMigrated = text.LostAfterRestore.With()
+	gotCopies     = text.CopiesAfterBackup.With()
 )
 
 // startDiskSearch marks the disks of vm as missing, so that it waits until a host reports them.
@@ -58,11 +59,7 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 		return nil
 	}
 	for _, r := range op.Volumes {
-		if v := tx.VolumeByUID(r.GetUid()); v != nil {
-			e := copySite(tx.State).Edit(v)
-			e.Find(n.Id, r)
-			storeEdit(tx, e)
-		}
+		findVolume(tx, n.Id, r)
 	}
 	for _, f := range op.Found {
 		vm := tx.VMByUID(f.Uid)
@@ -82,6 +79,7 @@ func (tx *tx) recordFoundVMs(op *logv1.FoundOp) *logv1.Response {
 	n.Host.Unsearched = false
 	tx.putRecord(nodeKey(n.Id), n)
 	tx.endSearch()
+	tx.retryPending()
 	return nil
 }
 
@@ -185,23 +183,10 @@ func (tx *tx) foundVolumes(vm *logv1.VM, node uint64, f *logv1.FoundVM) {
 	inBackup := f.Incarnation.GetIndex() <= tx.meta.Restored-RestoreGap
 	for _, h := range vm.Volumes {
 		v := tx.VolumeByUID(h.Uid)
-		if h.ReadOnly || v == nil || v.Replication != nil || v.NodeId == node || inBackup && !copies.On(v, node).GetArriving() {
+		if h.ReadOnly || v.GetNodeId() == 0 || v.Replication != nil || v.NodeId == node || inBackup && !copies.On(v, node).GetArriving() {
 			continue
 		}
-		to := copyNode(tx.Node(node))
-		if copies.On(v, node) != nil { // the copy has become the volume
-			tx.dropCopy(v, to, node)
-		}
-		if from := tx.Node(v.NodeId); from.GetHost() != nil {
-			from = copyNode(from)
-			reserve.AddDisk(from, -int64(reserve.VolumeMiB(v)))
-			tx.putRecord(nodeKey(from.Id), from)
-		}
-		v = clone(tx.Volume(v.Name))
-		reserve.AddDisk(to, int64(reserve.VolumeMiB(v)))
-		v.NodeId, v.Node, v.OrderRevision = to.Id, to.Name, tx.index
-		tx.putRecord(volumeKey(v.Name), v)
-		tx.putRecord(nodeKey(to.Id), to)
+		rebindVolume(tx, v, node)
 	}
 }
 

@@ -142,7 +142,9 @@ func TestRestoreFindsNewestVolume(t *testing.T) {
 		wantAccepted(t, d.requestVolume("data", 100, ""))
 		wantAccepted(t, d.createWithVolumes("web", "data"))
 		s := newDiskSearch(t, d)
-		newest(s)
+		found := &logv1.FoundVM{Uid: s.before.Uid, Incarnation: &logv1.Incarnation{Generation: 1, Index: 950}}
+		volume := &logv1.VolumeReport{Uid: s.Volume("data").Uid, SizeMib: 100}
+		s.applyNext(commandOf(&logv1.FoundOp{NodeId: s.third, Found: []*logv1.FoundVM{found}, Volumes: []*logv1.VolumeReport{volume}}))
 		check(s)
 	})
 }

@@ -101,7 +101,7 @@ func decodeRecord(key string, value []byte) (proto.Message, error) {
 	case vmPrefix:
 		m = &logv1.VM{}
 	default:
-		return nil, fmt.Errorf("the state has a record %q that this version does not support; upgrade blixard", key)
+		return nil, fmt.Errorf("%w: the state has a record %q that this version does not support", ErrBehind, key)
 	}
 	if err := proto.Unmarshal(value, m); err != nil {
 		return nil, fmt.Errorf("decode the record %q of the state: %w", key, err)

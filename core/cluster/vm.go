@@ -39,7 +39,7 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp != nil {
 		return resp
 	}
-	if resp := tx.checkImages(spec); resp != nil {
+	if resp := tx.checkImages(spec); resp != nil && !(op.ValidateOnly && op.BeforeUpload) {
 		return resp
 	}
 	vm := &logv1.VM{

@@ -2,6 +2,7 @@ package copies
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 
 	"github.com/blixard/blixard/core/reserve"
@@ -228,4 +229,23 @@ func (e *Edit) continueRecovery(isInUse bool) {
 		}
 	}
 	e.addEvent("VolumeRecovered", from.Id, text.VolumeRecovered)
+}
+
+// IsNewerFile reports whether a host has a complete file of a volume without copies, which is newer than the one in the record.
+// Each move gives the file a higher number.
+func IsNewerFile(v *logv1.ClusterVolume, node uint64, r *logv1.VolumeReport) bool {
+	if r.Absent || r.Arriving || v.Deleting || v.Replication != nil || On(v, node).GetRemoving() && On(v, node).Copy == r.Copy {
+		return false
+	}
+	return (v.NodeId == 0 || r.Copy > v.Copy)
+}
+
+// HasRunSince reports whether a VM that writes a volume was found with an instance that is later than a file of the volume.
+func HasRunSince(users iter.Seq2[*logv1.VM, bool], r *logv1.VolumeReport) bool {
+	for vm, readOnly := range users {
+		if !readOnly && r.Copy != 0 && vm.Found.GetIndex() > r.Copy {
+			return true
+		}
+	}
+	return false
 }

@@ -198,3 +198,20 @@ func OfflineAdvice(vm *logv1.VM) string {
 	}
 	return text.CreateElsewhereAndCopy.With()
 }
+
+// OwnerOf returns the uid of the VM whose own disk a volume holds, according to its name.
+func OwnerOf(r *logv1.VolumeReport) string {
+	return r.GetName()[strings.LastIndexByte(r.GetName(), '.')+1:]
+}
+
+// ReplacedBy returns the disk of a VM whose data a guest has since written in a reported volume, or nil. The VM may be nil.
+func ReplacedBy(vm *logv1.VM, r *logv1.VolumeReport) *logv1.VMDisk {
+	disk, isOwn := strings.CutPrefix(strings.TrimSuffix(r.GetName(), "."+vm.GetUid()), vm.GetName()+".")
+	if label := r.GetReplication().GetLabel(); vm == nil || !isOwn || r.Absent || label.GetSession() == nil && label.GetWrote() == nil {
+		return nil
+	}
+	if vmspec.OwnMount(vm.Spec, disk) != nil {
+		return nil
+	}
+	return Find(vm, vmspec.SourceOfOwn(vm.Spec, &logv1.VolumeMount{Disk: disk}))
+}

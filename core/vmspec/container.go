@@ -96,7 +96,7 @@ func WithImage(spec *logv1.VMSpec, root *logv1.Artifact, config *logv1.Container
 	p := &logv1.Program{
 		Argv: slices.Concat(config.GetEntrypoint(), config.GetCommand()), Env: map[string]string{},
 		WorkingDir: config.GetWorkingDir(), User: config.GetUser(), StopSignal: cmp.Or(c.GetStopSignal(), config.GetStopSignal()),
-		Terminal: c.GetTerminal(), KeepInput: c.GetKeepInput(), Guest: c.GetGuest(),
+		Terminal: c.GetTerminal(), KeepInput: c.GetKeepInput(), Guest: c.GetGuest(), Image: c.GetReference(),
 	}
 	if len(c.GetArgs()) > 0 {
 		p.Argv = slices.Concat(config.GetEntrypoint(), c.Args)
@@ -192,6 +192,9 @@ func checkProgram(i *logv1.Image) *logv1.Error {
 	}
 	if err := checkProgramWords(field, p.GetArgv(), p.GetEnv()); err != nil {
 		return err
+	}
+	if name := p.GetImage(); len(name) > 2*maxReference || !consistsOf(name, referenceRune) {
+		return invalidField(field+".image", text.ReferenceInvalid, name)
 	}
 	if s := p.GetStopSignal(); len(s) > 20 || !consistsOf(s, func(r rune) bool { return labelRune(r) || r == '+' }) {
 		return invalidField(field+".stop_signal", text.WordInvalid, s)

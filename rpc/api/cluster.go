@@ -79,7 +79,7 @@ func NewClusterService(
 }
 
 func (s clusterService) GetCluster(ctx context.Context, req *blixardv1.GetClusterRequest) (*blixardv1.Cluster, error) {
-	if err := s.checkLocalViewer(ctx); err != nil {
+	if err := cmp.Or(s.store.Status().Behind, s.checkLocalViewer(ctx)); err != nil {
 		return nil, err
 	}
 	c := s.describeCluster()
@@ -288,6 +288,9 @@ func (s clusterService) checkNotMember() error {
 	id := s.store.Identity()
 	if id.ClusterID == "" {
 		return nil
+	}
+	if err := s.store.Status().Behind; err != nil {
+		return err
 	}
 	if s.store.Status().Removed {
 		return backend.ErrRemoved(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION)

@@ -2,7 +2,7 @@ package api
 
 import (
 	"context"
-	"io"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -18,7 +18,6 @@ import (
 	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
 	"github.com/blixard/blixard/rpc/apierr"
 	"github.com/blixard/blixard/rpc/backend"
-	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/gate"
 	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/resource"
@@ -161,7 +160,7 @@ func (s imageService) SetKernel(ctx context.Context, req *blixardv1.SetKernelReq
 		func(resp *logv1.Response) *blixardv1.GuestKernel { return resource.GuestKernel(resp.GetKernel()) })
 }
 
-// DownloadImage streams an image from this node, or from another one that has it.
+// DownloadImage streams an image, which this node first copies from another one if necessary.
 func (s imageService) DownloadImage(
 	ctx context.Context, req *blixardv1.DownloadImageRequest, stream *connect.ServerStream[blixardv1.DownloadImageResponse],
 ) error {
@@ -175,18 +174,11 @@ func (s *Images) sendImage(ctx context.Context, req *blixardv1.DownloadImageRequ
 	if err != nil {
 		return err
 	}
-	if _, local := s.artifacts.Has(a.Digest); local || req.Offset > a.Size {
-		return hostapi.SendArtifact(ctx, s.artifacts, a.Digest, req.Offset, send)
+	if _, local := s.artifacts.Has(a.Digest); !local {
+		if err := s.hosts.Retrieve(ctx, view, a); err != nil {
+			return apierr.FailedPrecondition(fmt.Sprintf("no node that responds has the image sha256:%s: %v", a.Digest, err),
+				"start a node that has the image, or store it again with 'blixard image push FILE' or 'blixard image pull IMAGE'")
+		}
 	}
-	source := &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: a.Digest, Size: a.Size}, Addresses: backend.Addresses(view, a.Nodes)}
-	r, err := s.hosts.Fetch(ctx, source)
-	if err != nil {
-		return apierr.Unavailable("no node that responds has the image: "+err.Error(), "'blixard image list -o json' shows which nodes have it")
-	}
-	defer r.Close()
-	if _, err := io.CopyN(io.Discard, r, int64(req.Offset)); err != nil {
-		return err
-	}
-	_, err = io.Copy(chunk.Writer(send), r)
-	return err
+	return hostapi.SendArtifact(ctx, s.artifacts, a.Digest, req.Offset, send)
 }

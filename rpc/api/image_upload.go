@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/vmspec"
@@ -77,8 +78,13 @@ func (s *Images) receiveUpload(ctx context.Context, stream *uploadStream) (*logv
 		if record, err = s.announceAndWait(ctx, h.Digest, h.SizeBytes); err != nil {
 			return nil, err
 		}
-	} else if h.Name == "" && record.References == 0 {
+	} else if h.Name == "" && h.Container == nil && record.References == 0 {
 		return s.postponeCollection(ctx, view, record)
+	}
+	if h.Container != nil {
+		if record, err = s.nameContainer(ctx, view, record, h.Container); err != nil {
+			return nil, err
+		}
 	}
 	if h.Name != "" && record.Name != h.Name {
 		resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_Tag{Tag: &logv1.TagOp{Digest: h.Digest, Name: h.Name}}})
@@ -88,6 +94,23 @@ func (s *Images) receiveUpload(ctx context.Context, stream *uploadStream) (*logv
 		record = resp.GetArtifact()
 	}
 	return record, nil
+}
+
+// nameContainer makes an upload a container image, without changing the configuration or a name of an existing image.
+func (s *Images) nameContainer(
+	ctx context.Context, view *cluster.State, r *logv1.ArtifactRecord, given *blixardv1.ContainerConfig,
+) (*logv1.ArtifactRecord, error) {
+	config, refusal := resource.ContainerRecord(given)
+	if refusal != nil {
+		return nil, apierr.From(refusal)
+	}
+	if r.Container != nil {
+		config = proto.CloneOf(r.Container)
+	}
+	config.References = slices.DeleteFunc(slices.Clone(given.References), func(name string) bool { return view.Image(name) != nil })
+	op := &logv1.AddContainerOp{Digest: r.Digest, Container: config}
+	resp, err := s.changes.Submit(ctx, "", &logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: op}})
+	return resp.GetArtifact(), err
 }
 
 // postponeCollection restarts the hour for which an unused artifact is kept. This server may have no

@@ -43,7 +43,7 @@ func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest)
 	if err != nil {
 		return nil, err
 	}
-	cmd.GetCreateVm().ValidateOnly = req.ValidateOnly
+	cmd.GetCreateVm().ValidateOnly, cmd.GetCreateVm().BeforeUpload = req.ValidateOnly, req.BeforeUpload
 	return submitChange(ctx, s.changes, req, cmd, s.vmOf(ctx))
 }
 

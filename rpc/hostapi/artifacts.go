@@ -6,14 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
+	"slices"
 
 	"connectrpc.com/connect"
 
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/gate"
 )
@@ -76,22 +81,81 @@ func SendArtifact(ctx context.Context, artifacts Artifacts, digest string, offse
 	}
 }
 
-// Fetch opens the artifact at the first address of its source that answers.
+// Fetch opens the artifact at the first address of its source that answers, or else at a server. The order
+// of a host has the addresses of its time, and a restored cluster has none at first.
 // Nothing is verified here: the store does that.
 func (c *Client) Fetch(ctx context.Context, source *logv1.ArtifactSource) (io.ReadCloser, error) {
-	req := &hostv1.ReadArtifactRequest{Digest: source.GetArtifact().GetDigest()}
+	addresses := slices.Clone(source.GetAddresses())
+	for _, address := range backend.ServerAddresses(c.store.Status()) {
+		if !slices.Contains(addresses, address) {
+			addresses = append(addresses, address)
+		}
+	}
+	return c.fetchFrom(ctx, source.GetArtifact().GetDigest(), addresses)
+}
+
+func (c *Client) fetchFrom(ctx context.Context, digest string, addresses []string) (io.ReadCloser, error) {
+	req := &hostv1.ReadArtifactRequest{Digest: digest}
 	errs := []error{fmt.Errorf("fetch %s", req.Digest)}
-	for _, address := range source.GetAddresses() {
+	for _, address := range addresses {
 		r, err := openDownload(ctx, c.service(address, req.Digest).ReadArtifact, req, cause)
 		if err == nil {
 			return r, nil
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", address, cause(err)))
 	}
-	if len(source.GetAddresses()) == 0 {
+	if len(addresses) == 0 {
 		errs = append(errs, errors.New("no node has the file: upload it again"))
 	}
 	return nil, errors.Join(errs...)
+}
+
+// maxHostsAsked limits the hosts that one call of Retrieve asks.
+const maxHostsAsked = 16
+
+// Retrieve copies an artifact to the store of this server. After a restore on a new machine, no recorded holder has the
+// file. Retrieve then asks some hosts at random, first those whose VMs need it.
+func (c *Client) Retrieve(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord) error {
+	self := c.store.Identity().ID
+	store := func(ids []uint64) error {
+		body, err := c.fetchFrom(ctx, a.Digest, backend.Addresses(view, slices.DeleteFunc(ids, func(id uint64) bool { return id == self })))
+		if err != nil {
+			return err
+		}
+		defer body.Close()
+		return c.local.Artifacts.Put(ctx, body, a.Digest, a.Size)
+	}
+	err := store(slices.Clone(a.Nodes))
+	if err == nil {
+		return nil
+	}
+	users := map[uint64]bool{}
+	view.VMs("", func(vm *logv1.VM) bool {
+		if slices.ContainsFunc(records.InputArtifacts(vm.Spec, vm.Pins), func(in *logv1.Artifact) bool { return in.Digest == a.Digest }) {
+			users[vm.GetPlacement().GetNodeId()] = true
+		}
+		return true
+	})
+	var likely, others []uint64
+	for n := range view.Nodes {
+		switch {
+		case n.Host == nil || n.Lost || n.Host.Unsearched || n.Host.Suspect && !view.Earlier(n):
+		case n.Id == self || slices.Contains(a.Nodes, n.Id):
+		case users[n.Id]:
+			likely = append(likely, n.Id)
+		default:
+			others = append(others, n.Id)
+		}
+	}
+	for _, ids := range [][]uint64{likely, others} {
+		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+		for _, id := range ids[:min(len(ids), maxHostsAsked/2)] {
+			if store([]uint64{id}) == nil { // the store rejects wrong content
+				return nil
+			}
+		}
+	}
+	return err
 }
 
 func (s service) WriteArtifact(ctx context.Context, stream *connect.ClientStream[hostv1.WriteArtifactRequest]) (*hostv1.WriteArtifactResponse, error) {

@@ -118,14 +118,7 @@ func (r *Replicator) fetchMissing(ctx context.Context, view *cluster.State, self
 
 func (r *Replicator) replicateArtifact(ctx context.Context, view *cluster.State, a *logv1.ArtifactRecord, self uint64, has bool) error {
 	if !has {
-		others := slices.DeleteFunc(slices.Clone(a.Nodes), func(id uint64) bool { return id == self })
-		src := &logv1.ArtifactSource{Artifact: &logv1.Artifact{Digest: a.Digest, Size: a.Size}, Addresses: backend.Addresses(view, others)}
-		body, err := r.Client.Fetch(ctx, src)
-		if err != nil {
-			return err
-		}
-		defer body.Close()
-		if err := r.Client.local.Artifacts.Put(ctx, body, a.Digest, a.Size); err != nil {
+		if err := r.Client.Retrieve(ctx, view, a); err != nil {
 			return err
 		}
 	}

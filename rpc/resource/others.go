@@ -168,6 +168,15 @@ func convertContainer(c *logv1.ContainerConfig) *blixardv1.ContainerConfig {
 	}
 }
 
+// ContainerRecord converts the configuration of an uploaded image. The result has no digest of a manifest, which only a pull can verify.
+func ContainerRecord(c *blixardv1.ContainerConfig) (*logv1.ContainerConfig, *logv1.Error) {
+	spec, refusal := SpecRecord(&blixardv1.VMSpec{Health: c.Health}, false)
+	return &logv1.ContainerConfig{
+		Architecture: c.Architecture, Entrypoint: c.Entrypoint, Command: c.Command, Env: c.Env, WorkingDir: c.WorkingDir, User: c.User,
+		StopSignal: c.StopSignal, Volumes: c.Volumes, ExposedPorts: c.ExposedPorts, Health: spec.GetHealth(),
+	}, refusal
+}
+
 // GuestKernel converts a kernel for VMs with container images.
 func GuestKernel(k *logv1.GuestKernel) *blixardv1.GuestKernel {
 	return &blixardv1.GuestKernel{

@@ -34,6 +34,7 @@ type volumesChecker struct {
 	ran          map[shim.Instance]bool // incarnations whose guest has run, with attempt 0
 
 	untraceable map[string]bool   // uids of volumes whose newest copy a restored cluster can't identify
+	unbound     map[string]bool   // uids of volumes that had no host in the backup
 	survivors   map[string]uint64 // by name: the node on which a restored cluster must find a volume
 }
 
@@ -54,7 +55,7 @@ func (ck *volumesChecker) subscribe(w *env) {
 func newVolumesChecker() volumesChecker {
 	return volumesChecker{
 		wrote: map[string]uint64{}, completeCopy: map[string]uint64{}, deleted: map[string]bool{}, withVolumes: map[string]bool{},
-		ran: map[shim.Instance]bool{}, untraceable: map[string]bool{}, survivors: map[string]uint64{},
+		ran: map[shim.Instance]bool{}, untraceable: map[string]bool{}, unbound: map[string]bool{}, survivors: map[string]uint64{},
 	}
 }
 
@@ -134,6 +135,7 @@ func (ck *volumesChecker) checkData(w *env, m *world.Machine, v *world.Volume) {
 func (ck *volumesChecker) onRestore(w *env) {
 	w.Backup.Volumes(func(v *logv1.ClusterVolume) bool {
 		last := w.BeforeDisaster.Volumes[v.Name]
+		ck.unbound[v.Uid] = v.NodeId == 0
 		var writer *logv1.VM // from the backup until the disaster
 		for vm := range w.Backup.VolumeUses(v.Uid) {
 			if now := w.BeforeDisaster.VMByUID(vm.Uid); writesVolume(vm, v.Uid) && writesVolume(now, v.Uid) && !now.Deleting {
@@ -169,6 +171,15 @@ func writesVolume(vm *logv1.VM, uid string) bool {
 func (ck *volumesChecker) onCreation(w *env, m *world.Machine, o *logv1.VolumeOrder) {
 	if v := w.Newest.Volumes[o.Name]; v.GetUid() == o.Uid && (v.Written || w.VanishedVolumes[o.Uid] != nil && !ck.untraceable[o.Uid]) {
 		w.FailRun(notEmpty, "%s creates volume %s (%s), which has vanished or is to be uploaded", m.Name, o.Name, o.Uid)
+	}
+	if !ck.unbound[o.Uid] || m.Generation < w.Generation || o.Replication != nil {
+		return
+	}
+	for _, other := range w.Machines { // a host of the backup that is still a member
+		file, n := other.Volumes[o.Uid], w.Newest.Nodes[other.ID]
+		if other != m && file != nil && !file.Arriving && file.Blocks == nil && n != nil && !n.Lost && n.Id < w.Newest.Meta.Restored {
+			w.FailRun(notEmpty, "%s creates volume %s (%s), which %s has", m.Name, o.Name, o.Uid, other.Name)
+		}
 	}
 }
 

@@ -109,6 +109,26 @@ func migrateAfterBackup(s *sim.Story) {
 	}
 }
 
+// A volume is first used after the backup, by a VM that its owner creates again. The volume's host reports late.
+func volumeUsedAfterBackup(s *sim.Story) {
+	s.UploadImage()
+	s.CreateVolume()
+	var host *world.Machine
+	s.RestoreAfter(func() {
+		s.MustDo(client.Cordon, "n1", nil)
+		s.MustDo(client.Create, "a", sim.VolumeVM())
+		_, host = s.AwaitRunning("a")
+		s.Wait(10 * time.Second)
+	})
+	s.Inject(fault.Isolate{Node: host.Number(), For: beyondRestoreWait})
+	s.Wait(10 * time.Second)
+	s.MustDo(client.Create, "a", sim.VolumeVM())
+	s.Wait(beyondRestoreWait + time.Minute)
+	if _, m := s.AwaitRunning("a"); m != host {
+		s.Fail(notEmpty, "the VM runs on %s, and %s has its volume", m.Name, host.Name)
+	}
+}
+
 // migrateWithoutCleanup moves a VM, and keeps the news of the switch from its source.
 func migrateWithoutCleanup(s *sim.Story) (target *world.Machine) {
 	source := s.StartMigration("a")

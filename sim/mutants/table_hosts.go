@@ -336,6 +336,16 @@ var hostBugs = []Mutant{
 		Config: sim.Config{Servers: 1, Hosts: 1, Spares: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
 	},
 	{
+		Name: "FoundVolumeIgnored", What: "a restored cluster creates a volume again that a host has reported",
+		Caught: []string{notEmpty}, Story: volumeUsedAfterBackup,
+		Config: sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
+	},
+	{
+		Name: "UnboundVolumeNotSearched", What: "a restored cluster creates a volume of its backup before all hosts have reported",
+		Caught: []string{notEmpty}, Story: volumeUsedAfterBackup,
+		Config: sim.Config{Servers: 1, Hosts: 1, Settings: &logv1.Settings{LongLeaseMs: 30_000, MaxVmLeaseMs: 30_000}},
+	},
+	{
 		Name: "DeleteKeepsDisks", What: "a host keeps the disks of a deleted VM as left-behind files",
 		Caught: []string{"the disks of a VM are deleted with it"}, Harder: sim.Migrations,
 	},

@@ -19,7 +19,7 @@ var errNoCluster = &apierr.Refusal{Detail: &logv1.Error{
 func (d *daemon) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, error) {
 	live := d.live.Load()
 	if live == nil {
-		return nil, errNoCluster
+		return nil, d.errNoNode()
 	}
 	if d.leaving.Load() {
 		return nil, errLeaving
@@ -31,7 +31,7 @@ func (d *daemon) Do(ctx context.Context, cmd *logv1.Command) (*logv1.Response, e
 func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 	live := d.live.Load()
 	if live == nil {
-		return nil, errNoCluster
+		return nil, d.errNoNode()
 	}
 	r, err := live.callNode(ctx, live.loop, core.Request{Stale: stale})
 	return r.View, err
@@ -40,7 +40,7 @@ func (d *daemon) Read(ctx context.Context, stale bool) (*cluster.State, error) {
 func (d *daemon) One(ctx context.Context, name string, stale bool) (*cluster.One, error) {
 	live := d.live.Load()
 	if live == nil {
-		return nil, errNoCluster
+		return nil, d.errNoNode()
 	}
 	r, err := live.callNode(ctx, live.loop, core.Request{Stale: stale, VM: name})
 	return r.One, err
@@ -49,13 +49,16 @@ func (d *daemon) One(ctx context.Context, name string, stale bool) (*cluster.One
 func (d *daemon) Await(ctx context.Context, after uint64) (*cluster.State, error) {
 	live := d.live.Load()
 	if live == nil {
-		return nil, errNoCluster
+		return nil, d.errNoNode()
 	}
 	r, err := live.callNode(ctx, live.loop, core.Request{After: after})
 	return r.View, err
 }
 
 func (d *daemon) Status() core.Status {
+	if st := d.behind.Load(); st != nil {
+		return *st
+	}
 	if live := d.live.Load(); live != nil {
 		return *live.loop.status.Load()
 	}

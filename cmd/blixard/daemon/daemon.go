@@ -50,9 +50,11 @@ type daemon struct {
 	lifecycleMu sync.Mutex // serializes starting and stopping the node
 	disk        *bolt.Disk // only the live node writes to it while there is one
 	ended       bool
-	live        atomic.Pointer[liveNode] // nil: in no cluster
-	leaving     atomic.Bool              // a join has found the cluster empty, so it takes no changes
-	port        net.Listener             // nil without one
+	live        atomic.Pointer[liveNode]    // nil: in no cluster, or behind
+	behind      atomic.Pointer[core.Status] // set while the program is older than the data
+	rejoining   atomic.Bool                 // the servers check the port during a rejoin
+	leaving     atomic.Bool                 // a join has found the cluster empty, so it takes no changes
+	port        net.Listener                // nil without one
 
 	renewing            sync.Mutex
 	askedForCertificate time.Time
@@ -98,7 +100,7 @@ func RunDaemon(ctx context.Context, cfg *Config, stderr io.Writer) error {
 		}()
 	}
 	log.Info("ready", "name", cfg.Name, "address", d.self.Address, "roles", cfg.Roles, "version", cfg.Version)
-	if d.live.Load() == nil {
+	if d.Status().Identity.ClusterID == "" {
 		log.Info("this node is not in a cluster yet: run 'blixard cluster init' to create one, or 'blixard cluster join TOKEN' to join one")
 	}
 	systemd.sendState("READY=1")
@@ -175,7 +177,12 @@ func (d *daemon) startUp() (listeners []net.Listener, err error) {
 			d.self.Name = id.Name
 		}
 		if err = d.checkIdentity(id); err == nil {
+			d.lifecycleMu.Lock() // for handleLoopError
 			err = d.startNode(id, image, in)
+			d.lifecycleMu.Unlock()
+		}
+		if d.stayBehind(id, err) {
+			err = nil
 		}
 	}
 	if err == nil && !known && d.cfg.Init {
@@ -259,6 +266,7 @@ func (d *daemon) startNode(id core.Identity, image core.Image, in *inbox) error 
 		return err
 	}
 	d.live.Store(live)
+	d.behind.Store(nil)
 	if id.Server {
 		if err := d.renewCertificate(context.Background()); err != nil {
 			d.log.Warn("failed to renew this node's certificate", "error", err)

@@ -107,7 +107,7 @@ func newLiveNode(d *daemon, id core.Identity, image core.Image, in *inbox) (*liv
 	go func() {
 		<-live.loop.done
 		if live.loop.err != nil {
-			d.reportFatal(d.explainOutdated(live.loop.err))
+			d.handleLoopError(live)
 		}
 	}()
 	r := &hostapi.Replicator{Client: d.server.Hosts, List: d.listArtifacts, Log: d.log}

@@ -98,6 +98,8 @@ func (d *daemon) checkNotMember() error {
 	switch live := d.live.Load(); {
 	case d.ended:
 		return context.Canceled
+	case d.behind.Load() != nil:
+		return d.errNoNode()
 	case live != nil:
 		return failedPrecondition("this node is already in the cluster "+live.loop.status.Load().Identity.ClusterID,
 			"'blixard cluster status' shows the cluster")

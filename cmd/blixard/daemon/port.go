@@ -206,11 +206,15 @@ func (d *daemon) listenFor(advertise string) (net.Listener, error) {
 
 // listenAt opens the port of the node, which also takes the streams for the mirrors of volumes.
 func (d *daemon) listenAt(address string) (net.Listener, error) {
-	return mtls.Listen(address, d.tls, d.relayTargets, mtls.Protocol{Marker: blockserver.Marker, Accept: func(c *net.TCPConn) {
+	l, err := mtls.Listen(address, d.tls, d.relayTargets, mtls.Protocol{Marker: blockserver.Marker, Accept: func(c *net.TCPConn) {
 		if h, err := (localHost{d}).runner(); err == nil {
 			h.AcceptCopyStream(c)
 		}
 	}})
+	if err != nil {
+		return nil, err
+	}
+	return nodePort{l, d}, nil
 }
 
 // relayTargets returns the servers to which a host passes the connections of users.

@@ -74,15 +74,15 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, 
 	m := backup.Meta()
 	if level := m.GetSettings().GetLevel(); level > cluster.Level {
 		return id, nil, failedPrecondition(fmt.Sprintf("the backup has level %d, and this version of Blixard supports only level %d", level, cluster.Level),
-			"upgrade blixard on this node")
+			"use a backup from before the upgrade, or install the newer version on this node")
 	}
-	if was == nil {
+	if d.Status().Identity.ClusterID == "" {
 		return id, nil, nil
 	}
-	if d.Status().Identity.ClusterID != m.GetClusterId() && d.isAlone() { // this machine has tried 'run' or 'cluster init'
+	if was != nil && d.Status().Identity.ClusterID != m.GetClusterId() && d.isAlone() { // this machine has tried 'run' or 'cluster init'
 		return id, was, d.checkEmpty(context.Background())
 	}
-	id = was.loop.status.Load().Identity
+	id = d.Status().Identity
 	id.Server, id.Address = true, d.self.Address
 	switch n := backup.Node(id.ID); {
 	case id.ClusterID != m.GetClusterId() || n == nil:
@@ -144,11 +144,12 @@ func (d *daemon) probeNodes(ctx context.Context, nodes []*logv1.Node, self uint6
 func (d *daemon) Rejoin(ctx context.Context, server, caFingerprint string) error {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
-	was := d.live.Load()
-	if was == nil || d.ended {
+	was, id := d.live.Load(), d.Status().Identity
+	if id.ClusterID == "" || d.ended {
 		return failedPrecondition("this node is not in a cluster", "blixard cluster join TOKEN")
 	}
-	id := was.loop.status.Load().Identity
+	d.rejoining.Store(true)
+	defer d.rejoining.Store(false)
 	credentials := d.tls.WithCA(cmp.Or(caFingerprint, d.tls.Fingerprint())) // the server may be new, so the CA verifies it
 	if err := checkCA(ctx, server, credentials); err != nil {
 		return err
@@ -199,18 +200,25 @@ func checkCA(ctx context.Context, server string, credentials *mtls.TLS) error {
 // keep running.
 func (d *daemon) reenterCluster(was *liveNode, first core.Batch) error {
 	if was != nil {
-		d.live.Store(nil)
-		was.stopNode()
-		was.close()
-		err := d.disk.Close()
-		d.disk = nil
-		if err == nil {
-			_, _, err = d.openDisk()
-		}
-		if err != nil {
-			d.reportFatal(err)
+		if err := d.retireNode(was); err != nil {
 			return err
 		}
 	}
 	return d.enterCluster(first)
+}
+
+// retireNode shuts down a node, and opens the disk again for the next one. VMs keep running.
+func (d *daemon) retireNode(was *liveNode) error {
+	d.live.Store(nil)
+	was.stopNode()
+	was.close()
+	err := d.disk.Close()
+	d.disk = nil
+	if err == nil {
+		_, _, err = d.openDisk()
+	}
+	if err != nil {
+		d.reportFatal(err)
+	}
+	return err
 }

@@ -8,7 +8,9 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"time"
 
+	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/core/policy"
 )
 
@@ -83,4 +85,50 @@ var _ = documented("upgrade.md", "The level", func(p *page) {
 	p.upgrade("n1", "n2")
 	n1.AwaitOutput("LevelRaised", "events")
 	p.Run("LevelRaised")
+})
+
+var _ = documented("upgrade.md", "Return to the old version", func(p *page) {
+	nextBuild()
+	n1 := p.startCluster(3)
+	for _, host := range []string{"n1", "n2"} {
+		n1.createOn(host, createCounter("on-"+host)...)
+	}
+	n1.Must("cluster", "backup", "before.backup")
+	p.upgrade("n1", "n2", "n3")
+	n1.AwaitOutput("LevelRaised", "events")
+	n1.Must(createTicker("later")...)
+	p.On("n2").PowerOff() // the new level may be only in its log
+
+	for _, p.at = range []string{"n1", "n2", "n3"} {
+		m := p.On(p.at)
+		m.Install(bin)
+		if r := p.Try("node restart"); p.at != "n2" && (r.code == 0 || !strings.Contains(r.out, "older than the cluster")) {
+			p.Error("the old version has accepted the data of the new one")
+		}
+		m.Eventually(time.Minute, "the node reports its version", func() error {
+			if r := m.Run("cluster", "status"); !strings.Contains(r.err, "older than the cluster") {
+				return fmt.Errorf("%v", r)
+			}
+			return nil
+		})
+		for _, command := range []string{"vm list", "cluster init"} {
+			m.Fails(failure.ExitConflict, []string{"older than the cluster", "cluster restore"}, strings.Fields(command)...)
+		}
+		if p.at == "n1" {
+			m.Fails(failure.ExitConflict, []string{"still running"}, "cluster", "restore", "-y", "before.backup")
+		}
+	}
+	p.Fill("ADDRESS", n1.address)
+	p.Run("cluster restore")
+	p.Run("cluster rejoin")
+	p.Run("cluster rejoin")
+	n1.awaitReport("n1", "n2", "n3")
+	p.Run("confirm-off")
+	for _, host := range []string{"n1", "n2"} {
+		n1.AwaitRunning("on-"+host, host)
+		n1.AwaitOutput("start 2", "vm", "logs", "on-"+host)
+	}
+	n1.AwaitOutput("quorum of 3 servers", "cluster", "status")
+	n1.expectOutput(fmt.Sprintf(`(?m)^level\s+%d\s`, policy.Level), "cluster", "settings")
+	n1.expectOutput(`^on-n1\non-n2\n$`, "vm", "list", "-o", "name")
 })

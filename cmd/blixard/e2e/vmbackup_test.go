@@ -70,7 +70,7 @@ func TestVMBackupRestoresDisks(t *testing.T) {
 	if r := other.Run("vm", "restore", file, "--name", "copy"); r.code == 0 || !strings.Contains(r.String(), "exists") {
 		t.Fatal(r)
 	}
-	if r := other.Must("volume", "list", "-o", "name"); strings.TrimSpace(r) != "copy-data\ncopy-images\ncopy-own" {
+	if r := other.Must("volume", "list", "-o", "name"); strings.TrimSpace(r) != "copy-own\ndata\nimages" {
 		t.Fatal(r)
 	}
 }

@@ -48,7 +48,7 @@ func (m *Machine) stop(ctx context.Context, state *machineState) error {
 	defer c.Close()
 	defer m.out.Progress("")
 	self, err := c.API.Cluster.GetCluster(ctx, &blixardv1.GetClusterRequest{})
-	if connect.CodeOf(err) == connect.CodePermissionDenied && len(m.Node.RunningVMs()) == 0 {
+	if (connect.CodeOf(err) == connect.CodePermissionDenied || IsBehind(err)) && len(m.Node.RunningVMs()) == 0 {
 		return m.stopDaemon(ctx)
 	}
 	if err != nil {

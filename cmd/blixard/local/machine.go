@@ -19,6 +19,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/daemon"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/packaging"
+	"github.com/blixard/blixard/core"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/socket"
@@ -260,7 +261,18 @@ func (m *Machine) Restart(ctx context.Context) error {
 	if err := m.stopDaemon(ctx); err != nil {
 		return err
 	}
-	return m.start(ctx, Demand{NoInit: true})
+	if err := m.start(ctx, Demand{NoInit: true}); err != nil {
+		return err
+	}
+	if _, err := m.Node.Status(ctx); IsBehind(err) {
+		return fmt.Errorf("the daemon has restarted, but can't run the node: %w", err)
+	}
+	return nil
+}
+
+// IsBehind reports whether a request for a node's status has failed because its program is older than its data.
+func IsBehind(err error) bool {
+	return err != nil && strings.Contains(err.Error(), core.ErrBehind.Error())
 }
 
 func isListening(path string) bool {
@@ -414,7 +426,7 @@ func (m *Machine) startDaemon(ctx context.Context) (err error) {
 func (m *Machine) awaitReady(ctx context.Context) error {
 	return poll(ctx, []*Node{m.Node}, func() error {
 		c, err := m.Node.Status(ctx)
-		if connect.CodeOf(err) == connect.CodePermissionDenied {
+		if connect.CodeOf(err) == connect.CodePermissionDenied || IsBehind(err) {
 			return nil
 		}
 		if s := c.GetStatus(); isOnlyNode(c) && (!s.GetQuorum() || s.Nodes[0].GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_READY) {

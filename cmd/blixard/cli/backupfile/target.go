@@ -90,6 +90,15 @@ func Spool(ctx context.Context, f *os.File, r io.Reader) error {
 	return err
 }
 
+// ReadHeader reads the start of a VM's backup, and returns its header, which no checksum has verified yet.
+func ReadHeader(ctx context.Context, r io.Reader) (*blixardv1.VMBackup, error) {
+	var b *Reader
+	if err := untilDone(ctx, func() (err error) { b, err = NewReader(r); return err }); err != nil {
+		return nil, err
+	}
+	return b.head, nil
+}
+
 // untilDone abandons a call when ctx ends, because a read or write of a standard file can't be interrupted.
 func untilDone(ctx context.Context, call func() error) error {
 	done := make(chan error, 1)

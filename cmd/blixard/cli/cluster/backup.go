@@ -160,9 +160,32 @@ func (c *restoreCmd) Run(s *session.Session) error {
 			"If all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
 			m.GetWait().AsDuration().Round(time.Second))
 	}
+	printRestoredAccess(s)
 	fmt.Fprintf(s.Out, "On each surviving node of the old cluster:\n  blixard cluster rejoin %s\nfor each new one:\n  blixard node invite\n"+
 		"and for each lost machine:\n  blixard cluster remove --lost NODE\n", ownAddress(m.GetCluster()))
 	return nil
+}
+
+// printRestoredAccess names the users and tokens of a restored cluster, because a revocation after the backup is lost.
+func printRestoredAccess(s *session.Session) {
+	users, usersErr := s.API.Access.ListUsers(s.Context(), &blixardv1.ListUsersRequest{})
+	tokens, tokensErr := s.API.Access.ListTokens(s.Context(), &blixardv1.ListTokensRequest{})
+	var names []string
+	for _, u := range users.GetUsers() {
+		if !strings.HasPrefix(u.Name, "local/") {
+			names = append(names, fmt.Sprintf("user %s (%s)", u.Name, roleText(u.Role)))
+		}
+	}
+	for _, t := range tokens.GetTokens() {
+		names = append(names, fmt.Sprintf("token %s (%s)", t.Name, roleText(t.Role)))
+	}
+	if usersErr != nil || tokensErr != nil {
+		names = []string{"all users and tokens of the backup"}
+	}
+	if len(names) > 0 {
+		fmt.Fprintf(s.Out, "These have access again, even if it was revoked after the backup: %s.\n"+
+			"Check them with 'blixard user list' and 'blixard token list'.\n", strings.Join(names, ", "))
+	}
 }
 
 // confirmRestore has the user confirm the assumptions that make a restore safe.
@@ -238,7 +261,7 @@ func (*rejoinCmd) LocalNode() local.Demand { return local.Demand{NoInit: true} }
 
 func (c *rejoinCmd) Run(s *session.Session) error {
 	before, err := getCluster(s)
-	if err != nil {
+	if err != nil && !local.IsBehind(err) {
 		return err
 	}
 	r, err := s.API.Cluster.RejoinCluster(s.Context(), &blixardv1.RejoinClusterRequest{Server: c.To, CaFingerprint: c.CA})
@@ -253,7 +276,7 @@ func (c *rejoinCmd) Run(s *session.Session) error {
 	}
 	name := r.GetStatus().GetNode()
 	fmt.Fprintf(s.Out, "Rejoined cluster %s, generation %d, as %s.\n", r.GetId(), r.GetGeneration(), name)
-	if name != before.GetStatus().GetNode() {
+	if before != nil && name != before.GetStatus().GetNode() {
 		fmt.Fprintf(s.Out, "The node is now called %s. Start it with --name %s from now on.\n", name, name)
 	}
 	return nil

@@ -92,7 +92,7 @@ var VMFilters = Matchers[*blixardv1.VM]{
 	},
 	"ancestor": func(v *blixardv1.VM, value string) (bool, error) {
 		want, _ := vmspec.ImageReference("", value)
-		reference, _ := vmspec.ImageReference("", v.GetSpec().GetImage().GetReference())
+		reference, _ := vmspec.ImageReference("", imageName(v))
 		return want != "" && reference == want || ImageID(v) == value, nil
 	},
 	"volume": func(v *blixardv1.VM, value string) (bool, error) {

@@ -140,7 +140,7 @@ func restartCount(vm *blixardv1.VM) uint32 {
 
 func vmConfig(vm *blixardv1.VM, image *blixardv1.ContainerConfig) config {
 	c, written, program := imageConfig(image), vm.Spec.GetImage(), vm.EffectiveSpec.GetBoot().GetProgram()
-	c.Image, c.Labels, c.Env, c.Tty = written.GetReference(), labelsOf(vm), envList(program.GetEnv()), program.GetTerminal()
+	c.Image, c.Labels, c.Env, c.Tty = imageName(vm), labelsOf(vm), envList(program.GetEnv()), program.GetTerminal()
 	c.User, c.WorkingDir, c.StopSignal = program.GetUser(), program.GetWorkingDir(), program.GetStopSignal()
 	if len(written.GetEntrypoint()) > 0 {
 		c.Entrypoint, c.Cmd = written.Entrypoint, nil

@@ -80,6 +80,11 @@ func networksOf(vm *blixardv1.VM) (names []string) {
 	return names
 }
 
+// imageName returns the name of a VM's container image. A restored VM and a clone have it only in their program.
+func imageName(vm *blixardv1.VM) string {
+	return cmp.Or(vm.GetSpec().GetImage().GetReference(), vm.GetEffectiveSpec().GetBoot().GetProgram().GetImage())
+}
+
 // ImageID returns sha256:DIGEST for the container image of a VM, or "".
 func ImageID(vm *blixardv1.VM) string {
 	boot := vm.GetEffectiveSpec().GetBoot()
@@ -188,7 +193,7 @@ func NewVMRow(vm *blixardv1.VM, whole bool) VMRow {
 		command = output.Shorten(command, 20)
 	}
 	return VMRow{
-		ID: vm.Name, Names: vm.Name, Image: vm.GetSpec().GetImage().GetReference(), Command: strconv.Quote(command),
+		ID: vm.Name, Names: vm.Name, Image: imageName(vm), Command: strconv.Quote(command),
 		CreatedAt: vm.CreateTime.AsTime().Local().Format(createdLayout), RunningFor: output.Age(vm.CreateTime) + " ago",
 		State: State(vm), Status: Status(vm) + vmview.ProgramNote(vm), Ports: PortsText(vm), Labels: output.Labels(labelsOf(vm)), labels: labelsOf(vm),
 		Mounts: strings.Join(mounts, ","), Networks: strings.Join(networksOf(vm), ","), Node: vm.GetStatus().GetNode(),

@@ -5,16 +5,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
 	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/version"
+	"github.com/blixard/blixard/core/vmspec"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -235,7 +238,33 @@ func describeBackup(s *session.Session, vm *blixardv1.VM) (*blixardv1.VMBackup, 
 		}
 		h.Disks = append(h.Disks, disk)
 	}
-	return h, nil
+	return h, addImageNames(s, h)
+}
+
+// addImageNames adds the names of its images to the header of a backup, and the configuration of the container image.
+func addImageNames(s *session.Session, h *blixardv1.VMBackup) error {
+	h.ImageNames = map[string]string{}
+	for _, ref := range h.Images {
+		image, err := s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: ref.GetDigest()})
+		if err != nil {
+			return err
+		}
+		if image.Name != "" {
+			h.ImageNames[image.Uid] = image.Name
+		}
+		if c := image.GetSpec().GetContainer(); c != nil && image.Uid == rootDigest(h) {
+			h.Container, c.References = c, nil
+			if name, refusal := vmspec.ImageReference("", h.Spec.GetBoot().GetProgram().GetImage()); refusal == nil && !strings.HasPrefix(name, "sha256:") {
+				c.References = []string{name}
+			}
+		}
+	}
+	return nil
+}
+
+// rootDigest returns the digest of the container image in a backup, or "".
+func rootDigest(h *blixardv1.VMBackup) string {
+	return strings.TrimPrefix(docker.ImageID(&blixardv1.VM{EffectiveSpec: h.Spec}), "sha256:")
 }
 
 // captureDisks copies the disks of a running VM.

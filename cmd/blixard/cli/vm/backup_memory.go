@@ -128,6 +128,9 @@ func (c *backupCmd) saveSnapshot(s *session.Session, name string) error {
 	}
 	// Use the order in which the stream delivers the files.
 	slices.SortFunc(h.Disks, func(a, b *blixardv1.VMBackupDisk) int { return cmp.Compare(a.Disk+".raw", b.Disk+".raw") })
+	if err := addImageNames(s, h); err != nil {
+		return err
+	}
 	need := st.GetSizeBytes()
 	for _, a := range h.Images {
 		need += a.GetSizeBytes()

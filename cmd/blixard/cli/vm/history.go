@@ -106,6 +106,8 @@ func sourceText(s *blixardv1.VMSpec) string {
 		return strings.TrimSpace("nixos " + strings.Join(parts, ", "))
 	case s.GetImage() != nil:
 		return "image " + s.GetImage().GetReference()
+	case s.GetBoot().GetProgram().GetImage() != "":
+		return "image " + s.GetBoot().GetProgram().GetImage()
 	case s.GetBoot() != nil:
 		return "kernel " + shortDigest(s.GetBoot().GetKernel())
 	case s.GetProcess() != nil:

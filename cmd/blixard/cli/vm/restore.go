@@ -1,16 +1,17 @@
 package vm
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/cmd/blixard/cli/backupfile"
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
@@ -26,30 +27,47 @@ type restoreCmd struct {
 	Name string `placeholder:"NAME" help:"Name of the restored VM (default: its old name)."`
 	Host string `placeholder:"NODE" help:"Host to restore to (default: any suitable host)." predictor:"node"`
 
-	Memory bool `negatable:"" default:"true" help:"Continue from the saved memory, if the backup includes it."`
+	Volume map[string]string `placeholder:"OLD=NEW" help:"Give a volume of the backup another name. Repeatable."`
+	Memory bool              `negatable:"" default:"true" help:"Continue from the saved memory, if the backup includes it."`
 }
 
 func (c *restoreCmd) Run(s *session.Session) error {
-	f, name, err := c.openBackup(s)
+	in, err := c.openBackup(s)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	header, err := backupfile.VerifyVM(f)
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
+	var start bytes.Buffer
+	resume := s.SuspendTimeout()
+	header, err := backupfile.ReadHeader(s.Context(), io.TeeReader(in, &start))
+	if resume(); err != nil {
+		return c.errDamaged(s, err)
 	}
+	plan, err := c.planRestore(s, header)
 	if err != nil {
-		return &failure.Failure{
-			Code: failure.ExitUsage,
-			What: "cannot restore " + name,
-			Why:  err.Error(),
-			Next: "use a complete file written by 'blixard vm backup'",
+		return explainRefusedRestore(cmp.Or(c.Name, header.GetName()), err)
+	}
+	f, _ := in.(*os.File)
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() || c.File == backupfile.Standard {
+		if f, err = storeInput(s, io.MultiReader(&start, in)); err != nil {
+			return err
 		}
 	}
+	defer f.Close()
+	if _, err = backupfile.VerifyVM(io.NewSectionReader(f, 0, math.MaxInt64)); err != nil {
+		return c.errDamaged(s, err)
+	}
 	s.ExtendTimeout(session.BuildTimeout)
-	err = s.WithClusterSession(func(id uint64) error { return c.runRestore(s, id, header, f) })
-	return explainRefusedRestore(cmp.Or(c.Name, header.GetName()), err)
+	err = s.WithClusterSession(func(id uint64) error { return c.runRestore(s, id, plan, io.NewSectionReader(f, 0, math.MaxInt64)) })
+	return explainRefusedRestore(plan.name, err)
+}
+
+func (c *restoreCmd) errDamaged(s *session.Session, err error) error {
+	name := c.File
+	if name == backupfile.Standard {
+		name = "from standard input"
+	}
+	return cmp.Or[error](s.Context().Err(),
+		&failure.Failure{Code: failure.ExitUsage, What: "cannot restore " + name, Why: err.Error(), Next: "use a complete file written by 'blixard vm backup'"})
 }
 
 // explainRefusedRestore replaces the advice to use another port, because a restored VM has the ports of its backup.
@@ -67,64 +85,65 @@ func explainRefusedRestore(name string, err error) error {
 	return &f
 }
 
-// openBackup returns the file, and its name for errors. Standard input is stored first, because its checksum is at the end.
-func (c *restoreCmd) openBackup(s *session.Session) (f *os.File, name string, err error) {
+func (c *restoreCmd) openBackup(s *session.Session) (io.Reader, error) {
 	unreadable := &failure.Failure{Code: failure.ExitUsage, What: "cannot read the backup", Next: "use a file written by 'blixard vm backup'"}
 	if c.File != backupfile.Standard {
-		if f, err = os.Open(c.File); err != nil {
+		f, err := os.Open(c.File)
+		if err != nil {
 			unreadable.Why = err.Error()
-			return nil, "", unreadable
+			return nil, unreadable
 		}
-		return f, c.File, nil
+		return f, nil
 	}
 	if output.IsTerminal(s.In) {
 		unreadable.Why = "standard input is a terminal"
-		return nil, "", unreadable
+		return nil, unreadable
 	}
+	return s.In, nil
+}
+
+// storeInput stores standard input in a file, because the checksum of a backup is at its end.
+func storeInput(s *session.Session, in io.Reader) (*os.File, error) {
 	defer s.SuspendTimeout()()
-	if f, err = draft.ScratchFile(); err == nil {
-		if err = backupfile.Spool(s.Context(), f, s.In); err == nil {
-			return f, "from standard input", nil
+	f, err := draft.ScratchFile()
+	if err == nil {
+		if err = backupfile.Spool(s.Context(), f, in); err == nil {
+			return f, nil
 		}
 		f.Close()
 	}
 	if s.Context().Err() != nil {
-		return nil, "", err
+		return nil, err
 	}
-	return nil, "", &failure.Failure{
+	return nil, &failure.Failure{
 		Code: failure.ExitError, What: "cannot store standard input in " + os.TempDir(), Why: err.Error(),
 		Next: "set TMPDIR to a directory with space for the whole backup",
 	}
 }
 
-func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1.VMBackup, f io.Reader) error {
-	name := cmp.Or(c.Name, header.GetName())
+func (c *restoreCmd) runRestore(s *session.Session, id uint64, plan *restorePlan, f io.Reader) error {
+	name, header, spec := plan.name, plan.header, plan.spec
 	b, err := backupfile.NewReader(f)
 	if err != nil {
 		return err
 	}
 	for _, ref := range header.GetImages() {
-		if err := restoreImage(s, ref, b); err != nil {
+		if err := restoreImage(s, header, ref, b); err != nil {
 			return err
 		}
 	}
-	if header.GetMemory() != nil && c.Memory {
+	if spec == nil {
 		return c.restoreWithMemory(s, id, name, header, b)
 	}
-	if err := limitCopies(s, header); err != nil {
-		return err
-	}
-	spec, volumes := restoredSpec(name, header)
-	dropSharesOfUsers(s, name, spec)
 	host := c.Host
-	for i, v := range volumes {
-		volume, err := writeDisk(s, id, v, header.GetDisks()[i].GetDisk(), host, spec, b)
+	for i, m := range spec.Volumes {
+		volume, err := writeDisk(s, id, m.Volume, m.Disk, host, spec, b)
 		if err != nil {
 			return err
 		}
 		host = volume.GetStatus().GetNode()
 		if count := header.Disks[i].Copies; count > 1 {
-			update := &blixardv1.UpdateVolumeRequest{Name: v, Spec: &blixardv1.VolumeSpec{Copies: count}}
+			update := &blixardv1.UpdateVolumeRequest{Name: m.Volume, Spec: &blixardv1.VolumeSpec{Copies: count}}
 			if _, err := s.API.Volume.UpdateVolume(s.Context(), update); err != nil {
 				return err
 			}
@@ -136,78 +155,8 @@ func (c *restoreCmd) runRestore(s *session.Session, id uint64, header *blixardv1
 	}, session.Until(session.VMStarted))
 }
 
-// dropSharesOfUsers removes the live shares of a restored VM. Otherwise the author of a backup would get any file of the user who restores it.
-func dropSharesOfUsers(s *session.Session, name string, spec *blixardv1.VMSpec) {
-	spec.Shares = slices.DeleteFunc(spec.Shares, func(share *blixardv1.Share) bool {
-		if share.User != "" {
-			fmt.Fprintf(s.Err, "Warning: the live share of %q at %q is not restored. 'blixard vm update %s --set shares=...' adds it.\n",
-				share.Source, share.MountPoint, name)
-		}
-		return share.User != ""
-	})
-}
-
-// limitCopies lowers the numbers of copies in the header of a backup to the number of hosts.
-func limitCopies(s *session.Session, h *blixardv1.VMBackup) error {
-	h.Spec = cmp.Or(h.Spec, &blixardv1.VMSpec{}) // the file is untrusted
-	counts := []*uint32{&h.Spec.Copies}
-	for _, d := range h.Disks {
-		counts = append(counts, &d.Copies)
-	}
-	most := *slices.MaxFunc(counts, func(a, b *uint32) int { return cmp.Compare(*a, *b) })
-	if most <= 1 {
-		return nil
-	}
-	all, err := s.ListNodes(false)
-	if err != nil {
-		return err
-	}
-	hosts := uint32(len(slices.DeleteFunc(all.Nodes, func(n *blixardv1.Node) bool { return !n.GetStatus().GetHost() })))
-	if most > hosts {
-		fmt.Fprintf(s.Err, "Warning: the backup asks for %d copies, and gets %d, one for each host of this cluster.\n", most, hosts)
-		for _, count := range counts {
-			*count = min(*count, hosts)
-		}
-	}
-	return nil
-}
-
-// restoredSpec returns the spec of a restored VM, in which the saved disks are volumes, and the
-// names of these volumes.
-func restoredSpec(name string, h *blixardv1.VMBackup) (*blixardv1.VMSpec, []string) {
-	spec := proto.CloneOf(h.GetSpec())
-	if len(spec.Interfaces) == 0 { // a backup has the effective spec
-		spec.Interfaces = parseInterfaces([]string{noNetwork})
-	}
-	readOnly, mountPoints := map[string]bool{}, map[string]string{}
-	for _, d := range spec.GetBoot().GetDisks() {
-		readOnly[d.GetName()] = d.GetReadOnly()
-	}
-	for _, m := range spec.GetVolumes() {
-		readOnly[m.GetDisk()], mountPoints[m.GetDisk()] = m.GetReadOnly(), m.GetMountPoint()
-	}
-	if i := spec.GetBoot(); i != nil {
-		i.Disks = slices.DeleteFunc(i.Disks, func(d *blixardv1.Disk) bool {
-			return slices.ContainsFunc(h.GetDisks(), func(b *blixardv1.VMBackupDisk) bool { return b.GetDisk() == d.GetName() })
-		})
-	}
-	spec.Volumes = nil
-	var names []string
-	for _, d := range h.GetDisks() {
-		v := name[:min(len(name), 42)] + "-" + d.GetDisk()
-		spec.Volumes = append(spec.Volumes, &blixardv1.VolumeMount{
-			Volume: v, Disk: d.GetDisk(), ReadOnly: readOnly[d.GetDisk()], MountPoint: mountPoints[d.GetDisk()],
-		})
-		names = append(names, v)
-	}
-	if len(names) > 0 && spec.OnHostLoss == blixardv1.OnHostLoss_ON_HOST_LOSS_REPLACE { // volumes are never replaced
-		spec.OnHostLoss = blixardv1.OnHostLoss_ON_HOST_LOSS_UNSPECIFIED
-	}
-	return spec, names
-}
-
-// restoreImage uploads the next image of a backup.
-func restoreImage(s *session.Session, ref *blixardv1.ImageRef, b *backupfile.Reader) error {
+// restoreImage uploads the next image of a backup. The image gets its name, unless another image has it.
+func restoreImage(s *session.Session, h *blixardv1.VMBackup, ref *blixardv1.ImageRef, b *backupfile.Reader) error {
 	f, err := draft.ScratchFile()
 	if err != nil {
 		return err
@@ -223,7 +172,26 @@ func restoreImage(s *session.Session, ref *blixardv1.ImageRef, b *backupfile.Rea
 		}
 		n += uint64(len(p.GetImage()))
 	}
-	_, err = s.Upload(s.Context(), &blixardv1.UploadImageHeader{Digest: ref.GetDigest(), SizeBytes: ref.GetSizeBytes()}, f)
+	upload := &blixardv1.UploadImageHeader{Digest: ref.GetDigest(), SizeBytes: ref.GetSizeBytes()}
+	if upload.Digest == rootDigest(h) {
+		upload.Container = h.Container
+	}
+	image, err := s.Upload(s.Context(), upload, f)
+	if err != nil {
+		return err
+	}
+	for _, name := range upload.Container.GetReferences() {
+		if !slices.Contains(image.GetSpec().GetContainer().GetReferences(), name) {
+			fmt.Fprintf(s.Err, "The name %q stays with another image. The VM runs the image of its backup.\n", name)
+		}
+	}
+	if name := h.ImageNames[image.Uid]; name != "" && image.Name == "" {
+		if _, err = s.API.Image.GetImage(s.Context(), &blixardv1.GetImageRequest{Name: name}); err == nil {
+			fmt.Fprintf(s.Err, "The name %q stays with another image. The VM uses the file of its backup.\n", name)
+		} else if connect.CodeOf(err) == connect.CodeNotFound {
+			_, err = s.API.Image.NameImage(s.Context(), &blixardv1.NameImageRequest{Uid: image.Uid, Name: name})
+		}
+	}
 	return err
 }
 

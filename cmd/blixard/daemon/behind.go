@@ -1,0 +1,64 @@
+package daemon
+
+import (
+	"errors"
+	"net"
+	"strings"
+
+	"github.com/blixard/blixard/core"
+)
+
+// A server whose program is older than its data can't run its node. The daemon still serves its Unix socket,
+// because the way back from an upgrade is a restore or a rejoin with the node's identity. Other nodes get
+// no answer, so a restore finds no old server.
+
+// stayBehind records that a node can't run, and reports whether err is the cause of that.
+func (d *daemon) stayBehind(id core.Identity, err error) bool {
+	if !errors.Is(err, core.ErrBehind) {
+		return false
+	}
+	const advice = "install the newer version again; or return to this one with 'blixard cluster restore FILE' on one server, " +
+		"and 'blixard cluster rejoin ADDRESS' on each other node"
+	message := err.Error()[strings.Index(err.Error(), core.ErrBehind.Error()):]
+	d.behind.Store(&core.Status{Identity: id, Behind: failedPrecondition(message, advice)})
+	d.log.Error("this node takes no part in the cluster; its VMs run until their leases expire", "why", message, "next", advice)
+	return true
+}
+
+// handleLoopError ends the daemon, unless the node has only found a newer level in its log.
+func (d *daemon) handleLoopError(live *liveNode) {
+	if !errors.Is(live.loop.err, core.ErrBehind) {
+		d.reportFatal(d.explainOutdated(live.loop.err))
+		return
+	}
+	d.lifecycleMu.Lock()
+	defer d.lifecycleMu.Unlock()
+	if !d.ended && d.live.Load() == live {
+		d.stayBehind(live.loop.status.Load().Identity, live.loop.err)
+		_ = d.retireNode(live) // an error ends the daemon
+	}
+}
+
+// errNoNode returns why the daemon has no node.
+func (d *daemon) errNoNode() error {
+	if st := d.behind.Load(); st != nil {
+		return st.Behind
+	}
+	return errNoCluster
+}
+
+// nodePort is a listener that closes each connection while the node is behind, except during a rejoin.
+type nodePort struct {
+	net.Listener
+	d *daemon
+}
+
+func (p nodePort) Accept() (net.Conn, error) {
+	for {
+		conn, err := p.Listener.Accept()
+		if err != nil || p.d.behind.Load() == nil || p.d.rejoining.Load() {
+			return conn, err
+		}
+		conn.Close()
+	}
+}

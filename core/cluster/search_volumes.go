@@ -1,0 +1,104 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/copies"
+	"github.com/blixard/blixard/core/owndisk"
+	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// findVolume applies a volume in the first report of a host after a restore. A volume that VMs keep on a host follows
+// its writer instead (foundVolumes), but is never created again there.
+func findVolume(tx *tx, node uint64, r *logv1.VolumeReport) {
+	v := tx.VolumeByUID(r.GetUid())
+	if v == nil {
+		findReplacedDisk(tx, r)
+		return
+	}
+	e := copySite(tx.State).Edit(v)
+	e.Find(node, r)
+	storeEdit(tx, e)
+	switch v = clone(tx.Volume(v.Name)); {
+	case !copies.IsNewerFile(v, node, r):
+	case v.NodeId == node:
+		v.Copy, v.OrderRevision = r.Copy, tx.index
+		tx.putRecord(volumeKey(v.Name), v)
+	case !isOpenByOther(tx.State, v, nil) && !copies.HasRunSince(tx.VolumeUses(v.Uid), r):
+		rebindVolume(tx, v, node)
+		v = clone(tx.Volume(v.Name))
+		v.Copy, v.Status = r.Copy, &logv1.VolumeStatus{Phase: logv1.VolumePhase_VOLUME_PHASE_READY, Made: true}
+		tx.putRecord(volumeKey(v.Name), v)
+		tx.addEvent("VolumeFound", "", v.Node, text.VolumeNamed.With(v.Name))
+	case !v.Status.Made:
+		v.Status.Made, v.OrderRevision = true, tx.index
+		tx.putRecord(volumeKey(v.Name), v)
+		tx.notifyVolumeUsers(v)
+	}
+}
+
+// adoptOrphan reports whether it has bound a volume that had no host in the backup to n, which the caller stores. Such a host has
+// joined the old cluster after the backup, so it is a new node.
+func adoptOrphan(tx *tx, n *logv1.Node, r *logv1.VolumeReport) bool {
+	v := tx.VolumeByUID(r.GetUid())
+	if !isUnboundSinceBackup(tx.State, v) || r.Replication != nil || !copies.IsNewerFile(v, n.Id, r) {
+		return false
+	}
+	v = clone(v)
+	tx.bindVolume(v, n)
+	v.Copy, v.Status.Made = r.Copy, true
+	tx.putRecord(volumeKey(v.Name), v)
+	tx.retryPending()
+	return true
+}
+
+func isUnboundSinceBackup(s *State, v *logv1.ClusterVolume) bool {
+	return v != nil && v.NodeId == 0 && originOf(v.Uid).GetGeneration() < s.meta.Generation
+}
+
+// rebindVolume records that a volume is on another host, and moves its reservation.
+func rebindVolume(tx *tx, v *logv1.ClusterVolume, node uint64) {
+	to := copyNode(tx.Node(node))
+	if copies.On(v, node) != nil { // the copy has become the volume
+		tx.dropCopy(v, to, node)
+	}
+	if from := tx.Node(v.NodeId); from.GetHost() != nil {
+		from = copyNode(from)
+		reserve.AddDisk(from, -int64(reserve.VolumeMiB(v)))
+		from.Host.Revision, from.Host.WithdrawnRevision = tx.index, tx.index
+		tx.putRecord(nodeKey(from.Id), from)
+	}
+	v = clone(tx.Volume(v.Name))
+	reserve.AddDisk(to, int64(reserve.VolumeMiB(v)))
+	v.NodeId, v.Node, v.OrderRevision = to.Id, to.Name, tx.index
+	tx.putRecord(volumeKey(v.Name), v)
+	tx.putRecord(nodeKey(to.Id), to)
+}
+
+// findReplacedDisk marks a disk as missing if an unknown volume has its newer data, because the VM got copies after
+// the backup. The new uid makes hosts set older files aside.
+func findReplacedDisk(tx *tx, r *logv1.VolumeReport) {
+	vm := tx.VMByUID(owndisk.OwnerOf(r))
+	old := owndisk.ReplacedBy(vm, r)
+	if old == nil || vm.Deleting || !vm.Searching && !tx.meta.Unsettled || old.Missing == gotCopies {
+		return
+	}
+	vm, d := copyVM(vm), tx.newDisk(vm, old.Name)
+	d.Made, d.Missing, d.NodeId, d.Node = true, gotCopies, old.NodeId, old.Node
+	vm.Disks = slices.Clone(vm.Disks)
+	vm.Disks[slices.Index(vm.Disks, old)] = d
+	if vm.Placement == nil {
+		tx.putRecord(vmKey(vm.Name), vm)
+		return
+	}
+	tx.putAssignment(vm, copyNode(tx.Node(vm.Placement.NodeId)))
+}
+
+// awaitsVolumeSearch reports whether a VM has a volume that had no host in the backup, and may be on a host that has not reported.
+func awaitsVolumeSearch(s *State, vm *logv1.VM) bool {
+	return slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool {
+		return isUnboundSinceBackup(s, s.Volume(h.Volume)) && !copySite(s).HasAllReports()
+	})
+}

@@ -33,7 +33,7 @@ var layers = []string{
 	"sim",
 	"sim/drill",
 	"sim/check sim/fault",
-	"sim/fit sim/history sim/voters sim/watcher",
+	"sim/fit sim/history sim/secrecy sim/voters sim/watcher",
 	"sim/client sim/mirrors",
 	"sim/world",
 	"sim/blocks sim/clock sim/coverage sim/crashpoint sim/disk sim/fieldtext sim/network sim/newest",
@@ -51,7 +51,7 @@ var layers = []string{
 	"core/bolt core/disktest core/rehearse",
 	"core",
 	"core/cluster",
-	"core/candidate core/owndisk",
+	"core/candidate core/owndisk core/secrets",
 	"core/backup core/command core/copies core/floating core/nettable core/permit core/policy core/votes core/rekey",
 	"core/ipam core/records core/reserve",
 	"core/describe",
@@ -61,7 +61,7 @@ var layers = []string{
 
 	"vmm/runner vmm/hosttest",
 	"vmm/driver/microvm",
-	"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/process vmm/driver/qemu vmm/guestconn",
+	"vmm/driver/cloudhv vmm/driver/firecracker vmm/driver/process vmm/driver/qemu vmm/guestconn vmm/secretcache",
 	"vmm/driver/*",
 	"vmm/backup vmm/hardware vmm/migrate vmm/network/router/routerproc",
 	"vmm/driver",
@@ -94,7 +94,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 // purePackages must not use clocks, I/O, goroutines or randomness.
 var purePackages = []string{
 	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
-	"core/votes", "core/rekey", "core/candidate", "core/owndisk", "core/records",
+	"core/votes", "core/rekey", "core/candidate", "core/owndisk", "core/records", "core/secrets",
 	"core/ipam", "core/nettable", "core/rehearse", "core/reserve", "core/schedule", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage",
 }

@@ -50,7 +50,7 @@ func (tx *tx) checkCommand() *logv1.Response {
 	return nil
 }
 
-// dispatchVMOp applies the operations on VMs and sessions. ok is false for all others.
+// dispatchVMOp applies the operations on VMs, secrets and sessions. ok is false for all others.
 func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 	switch op := tx.cmd.GetOp().(type) {
 	case *logv1.Command_CreateVm:
@@ -77,6 +77,12 @@ func (tx *tx) dispatchVMOp() (_ *logv1.Response, ok bool) {
 		return nil, true
 	case *logv1.Command_SetHostKey:
 		return tx.setHostKey(op.SetHostKey), true
+	case *logv1.Command_PutSecret:
+		return putSecret(tx, op.PutSecret), true
+	case *logv1.Command_ResealSecret:
+		return resealSecret(tx, op.ResealSecret), true
+	case *logv1.Command_DeleteSecret:
+		return deleteSecret(tx, op.DeleteSecret.GetName()), true
 	case *logv1.Command_SessionOp:
 		return tx.applySessionOp(op.SessionOp), true
 	case *logv1.Command_TagOnly:

@@ -43,7 +43,7 @@ func TestFullStateRefusesOnlyGrowth(t *testing.T) {
 		t.Errorf("a repeated request: %v", err)
 	}
 	growing := strings.Fields(`create_vm update_vm rollback_vm build_vm set_host_key create_snapshot add_snapshot
-		clone_snapshot restore_snapshot create_volume create_network tag add_container`)
+		clone_snapshot restore_snapshot create_volume create_network tag add_container put_secret`)
 	ops := first.ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
 	for i := range ops.Len() {
 		cmd, name := &logv1.Command{Credential: admin}, string(ops.Get(i).Name())

@@ -1,6 +1,15 @@
 package cluster
 
-import logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/secrets"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
 
 // Secret returns the secret with a name, or nil.
 func Secret(s *State, name string) *logv1.Secret {
@@ -14,4 +23,56 @@ func Secrets(s *State) (list []*logv1.Secret) {
 		return true
 	})
 	return list
+}
+
+// SecretSite returns the queries about the use of secrets.
+func SecretSite(s *State) secrets.Site {
+	return secrets.Site{Secret: func(name string) *logv1.Secret { return Secret(s, name) }, VMs: s.VMs, History: s.History, Fallback: s.fallbackGeneration}
+}
+
+// MayReadSecret reports whether a node may get the value of a secret for a VM.
+func MayReadSecret(s *State, node uint64, vmUID, name string) bool {
+	vm := s.VMByUID(vmUID)
+	return RunsOn(vm, node) && s.Member(s.Node(node).GetKey()) != nil && SecretSite(s).IsFor(vm, name)
+}
+
+func putSecret(tx *tx, op *logv1.PutSecretOp) *logv1.Response {
+	site, old := SecretSite(tx.State), Secret(tx.State, op.GetName())
+	reachesHost := func(vm *logv1.VM) bool { return permit.ReachesHost(vm.Spec) }
+	if c := tx.cmd.Credential; c != nil && old != nil && op.Replace && slices.ContainsFunc(site.Users()[old.Name], reachesHost) {
+		if err := tx.Allowed(c, permit.ReachHost); err != nil {
+			return &logv1.Response{Error: err}
+		}
+	}
+	next, err := site.Put(op, tx.cmd.Tags, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), tx.index, tx.wallTime())
+	switch {
+	case err != nil:
+		return &logv1.Response{Error: err}
+	case old == nil:
+		tx.addEvent("SecretCreated", "", "", text.SecretCreated.With(op.Name))
+	case !bytes.Equal(old.Encrypted, next.Encrypted):
+		tx.addEvent("SecretReplaced", "", "", text.SecretReplaced.With(op.Name))
+	}
+	if next != old {
+		tx.putRecord(secretPrefix+op.Name, next)
+	}
+	return secrets.Response(next)
+}
+
+func resealSecret(tx *tx, op *logv1.ResealSecretOp) *logv1.Response {
+	if next := SecretSite(tx.State).Reseal(op); next != nil {
+		next.Revision = tx.index
+		tx.putRecord(secretPrefix+op.Name, next)
+	}
+	return nil
+}
+
+func deleteSecret(tx *tx, name string) *logv1.Response {
+	old := Secret(tx.State, name)
+	if err := SecretSite(tx.State).CheckDelete(name, tx.cmd.IfUid, tx.cmd.IfRevision); err != nil {
+		return &logv1.Response{Error: err}
+	}
+	tx.deleteRecord(secretPrefix + name)
+	tx.addEvent("SecretDeleted", "", "", text.SecretDeleted.With(name))
+	return secrets.Response(old)
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -167,7 +168,7 @@ type change struct {
 // identical spec creates no generation, unless c.fresh is set.
 func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv1.Response {
 	spec, err := vmspec.WithOwnMounts(next.Spec, old, tx.Volume)
-	if err != nil {
+	if err = cmp.Or(err, SecretSite(tx.State).CheckSpec(next.Spec)); err != nil {
 		return &logv1.Response{Error: err}
 	}
 	next = &logv1.Generation{SpecGeneration: next.SpecGeneration, Spec: spec, WrittenSpec: next.WrittenSpec, Pins: next.Pins, Runner: next.Runner}

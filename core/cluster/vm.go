@@ -35,6 +35,9 @@ func (tx *tx) createFrom(op *logv1.CreateVMOp, from *logv1.RestoreFrom) *logv1.R
 	if resp := tx.checkLeaseLength(op.Spec); resp != nil {
 		return resp
 	}
+	if err := SecretSite(tx.State).CheckSpec(op.Spec); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	spec, resp := tx.resolveContainer(op.Spec, nil)
 	if resp != nil {
 		return resp

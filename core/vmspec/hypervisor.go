@@ -60,6 +60,9 @@ func requiredCapabilities(s *logv1.VMSpec) (list []want) {
 	if s.GetHealth().GetCommand() != nil {
 		add(logv1.Capability_CAPABILITY_AGENT, "spec.health.command")
 	}
+	if len(s.GetSecrets()) > 0 {
+		add(logv1.Capability_CAPABILITY_AGENT, "spec.secrets")
+	}
 	if len(s.GetDevices()) > 0 {
 		add(logv1.Capability_CAPABILITY_DEVICES, "spec.devices")
 	}

@@ -48,6 +48,9 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 	if err := ValidateDNSLabel(name); err != nil && NixBuilt(spec) {
 		return err
 	}
+	if err := checkVariables(spec); err != nil {
+		return err
+	}
 	if c := spec.GetContainer(); c != nil {
 		if err := cmp.Or(checkContainer(c), checkProgramMemory(spec), checkTmpfsPoints("spec.container.guest", c.GetGuest(), spec)); err != nil {
 			return err
@@ -56,7 +59,7 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 	}
 	for _, check := range []func(*logv1.VMSpec) *logv1.Error{
 		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkWarm,
-		checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkLabels, checkTimes, checkHealth,
+		checkSecrets, checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkLabels, checkTimes, checkHealth,
 	} {
 		if err := check(spec); err != nil {
 			return err

@@ -46,7 +46,7 @@ var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "boots", "capacity", "conditions", "contract", "convergence", "copies",
 	"delays", "devices", "disks", "drains", "drills", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
-	"quorum", "replicas", "requests", "roots", "routes", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
+	"quorum", "replicas", "requests", "roots", "routes", "secrets", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
 	"texts", "undisturbed", "updates", "volumes", "votes", "warmstarts", "watch", "witness",
 }
 
@@ -64,7 +64,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 		&e.replicas, &e.volumes, &e.disks, &e.images, &layersChecker{}, &drainsChecker{}, &e.snapshots, &updatesChecker{}, &e.specs, &policyChecker{},
 		&addressesChecker{}, &routesChecker{}, &artifactsChecker{}, &devicesChecker{}, &sharesChecker{}, &migrationsChecker{}, &memoryChecker{},
 		&rootsChecker{}, &bootsChecker{}, &warmStartChecker{}, &undisturbedChecker{}, &delaysChecker{}, &graceChecker{}, &shutdownsChecker{},
-		&floatingChecker{},
+		&floatingChecker{}, &secretsChecker{},
 	} {
 		c.subscribe(e)
 	}

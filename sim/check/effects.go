@@ -75,7 +75,7 @@ func (ck *effectsChecker) onEntry(w *env, n *newest.State, entry []cluster.Chang
 	}
 	for i := range entry {
 		switch entry[i].Record.(type) {
-		case cluster.Resource, *logv1.FloatingAddress, *logv1.Event, *logv1.Removed, *logv1.User, *logv1.Token, *logv1.Session:
+		case cluster.Resource, *logv1.FloatingAddress, *logv1.Secret, *logv1.Event, *logv1.Removed, *logv1.User, *logv1.Token, *logv1.Session:
 			if idle {
 				w.FailRun(noEffect, "index %d: %s returns the error %v, and changes %q", n.Index, name, resp.Error, entry[i].Key)
 			}

@@ -76,7 +76,7 @@ var nodeEventRules = []eventRule[logv1.Node]{
 var requestEvents = map[string]string{
 	"create_token": "TokenCreated", "delete_token": "TokenRevoked", "delete_user": "UserRemoved", "set_pins": "PinsSet",
 	"create_network": "NetworkCreated", "delete_network": "NetworkDeleted", "create_volume": "VolumeCreated",
-	"add_floating_address": "AddressAdded", "delete_floating_address": "AddressDeleted",
+	"delete_secret": "SecretDeleted", "add_floating_address": "AddressAdded", "delete_floating_address": "AddressDeleted",
 	"create_snapshot": "SnapshotOrdered", "restore_snapshot": "RestoreOrdered", "migrate_vm": "VMMigrating",
 }
 

@@ -52,6 +52,7 @@ var explored = map[string][]string{
 	"volume":   {"db", "db-1"},
 	"network":  {"dmz", "dmz-1"},
 	"snapshot": {"before", "before-1"},
+	"secret":   {"key", "key-1"},
 }
 
 // generatedPrefix starts the names that the cluster generates for the VMs of explorers.
@@ -104,6 +105,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"ulimits":                                        {"nofile=64:128"},
 	"sysctls":                                        {"vm.swappiness=1"},
 	"blixard.log.v1.ContainerImage.volumes":          {"/mnt/a", "/cache"},
+	"blixard.log.v1.SecretMount.mode":                {"0400"},
 	"working_dir":                                    {"/srv", "/tmp"},
 }
 
@@ -148,6 +150,9 @@ func (c *client) explore() {
 	}
 	if c.choice.IntN(20) == 0 { // faults must find an address to disturb
 		f = f.ContainingMessage().Fields().ByName("add_floating_address")
+	}
+	if c.choice.IntN(20) == 0 { // a spec is refused unless its secrets exist
+		f = f.ContainingMessage().Fields().ByName("put_secret")
 	}
 	if strings.HasPrefix(string(f.Name()), "delete_") && c.choice.IntN(3) > 0 { // fewer deletions, or few resources would exist
 		f = chance.Pick(c.choice, clientOps...)
@@ -213,7 +218,7 @@ func (d fieldDrawer) resourceKind(name protoreflect.Name) string {
 	if name == "set_copies" {
 		return "volume"
 	}
-	for _, kind := range []string{"volume", "network", "snapshot"} {
+	for _, kind := range []string{"volume", "network", "snapshot", "secret"} {
 		if strings.Contains(string(name), kind) {
 			return kind
 		}
@@ -237,7 +242,7 @@ func (d fieldDrawer) fillMessage(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
-		if f.Name() != "name" && f.Name() != "spec" && f.Name() != "key" && m.Descriptor().Name() != "HostKey" &&
+		if !slices.Contains([]protoreflect.Name{"name", "spec", "key", "encrypted", "secret"}, f.Name()) && m.Descriptor().Name() != "HostKey" &&
 			!strings.HasSuffix(string(d.op), "_floating_address") && d.IntN(2) == 0 {
 			continue
 		}
@@ -330,6 +335,9 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 	if err := vmspec.ValidateVM(name, s); err != nil {
 		panic("sim: a client draws a spec that is not valid: " + err.Field + ": " + err.Message)
 	}
+	if s.GetProcess() == nil && !s.Warm && d.IntN(3) == 0 {
+		s = d.addSecret(name, s)
+	}
 	for changes := d.IntN(4); changes > 0; { // most are valid
 		next := proto.CloneOf(s)
 		d.varyField(next.ProtoReflect())
@@ -339,6 +347,20 @@ func (d fieldDrawer) drawVMSpec(name string) *logv1.VMSpec {
 		}
 	}
 	return s
+}
+
+// addSecret returns a spec with a secret, if that is valid.
+func (d fieldDrawer) addSecret(name string, s *logv1.VMSpec) *logv1.VMSpec {
+	next, m := proto.CloneOf(s), &logv1.SecretMount{}
+	if d.fillMessage(m.ProtoReflect()); s.GetContainer() == nil {
+		m.Variable = ""
+	} else if m.Variable != "" {
+		m = &logv1.SecretMount{Secret: m.Secret, Variable: m.Variable}
+	}
+	if next.Secrets = append(next.Secrets, m); vmspec.ValidateVM(name, next) != nil {
+		return s
+	}
+	return next
 }
 
 // contendForPorts gives the last interface, which is routed, ports that other VMs and programs also want.
@@ -470,7 +492,7 @@ func (d fieldDrawer) drawString(f protoreflect.FieldDescriptor) string {
 	switch f.Name() {
 	case "name":
 		return chance.Pick(d.Rand, explored[d.resourceKind(d.op)]...)
-	case "vm", "volume", "network", "snapshot":
+	case "vm", "volume", "network", "snapshot", "secret":
 		return chance.Pick(d.Rand, explored[string(f.Name())]...)
 	case "host", "to", "node", "from":
 		return chance.Pick(d.Rand, d.w.Machines...).NodeName

@@ -414,7 +414,7 @@ func drillMigrations(w *env, r *rand.Rand) {
 	w.checkers.AwaitConvergence(requestsSucceed, "snapshots and moves")
 }
 
-// drillTeardown deletes all VMs, snapshots, volumes, networks and floating addresses. A network must be kept while a VM
+// drillTeardown deletes all VMs, snapshots, volumes, secrets, networks and floating addresses. A network must be kept while a VM
 // uses it. No other request may be refused, and no record may remain.
 //
 // A cluster of one machine also waits until its files are collected.
@@ -447,6 +447,9 @@ func drillTeardown(w *env, _ *rand.Rand) {
 	})
 	for _, f := range cluster.FloatingAddresses(node.View()) {
 		w.mustDelete(&logv1.DeleteFloatingAddressOp{Address: f.Address})
+	}
+	for _, r := range cluster.Secrets(node.View()) {
+		w.mustDelete(&logv1.DeleteSecretOp{Name: r.Name})
 	}
 	w.checkers.AwaitConvergence(noLeftovers, "the deletion of all resources")
 	node.View().Records(func(key string, _ []byte) {

@@ -1,0 +1,160 @@
+// Package secrets decides which VMs use a secret, and how a request changes the record of a secret.
+//
+// The state has only encrypted values. Package rpc/hostapi encrypts and decrypts them, outside of the node.
+package secrets
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/blixard/blixard/core/command"
+	"github.com/blixard/blixard/core/describe"
+	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// sealBytes is the most that the encryption adds to a value.
+const sealBytes = 64
+
+// Site is the part of the state that decides about secrets.
+type Site struct {
+	Secret  func(name string) *logv1.Secret
+	VMs     func(after string, f func(*logv1.VM) bool)
+	History func(vm string) []*logv1.Generation
+	// Fallback returns the generation that a VM boots while its spec is not built, or nil.
+	Fallback func(*logv1.VM) *logv1.Generation
+}
+
+// UsedBy returns the sorted names of the secrets in a VM's spec, and in the earlier specs that its host may still run.
+func (s Site) UsedBy(vm *logv1.VM) (names []string) {
+	if vm.Deleting {
+		return nil
+	}
+	mounts := vm.Spec.GetSecrets()
+	if running := vm.GetStatus().GetSpecGeneration(); vm.Placement != nil && running != vm.SpecGeneration {
+		fallback := s.Fallback(vm)
+		for _, g := range s.History(vm.Name) {
+			if g == fallback || g.SpecGeneration >= running && !records.HasEnded(vm) {
+				mounts = slices.Concat(mounts, g.Spec.GetSecrets())
+			}
+		}
+	}
+	for _, m := range mounts {
+		names = append(names, m.Secret)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// Users returns the VMs that use each secret, by the name of the secret.
+func (s Site) Users() map[string][]*logv1.VM {
+	users := map[string][]*logv1.VM{}
+	s.VMs("", func(vm *logv1.VM) bool {
+		for _, name := range s.UsedBy(vm) {
+			users[name] = append(users[name], vm)
+		}
+		return true
+	})
+	return users
+}
+
+// IsFor reports whether the host of a VM may get the value of a secret. The VM may be nil.
+func (s Site) IsFor(vm *logv1.VM, name string) bool {
+	return vm.GetRun() && slices.Contains(s.UsedBy(vm), name)
+}
+
+// CheckSpec returns an error if a spec names a secret that does not exist.
+func (s Site) CheckSpec(spec *logv1.VMSpec) *logv1.Error {
+	for i, m := range spec.GetSecrets() {
+		if s.Secret(m.Secret) == nil {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, fmt.Sprintf("spec.secrets[%d]", i), text.SpecSecretNotFound, m.Secret)
+		}
+	}
+	return nil
+}
+
+// Put returns the record after a PutSecretOp in the entry at index. A new secret gets uid. If the operation changes
+// nothing, the result is the present record.
+func (s Site) Put(op *logv1.PutSecretOp, tags *logv1.TagChange, uid string, index uint64, now *timestamppb.Timestamp) (*logv1.Secret, *logv1.Error) {
+	if err := checkSealed(op.GetName(), op.GetEncrypted()); err != nil {
+		return nil, err
+	}
+	old, next := s.Secret(op.Name), &logv1.Secret{Name: op.Name, Uid: uid, CreateTime: now}
+	if old != nil && !op.Replace {
+		return nil, text.Error(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, "", text.SecretExists, op.Name)
+	} else if old != nil {
+		next = proto.CloneOf(old)
+	}
+	if !bytes.Equal(next.Encrypted, op.Encrypted) {
+		next.Encrypted, next.UpdateTime = op.Encrypted, now
+	}
+	merged := command.ApplyTags(&logv1.Tags{Labels: next.Labels, Annotations: next.Annotations}, tags, index)
+	next.Labels, next.Annotations = merged.Labels, merged.Annotations
+	if err := vmspec.ValidateLabels("labels", next.Labels); err != nil {
+		return nil, err
+	}
+	if err := vmspec.ValidateAnnotations("annotations", next.Annotations); err != nil {
+		return nil, err
+	}
+	if proto.Equal(old, next) {
+		return old, nil
+	}
+	next.Revision = index
+	return next, nil
+}
+
+func checkSealed(name string, encrypted []byte) *logv1.Error {
+	size := len(encrypted)
+	if size > sealBytes {
+		size -= sealBytes
+	}
+	return vmspec.ValidateSecret(name, size)
+}
+
+// Reseal returns the record after a ResealSecretOp, or nil if a user has replaced or deleted the value meanwhile.
+func (s Site) Reseal(op *logv1.ResealSecretOp) *logv1.Secret {
+	old := s.Secret(op.GetName())
+	if old == nil || !bytes.Equal(old.Encrypted, op.Replaces) || checkSealed(op.Name, op.Encrypted) != nil {
+		return nil
+	}
+	next := proto.CloneOf(old)
+	next.Encrypted = op.Encrypted
+	return next
+}
+
+// CheckDelete returns why a secret can't be deleted, or nil. A uid and a revision are those that the caller has read.
+func (s Site) CheckDelete(name, uid string, revision uint64) *logv1.Error {
+	switch old := s.Secret(name); {
+	case old == nil:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, "", text.SecretNotFound, name)
+	case uid != "" && uid != old.Uid:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.UIDDiffers, name, old.Uid, uid)
+	case revision != 0 && revision < old.Revision:
+		return text.Error(logv1.ErrorCode_ERROR_CODE_CONFLICT, "", text.RevisionDiffers, name, old.Revision, revision)
+	}
+	if users := Names(s.Users()[name]); len(users) > 0 {
+		return text.Error(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, "", text.SecretInUse, name, describe.Names(users), users[0])
+	}
+	return nil
+}
+
+// Names returns the names of VMs.
+func Names(vms []*logv1.VM) (names []string) {
+	for _, vm := range vms {
+		names = append(names, vm.Name)
+	}
+	return names
+}
+
+// Response returns the answer to a change. The state keeps answers after a deletion, so they lack the value.
+func Response(r *logv1.Secret) *logv1.Response {
+	r = proto.CloneOf(r)
+	r.Encrypted = nil
+	return &logv1.Response{Result: &logv1.Response_Secret{Secret: r}}
+}

@@ -1,0 +1,51 @@
+package mutants
+
+import (
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/secrecy"
+)
+
+// secretBugs are the bugs of secrets.
+var secretBugs = []Mutant{
+	{Name: "UsedSecretIsDeleted", What: "a secret is deleted although a VM uses it", Caught: []string{secrecy.Exists}, Story: useSecret},
+	{Name: "RunningSpecLosesSecret", What: "a secret is deleted although a guest runs with it", Caught: []string{secrecy.Exists}, Story: useSecret},
+	{Name: "SpecNamesDeletedSecret", What: "a spec may name a deleted secret", Caught: []string{secrecy.Exists}, Story: useSecret},
+	{Name: "AnyHostGetsSecret", What: "a host gets the secrets of another host's VM", Caught: []string{secrecy.OnlyHost}, Story: useSecret},
+	{Name: "HostGetsAllSecrets", What: "a host gets secrets that its VM does not use", Caught: []string{secrecy.OnlyHost}, Story: useSecret},
+	{Name: "TargetGetsNoSecret", What: "the target of a live move does not get the secrets", Caught: []string{secrecy.Delivered}, Story: useSecret},
+	{Name: "ResealUndoesReplace", What: "a new key brings back the value that a user has replaced", Caught: []string{secrecy.Kept}, Story: useSecret},
+}
+
+// A VM with a secret moves, and then gets a spec without it. A user tries to delete the secret at each step.
+func useSecret(s *sim.Story) {
+	try := func(op proto.Message) { s.Do(client.NewOperation(op)) }
+	try(&logv1.PutSecretOp{Name: "other", Encrypted: []byte("x")})
+	try(&logv1.PutSecretOp{Name: "key", Encrypted: []byte("first")})
+	try(&logv1.PutSecretOp{Name: "key", Encrypted: []byte("second"), Replace: true})
+	try(&logv1.ResealSecretOp{Name: "key", Encrypted: []byte("first again"), Replaces: []byte("first")})
+
+	s.UploadImage()
+	spec := sim.ImageVM()
+	spec.Secrets = []*logv1.SecretMount{{Secret: "key"}}
+	try(&logv1.CreateVMOp{Name: "web", Spec: spec})
+	try(&logv1.DeleteSecretOp{Name: "key"})
+	s.AwaitRunning("web")
+	try(&logv1.MigrateVMOp{Name: "web"})
+	s.Wait(time.Minute)
+
+	try(&logv1.UpdateVMOp{Name: "web", Spec: sim.ImageVM()})
+	try(&logv1.DeleteSecretOp{Name: "key"})
+	try(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
+	s.Wait(time.Minute)
+	if op := s.Do(client.NewOperation(&logv1.DeleteSecretOp{Name: "key"})); op.Error != nil {
+		s.Fail("a story continues", "%v: %v", op, op.Error)
+	}
+	try(&logv1.RollbackVMOp{Name: "web"})
+	s.CheckEnd()
+}

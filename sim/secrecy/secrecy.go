@@ -1,0 +1,138 @@
+// Package secrecy is the checker "secrets". The simulated values are not encrypted, because no node decrypts one.
+package secrecy
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+
+	"github.com/blixard/blixard/core/cluster"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim/world"
+)
+
+// The promises about secrets.
+const (
+	Kept      = "a secret changes only on request"
+	Exists    = "a secret exists while a VM uses it"
+	OnlyHost  = "a host gets only the secrets of the VMs that it runs"
+	Delivered = "a host gets the secrets that its orders require"
+)
+
+// Checker has its own model of the secrets, which follows the accepted commands.
+type Checker struct {
+	values map[string][]byte
+	// specs has the secrets of each generation of a VM, by uid.
+	specs map[string]map[uint32][]*logv1.SecretMount
+}
+
+// Load starts the model from a state whose entries the checker has not seen.
+func (ck *Checker) Load(s *cluster.State) {
+	*ck = Checker{values: map[string][]byte{}, specs: map[string]map[uint32][]*logv1.SecretMount{}}
+	for _, r := range cluster.Secrets(s) {
+		ck.values[r.Name] = r.Encrypted
+	}
+}
+
+// CheckEntry checks the newest entry. cmd is the client's command that the entry has accepted, or nil. CheckEntry
+// reports whether the entry concerns secrets.
+func (ck *Checker) CheckEntry(w *world.World, entry []cluster.Change, cmd *logv1.Command) (checked bool) {
+	if ck.values == nil {
+		ck.Load(cluster.New())
+	}
+	checked = ck.checkValues(w, entry, cmd)
+	for _, c := range w.Newest.ChangedVMs {
+		if vm := c.New; vm != nil && (len(vm.Spec.Secrets) > 0 || ck.specs[vm.Uid] != nil) {
+			if checked = true; ck.specs[vm.Uid] == nil {
+				ck.specs[vm.Uid] = map[uint32][]*logv1.SecretMount{}
+			}
+			ck.specs[vm.Uid][vm.SpecGeneration] = vm.Spec.Secrets
+		}
+	}
+	if !checked {
+		return false
+	}
+	for _, vm := range world.SortedValues(w.Newest.VMs) {
+		used, st := vm.Spec.Secrets, vm.Status
+		if cmd.GetDeleteSecret() != nil && vm.Placement != nil && st.GetPhase() == logv1.Phase_PHASE_RUNNING {
+			used = slices.Concat(used, slices.DeleteFunc(slices.Clone(ck.specs[vm.Uid][st.SpecGeneration]), func(m *logv1.SecretMount) bool {
+				return m.Secret != cmd.GetDeleteSecret().Name
+			}))
+		}
+		for _, m := range used {
+			if !vm.Deleting && ck.values[m.Secret] == nil {
+				w.FailRun(Exists, "index %d: %s uses the secret %s, which does not exist", w.Newest.Index, vm.Name, m.Secret)
+			}
+		}
+	}
+	if view := w.View(); view != nil {
+		checkReaders(w, view)
+	}
+	return true
+}
+
+// checkValues updates the model with a command, and compares it with the records that the entry has written.
+func (ck *Checker) checkValues(w *world.World, entry []cluster.Change, cmd *logv1.Command) (checked bool) {
+	var name string
+	var want []byte
+	switch op := cmd.GetOp().(type) {
+	case *logv1.Command_PutSecret:
+		if name, want = op.PutSecret.Name, op.PutSecret.Encrypted; ck.values[name] != nil && !op.PutSecret.Replace {
+			w.FailRun(Kept, "index %d: the secret %s is created twice", w.Newest.Index, name)
+		}
+	case *logv1.Command_ResealSecret:
+		if name, want = op.ResealSecret.Name, ck.values[op.ResealSecret.Name]; want != nil && bytes.Equal(want, op.ResealSecret.Replaces) {
+			want = op.ResealSecret.Encrypted
+		}
+	case *logv1.Command_DeleteSecret:
+		name = op.DeleteSecret.Name
+	}
+	for i := range entry {
+		if changed, ok := strings.CutPrefix(entry[i].Key, "p/"); ok {
+			r, _ := entry[i].Record.(*logv1.Secret)
+			if ck.values[changed] = r.GetEncrypted(); changed != name {
+				w.FailRun(Kept, "index %d: the secret %s has changed without a request", w.Newest.Index, changed)
+			}
+		}
+		if d, ok := entry[i].Record.(*logv1.DedupeRecord); ok && len(d.Response.GetSecret().GetEncrypted()) > 0 {
+			w.FailRun(Kept, "index %d: an answer keeps the value of %s", w.Newest.Index, name)
+		}
+	}
+	if !bytes.Equal(ck.values[name], want) {
+		w.FailRun(Kept, "index %d: the secret %s has %q, want %q", w.Newest.Index, name, ck.values[name], want)
+	}
+	return name != ""
+}
+
+// checkReaders lets each node request each secret for each VM.
+func checkReaders(w *world.World, s *cluster.State) {
+	secrets := cluster.Secrets(s)
+	for n := range s.Nodes {
+		s.VMs("", func(vm *logv1.VM) bool {
+			runs := !n.Lost && vm.Run && (vm.Placement.GetNodeId() == n.Id || vm.Migration.GetOther().GetNodeId() == n.Id)
+			for _, r := range secrets {
+				if cluster.MayReadSecret(s, n.Id, vm.Uid, r.Name) && !(runs && hasUsed(s, vm, r.Name)) {
+					w.FailRun(OnlyHost, "at %d, %s gets the secret %s for %s", s.Revision(), n.Name, r.Name, vm.Name)
+				}
+			}
+			return true
+		})
+		_, assignments := s.Assignments(n.Id, 0)
+		for _, a := range assignments {
+			arrives := a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET && !a.Migration.Offline
+			for _, m := range a.Spec.GetSecrets() {
+				if (a.Run || arrives) && !a.Remove && !n.Lost && !cluster.MayReadSecret(s, n.Id, a.Uid, m.Secret) {
+					w.FailRun(Delivered, "at %d, %s must run %s, and does not get the secret %s", s.Revision(), n.Name, a.Name, m.Secret)
+				}
+			}
+		}
+	}
+}
+
+// hasUsed reports whether the spec of a VM, or an earlier one, has a secret.
+func hasUsed(s *cluster.State, vm *logv1.VM, secret string) bool {
+	has := func(spec *logv1.VMSpec) bool {
+		return slices.ContainsFunc(spec.Secrets, func(m *logv1.SecretMount) bool { return m.Secret == secret })
+	}
+	return has(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return has(g.Spec) })
+}

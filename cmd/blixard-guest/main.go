@@ -65,6 +65,7 @@ func runService() {
 	pid1.ServeAgent(&pid1.Console{File: os.Stderr}, params, &agent.Server{
 		Defaults: agent.Command{Env: []string{"PATH=" + os.Getenv("PATH")}},
 		Freezer:  pid1.FileSystems{},
+		Secrets:  agent.WriteSecrets,
 		Restored: func(r agent.Restored) (time.Duration, error) {
 			r.Name = "" // the system's configuration sets the host name
 			return pid1.RefreshAfterRestore(r)

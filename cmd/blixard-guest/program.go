@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -54,12 +55,13 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 
 	ns, program := &namespace{ready: make(chan struct{}), options: c.Options}, agent.NewMain(log)
 	command := agent.Command{Argv: c.Argv, Env: append([]string{"HOSTNAME=" + c.Hostname}, c.Env...), Dir: c.Dir, User: c.User, Groups: c.Groups}
-	if name := filepath.Base(c.Argv[0]); name == "init" || name == "systemd" {
+	if isSystemd(c) {
 		command.Env = append([]string{"container=blixard"}, command.Env...) // systemd before version 248 ignores /.dockerenv
 	}
+	secrets := newSecrets(c)
 	go pid1.ServeAgent(out, p, &agent.Server{
 		Defaults: command, Start: ns.startInside, Main: program, Restored: refresher(c, interfaces), Freezer: pid1.FileSystems{Hidden: c.Layer()},
-		Stop: stop.setGrace,
+		Stop: stop.setGrace, Secrets: secrets.receive, SecretEnv: secrets.variables,
 	})
 	program.KeepInput = c.KeepInput
 	if c.Terminal {
@@ -72,6 +74,9 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 		case <-time.After(clientTimeout):
 		}
 	}
+	if err == nil {
+		err = secrets.await(stopping)
+	}
 	exit := agent.Exit{Code: agent.ExitFailed}
 	switch err := errors.Join(netErr, err); {
 	case err != nil:
@@ -80,6 +85,7 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 		exit.Message = "the VM was stopped before its program started"
 	default:
 		context.AfterFunc(stopping, func() { ns.stopInit(c, stop.expired) })
+		command.Env = slices.Concat(command.Env, secrets.variables())
 		exit = program.Run(command, ns.startInit)
 		exit.OutOfMemory = stopping.Err() == nil && container.KilledForMemory()
 	}
@@ -99,6 +105,12 @@ func runProgram(out *pid1.Console, p boot.Params, c *container.Config, pressed <
 	program.Finish(stopping, exit)
 	_, _ = printk.WriteString("0") // keeps "reboot: Power down" out of the program's log
 	pid1.PowerOff()
+}
+
+// isSystemd reports whether the program of a guest is probably systemd.
+func isSystemd(c *container.Config) bool {
+	name := filepath.Base(c.Argv[0])
+	return name == "init" || name == "systemd"
 }
 
 // refresher returns what updates a restored guest. A clone has another name and other addresses.

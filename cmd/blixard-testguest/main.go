@@ -72,7 +72,7 @@ func servePort(out *pid1.Console, p boot.Params, interfaces *pid1.Interfaces) {
 		out.Printf("error: %v", cmp.Or(err, os.WriteFile(service.Path, program, 0o755), service.Run()))
 		return
 	}
-	pid1.ServeAgent(out, p, &agent.Server{Restored: func(r agent.Restored) (time.Duration, error) {
+	pid1.ServeAgent(out, p, &agent.Server{Secrets: agent.WriteSecrets, Restored: func(r agent.Restored) (time.Duration, error) {
 		step, err := pid1.RefreshAfterRestore(r)
 		configureNet(out, interfaces, r.Nets)
 		out.Printf("restored name=%s uid=%s attempt=%d clock=%+.3fs", r.Name, r.UID, r.Attempt, step.Seconds())

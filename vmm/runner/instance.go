@@ -174,6 +174,7 @@ func (v *vm) onGuestState(s driver.State) {
 				v.resyncAfterPause()
 			}
 			v.resyncGuest()
+			deliverSecrets(v)
 			v.saveBootWhenUp()
 		}
 		v.sendReport()
@@ -216,6 +217,10 @@ func (v *vm) stopWatching() {
 	if v.unwatch != nil {
 		v.unwatch()
 		v.unwatch = nil
+	}
+	if v.stopDelivery != nil {
+		v.stopDelivery()
+		v.stopDelivery = nil
 	}
 	v.setDiskStats(nil)
 	if v.session != nil {

@@ -25,6 +25,13 @@ import (
 // startCommand prepares a Start or Receive, saves the machine's properties in the record, and
 // returns the command for the shim.
 func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (driver.Command, error) {
+	v.rec.Secrets = a.Assignment.GetSpec().GetSecrets()
+	v.rec.SecretsDue, v.rec.Resumed = len(v.rec.Secrets) > 0, a.Verb == vmm.Receive || a.Restore.GetMemory()
+	fetching, cancel := v.withCancel(ctx, &v.stopStart)
+	defer cancel()
+	if err := v.secrets.Refresh(fetching, v.rec.Secrets); err != nil {
+		return driver.Command{}, err
+	}
 	c, err := v.prepareStart(ctx, d, a)
 	if err != nil {
 		return c, err
@@ -36,6 +43,11 @@ func (v *vm) startCommand(ctx context.Context, d driver.Driver, a vmm.Action) (d
 	}
 	if err := v.rec.writeFile(v.paths.State); err != nil {
 		return c, err
+	}
+	if v.rec.SecretsDue {
+		if why := v.h.whyUnsupported(v.uid, logv1.Capability_CAPABILITY_AGENT); why != "" {
+			return c, errors.New("the guest can't get its secrets: " + why)
+		}
 	}
 	if a.Verb != vmm.Receive {
 		return c, nil

@@ -187,4 +187,9 @@ type startValues struct {
 	Restarts uint32 `json:"restarts,omitempty"`
 	// StopGraceMs is the grace period of the spec, for a shutdown without the cluster.
 	StopGraceMs uint32 `json:"stopGraceMs,omitempty"`
+	// Secrets has the names and places of the spec's secrets. SecretsDue is set until the agent has confirmed them.
+	Secrets    []*logv1.SecretMount `json:"secrets,omitempty"`
+	SecretsDue bool                 `json:"secretsDue,omitempty"`
+	// Resumed is set if the guest continues from saved or migrated memory.
+	Resumed bool `json:"resumed,omitempty"`
 }

@@ -167,7 +167,12 @@ func (c *Client) CopyFrom(ctx context.Context, from Copy, w io.Writer) error {
 
 // CopyTo unpacks a tar archive in the guest, and returns after its last read of r.
 func (c *Client) CopyTo(ctx context.Context, to Copy, r io.Reader) error {
-	s, err := c.openStream(ctx, request{Op: opUnpack, Copy: to})
+	return c.upload(ctx, request{Op: opUnpack, Copy: to}, r)
+}
+
+// upload sends a request, and the content of r as its data.
+func (c *Client) upload(ctx context.Context, req request, r io.Reader) error {
+	s, err := c.openStream(ctx, req)
 	if err != nil {
 		return err
 	}

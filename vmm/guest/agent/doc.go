@@ -61,6 +61,7 @@ const (
 	opSignal    = "signal"
 	opStop      = "stop"
 	opProcesses = "processes"
+	opSecrets   = "secrets"
 )
 
 type request struct {

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/blixard/blixard/vmm/guest/archive"
@@ -30,6 +31,13 @@ type Server struct {
 	Restored func(Restored) (time.Duration, error)
 	// Freezer freezes the file systems for a backup.
 	Freezer Freezer
+	// Secrets puts the guest's secrets in their places, and is called at most once.
+	Secrets func([]Secret) error
+	// SecretEnv waits for the secrets, and returns the variables that they add to Defaults.
+	SecretEnv func() []string
+
+	secretsOnce sync.Once
+	secretsErr  error
 }
 
 // Serve serves one connection after another, until a read or a write fails. The error is io.EOF
@@ -130,6 +138,8 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 		err = archive.Unpack(&streamReader{stream: st}, r.Copy.Path, archive.Options{
 			Directory: r.Copy.Directory, KeepOwners: r.Copy.KeepOwners, Privileged: true,
 		})
+	case r.Op == opSecrets && s.Secrets != nil:
+		err = s.receiveSecrets(st)
 	case r.Op == opFreeze && s.Freezer != nil:
 		err = s.freeze(st)
 	case r.Op == opRestored && s.Restored != nil:
@@ -144,6 +154,9 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 
 // startCommand returns a process, or nil and the reason.
 func (s *Server) startCommand(c Command) (*process, Exit) {
+	if s.SecretEnv != nil {
+		c.Env = slices.Concat(s.SecretEnv(), c.Env)
+	}
 	c.Env = slices.Concat(s.Defaults.Env, c.Env)
 	c.Dir, c.User, c.Groups = cmp.Or(c.Dir, s.Defaults.Dir), cmp.Or(c.User, s.Defaults.User), s.Defaults.Groups
 	p, err := startProcess(c, s.Start)

@@ -19,10 +19,15 @@ func (c *Config) UpdateNames(vm string, nets []boot.Net) error {
 	if c.FixedHostname {
 		vm = c.Hostname
 	}
+	return c.WithWritableRoot(func() error { return c.writeNames(vm, nets) })
+}
+
+// WithWritableRoot calls change while the root directory is writable, also if it is read-only for the program.
+func (c *Config) WithWritableRoot(change func() error) error {
 	if c.ReadOnly {
-		return errors.Join(remountRoot(0), c.writeNames(vm, nets), remountRoot(unix.MS_RDONLY))
+		return errors.Join(remountRoot(0), change(), remountRoot(unix.MS_RDONLY))
 	}
-	return c.writeNames(vm, nets)
+	return change()
 }
 
 // writeNames writes the files by which programs find the name of the guest and a name server. As in

@@ -1,0 +1,40 @@
+package guestconn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/blixard/blixard/vmm/guest/agent"
+)
+
+// How long a guest may boot before its agent takes the secrets.
+var (
+	secretsTimeout      = 10 * time.Minute
+	unknownAgentTimeout = time.Minute
+)
+
+// SetSecrets passes secrets to the agent of a booting guest, with retries. hasAgent is false if the guest may lack one.
+func (a *Agents) SetSecrets(ctx context.Context, run string, list []agent.Secret, hasAgent bool) error {
+	timeout := unknownAgentTimeout
+	if hasAgent {
+		timeout = secretsTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for {
+		err := a.WaitUntilUp(ctx, run, func() bool { return true })
+		if err == nil {
+			err = a.WithConn(ctx, run, func(c *agent.Client) error { return c.SetSecrets(ctx, list) })
+		}
+		if err == nil || errors.As(err, new(agent.Error)) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("no agent has responded within %s; secrets require Blixard's agent in the guest", timeout)
+		case <-time.After(agentRetry):
+		}
+	}
+}

@@ -131,3 +131,36 @@ func findUnknownField(m protoreflect.Message) (path string, found bool) {
 	})
 	return path, found
 }
+
+// hideVariables is an interceptor that passes each answer through gate.HideVariables, so that no handler can omit that.
+type hideVariables struct{}
+
+func (hideVariables) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+		resp, err := next(ctx, req)
+		if err == nil {
+			gate.HideVariables(ctx, resp.Any())
+		}
+		return resp, err
+	}
+}
+
+func (hideVariables) WrapStreamingClient(next connect.StreamingClientFunc) connect.StreamingClientFunc {
+	return next
+}
+
+func (hideVariables) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
+	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
+		return next(ctx, hidingStream{conn, ctx})
+	}
+}
+
+type hidingStream struct {
+	connect.StreamingHandlerConn
+	ctx context.Context
+}
+
+func (c hidingStream) Send(m any) error {
+	gate.HideVariables(c.ctx, m)
+	return c.StreamingHandlerConn.Send(m)
+}

@@ -36,7 +36,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	base := connect.WithHandlerOptions(
 		connect.WithReadMaxBytes(maxRequest),
 		connect.WithCompressMinBytes(compressFrom),
-		connect.WithInterceptors(requestLog{store, cfg.Log, cfg.OnRequest, cfg.OnStream}, wireErrors{stopping}, rejectUnknown{}),
+		connect.WithInterceptors(requestLog{store, cfg.Log, cfg.OnRequest, cfg.OnStream}, wireErrors{stopping}, rejectUnknown{}, hideVariables{}),
 	)
 	opts := connect.WithHandlerOptions(base, api.WithCodecs())
 	mux := http.NewServeMux()
@@ -56,6 +56,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	handlePublic(blixardv1connect.NewAddressServiceHandler(api.NewAddressService(store, changes), opts))
 	handlePublic(blixardv1connect.NewNetworkServiceHandler(api.NewNetworkService(store, changes), opts))
 	handlePublic(blixardv1connect.NewNodeServiceHandler(api.NewNodeService(store, changes), opts))
+	handlePublic(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
 	handlePublic(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))
 	handlePublic(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes, s.Hosts), opts))
 	handlePublic(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, cfg.CheckVM), opts))

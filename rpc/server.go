@@ -29,7 +29,7 @@ type Config struct {
 	CheckVM api.SpecCheck
 	// GrantShare is called only for callers at the Unix socket.
 	GrantShare gate.ShareGranter
-	// Keyring encrypts SSH host keys.
+	// Keyring encrypts SSH host keys and secrets.
 	Keyring *hostkey.Keyring
 	TLS     *mtls.TLS
 	// Peers serves the channel between nodes.

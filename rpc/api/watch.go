@@ -175,6 +175,7 @@ func (s watchService) serveJSONLines(w http.ResponseWriter, r *http.Request) {
 	started := false
 	if err == nil {
 		err = s.streamWatch(r.Context(), req, func(step *blixardv1.WatchResponse) error {
+			gate.HideVariables(r.Context(), step)
 			b, err := marshalJSON(step)
 			if err != nil {
 				return err

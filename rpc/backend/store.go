@@ -145,9 +145,13 @@ func (s Store) Execute(ctx context.Context, cmd *logv1.Command) (resp *logv1.Res
 
 // setPayloadHash hashes the operation, to detect a request id that is reused for another operation.
 // The revision is left out: a client that reads the resource again before a retry sends the revision
-// of its own change.
+// of its own change. The encrypted value of a secret is left out too, because each attempt has other bytes.
 func setPayloadHash(cmd *logv1.Command) error {
-	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&logv1.Command{Op: cmd.Op, IfUid: cmd.IfUid, Tags: cmd.Tags})
+	op := cmd.Op
+	if put := cmd.GetPutSecret(); put != nil {
+		op = &logv1.Command_PutSecret{PutSecret: &logv1.PutSecretOp{Name: put.Name, Replace: put.Replace}}
+	}
+	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&logv1.Command{Op: op, IfUid: cmd.IfUid, Tags: cmd.Tags})
 	if err != nil {
 		return err
 	}

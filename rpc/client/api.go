@@ -20,6 +20,7 @@ type API struct {
 	Volume   blixardv1connect.VolumeServiceClient
 	Network  blixardv1connect.NetworkServiceClient
 	Address  blixardv1connect.AddressServiceClient
+	Secret   blixardv1connect.SecretServiceClient
 	Snapshot blixardv1connect.SnapshotServiceClient
 	Image    blixardv1connect.ImageServiceClient
 	Flake    blixardv1connect.FlakeServiceClient
@@ -40,6 +41,7 @@ func newAPI(h connect.HTTPClient, base string, opts connect.ClientOption) API {
 		Volume:   blixardv1connect.NewVolumeServiceClient(h, base, opts),
 		Network:  blixardv1connect.NewNetworkServiceClient(h, base, opts),
 		Address:  blixardv1connect.NewAddressServiceClient(h, base, opts),
+		Secret:   blixardv1connect.NewSecretServiceClient(h, base, opts),
 		Snapshot: blixardv1connect.NewSnapshotServiceClient(h, base, opts),
 		Image:    blixardv1connect.NewImageServiceClient(h, base, opts),
 		Flake:    blixardv1connect.NewFlakeServiceClient(h, base, opts),

@@ -116,7 +116,7 @@ func TestGateOpensOnlyThePathsOfACaller(t *testing.T) {
 		"an invitation":         {ca.UserCert("new").WithToken(invitation), "AddMember CheckAdmission healthz", "healthz"},
 		"a user without a role": {rpctest.LoginAs(t, server, "bob", blixardv1.Role_ROLE_NONE), "CheckAccess GetAuthority GetRevision Login healthz", "healthz"},
 		"a host": {other.TLS.WithToken(nil),
-			"AddMember CheckAccess CheckAdmission GetAuthority GetRevision Host.GetHostKey IssueTicket ListImages Readmit RenewCertificate healthz peer",
+			"AddMember CheckAccess CheckAdmission GetAuthority GetRevision Host.GetHostKey Host.GetVMSecret IssueTicket ListImages Readmit RenewCertificate healthz peer",
 			"healthz"},
 	} {
 		for n, want := range map[*rpctest.Node]string{server: c.atServer, host: c.atHost} {

@@ -32,6 +32,7 @@ var methodRights = invertRights(map[permit.Right][]string{
 		"GetImage", "ListImages", "ListKernels", "GetNetwork", "ListNetworks", "ListEvents", "Watch",
 		"GetCluster", "GetSettings", "GetPins", "GetNode", "ListNodes", "PlanNodeDrain", "RehearseLoss",
 		"GetSnapshot", "ListSnapshots", "GetVolume", "ListVolumes", "ListLeftDisks", "GetAddress", "ListAddresses",
+		"GetSecret", "ListSecrets",
 		"EnsureHostKey", // a new key requires more
 	},
 	permit.Operate: {
@@ -39,7 +40,7 @@ var methodRights = invertRights(map[permit.Right][]string{
 		"CordonNode", "UncordonNode", "DrainNode", "RestoreNode", "CreateSession", "RenewSession", "DeleteSession",
 	},
 	permit.Edit: {
-		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs",
+		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
 		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "DeleteVolume", "ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
@@ -63,7 +64,7 @@ var pathRights = invertRights(map[permit.Right][]string{
 		logv1connect.MemberServiceReadmitProcedure, logv1connect.MemberServiceRenewCertificateProcedure,
 		logv1connect.MemberServiceIssueTicketProcedure, hostv1connect.HostServiceGetHostKeyProcedure,
 		hostv1connect.HostServiceReadArtifactProcedure, hostv1connect.HostServiceReadClosureProcedure,
-		hostv1connect.HostServiceReadDirectoryProcedure, MigrationPath,
+		hostv1connect.HostServiceReadDirectoryProcedure, hostv1connect.HostServiceGetVMSecretProcedure, MigrationPath,
 	},
 })
 

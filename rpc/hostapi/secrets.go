@@ -1,11 +1,121 @@
 package hostapi
 
 import (
+	"bytes"
 	"context"
+	"errors"
+	"fmt"
 
+	"connectrpc.com/connect"
+
+	"github.com/blixard/blixard/core/cluster"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostkey"
+	"github.com/blixard/blixard/vmm/secretcache"
 )
 
-func (s service) GetVMSecret(context.Context, *hostv1.GetVMSecretRequest) (*hostv1.GetVMSecretResponse, error) {
-	return nil, errNotServer
+// SealSecret encrypts a value for a PutSecretOp. If the secret has that value, the result is the bytes of its record.
+func (k *Keys) SealSecret(ctx context.Context, name string, value []byte) ([]byte, error) {
+	view, err := k.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	if err := k.replicateKeyring(ctx, view); err != nil {
+		return nil, err
+	}
+	if old := cluster.Secret(view, name); old != nil {
+		if was, err := k.keyring.Open(hostkey.SecretLabel(name), old.Encrypted); err == nil && bytes.Equal(was, value) {
+			return old.Encrypted, nil
+		}
+	}
+	return k.keyring.Seal(hostkey.SecretLabel(name), value)
+}
+
+// SecretDiffers reports whether a record certainly has another value.
+func (k *Keys) SecretDiffers(r *logv1.Secret, value []byte) bool {
+	stored, err := k.keyring.Open(hostkey.SecretLabel(r.Name), r.Encrypted)
+	return err == nil && !bytes.Equal(stored, value)
+}
+
+func (s service) GetVMSecret(ctx context.Context, req *hostv1.GetVMSecretRequest) (*hostv1.GetVMSecretResponse, error) {
+	if !s.store.Identity().Server {
+		return nil, errNotServer
+	}
+	value, err := s.keys.openSecret(ctx, gate.CallerOf(ctx).Node.GetId(), req.VmUid, req.Name)
+	return &hostv1.GetVMSecretResponse{Value: value}, refusal(err)
+}
+
+// openSecret returns the value of a secret if a VM of a node uses it.
+func (k *Keys) openSecret(ctx context.Context, node uint64, uid, name string) ([]byte, error) {
+	view, err := k.store.State(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	record := cluster.Secret(view, name)
+	if record == nil || !cluster.MayReadSecret(view, node, uid, name) {
+		return nil, apierr.PermissionDenied(secretcache.ErrDenied.Error(), "")
+	}
+	value, err := k.keyring.Open(hostkey.SecretLabel(name), record.Encrypted)
+	if errors.Is(err, hostkey.ErrNoSecret) {
+		if err := k.mergeKeyrings(ctx, view); err != nil {
+			return nil, err
+		}
+		value, err = k.keyring.Open(hostkey.SecretLabel(name), record.Encrypted)
+	}
+	if errors.Is(err, hostkey.ErrNoSecret) {
+		return nil, fmt.Errorf("no server's file %s can decrypt it; restore that file on a server (docs/backup.md), "+
+			"or run 'blixard secret create --replace %s FILE'",
+			hostkey.KeyringFile, name)
+	}
+	return value, err
+}
+
+// FetchSecret returns the value of a secret for a VM of this node, from the first server that has it.
+func (k *Keys) FetchSecret(ctx context.Context, uid, name string) ([]byte, error) {
+	status := k.store.Status()
+	if status.Identity.Server {
+		value, err := k.openSecret(ctx, status.Identity.ID, uid, name)
+		if apierr.IsDenial(err) {
+			err = secretcache.ErrDenied
+		}
+		return value, err
+	}
+	return askServers(ctx, status.Servers, func(ctx context.Context, n *logv1.Node) ([]byte, error) {
+		resp, err := k.client.service(n.Address, "").GetVMSecret(ctx, &hostv1.GetVMSecretRequest{VmUid: uid, Name: name})
+		if connect.CodeOf(err) == connect.CodePermissionDenied {
+			return nil, secretcache.ErrDenied
+		}
+		return resp.GetValue(), callError(n, err)
+	})
+}
+
+// askServers calls all servers at once, and returns the first result, or else the last error of a server that has responded.
+func askServers(ctx context.Context, servers []*logv1.Node, ask func(context.Context, *logv1.Node) ([]byte, error)) ([]byte, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	type result struct {
+		value []byte
+		err   error
+	}
+	results := make(chan result, len(servers))
+	for _, n := range servers {
+		go func() {
+			value, err := ask(ctx, n)
+			results <- result{value, err}
+		}()
+	}
+	failure := errors.New("this host has the address of no server")
+	for i := range servers {
+		r := <-results
+		if r.err == nil {
+			return r.value, nil
+		}
+		if i == 0 || apierr.Code(r.err) == 0 {
+			failure = r.err
+		}
+	}
+	return nil, failure
 }

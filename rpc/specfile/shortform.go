@@ -22,6 +22,7 @@ type shortForm struct {
 var shortForms = map[protoreflect.FullName]shortForm{
 	"blixard.v1.PortForward":    newShortForm(portSyntax, ParsePort, formatPort),
 	"blixard.v1.VolumeMount":    newShortForm("NAME or NAME:ro", ParseMount, formatMount),
+	"blixard.v1.SecretMount":    newShortForm(secretSyntax, ParseSecret, formatSecret),
 	"blixard.v1.ContainerImage": newShortForm("a name such as nginx:1.29", parseContainerImage, (*blixardv1.ContainerImage).GetReference),
 	"blixard.v1.ImageRef":       newShortForm(referenceSyntax, parseReference, func(*blixardv1.ImageRef) string { return "" }),
 }

@@ -194,6 +194,7 @@ func (d *daemon) openHost(id core.Identity, in *inbox, b *nix.Builder) (*runner.
 		NetworkMode:   d.cfg.networkModeAt(d.self.Address),
 		OpenDirectory: d.server.Hosts.OpenDirectory,
 		HostKey:       d.server.Keys.Fetch,
+		Secret:        d.server.Keys.FetchSecret,
 		DenyProcess:   !slices.Contains(d.cfg.Allow, "process"),
 		AllowPaths:    d.cfg.Nix.AllowPaths,
 		OpenMigration: func(ctx context.Context, stream runner.MigrationStream) (migrate.Stream, error) {

@@ -82,13 +82,14 @@ func FlakeVMs(flake *logv1.Flake, fleet *nix.Fleet) (list []*blixardv1.FlakeVM, 
 
 // deployOptions are the options in nixflake/modules/core/deploy-options.nix, with the prefixes of their enums.
 var deployOptions = map[string]string{
-	"require": "", "priority": "", "prebuild": "", "copies": "", "health": "", "restartPolicy": "RESTART_POLICY_", "onHostLoss": "ON_HOST_LOSS_",
+	"require": "", "priority": "", "prebuild": "", "copies": "", "health": "", "secrets": "", "restartPolicy": "RESTART_POLICY_", "onHostLoss": "ON_HOST_LOSS_",
 }
 
 func setOption(spec *blixardv1.VMSpec, name string, value any) error {
 	prefix, known := deployOptions[name]
 	if !known {
-		return errors.New("unknown option; without Blixard's flake module, a VM has require, priority, restartPolicy, onHostLoss, copies, prebuild and health")
+		return errors.New("unknown option; without Blixard's flake module, " +
+			"a VM has require, priority, restartPolicy, onHostLoss, copies, prebuild, secrets and health")
 	}
 	if word, ok := value.(string); ok {
 		value = prefix + strings.ToUpper(strings.ReplaceAll(word, "-", "_"))

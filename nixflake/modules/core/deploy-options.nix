@@ -12,6 +12,9 @@ in
   onHostLoss = optional (types.enum [ "wait" "replace" ]) "Whether the VM stays on a lost host, or starts elsewhere with new disks (default wait, without copies).";
   copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged, or the cluster's default-copies).";
   prebuild = optional (types.ints.between 0 16) "The number of other hosts that also keep the built system.";
+  secrets = optional (types.listOf (types.attrsOf types.anything)) ''
+    Secrets of the cluster, with the fields of the API: `[ { secret = "smtp"; mode = "0400"; } ]`.
+  '';
   health = optional (types.attrsOf types.anything) ''
     The health check, with the fields of the API: `{ tcp = { host = "10.0.0.5"; port = 25; }; interval = "5s"; }`.
   '';

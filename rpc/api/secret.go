@@ -1,0 +1,87 @@
+package api
+
+import (
+	"context"
+
+	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/secrets"
+	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/proto/blixard/v1/blixardv1connect"
+	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
+	"github.com/blixard/blixard/rpc/resource"
+)
+
+type secretService struct {
+	editor
+	keys *hostapi.Keys
+}
+
+// NewSecretService returns SecretService of the public API.
+func NewSecretService(store backend.Store, changes *gate.Submitter, keys *hostapi.Keys) blixardv1connect.SecretServiceHandler {
+	return secretService{editor{store, changes}, keys}
+}
+
+func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSecretRequest) (*blixardv1.Secret, error) {
+	value := req.GetSpec().GetValue()
+	if err := apierr.From(vmspec.ValidateSecret(req.Name, len(value))); err != nil {
+		return nil, err
+	}
+	encrypted, err := s.keys.SealSecret(ctx, req.Name, value)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := s.changes.Submit(ctx, req.RequestId, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_PutSecret{
+		PutSecret: &logv1.PutSecretOp{Name: req.Name, Encrypted: encrypted, Replace: req.Replace}}})
+	if err != nil {
+		return nil, err
+	}
+	view := s.localState(ctx)
+	// The hash of a request does not cover the value, so this may be the answer to an earlier request with the same id.
+	if now := cluster.Secret(view, req.Name); now != nil && now.Revision == resp.GetSecret().Revision && s.keys.SecretDiffers(now, value) {
+		return nil, apierr.From(text.Error(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, "", text.RequestIDReused))
+	}
+	return secretIn(view, resp.GetSecret()), nil
+}
+
+func secretIn(view *cluster.State, r *logv1.Secret) *blixardv1.Secret {
+	return resource.Secret(r, secrets.Names(cluster.SecretSite(view).Users()[r.Name]))
+}
+
+func (s secretService) GetSecret(ctx context.Context, req *blixardv1.GetSecretRequest) (*blixardv1.Secret, error) {
+	view, r, err := backend.Find(ctx, s.store, req.Name, req.Stale, cluster.Secret, text.SecretNotFound)
+	if err != nil {
+		return nil, err
+	}
+	return secretIn(view, r), nil
+}
+
+func (s secretService) ListSecrets(ctx context.Context, req *blixardv1.ListSecretsRequest) (*blixardv1.ListSecretsResponse, error) {
+	if err := apierr.From(vmspec.ValidateLabels("labels", req.Labels)); err != nil {
+		return nil, err
+	}
+	view, err := s.store.State(ctx, req.Stale)
+	if err != nil {
+		return nil, err
+	}
+	resp, users := &blixardv1.ListSecretsResponse{Revision: view.Revision()}, cluster.SecretSite(view).Users()
+	for _, r := range cluster.Secrets(view) {
+		if matchesLabels(r.Labels, req.Labels) {
+			resp.Secrets = append(resp.Secrets, resource.Secret(r, secrets.Names(users[r.Name])))
+		}
+	}
+	return resp, nil
+}
+
+func (s secretService) DeleteSecret(ctx context.Context, req *blixardv1.DeleteSecretRequest) (*blixardv1.Secret, error) {
+	if err := apierr.From(vmspec.ValidateName(req.Name)); err != nil {
+		return nil, err
+	}
+	cmd := &logv1.Command{Op: &logv1.Command_DeleteSecret{DeleteSecret: &logv1.DeleteSecretOp{Name: req.Name}}}
+	return submitChange(ctx, s.changes, req, cmd, func(resp *logv1.Response) *blixardv1.Secret { return resource.Secret(resp.GetSecret(), nil) })
+}

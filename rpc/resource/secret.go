@@ -1,0 +1,88 @@
+package resource
+
+import (
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/blixard/blixard/core/vmspec"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Secret returns a secret without its value. vms are the names of the VMs that use it.
+func Secret(r *logv1.Secret, vms []string) *blixardv1.Secret {
+	return &blixardv1.Secret{
+		Name: r.Name, Uid: r.Uid, Labels: r.Labels, Annotations: r.Annotations, Revision: r.Revision, CreateTime: r.CreateTime,
+		Status: &blixardv1.SecretStatus{UpdateTime: r.UpdateTime, Vms: vms},
+	}
+}
+
+func secretMount(m *logv1.SecretMount) *blixardv1.SecretMount {
+	return &blixardv1.SecretMount{Secret: m.Secret, Path: m.Path, Variable: m.Variable, Uid: m.Uid, Gid: m.Gid, Mode: m.Mode}
+}
+
+// HideVariables replaces the values in each map named env of an answer with vmspec.HiddenValue. The maps may
+// belong to the state, so they are replaced and not changed.
+func HideVariables(answer proto.Message) { hideVariables(answer.ProtoReflect()) }
+
+func hideVariables(m protoreflect.Message) {
+	for _, f := range fieldsWithVariables(m.Descriptor()) {
+		switch {
+		case !m.Has(f):
+		case isVariables(f):
+			hidden := m.NewField(f)
+			m.Get(f).Map().Range(func(name protoreflect.MapKey, _ protoreflect.Value) bool {
+				hidden.Map().Set(name, protoreflect.ValueOfString(vmspec.HiddenValue))
+				return true
+			})
+			m.Set(f, hidden)
+		case f.IsMap():
+			m.Get(f).Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool {
+				hideVariables(v.Message())
+				return true
+			})
+		case f.IsList():
+			for i, list := 0, m.Get(f).List(); i < list.Len(); i++ {
+				hideVariables(list.Get(i).Message())
+			}
+		default:
+			hideVariables(m.Get(f).Message())
+		}
+	}
+}
+
+func isVariables(f protoreflect.FieldDescriptor) bool { return f.IsMap() && f.Name() == "env" }
+
+// variableFields caches fieldsWithVariables, so that a list of thousands of VMs is not searched field by field.
+var variableFields sync.Map
+
+// fieldsWithVariables returns the fields of a message that are variables, or lead to some.
+func fieldsWithVariables(m protoreflect.MessageDescriptor) []protoreflect.FieldDescriptor {
+	if cached, ok := variableFields.Load(m); ok {
+		return cached.([]protoreflect.FieldDescriptor)
+	}
+	var list []protoreflect.FieldDescriptor
+	for i := range m.Fields().Len() {
+		if f := m.Fields().Get(i); leadsToVariables(f, map[protoreflect.FullName]bool{}) {
+			list = append(list, f)
+		}
+	}
+	variableFields.Store(m, list)
+	return list
+}
+
+func leadsToVariables(f protoreflect.FieldDescriptor, seen map[protoreflect.FullName]bool) bool {
+	m := f.Message()
+	if m == nil || seen[m.FullName()] || isVariables(f) {
+		return isVariables(f)
+	}
+	seen[m.FullName()] = true
+	for i := range m.Fields().Len() {
+		if leadsToVariables(m.Fields().Get(i), seen) {
+			return true
+		}
+	}
+	return false
+}

@@ -125,6 +125,10 @@ var nameListers = map[string]func(*session.Session) ([]string, error){
 		all, err := s.ListVolumes(true)
 		return session.Names(all.GetVolumes()), err
 	},
+	"secret": func(s *session.Session) ([]string, error) {
+		all, err := s.API.Secret.ListSecrets(s.Context(), &blixardv1.ListSecretsRequest{Stale: true})
+		return session.Names(all.GetSecrets()), err
+	},
 	"snapshot": func(s *session.Session) ([]string, error) {
 		all, err := s.ListSnapshots("", true)
 		return session.Names(all.GetSnapshots()), err

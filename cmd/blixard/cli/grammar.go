@@ -53,6 +53,7 @@ type rootCmd struct {
 	Node     cluster.NodeCmd     `cmd:"" group:"Resources:" help:"Show nodes, and prepare them for maintenance."`
 	Events   cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`
 	Volume   storage.VolumeCmd   `cmd:"" group:"Resources:" help:"Manage volumes: disks that exist independently of any VM."`
+	Secret   storage.SecretCmd   `cmd:"" group:"Resources:" help:"Manage secrets: passwords and keys that only the VMs that use them can read."`
 	Disk     storage.DiskCmd     `cmd:"" group:"Resources:" help:"Show the disks of VMs, and manage left-behind disks."`
 	Snapshot storage.SnapshotCmd `cmd:"" group:"Resources:" help:"Manage VM snapshots (memory and disks)."`
 	Image    storage.ImageCmd    `cmd:"" group:"Resources:" help:"Manage container images and other files that VMs boot from."`

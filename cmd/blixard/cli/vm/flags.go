@@ -39,6 +39,7 @@ type SpecFlags struct {
 	Share      []string          `sep:"none" placeholder:"TAG=/DIR[:ro]" help:"${spec_share_help}"`
 	Process    bool              `help:"Run a program without isolation instead of a VM."`
 	Env        map[string]string `mapsep:"none" placeholder:"NAME=VALUE" help:"Environment variable for --process or --image. Repeatable."`
+	Secret     []string          `sep:"none" placeholder:"NAME[,OPTIONS]" help:"Secret, as in 'blixard run'; none removes them. Repeatable." predictor:"secret"`
 	Vcpus      *uint32           `placeholder:"N" help:"Number of vCPUs (default 1)."`
 	Memory     *specfile.Size    `placeholder:"SIZE" help:"Memory, such as 2GiB (default 512MiB)."`
 	Copies     *uint32           `placeholder:"N" help:"Number of hosts that keep each writable disk and volume, 1 to 3 (default: the cluster's)."`
@@ -97,6 +98,24 @@ func (c *SpecFlags) applyShares(s *blixardv1.VMSpec) error {
 	return nil
 }
 
+// applySecrets sets the secrets of a spec from --secret.
+func (c *SpecFlags) applySecrets(s *blixardv1.VMSpec) error {
+	if len(c.Secret) > 0 {
+		s.Secrets = nil
+	}
+	if slices.Equal(c.Secret, []string{"none"}) {
+		return nil
+	}
+	for _, text := range c.Secret {
+		m, err := specfile.ParseSecret(text)
+		if err != nil {
+			return failure.Usagef("--secret: %v", err)
+		}
+		s.Secrets = append(s.Secrets, m)
+	}
+	return nil
+}
+
 // applyVolumes adds the volumes of --volume to those that a spec already has.
 func (c *SpecFlags) applyVolumes(s *blixardv1.VMSpec) error {
 	for _, text := range c.Volume {
@@ -142,7 +161,7 @@ func (c *SpecFlags) applyFlags(d *draft.VM, policyFlag, policy string) (err erro
 	if err := c.applyDevices(s); err != nil {
 		return err
 	}
-	if err := c.applyShares(s); err != nil {
+	if err := cmp.Or(c.applyShares(s), c.applySecrets(s)); err != nil {
 		return err
 	}
 	if c.Health != "" {

@@ -42,6 +42,9 @@ func (c *restoreCmd) Run(s *session.Session) error {
 	if resume(); err != nil {
 		return c.errDamaged(s, err)
 	}
+	if err := confirmSecrets(s, header); err != nil {
+		return err
+	}
 	plan, err := c.planRestore(s, header)
 	if err != nil {
 		return explainRefusedRestore(cmp.Or(c.Name, header.GetName()), err)

@@ -42,6 +42,7 @@ type RunCmd struct {
 	Entrypoint *string           `placeholder:"PROGRAM" help:"Program that replaces the entry point and the command of the image."`
 	Publish    []string          `short:"p" sep:"none" placeholder:"[[ADDRESS:]HOST:]GUEST[/udp]" help:"Port or range to publish. Repeatable."`
 	Volume     []string          `short:"v" sep:"none" placeholder:"[NAME:]/PATH[:ro]" help:"Mount a volume, or a local file or directory. Repeatable."`
+	Secret     []string          `sep:"none" placeholder:"NAME[,OPTIONS]" help:"${run_secret_help}" predictor:"secret"`
 	Memory     specfile.Size     `short:"m" placeholder:"SIZE" help:"Memory, such as 256m or 2g (default 512m)."`
 	Cpus       float64           `placeholder:"N" help:"Number of vCPUs, rounded up (default 1)."`
 	Size       specfile.Size     `placeholder:"SIZE" help:"How much the VM can write outside of volumes (default 20g)."`
@@ -182,7 +183,7 @@ func (c *RunCmd) draftVM(t *output.Terminal) (*draft.VM, error) {
 		CpuShares: c.CPUShares,
 	}
 	flags := SpecFlags{Hypervisor: c.Hypervisor, Health: c.Health, Alias: c.Alias, Require: c.Require,
-		Network: c.Network, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace, Copies: c.Copies}
+		Network: c.Network, OnHostLoss: c.OnHostLoss, StopGrace: &c.StopGrace, Copies: c.Copies, Secret: c.Secret}
 	if c.Rm && len(c.Volume)+len(c.VolumesFrom) == 0 && (c.Copies == nil || *c.Copies == 1) {
 		flags.OnHostLoss = cmp.Or(c.OnHostLoss, "replace")
 	}

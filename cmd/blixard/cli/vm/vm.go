@@ -46,6 +46,7 @@ var LongHelp = kong.Vars{
 	"spec_share_help":       "Host directory to share with the guest (mount -t virtiofs TAG DIR); none removes all. Repeatable.",
 	"spec_set_help":         "Any field of a spec file, such as health.interval=5s. An empty value removes it. Repeatable.",
 	"run_pull_help":         "When to pull the image: missing, always or never (default missing).",
+	"run_secret_help":       "Secret as the file /run/secrets/NAME. Options: target=FILE, uid=N, gid=N, mode=0400, or type=env for a variable. Repeatable.",
 	"run_restart_help":      "Restart the program after its end: no, on-failure[:COUNT] or always (default no).",
 	"run_on_host_loss_help": "wait for a lost host, or replace the VM elsewhere without its files (default wait; replace with --rm; see --copies).",
 }

@@ -1,0 +1,136 @@
+package storage
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"golang.org/x/term"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/cmd/blixard/local"
+	"github.com/blixard/blixard/core/vmspec"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// SecretCmd is 'blixard secret'.
+type SecretCmd struct {
+	Create secretCreateCmd `cmd:"" help:"Store a secret from a file or from standard input."`
+	List   secretListCmd   `cmd:"" aliases:"ls" help:"List secrets and the VMs that use them. No command shows a value."`
+	Delete secretDeleteCmd `cmd:"" aliases:"rm" help:"Delete secrets that no VM uses."`
+}
+
+type secretCreateCmd struct {
+	Name    string   `arg:"" help:"Name of the secret."`
+	File    string   `arg:"" optional:"" default:"-" help:"File with the value, or - for standard input (default -)."`
+	Replace bool     `help:"Replace the value if the secret exists. VMs get the value at their next start."`
+	Label   []string `short:"l" sep:"none" placeholder:"KEY[=VALUE]" help:"Label of the secret. Repeatable."`
+}
+
+func (*secretCreateCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
+
+func (*secretCreateCmd) Help() string {
+	return `On a terminal, the command asks for the value. Examples:
+
+  blixard secret create db-password
+  blixard secret create tls-key key.pem
+  blixard run --secret tls-key --secret db-password,type=env,target=PGPASSWORD shop`
+}
+
+func (c *secretCreateCmd) Run(t *output.Terminal, open session.Opener) error {
+	if strings.Contains(c.Name, "=") { // the server's error and its log would repeat the name
+		return failure.Usagef("the value of a secret can't be an argument: use 'blixard secret create NAME FILE', or - for standard input")
+	}
+	value, err := c.readValue(t)
+	if err != nil {
+		return err
+	}
+	s, err := open()
+	if err != nil {
+		return err
+	}
+	request := &blixardv1.CreateSecretRequest{Name: c.Name, Spec: &blixardv1.SecretSpec{Value: value}, Replace: c.Replace}
+	request.Labels, request.Annotations = docker.ParseLabels(c.Label)
+	return s.RunChange(func(id string) error {
+		request.RequestId = id
+		r, err := s.API.Secret.CreateSecret(s.Context(), request)
+		if err != nil {
+			return err
+		}
+		table := secretTable(r)
+		if bytes.IndexByte(value, '\n') == len(value)-1 {
+			table.Notes = append(table.Notes, "The value ends with a newline, which VMs get, too. printf writes none.")
+		}
+		if vms := r.GetStatus().GetVms(); len(vms) > 0 {
+			table.Notes = append(table.Notes, "A running VM keeps the value of its start, until: blixard restart "+strings.Join(vms, " "))
+		}
+		return s.Print(r, table)
+	})
+}
+
+// readValue returns the value. An error does not repeat the path, which may be the value by mistake.
+func (c *secretCreateCmd) readValue(t *output.Terminal) ([]byte, error) {
+	in := t.In
+	if c.File != "-" {
+		f, err := os.Open(c.File)
+		if err != nil {
+			return nil, &failure.Failure{Code: failure.ExitUsage, What: "can't read the file with the value of " + c.Name, Why: err.(*os.PathError).Err.Error(),
+				Next: "name a file, or type the value at the prompt of 'blixard secret create " + c.Name + "'"}
+		}
+		defer f.Close()
+		in = f
+	}
+	if output.IsTerminal(in) {
+		fmt.Fprintf(t.Err, "Value of %s: ", c.Name)
+		defer fmt.Fprintln(t.Err)
+		return term.ReadPassword(int(in.(*os.File).Fd()))
+	}
+	return io.ReadAll(io.LimitReader(in, vmspec.MaxSecretBytes+1))
+}
+
+func secretTable(list ...*blixardv1.Secret) output.Table {
+	t := output.Table{Head: []string{"NAME", "USED BY", "UPDATED", "AGE"}}
+	for _, r := range list {
+		st := r.GetStatus()
+		t.AddRow(r.GetName(), r.GetName(), strings.Join(st.GetVms(), ","), output.Age(st.GetUpdateTime()), output.Age(r.GetCreateTime()))
+	}
+	return t
+}
+
+type secretListCmd struct {
+	Label map[string]string `short:"l" mapsep:"none" placeholder:"KEY=VALUE" help:"Show only secrets with this label. Repeatable."`
+	Stale bool              `help:"Read the local copy of the server, which may lag behind."`
+}
+
+func (c *secretListCmd) Run(s *session.Session) error {
+	all, err := s.API.Secret.ListSecrets(s.Context(), &blixardv1.ListSecretsRequest{Labels: c.Label, Stale: c.Stale})
+	if err != nil {
+		return err
+	}
+	return s.Print(all, secretTable(all.GetSecrets()...))
+}
+
+type secretDeleteCmd struct {
+	Names []string `arg:"" name:"name" help:"Names of secrets." predictor:"secret"`
+}
+
+func (c *secretDeleteCmd) Run(s *session.Session) error {
+	return s.ChangeEach(c.Names, func(name string) error {
+		return s.RunChange(func(id string) error {
+			r, err := s.API.Secret.DeleteSecret(s.Context(), &blixardv1.DeleteSecretRequest{RequestId: id, Name: name})
+			if err != nil {
+				return err
+			}
+			if s.Format.IsTable() {
+				fmt.Fprintf(s.Out, "Secret %s is deleted\n", name)
+				return nil
+			}
+			return s.Print(r, secretTable(r))
+		})
+	})
+}

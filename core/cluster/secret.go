@@ -3,9 +3,8 @@ package cluster
 import (
 	"bytes"
 	"fmt"
-	"slices"
 
-	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/rekey"
 	"github.com/blixard/blixard/core/secrets"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -38,11 +37,8 @@ func MayReadSecret(s *State, node uint64, vmUID, name string) bool {
 
 func putSecret(tx *tx, op *logv1.PutSecretOp) *logv1.Response {
 	site, old := SecretSite(tx.State), Secret(tx.State, op.GetName())
-	reachesHost := func(vm *logv1.VM) bool { return permit.ReachesHost(vm.Spec) }
-	if c := tx.cmd.Credential; c != nil && old != nil && op.Replace && slices.ContainsFunc(site.Users()[old.Name], reachesHost) {
-		if err := tx.Allowed(c, permit.ReachHost); err != nil {
-			return &logv1.Response{Error: err}
-		}
+	if err := rekey.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
+		return &logv1.Response{Error: err}
 	}
 	next, err := site.Put(op, tx.cmd.Tags, fmt.Sprintf("%d-%d", tx.meta.Generation, tx.index), tx.index, tx.wallTime())
 	switch {
@@ -60,6 +56,9 @@ func putSecret(tx *tx, op *logv1.PutSecretOp) *logv1.Response {
 }
 
 func resealSecret(tx *tx, op *logv1.ResealSecretOp) *logv1.Response {
+	if err := rekey.CheckEncrypted(tx.Authority(), op.GetEncrypted()); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	if next := SecretSite(tx.State).Reseal(op); next != nil {
 		next.Revision = tx.index
 		tx.putRecord(secretPrefix+op.Name, next)

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/rekey"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/apierr"
@@ -26,7 +27,7 @@ func (k *Keys) SealSecret(ctx context.Context, name string, value []byte) ([]byt
 	if err := k.replicateKeyring(ctx, view); err != nil {
 		return nil, err
 	}
-	if old := cluster.Secret(view, name); old != nil {
+	if old := cluster.Secret(view, name); old != nil && !rekey.IsRetired(view.Authority(), old.Encrypted) {
 		if was, err := k.keyring.Open(hostkey.SecretLabel(name), old.Encrypted); err == nil && bytes.Equal(was, value) {
 			return old.Encrypted, nil
 		}
@@ -60,7 +61,7 @@ func (k *Keys) openSecret(ctx context.Context, node uint64, uid, name string) ([
 	}
 	value, err := k.keyring.Open(hostkey.SecretLabel(name), record.Encrypted)
 	if errors.Is(err, hostkey.ErrNoSecret) {
-		if err := k.mergeKeyrings(ctx, view); err != nil {
+		if err := k.mergeKeyrings(ctx); err != nil {
 			return nil, err
 		}
 		value, err = k.keyring.Open(hostkey.SecretLabel(name), record.Encrypted)

@@ -404,6 +404,15 @@ func TestBuildThatReplacesCancelledOneCounts(t *testing.T) {
 	r.wantOrders(Start)
 }
 
+// The next daemon counts from 0, so it may start the instance that this order would have declared dead.
+func TestCancelledBuildNamesNoAttemptOfEarlierIncarnation(t *testing.T) {
+	r := newRig(t)
+	r.attempt, r.incarnation = 1, r.Want.Incarnation.Index-1
+	r.wantOrders(Build)
+	r.stopVM()
+	wantEqual(t, r.wantOrders(Kill).Instance, instanceOf(0))
+}
+
 func TestNewerSpecReplacesPendingBuild(t *testing.T) {
 	r := newRig(t)
 	old := r.wantOrders(Build)

@@ -336,10 +336,13 @@ func backoffDelay(uid string, failures uint32) int64 {
 }
 
 // Instance returns the reported instance. For an Absent VM, it returns the instance of the newest
-// attempt.
+// attempt, or attempt 0 if the assigned incarnation has had none.
 func (u *Unit) Instance() shim.Instance {
 	if u.Seen.Liveness != Absent {
 		return u.Seen.Instance
+	}
+	if u.incarnation != u.Want.GetIncarnation().GetIndex() {
+		return u.instanceFor(0)
 	}
 	return u.instanceFor(u.attempt)
 }

@@ -23,8 +23,8 @@ func (o *Operator) RemoveAllAsLost(names []string) {
 	o.RemoveAsLost(names[0], func() { o.RemoveAllAsLost(names[1:]) })
 }
 
-// RejoinLate rejoins when the other hosts have had time to start the VMs of the backup. They wait for a host that
-// can't end child processes, so such a host does not wait for them while it runs a guest (docs/backup.md).
+// RejoinLate rejoins when the other hosts have had time to start the VMs of the backup. A host that has a guest
+// and can't end child processes rejoins earlier, because the cluster waits for it (docs/backup.md).
 func (o *Operator) RejoinLate() {
 	isAwaited := slices.Contains(o.w.Newest.Meta.GetUncontainedHosts(), o.m.ID) && slices.ContainsFunc(o.m.Dirs.Values(), (*world.Dir).HasProcess)
 	if meta := o.w.Newest.Meta; meta == nil || meta.Unsettled && !isAwaited {

@@ -509,7 +509,7 @@ var hostBugs = []Mutant{
 		Caught: []string{"a drain does what its dry run shows"}, Harder: drilled("drain"),
 	},
 	{
-		Name: "ForecastIgnoresRoom", What: "the rehearsal of a loss shows each released VM as restarted, also if no host fits",
+		Name: "ForecastRestartsAll", What: "the rehearsal of a loss also shows the VMs that wait for their host as restarted",
 		Caught: []string{"a loss does what its rehearsal shows"}, Harder: drilled("failover"),
 	},
 	{

@@ -1,4 +1,4 @@
-// Package clock has the clocks of a simulated machine. Times are nanoseconds.
+// Package clock has the clocks of a simulated machine, and the queue of future events. Times are nanoseconds.
 package clock
 
 import (

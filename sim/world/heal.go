@@ -16,7 +16,7 @@ type activeFault struct {
 // BeginFault registers an active fault. undo is called after d, or when the world is healed.
 func (w *World) BeginFault(name string, d time.Duration, undo func()) {
 	e := &activeFault{name, undo}
-	w.activeFaults[e] = w.queue.seq
+	w.activeFaults[e] = w.queue.Pushed()
 	w.push(queued{at: w.Now + int64(d), kind: evFaultEnd, ref: e})
 }
 

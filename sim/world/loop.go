@@ -54,11 +54,11 @@ func (w *World) RunUntil(d time.Duration, cond func() bool) bool {
 		if cond() {
 			return true
 		}
-		if len(w.queue.h) == 0 || w.queue.h[0].at > end {
+		if !w.queue.IsDue(end) {
 			w.Now = end
 			return cond()
 		}
-		w.runEvent(w.queue.pop())
+		w.runEvent(w.queue.Pop())
 	}
 	return false
 }

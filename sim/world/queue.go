@@ -1,6 +1,6 @@
 package world
 
-import "slices"
+import "github.com/blixard/blixard/sim/clock"
 
 // eventKind is the type of a queued event. The numbers enter the trace hash.
 type eventKind uint8
@@ -67,7 +67,6 @@ func (k eventKind) String() string { return kindNames[k] }
 // queued is a scheduled event, with n and ref as its payload.
 type queued struct {
 	at   int64 // real time
-	seq  uint64
 	kind eventKind
 	m    *Machine // nil: the world
 	// owner identifies the daemon, boot or process. The event is dropped if that has ended.
@@ -76,72 +75,16 @@ type queued struct {
 	ref   any
 }
 
-// queue is a 4-ary heap of events on (at, seq).
-type queue struct {
-	h   []queued
-	seq uint64
-}
+type queue struct{ clock.Queue[queued] }
 
-func (e *queued) before(f *queued) bool { return e.at < f.at || e.at == f.at && e.seq < f.seq }
-
-func (q *queue) push(e queued) {
-	q.seq++
-	e.seq = q.seq
-	q.h = append(q.h, e)
-	i := len(q.h) - 1
-	for i > 0 {
-		up := (i - 1) / 4
-		if !e.before(&q.h[up]) {
-			break
-		}
-		q.h[i] = q.h[up]
-		i = up
-	}
-	q.h[i] = e
-}
-
-func (q *queue) pop() queued {
-	top := q.h[0]
-	n := len(q.h) - 1
-	e := q.h[n]
-	q.h[n] = queued{}
-	q.h = q.h[:n]
-	if n == 0 {
-		return top
-	}
-	i := 0
-	for {
-		first := 4*i + 1
-		if first >= n {
-			break
-		}
-		least := first
-		for c := first + 1; c < min(first+4, n); c++ {
-			if q.h[c].before(&q.h[least]) {
-				least = c
-			}
-		}
-		if !q.h[least].before(&e) {
-			break
-		}
-		q.h[i] = q.h[least]
-		i = least
-	}
-	q.h[i] = e
-	return top
-}
+func (q *queue) push(e queued) { q.Push(e.at, e) }
 
 // moveEvents reschedules a machine's events from one time to another, and keeps their order.
 func (q *queue) moveEvents(m *Machine, from, to int64) {
-	for i := range q.h {
-		if e := &q.h[i]; e.m == m && e.at == from && e.kind < evArrive {
+	q.Reschedule(func(e *queued) int64 {
+		if e.m == m && e.at == from && e.kind < evArrive {
 			e.at = to
 		}
-	}
-	slices.SortFunc(q.h, func(a, b queued) int { // a sorted slice is a heap
-		if a.before(&b) {
-			return -1
-		}
-		return 1
+		return e.at
 	})
 }

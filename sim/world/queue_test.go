@@ -1,11 +1,9 @@
 package world
 
 import (
-	"slices"
+	"math"
 	"testing"
 	"time"
-
-	"pgregory.net/rapid"
 )
 
 // A machine that wakes early gets its deferred events first, in their original order.
@@ -19,8 +17,8 @@ func TestMoveEventsKeepsOrder(t *testing.T) {
 	q.moveEvents(m, 100, 55)
 	var got []uint64
 	last := int64(0)
-	for len(q.h) > 0 {
-		e := q.pop()
+	for q.IsDue(math.MaxInt64) {
+		e := q.Pop()
 		if e.at < last {
 			t.Fatalf("an event of %d comes after one of %d", e.at, last)
 		}
@@ -48,37 +46,12 @@ func TestHealingWakesInOrder(t *testing.T) {
 	w.RunFor(2 * time.Second)
 	late := 0
 	w.EndFaults("healed")
-	for i := range w.queue.h {
-		if e := &w.queue.h[i]; e.m == m && e.kind == evTick && e.at > w.Now+int64(time.Second) {
+	for w.queue.IsDue(math.MaxInt64) {
+		if e := w.queue.Pop(); e.m == m && e.kind == evTick && e.at > w.Now+int64(time.Second) {
 			late++
 		}
 	}
 	if late > 0 {
 		t.Errorf("%d ticks that it put off come long after it has woken", late)
 	}
-}
-
-func TestQueueIsInOrder(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		var q queue
-		var want []queued
-		for range rapid.IntRange(1, 300).Draw(t, "n") {
-			if len(want) > 0 && rapid.IntRange(0, 2).Draw(t, "pop") == 0 {
-				slices.SortFunc(want, func(a, b queued) int {
-					if a.before(&b) {
-						return -1
-					}
-					return 1
-				})
-				if e := q.pop(); e.at != want[0].at || e.seq != want[0].seq {
-					t.Fatalf("got %d/%d, want %d/%d", e.at, e.seq, want[0].at, want[0].seq)
-				}
-				want = want[1:]
-				continue
-			}
-			at := rapid.Int64Range(0, 20).Draw(t, "at")
-			q.push(queued{at: at})
-			want = append(want, queued{at: at, seq: q.seq})
-		}
-	})
 }

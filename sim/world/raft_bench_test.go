@@ -70,8 +70,8 @@ type labNode struct {
 }
 
 func (l *lab) runFor(d time.Duration) {
-	for end := l.now + int64(d); l.queue.h[0].at <= end; {
-		e := l.queue.pop()
+	for end := l.now + int64(d); l.queue.IsDue(end); {
+		e := l.queue.Pop()
 		l.now = e.at
 		if e.kind == evOperation {
 			l.queue.push(queued{at: l.now + chance.Exponential(l.rand, 10*time.Millisecond, time.Second), kind: evOperation})

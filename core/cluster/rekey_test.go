@@ -70,9 +70,6 @@ func TestEachPathToAVMThatReachesItsHostIsForAdmins(t *testing.T) {
 			s.lastTx().putRecord(vmKey(name), vm)
 		}
 		for _, op := range ops {
-			if _, secret := op.(*logv1.PutSecretOp); secret && permit.RightFor(s, commandOf(op)) == permit.Administer {
-				continue
-			}
 			if got := permit.RightFor(s, commandOf(op)); (got == permit.ReachHost) != reaches {
 				t.Errorf("%T{%[1]v} requires %s if the VM reaches its host: %v", op, got, reaches)
 			}

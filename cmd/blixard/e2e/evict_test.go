@@ -151,6 +151,9 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	c.AwaitReady()
 	c.Must(createTicker("web", "--require", "zone=b")...)
 	c.Must("vm", "key", "db")
+	if r := c.RunInput("hunter2", "secret", "create", "password", "-"); r.code != 0 {
+		t.Fatal(r)
+	}
 	victim, survivor := c.Node(1), c.Node(2)
 	atVictim := laptop(t, "BLIXARD_SERVER=unix://"+strings.TrimPrefix(victim.Socket(), "unix://")) // its address is the first one in each login
 	boss, ann := atVictim.newLogin(t, "boss", "admin"), atVictim.newLogin(t, "ann", "viewer")
@@ -165,7 +168,8 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	atVictim.Fails(failure.ExitUsage, []string{"its own machine"}, "cluster", "remove", "-y", "--evict", victim.Name)
 	out := boss.Must("cluster", "remove", "-y", "--evict", victim.Name)
 	fingerprint := strings.TrimSpace(boss.Must("cluster", "ca", "fingerprint"))
-	for _, want := range []string{"blixard cluster backup", "blixard context trust " + fingerprint, "blixard vm key --replace db", "user ann", "respond: " + offline.Name} {
+	for _, want := range []string{"blixard cluster backup", "blixard context trust " + fingerprint, "user ann", "respond: " + offline.Name,
+		"blixard vm key --replace db", "blixard secret create password --replace"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is not in the output:\n%s", want, out)
 		}
@@ -178,16 +182,22 @@ func TestEvictedServerAttacksWithItsFiles(t *testing.T) {
 	if bytes.Contains(orPanic(os.ReadFile(filepath.Join(victim.DataDir, "blixard.db"))), state.Authority().PrivateKey) {
 		t.Error("the evicted server has the key of the new CA")
 	}
-	stolen := orPanic(th.keyring.Secrets())
+	stolen, password := orPanic(th.keyring.Secrets()), cluster.Secret(state, "password").Encrypted
 	for _, keyring := range []*hostkey.Keyring{th.keyring, hostkey.NewKeyring(victim.DataDir)} {
 		if _, err := keyring.Decrypt("db", state.HostKey("db").Encrypted); err == nil {
-			t.Error("the evicted server can decrypt the state")
+			t.Error("the evicted server can decrypt the host key")
+		}
+		if _, err := keyring.Open(hostkey.SecretLabel("password"), password); err == nil {
+			t.Error("the evicted server can decrypt the secret")
 		}
 	}
 	for _, n := range []*Node{survivor, c.Node(3)} {
 		keyring := hostkey.NewKeyring(n.DataDir)
 		if key, err := keyring.Decrypt("db", state.HostKey("db").Encrypted); err != nil || key.Public() != th.state.HostKey("db").PublicKey {
 			t.Errorf("%s can't decrypt the host key: %v", n.Name, err)
+		}
+		if value, err := keyring.Open(hostkey.SecretLabel("password"), password); string(value) != "hunter2" {
+			t.Errorf("%s can't decrypt the secret: %v", n.Name, err)
 		}
 		if secrets := orPanic(keyring.Secrets()); len(secrets) != 1 || secrets[0] == stolen[0] {
 			t.Errorf("%s has kept the old secret", n.Name)

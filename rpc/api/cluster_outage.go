@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/resource"
 )
 
 // withoutStalePhase returns n, which is no longer shown as ready if this server has no quorum. Only a
@@ -53,12 +54,20 @@ func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.Cl
 		return
 	}
 	status.Message += " These servers don't respond: " + strings.Join(missing, ", ") + "."
-	switch {
-	case 2*(voters-missingVoters) > voters || voters == 0:
-	case st.Identity.Server:
-		status.Message += fmt.Sprintf(" If they will never return, restore the cluster as root on %s: "+
-			"run 'blixard --context local cluster backup --stale last.backup', and then 'blixard cluster restore last.backup'.", st.Identity.Name)
-	default:
-		status.Message += " If they will never return, restore the cluster from a backup: 'blixard cluster restore FILE'."
+	if voters > 0 && 2*(voters-missingVoters) <= voters {
+		status.Message += " " + describeWayOut(st.Identity, responding)
 	}
+}
+
+// describeWayOut returns how to restore a cluster that has lost its quorum. others are the other servers that respond.
+func describeWayOut(self core.Identity, others []*logv1.Node) string {
+	advice := "If they will never return, restore the cluster from a backup: 'blixard cluster restore FILE'."
+	if self.Server {
+		advice = fmt.Sprintf("If they will never return, restore the cluster as root on %s: "+
+			"run 'blixard --context local cluster backup --stale last.backup', and then 'blixard cluster restore last.backup'.", self.Name)
+	}
+	if len(others) > 0 {
+		advice += " Before the restore, stop the daemon on " + strings.Join(resource.Each(others, (*logv1.Node).GetName), ", ") + "."
+	}
+	return advice
 }

@@ -13,8 +13,11 @@ const thirdServer = "A small machine with 'blixard serve --role server' is enoug
 
 // clusterSummary describes the health of the cluster as this node sees it.
 func clusterSummary(st core.Status, nodes []*logv1.Node) string {
-	voters, learners, leader := 0, 0, ""
+	voters, learners, leader, leaving, absent := 0, 0, "", "", absentVoters(st, nodes)
 	for _, n := range nodes {
+		if n.Server == logv1.ServerState_SERVER_STATE_LEAVING && !n.Lost {
+			leaving = n.Name
+		}
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
 			voters++
 		} else if cluster.IsServer(n) && !n.Demoted {
@@ -38,6 +41,8 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	case !st.Identity.Server:
 		return "This host has no lease, because it can't reach the leader. Check 'blixard cluster status' on the servers. " +
 			"If this host and all servers have new addresses, restart it with --servers ADDRESS,..."
+	case st.Quorum && leaving != "" && len(absent) > 0 && 2*len(absent) >= voters:
+		return fmt.Sprintf("There is a quorum only with %s, which is being removed. Keep it running until %s has returned or is removed.", leaving, absent[0])
 	case st.Quorum && voters == 1 && learners == 1:
 		return fmt.Sprintf("There is a quorum, but only one voting server: the loss of %s stops the cluster. "+
 			"The second server votes when a third has joined. %s", leader, thirdServer)
@@ -46,8 +51,8 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	case st.Quorum && voters == 1:
 		return "There is a quorum, but only one voting server: its loss stops the cluster. Three servers survive the loss of one: " +
 			"'blixard node invite' adds a machine."
-	case st.Quorum && len(absentVoters(st, nodes)) > 0:
-		return fmt.Sprintf("There is a quorum of %d servers; %s leads. %s", voters, leader, describeAbsence(absentVoters(st, nodes), voters))
+	case st.Quorum && len(absent) > 0:
+		return fmt.Sprintf("There is a quorum of %d servers; %s leads. %s", voters, leader, describeAbsence(absent, voters))
 	case st.Quorum:
 		return fmt.Sprintf("There is a quorum of %d servers; %s leads. The cluster survives the loss of %d.", voters, leader, (voters-1)/2)
 	}

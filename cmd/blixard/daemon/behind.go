@@ -9,8 +9,8 @@ import (
 )
 
 // A server whose program is older than its data can't run its node. The daemon still serves its Unix socket,
-// because the way back from an upgrade is a restore or a rejoin with the node's identity. Other nodes get
-// no answer, so a restore finds no old server.
+// because the way back from an upgrade is a restore or a rejoin with the node's identity. A node that the
+// restored cluster lacks joins it. Other nodes get no answer, so a restore finds no old server.
 
 // stayBehind records that a node can't run, and reports whether err is the cause of that.
 func (d *daemon) stayBehind(id core.Identity, err error) bool {
@@ -47,7 +47,7 @@ func (d *daemon) errNoNode() error {
 	return errNoCluster
 }
 
-// nodePort is a listener that closes each connection while the node is behind, except during a rejoin.
+// nodePort is a listener that closes each connection while the node is behind, except during a join or rejoin.
 type nodePort struct {
 	net.Listener
 	d *daemon

@@ -52,8 +52,8 @@ type daemon struct {
 	ended       bool
 	live        atomic.Pointer[liveNode]    // nil: in no cluster, or behind
 	behind      atomic.Pointer[core.Status] // set while the program is older than the data
-	rejoining   atomic.Bool                 // the servers check the port during a rejoin
-	leaving     atomic.Bool                 // a join has found the cluster empty, so it takes no changes
+	rejoining   atomic.Bool                 // the servers check the port during a join or rejoin
+	leaving     atomic.Bool                 // a join or restore has found the cluster empty, so it takes no changes
 	port        net.Listener                // nil without one
 
 	renewing            sync.Mutex

@@ -37,12 +37,14 @@ func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
 	was, first := d.live.Load(), j.Invitation.Addresses[0]
 	spent, _ := os.ReadFile(d.invitationFile())
 	isRepeat := was != nil && string(spent) == j.Invitation.Hash() && !d.Status().Removed
-	if was == nil || d.ended {
-		err = d.checkNotMember()
+	if d.ended {
+		return context.Canceled
 	}
-	if err = cmp.Or(err, d.checkAllowed(j, isRepeat)); err != nil || isRepeat {
+	if err := d.checkAllowed(j, isRepeat); err != nil || isRepeat {
 		return err
 	}
+	d.rejoining.Store(true)
+	defer d.rejoining.Store(false)
 	restorePort, err := d.borrowPort(j.Advertise, first)
 	defer func() {
 		if err != nil {
@@ -62,8 +64,7 @@ func (d *daemon) Join(ctx context.Context, j api.Joining) (err error) {
 	if err := checkClock(target, time.Now()); err != nil {
 		return err
 	}
-	if was != nil {
-		d.leaving.Store(true)
+	if d.Status().Identity.ClusterID != "" {
 		defer d.leaving.Store(false)
 		if was, err = d.prepareToLeave(ctx, was, target, j); err != nil {
 			return err

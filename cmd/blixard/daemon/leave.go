@@ -22,7 +22,7 @@ import (
 //   - The cluster has no other node and no data. Such a cluster remains after 'blixard run' or 'cluster init'.
 //   - The cluster has removed the node, or was restored from a backup without it.
 
-var errLeaving = failedPrecondition("this node is joining another cluster", "repeat the command when 'blixard cluster join' has ended")
+var errLeaving = failedPrecondition("this node is leaving its cluster", "repeat the command when the join or the restore has ended")
 
 // isAlone reports whether the node is the only one of its cluster.
 func (d *daemon) isAlone() bool {
@@ -36,6 +36,7 @@ func (d *daemon) isAlone() bool {
 
 // prepareToLeave returns why the node must stay in its cluster. A node that is no longer a member forgets
 // that cluster at once, because it needs a new key. The result is the node that still runs, or nil.
+// was is nil if the node is behind.
 func (d *daemon) prepareToLeave(ctx context.Context, was *liveNode, target *logv1.CheckAdmissionResponse, j api.Joining) (*liveNode, error) {
 	st := d.Status()
 	id, isSame := st.Identity, target.ClusterId == st.Identity.ClusterID
@@ -43,6 +44,8 @@ func (d *daemon) prepareToLeave(ctx context.Context, was *liveNode, target *logv
 	case isSame && target.Member:
 		return nil, failedPrecondition("this node is already a member of that cluster, as "+id.Name,
 			"use the invitation on another machine; after a restore, run 'blixard cluster rejoin "+j.Invitation.Addresses[0]+"'")
+	case st.Behind != nil && !isSame: // this version can't read what would be lost
+		return nil, st.Behind
 	case !st.Removed && d.isAlone():
 		return was, d.checkEmpty(ctx)
 	case !st.Removed && !isSame:
@@ -78,11 +81,16 @@ func (d *daemon) setAsideAdvice() string {
 }
 
 // checkEmpty returns an error if the cluster of only this node has data of its users. The advice has the
-// command for one kind, because the deletion of a VM can take its volumes along.
+// command for one kind, because the deletion of a VM can take its volumes along. The node takes no
+// changes from then on, until the caller resets d.leaving.
 func (d *daemon) checkEmpty(ctx context.Context) error {
+	d.leaving.Store(true)
 	view, err := d.Read(ctx, false)
 	if err != nil {
 		return err
+	}
+	if !view.HasOnly(d.Status().Identity.ID) { // isAlone has read an older state
+		return failedPrecondition("another node has joined the cluster of this node", "'blixard node list' shows it")
 	}
 	left, err := localHost{d}.ListLeftDisks()
 	if err != nil {
@@ -128,14 +136,17 @@ func (d *daemon) checkEmpty(ctx context.Context) error {
 		"run 'blixard --context local "+command+"', and repeat the command; to keep the data instead, first run "+d.setAsideAdvice())
 }
 
-// forgetCluster stops the node, and deletes its database. The key stays, and so do the disks of VMs.
+// forgetCluster stops the node, if one runs, and deletes its database. The key stays, and so do the disks of VMs.
 func (d *daemon) forgetCluster(was *liveNode) error {
-	id := was.loop.status.Load().Identity
+	id := d.Status().Identity
 	d.log.Info("leaving the cluster", "cluster", id.ClusterID)
 	d.live.Store(nil)
-	was.stopNode()
-	was.leaveNetworks()
-	was.close()
+	d.behind.Store(nil)
+	if was != nil {
+		was.stopNode()
+		was.leaveNetworks()
+		was.close()
+	}
 	err := d.disk.Close()
 	d.disk = nil
 	if err == nil { // servers merge their keyrings, so the next cluster would get this one's secrets

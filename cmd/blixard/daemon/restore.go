@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -27,13 +28,15 @@ import (
 func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bool) (time.Duration, error) {
 	d.lifecycleMu.Lock()
 	defer d.lifecycleMu.Unlock()
+	defer d.leaving.Store(false)
 	id, was, err := d.checkRestore(backup)
 	if err != nil {
 		return 0, err
 	}
 	if alive := d.oldServers(ctx, backup, id.ID); len(alive) > 0 {
 		return 0, failedPrecondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
-			"stop all of its servers permanently first: as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
+			"stop all of its servers first, and start a surviving one again only for its 'blixard cluster rejoin': "+
+				"as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
 	}
 	if !backup.HasOnly(id.ID) {
 		if err := d.openPort("", ""); err != nil {
@@ -58,6 +61,7 @@ func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bo
 	if err := d.reenterCluster(was, batch); err != nil {
 		return 0, err
 	}
+	d.leaving.Store(false)
 	return wait, d.awaitLeader(ctx)
 }
 
@@ -96,14 +100,18 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, 
 	return id, was, nil
 }
 
-// oldServers returns a sentence for each server of an earlier generation that responds, except this node.
+// oldServers returns a sentence for each node of the backup that responds as a server, except this node. A
+// host may have been promoted since, and such servers can have a quorum of their own.
 func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uint64) []string {
-	var servers []*logv1.Node
-	backup.Servers(func(n *logv1.Node) bool {
-		servers = append(servers, n)
-		return true
+	nodes, m := slices.Collect(backup.Servers), backup.Meta()
+	for n := range backup.Nodes {
+		if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && !n.Lost {
+			nodes = append(nodes, n)
+		}
+	}
+	return d.probeNodes(ctx, nodes, self, func(r mtls.Subject) bool {
+		return r.Kind == mtls.Server && r.Cluster == m.GetClusterId() && r.Generation >= m.GetGeneration()
 	})
-	return d.probeNodes(ctx, servers, self, func(r mtls.Subject) bool { return r.Cluster == backup.Meta().GetClusterId() })
 }
 
 // UnrestoredNodes implements api.Membership.

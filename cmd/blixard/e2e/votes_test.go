@@ -105,6 +105,8 @@ func TestHostPromotedAfterBackupRejoinsAsHost(t *testing.T) {
 	n1, n2 := p.startCluster(2, "--role", "host"), p.On("n2")
 	n1.Must("cluster", "backup", "state.backup")
 	n1.Must("node", "promote", "n2")
+	n1.Fails(failure.ExitConflict, []string{"still running", "n2 responds"}, "cluster", "restore", "-y", "--hosts-off", "state.backup")
+	n2.PowerOff()
 	n1.Must("cluster", "restore", "-y", "--hosts-off", "state.backup")
 	n2.Must("cluster", "rejoin", n1.address)
 	n1.AwaitVote("n2", "no")

@@ -1,0 +1,35 @@
+package daemon
+
+import (
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"testing"
+
+	"github.com/blixard/blixard/core"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/rpc/api"
+	"github.com/blixard/blixard/rpc/mtls"
+)
+
+// A restore drops the servers that are not hosts, so their way back from an upgrade is a join.
+func TestServerThatIsBehindJoinsOnlyItsRestoredCluster(t *testing.T) {
+	dir := t.TempDir()
+	d := &daemon{cfg: &Config{DataDir: dir, RunDir: filepath.Join(dir, "run")}, log: slog.New(slog.DiscardHandler), failed: make(chan error, 1)}
+	d.metrics = newMetrics(d)
+	if _, _, err := d.openDisk(); errors.Join(err, d.openCredentials(core.Identity{}, false)) != nil {
+		t.Fatal(err)
+	}
+	defer d.close(0)
+	d.stayBehind(core.Identity{ClusterID: "own", ID: 3, Name: "n3", Server: true}, core.ErrBehind)
+	key, j := d.self.Key, api.Joining{Invitation: &mtls.Token{Addresses: []string{"192.0.2.1:7946"}}}
+	for _, target := range []*logv1.CheckAdmissionResponse{{ClusterId: "other"}, {ClusterId: "own", Member: true}} {
+		if _, err := d.prepareToLeave(t.Context(), nil, target, j); err == nil || d.Status().Behind == nil {
+			t.Fatalf("%v: the node has left its cluster: %v", target, err)
+		}
+	}
+	_, err := d.prepareToLeave(t.Context(), nil, &logv1.CheckAdmissionResponse{ClusterId: "own"}, j)
+	if st := d.Status(); err != nil || st.Behind != nil || st.Identity.ClusterID != "" || st.Identity.Key == key {
+		t.Errorf("got %v and %+v, want a node with a new key and no cluster", err, st)
+	}
+}

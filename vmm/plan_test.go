@@ -404,7 +404,7 @@ func TestBuildThatReplacesCancelledOneCounts(t *testing.T) {
 	r.wantOrders(Start)
 }
 
-// The next daemon counts from 0, so it may start the instance that this order would have declared dead.
+// The next daemon begins with attempt 1, so it may start the instance that this order would have declared dead.
 func TestCancelledBuildNamesNoAttemptOfEarlierIncarnation(t *testing.T) {
 	r := newRig(t)
 	r.attempt, r.incarnation = 1, r.Want.Incarnation.Index-1

@@ -75,7 +75,7 @@ func (r *Keyring) CreateSecret() ([]byte, error) {
 
 // idOf returns the id of a secret, with which each value begins that the secret has encrypted.
 func idOf(secret string) []byte {
-	sum := sha256.Sum256([]byte("blixard secret " + strings.ToLower(secret)))
+	sum := sha256.Sum256([]byte("blixard-secret-id " + strings.ToLower(secret)))
 	return sum[:8]
 }
 

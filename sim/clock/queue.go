@@ -43,7 +43,7 @@ func (q *Queue[E]) Push(at int64, event E) {
 	q.heap[i] = e
 }
 
-// Pop removes the first event, and returns it. Pop panics if there is none.
+// Pop removes the first event, and returns it. The queue must not be empty.
 func (q *Queue[E]) Pop() E {
 	top := q.heap[0].event
 	n := len(q.heap) - 1

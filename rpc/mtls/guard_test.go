@@ -1,8 +1,10 @@
 package mtls
 
 import (
+	"encoding/pem"
 	"errors"
 	"log/slog"
+	"slices"
 	"testing"
 	"time"
 )
@@ -75,5 +77,36 @@ func TestClientEndsItsTrustAtTheNoticeOfItsCA(t *testing.T) {
 	}
 	if _, err := next.Retire(old); err == nil {
 		t.Error("an earlier CA can return")
+	}
+}
+
+func TestRenewalIntroducesNoOtherCA(t *testing.T) {
+	old, forged := must(NewAuthority("", time.Now())), must(NewAuthority("", time.Now()))
+	user := issued(t, old, Subject{Kind: User}, time.Now())
+	issue := func(ca Authority) []byte {
+		return must(ca.Issue(Subject{Kind: User}, user.Certificate().PublicKey, time.Now()))
+	}
+	leaf, rest := pem.Decode(issue(forged))
+	decoy := pem.EncodeToMemory(&pem.Block{Type: "DECOY", Bytes: old.Certificate})
+	for i, certificates := range [][]byte{issue(forged), slices.Concat(pem.EncodeToMemory(leaf), decoy, rest), slices.Concat(decoy, old.PEM(), issue(forged))} {
+		if err := user.Renew(certificates); !errors.Is(err, ErrReplaced) || user.Fingerprint() != old.Fingerprint() {
+			t.Errorf("answer %d: %v", i, err)
+		}
+	}
+	if err := user.Renew(issue(old)); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestRecordedServerEndsTheTrustOfAClientThatListsOnlyTheEvictedOne(t *testing.T) {
+	old := must(NewAuthority("", time.Now()))
+	user, list := issued(t, old, Subject{Kind: User}, time.Now()), servers(t, old, successor(old))
+	user.ConfirmWith([]string{list[0].Address})
+	if user.Consult(list[0]); user.Replaced() {
+		t.Fatal("a server without a notice has ended the trust")
+	}
+	user.Consult(list[1])
+	if err := user.Renew(must(old.Issue(Subject{Kind: User}, user.Certificate().PublicKey, time.Now()))); err == nil || !must(Open(user.dir)).Replaced() {
+		t.Errorf("the client still trusts the old CA: %v", err)
 	}
 }

@@ -37,11 +37,20 @@ func (a Authority) Fingerprint() string { return hash(a.Certificate) }
 
 // FingerprintOf returns the fingerprint of the CA in a result of Issue.
 func FingerprintOf(certificates []byte) string {
-	_, rest := pem.Decode(certificates)
-	if ca, _ := pem.Decode(rest); ca != nil {
+	leaf, rest := pem.Decode(certificates)
+	// Install skips blocks of other types, so such a block could hide another CA.
+	if ca, _ := pem.Decode(rest); leaf != nil && ca != nil && leaf.Type == "CERTIFICATE" && ca.Type == leaf.Type {
 		return hash(ca.Bytes)
 	}
 	return ""
+}
+
+// Renew is Install for a client that has verified the sender only by its CA. Such a sender can't introduce another CA.
+func (t *TLS) Renew(certificates []byte) error {
+	if t.replaced.Load() || FingerprintOf(certificates) != t.Fingerprint() {
+		return ErrReplaced
+	}
+	return t.Install(certificates)
 }
 
 // Retire returns Authority.Notices for the CA that follows a. A notice is the certificate of a CA, and one that it has signed.
@@ -150,6 +159,15 @@ func (t *TLS) ask(ctx context.Context, s Contact) answer {
 func (t *TLS) ConfirmWith(addresses []string) {
 	for _, address := range addresses {
 		t.witnesses = append(t.witnesses, Contact{Address: address})
+	}
+}
+
+// Consult asks one server for the notice of the client's CA.
+func (t *TLS) Consult(server Contact) {
+	ctx, cancel := context.WithTimeout(context.Background(), surveyTimeout)
+	defer cancel()
+	if a := t.ask(ctx, server); a.ca != "" {
+		t.noteNotice(a.certificate)
 	}
 }
 

@@ -147,6 +147,18 @@ func (d *daemon) distrusts(key string) bool {
 	return !d.guard.Accepts(key, func() []mtls.Contact { return contactsOf(servers) })
 }
 
+// trustedEndorsements returns the endorsements of a sender, up to the first one whose signer may have been evicted.
+// Otherwise that server could return with a new key, as the leader of a server that has missed the eviction.
+func trustedEndorsements(s core.Sender, stored []*logv1.Node, distrusts func(key string) bool) []core.Endorsement {
+	if slices.ContainsFunc(stored, func(n *logv1.Node) bool { return n.Key == s.Key }) { // a stored server needs none
+		return s.Endorsements
+	}
+	if i := slices.IndexFunc(s.Endorsements, func(e core.Endorsement) bool { return distrusts(e.Signer) }); i >= 0 {
+		return s.Endorsements[:i]
+	}
+	return s.Endorsements
+}
+
 // screenMessage reports whether the node may get a message. A list of servers that a host must not accept is removed from it.
 func (d *daemon) screenMessage(r core.Receive) bool {
 	if d.distrusts(r.Sender.Key) {

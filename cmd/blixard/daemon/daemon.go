@@ -284,8 +284,14 @@ func (d *daemon) reportFatal(err error) {
 }
 
 func (d *daemon) deliverInput(in core.Input) {
-	if r, ok := in.(core.Receive); ok && !d.screenMessage(r) {
-		return
+	if r, ok := in.(core.Receive); ok {
+		if !d.screenMessage(r) {
+			return
+		}
+		if len(r.Sender.Endorsements) > 0 {
+			r.Sender.Endorsements = trustedEndorsements(r.Sender, d.Status().Servers, d.distrusts)
+			in = r
+		}
 	}
 	if live := d.live.Load(); live != nil {
 		live.inbox.put(in)

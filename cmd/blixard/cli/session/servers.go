@@ -1,6 +1,8 @@
 package session
 
 import (
+	"slices"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/contexts"
 	"github.com/blixard/blixard/rpc/mtls"
 )
@@ -15,8 +17,20 @@ func (s *Session) keepServersCurrent(isChosen bool) {
 		s.OnServers(func(list []string) { _ = store.SaveTokenServers(token, list) })
 	} else if login, err = store.Read(s.Flags.Context); err == nil {
 		s.OnServers(func(list []string) { _ = store.SaveServers(s.Flags.Context, login.Cluster, list) })
+		s.consultRecordedServers(login)
 	}
 	if !isChosen {
 		s.FollowServers(login.Given...)
+	}
+}
+
+// consultRecordedServers asks the servers of the login for the notice of the CA, if answers have changed the list since.
+// An evicted server may have named only itself. The command does not wait, because these servers may be gone.
+func (s *Session) consultRecordedServers(l contexts.Login) {
+	isForgotten := func(k mtls.Contact) bool { return !slices.Contains(l.Servers, k.Address) }
+	if len(l.Servers) != len(l.Keys) || slices.ContainsFunc(l.Keys, isForgotten) {
+		for _, k := range l.Keys {
+			go s.tls.Consult(k)
+		}
 	}
 }

@@ -102,7 +102,7 @@ func (s *Session) renewCertificate() {
 	ctx, cancel := context.WithTimeout(s.ctx, renewalTimeout)
 	defer cancel()
 	if r, err := s.API.Access.Login(ctx, &blixardv1.LoginRequest{}); err == nil {
-		_ = s.tls.Install([]byte(r.Certificates))
+		_ = s.tls.Renew([]byte(r.Certificates))
 	}
 }
 

@@ -223,7 +223,7 @@ func (tx *tx) removeNode(op *logv1.RemoveNodeOp) *logv1.Response {
 		tx.loseUnsearched()
 		n.Host.Unsearched = false
 	}
-	if op.Lost && op.Evict && rekey.HasHadKeys(old) {
+	if op.Lost && op.Evict && rekey.MayHaveKeys(tx.Authority(), old, tx.meta.Restored) {
 		exposeKeys(tx, old)
 	}
 	if op.Lost {

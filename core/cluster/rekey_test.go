@@ -96,3 +96,48 @@ func TestEditorPreparesNoVMForAnAdmin(t *testing.T) {
 	}
 	wantEqual(t, permit.RightFor(s, probing("10.1.2.3")), permit.Edit)
 }
+
+func TestEditorOverstepsNotInSeveralChanges(t *testing.T) {
+	s := newSite(t)
+	at := func(address string) *logv1.VMSpec {
+		return &logv1.VMSpec{
+			Networks: []*logv1.Interface{{Address: address}}, Health: &logv1.Health{Probe: &logv1.Health_Http{Http: &logv1.HTTPProbe{Host: "10.1.2.3"}}}}
+	}
+	for _, name := range []string{"web", "approved", "app"} {
+		s.runVM(name, imageSpec())
+	}
+	put := func(name string, spec, earlier *logv1.VMSpec) {
+		vm := copyVM(s.VM(name))
+		vm.Spec, vm.WrittenSpec = spec, spec
+		s.lastTx().putRecord(vmKey(name), vm)
+		s.lastTx().setHistory(name, []*logv1.Generation{{Spec: earlier}})
+	}
+	put("web", at("10.1.2.3"), at("10.1.2.4"))
+	put("approved", at("10.1.2.4"), at("10.1.2.4"))
+	put("app", &logv1.VMSpec{Devices: []*logv1.DeviceRequest{{}}}, &logv1.VMSpec{Secrets: []*logv1.SecretMount{{Secret: "earlier"}}})
+	for op, want := range map[proto.Message]permit.Right{
+		&logv1.UpdateVMOp{Name: "web", Spec: at("10.1.2.4")}:                                                permit.ReachHost,
+		&logv1.UpdateVMOp{Name: "web", Merge: true, Spec: &logv1.VMSpec{Networks: at("10.1.2.4").Networks}}: permit.ReachHost,
+		&logv1.RollbackVMOp{Name: "web"}:                                                                    permit.ReachHost,
+		&logv1.PutSecretOp{Name: "earlier", Replace: true}:                                                  permit.ReachHost,
+		&logv1.UpdateVMOp{Name: "approved", Merge: true, Spec: &logv1.VMSpec{Priority: 1}}:                  permit.Edit,
+		&logv1.RollbackVMOp{Name: "approved"}:                                                               permit.Edit,
+	} {
+		if got := permit.RightFor(s, commandOf(op)); got != want {
+			t.Errorf("%T{%[1]v} requires %s", op, got)
+		}
+	}
+}
+
+func TestEvictionOfAHostFromABackupReplacesTheKeysOnce(t *testing.T) {
+	s := votingScene(t, "ant")
+	s.accept(nodeOp("bee", false, true))
+	s.accept(nodeOp("cat", false, true))
+	s.index += RestoreGap - 1
+	wantAccepted(t, s.apply(&logv1.RestoreOp{NodeId: s.id("ant"), Node: nodeOp("ant", true, true)}))
+	s.accept(evictCmd("bee", false))
+	wantEqual(t, rekey.Exposed(s.Authority()), true)
+	s.accept(&logv1.SetAuthorityOp{Authority: &logv1.Authority{Revision: s.Authority().GetRevision(), SecretId: []byte("new")}})
+	s.accept(evictCmd("cat", false))
+	wantEqual(t, rekey.Exposed(s.Authority()), false)
+}

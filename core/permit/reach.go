@@ -49,8 +49,13 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 	case *logv1.Command_CloneSnapshot:
 		return s.HostKey(op.CloneSnapshot.GetVm()) != nil
 	case *logv1.Command_UpdateVm:
-		vm := s.VM(op.UpdateVm.GetName())
-		return IsGuarded(s, vm) || oversteps(s, op.UpdateVm.GetSpec(), vm.GetSpec())
+		return updateOversteps(s, op.UpdateVm)
+	case *logv1.Command_RollbackVm:
+		vm := s.VM(op.RollbackVm.GetName())
+		return slices.ContainsFunc(s.History(vm.GetName()), func(g *logv1.Generation) bool { return oversteps(s, g.Spec, vm.GetSpec()) })
+	case *logv1.Command_RestoreSnapshot:
+		p := s.Snapshot(op.RestoreSnapshot.GetName())
+		return isGuarded(s, logv1.Kind_KIND_SNAPSHOT, p.GetName()) || oversteps(s, p.GetSpec(), s.VM(p.GetVm()).GetSpec())
 	case *logv1.Command_DeleteVm:
 		return isGuarded(s, logv1.Kind_KIND_VM, op.DeleteVm.GetName())
 	case *logv1.Command_Power:
@@ -82,11 +87,32 @@ func affectsGuarded(s Records, cmd *logv1.Command) bool {
 		return changesProgram(image.GetContainer(), c) && isGuardedImage(s, image, "") ||
 			slices.ContainsFunc(c.GetReferences(), func(name string) bool { return takesName(s, digest, name) })
 	case *logv1.Command_PutSecret:
-		return anyGuarded(s, func(vm *logv1.VM) bool {
-			return slices.ContainsFunc(vm.Spec.GetSecrets(), func(m *logv1.SecretMount) bool { return m.Secret == op.PutSecret.GetName() })
-		})
+		return isGuardedSecret(s, op.PutSecret.GetName())
 	}
 	return false
+}
+
+// isGuardedSecret reports whether a guarded VM has a secret in one of its specs. A host may still start an earlier one.
+func isGuardedSecret(s Records, name string) bool {
+	uses := func(spec *logv1.VMSpec) bool {
+		return slices.ContainsFunc(spec.GetSecrets(), func(m *logv1.SecretMount) bool { return m.Secret == name })
+	}
+	return anyGuarded(s, func(vm *logv1.VM) bool {
+		return uses(vm.Spec) || slices.ContainsFunc(s.History(vm.Name), func(g *logv1.Generation) bool { return uses(g.Spec) })
+	})
+}
+
+// updateOversteps reports whether an update changes a guarded VM, or results in a spec that oversteps.
+func updateOversteps(s Records, op *logv1.UpdateVMOp) bool {
+	vm, spec := s.VM(op.GetName()), op.GetSpec()
+	if vm == nil {
+		return oversteps(s, spec, nil)
+	}
+	old := records.WrittenSpec(vm)
+	if op.Merge {
+		spec, _, _ = vmspec.Merge(old, spec, op.Fields) // Apply reports the error
+	}
+	return IsGuarded(s, vm) || oversteps(s, spec, old)
 }
 
 // isGuarded reports whether a resource is a guarded VM, or belongs to one.
@@ -152,8 +178,8 @@ func oversteps(s Records, spec, old *logv1.VMSpec) bool {
 		return true
 	}
 	h, was := spec.GetHealth(), old.GetHealth()
-	unchanged := h.GetProbe() == nil || proto.Equal(h.GetTcp(), was.GetTcp()) && proto.Equal(h.GetHttp(), was.GetHttp())
-	return !unchanged && (probesElsewhere(spec) || probesElsewhere(old))
+	approved := probesElsewhere(old) && proto.Equal(h.GetTcp(), was.GetTcp()) && proto.Equal(h.GetHttp(), was.GetHttp())
+	return probesElsewhere(spec) && !approved
 }
 
 // probesElsewhere reports whether a health check has an address that is not the VM's own. Package vmspec limits the loopback to published ports.

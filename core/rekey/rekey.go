@@ -71,6 +71,12 @@ func Restore(old *logv1.Authority) *logv1.Authority {
 	return a
 }
 
+// MayHaveKeys reports whether the eviction of a node must replace the keys. restored is Meta.restored. Any node
+// in a backup may have been promoted afterwards, so it counts until the restored cluster has new keys.
+func MayHaveKeys(a *logv1.Authority, n *logv1.Node, restored uint64) bool {
+	return HasHadKeys(n) || n.Id < restored && len(a.GetSecretId()) == 0
+}
+
 // IsRetired reports whether a value was encrypted with a replaced secret. Each value begins with the id of its secret.
 func IsRetired(a *logv1.Authority, encrypted []byte) bool {
 	return slices.ContainsFunc(a.GetRetiredSecretIds(), func(id []byte) bool { return bytes.HasPrefix(encrypted, id) })

@@ -65,7 +65,7 @@ func describeAuthority(view *cluster.State) (*blixardv1.Authority, error) {
 
 func serverKeys(view *cluster.State) (list []*blixardv1.ServerKey) {
 	view.Nodes(func(n *logv1.Node) bool {
-		if rekey.HasHadKeys(n) {
+		if rekey.MayHaveKeys(view.Authority(), n, view.Meta().GetRestored()) {
 			former := !cluster.IsServer(n) || n.Lost || n.Server == logv1.ServerState_SERVER_STATE_LEAVING
 			list = append(list, &blixardv1.ServerKey{Name: n.Name, Address: n.Address, Key: n.Key, Former: former})
 		}

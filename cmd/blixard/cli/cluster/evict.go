@@ -81,7 +81,7 @@ func checkCA(pem string) error {
 
 func (c *removeCmd) refuseCaller(why string) error {
 	return &failure.Failure{Code: failure.ExitUsage, What: "the server " + c.Name + " can't be evicted from here",
-		Why: c.Name + " has the CA's key and can pose as any server, and " + why,
+		Why: c.Name + " may have the CA's key and can pose as any server, and " + why,
 		Next: "on another server, as root or the daemon's user: 'blixard --context local user set-role local/NODE admin' with that server's name, " +
 			"then 'blixard --context local cluster remove --evict " + c.Name + "'"}
 }

@@ -172,7 +172,7 @@ func (c *removeCmd) confirmLost(s *session.Session) (*blixardv1.Node, error) {
 		fmt.Fprint(s.Err, "VMs that stay on their host (on_host_loss: wait) remain stopped.\n")
 	}
 	if c.hasKeys {
-		fmt.Fprintf(s.Err, "%s has the cluster's keys. The CA and secrets.key are replaced, all tokens are revoked,\n"+
+		fmt.Fprintf(s.Err, "%s is a server, or may have been one. The CA and secrets.key are replaced, all tokens are revoked,\n"+
 			"and each other user must trust the new CA.\n", c.Name)
 	} else if err := printTokensOf(s, c.Name, "are revoked, with all tokens that were created with them"); err != nil {
 		return nil, err

@@ -30,7 +30,7 @@ type Guard struct {
 	heard   map[string]time.Time // by key
 	last    time.Time            // of any server
 	verdict verdict
-	// absent is true from a time without contact until at least half of the servers have agreed on a CA.
+	// absent is true from a time without contact until half of the servers, and at least two, have agreed on a CA.
 	absent bool
 	warned time.Time
 }
@@ -107,7 +107,7 @@ func (g *Guard) refresh(stored []Contact, force bool) verdict {
 		g.surveyed = g.now()
 	}
 	g.mu.Lock()
-	g.verdict, g.absent = v, g.absent && 2*v.votes < len(stored)
+	g.verdict, g.absent = v, g.absent && (2*v.votes < len(stored) || v.votes < 2)
 	g.mu.Unlock()
 	if v.votes == 0 && len(v.refused) > 0 {
 		g.warn("the cluster's CA was replaced, and the servers that this node has stored do not agree on the new one")

@@ -55,6 +55,17 @@ func TestNodeDoesNotActOnTheWordOfAnEvictedServer(t *testing.T) {
 	}
 }
 
+func TestOneOfTwoServersIntroducesNoOthers(t *testing.T) {
+	old := must(NewAuthority("", time.Now()))
+	for want, other := range map[bool]Authority{true: old, false: {}} {
+		g := NewGuard(issued(t, old, Subject{Kind: Host}, time.Now()), slog.New(slog.DiscardHandler))
+		stored := servers(t, old, other)
+		if g.Accepts(stored[0].Key, func() []Contact { return stored }); g.AcceptsList(stored) != want {
+			t.Errorf("the other server responds: %t, and the list is accepted: %t", want, !want)
+		}
+	}
+}
+
 func TestClientEndsItsTrustAtTheNoticeOfItsCA(t *testing.T) {
 	old := must(NewAuthority("", time.Now()))
 	next, user := successor(successor(old)), issued(t, old, Subject{Kind: User}, time.Now())

@@ -33,6 +33,10 @@ func TestPortIsPublishedOnce(t *testing.T) {
 				Protocol: logv1.Protocol(rapid.IntRange(1, 2).Draw(t, "protocol")),
 			}
 			vm := publishing(fmt.Sprint(i), p)
+			if vms[i].GetDeleting() { // such a VM is never updated, so this is a new one
+				x.UpdateVM(vms[i], nil)
+				vms[i] = nil
+			}
 			taken := slices.ContainsFunc(vms, func(o *logv1.VM) bool {
 				return o != nil && o.Name != vm.Name && !o.Deleting && vmspec.ForwardsOverlap(o.Spec.Networks[0].Ports[0], p)
 			})

@@ -172,7 +172,7 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 	held := text.Sentence(l.state.Held(n))
 	switch {
 	case held != "":
-		l.answerSync(m, &logv1.Grant{Refusal: held})
+		l.answerSync(m, &logv1.Grant{Refusal: held, Disposals: l.straysOf(n, m.Alive)})
 	case h.Unsearched:
 		l.answerSync(m, &logv1.Grant{Refusal: "the cluster was restored from a backup, and has not recorded this host's VMs yet"})
 	case h.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE:
@@ -208,6 +208,17 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		g.Network = l.nextNetworkPage(v, m.NetworkCursor)
 		l.answerSync(m, g)
 	}
+}
+
+// straysOf returns the live VMs that a host must end after a restore: those that are not placed on it, once the
+// operator has confirmed that the other machines are off. Otherwise all old VMs would wait for their leases.
+func (l *leader) straysOf(n *logv1.Node, alive []*logv1.AliveVM) (list []*logv1.Disposal) {
+	for _, a := range alive {
+		if l.state.Meta().OldOff && !n.Host.Unsearched && !l.state.PlacedAs(n.Id, a.Uid, a.Incarnation) {
+			list = append(list, &logv1.Disposal{Uid: a.Uid, Incarnation: a.Incarnation})
+		}
+	}
+	return list
 }
 
 // deltaStart returns Grant.From for a host that has its assignments up to revision. Only a full list

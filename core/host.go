@@ -334,6 +334,17 @@ func (h *host) unclaimedVMs() (list []*logv1.FoundVM) {
 	return list
 }
 
+// endStrays kills the VMs that a restored cluster does not place here, and keeps their files. Each refusal repeats the list.
+func (h *host) endStrays(list []*logv1.Disposal) {
+	for _, d := range list {
+		if u := h.units[d.Uid]; u != nil && u.Seen.Liveness == vmm.Alive {
+			if a := u.End(h.now.Boot, h.planContext); a != nil {
+				h.out.Actions = append(h.out.Actions, *a)
+			}
+		}
+	}
+}
+
 // takeDisposals applies the leader's decisions about the files of unclaimed VMs.
 func (h *host) takeDisposals(g *logv1.Grant) {
 	for _, d := range g.Disposals {
@@ -431,6 +442,9 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	h.updateServers(from, g)
 	h.promoted = g.Promoted
 	h.refused, h.refusal, h.lastAnswerAt = !g.Granted, g.Refusal, h.now.Boot
+	if !g.Granted && !h.hasAssignments {
+		h.endStrays(g.Disposals)
+	}
 	if !g.Granted || g.Epoch < h.epoch || g.Epoch == 0 {
 		return
 	}

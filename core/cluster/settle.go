@@ -89,7 +89,8 @@ func (s *State) OldHosts() (silent, responding []*logv1.Node) {
 	s.Nodes(func(n *logv1.Node) bool {
 		switch {
 		case !s.Earlier(n):
-		case isResponding(n) || n.Host.RefusedBoot != "":
+		case isResponding(n) || n.Host.RefusedBoot != "",
+			!n.Host.Unsearched && n.Host.EpochState == logv1.EpochState_EPOCH_STATE_ACTIVE: // has rejoined, and awaits its fence
 			responding = append(responding, n)
 		case n.Host.EpochState != logv1.EpochState_EPOCH_STATE_OFF:
 			silent = append(silent, n)

@@ -206,3 +206,28 @@ func TestRestoreKeepsDisksOfUnknownHosts(t *testing.T) {
 		return fmt.Errorf("left behind: %v", r.GetDisks())
 	})
 }
+
+// The VM has a lease of an hour, and the restored cluster has no command that could stop it.
+func TestConfirmationEndsVMThatTheBackupLacks(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.Must("cluster", "settings", "set", "--long-lease", "1h")
+	host := c.Add("--role", "host").Start()
+	host.Join(c.Node(1))
+	c.AwaitReady()
+	file := filepath.Join(c.dir, "backup")
+	c.Must("node", "cordon", "n1")
+	c.Must("cluster", "backup", file)
+	c.Must("vm", "create", "late", "--process", "--", "/bin/sleep", "1000000")
+
+	c.Must("cluster", "restore", "-y", file)
+	c.Must("--server", host.Socket(), "cluster", "rejoin", c.Node(1).Address)
+	c.Must("cluster", "confirm-off", "-y")
+	c.Eventually(90*time.Second, "the wait ends", func() error {
+		if events := c.Must("events"); !strings.Contains(events, "ClusterSettled") || strings.Contains(events, "HostOff") {
+			return errors.New(events)
+		}
+		return nil
+	})
+}

@@ -130,6 +130,8 @@ var harmless = map[string]string{
 	"login": "is about access", "context list": "is about access", "context use": "is about access", "context trust": "is about access", "context delete": "is about access", "auth can-i": "is about access", "node invite": "is about access", "cluster ca show": "is about access", "cluster ca replace": "is about access",
 	"user invite": "is about access", "user list": "is about access", "user set-role": "is about access", "user remove": "is about access", "token create": "is about access", "token list": "is about access", "token revoke": "is about access",
 	"cluster pins show": "reads", "cluster pins set": "is for builds", "cluster settings show": "reads", "cluster settings set": "changes leases",
+	"node promote": "changes votes", "node demote": "changes votes", "cluster ca fingerprint": "reads", "rehearse": "reads",
+	"secret create": "has no disks", "secret list": "reads", "secret delete": "has no disks",
 	"disk list": "reads", "image push": "adds an artifact", "image list": "reads",
 	"image pull": "adds an artifact", "image import": "adds an artifact", "image inspect": "reads", "image delete": "is refused for an image in use", "image prune": "as image delete",
 	"doctor": "reads", "node restart": "restarts the daemon: see daemons killed", "shutdown": "stops VMs: see vm stop",
@@ -160,7 +162,7 @@ var specFields = map[string][]string{
 // otherFields are the fields of a spec that define no storage.
 var otherFields = []string{
 	"hypervisor", "vcpus", "memory_mib", "restart", "on_host_loss", "labels", "require", "lease_ms", "stop_grace_ms", "priority",
-	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end", "max_restarts", "cpu_shares",
+	"on_update", "prebuild", "health", "networks", "devices", "machine", "warm", "delete_after_end", "max_restarts", "cpu_shares", "secrets",
 }
 
 func TestDiskMatrix(t *testing.T) {

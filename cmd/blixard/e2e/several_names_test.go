@@ -21,6 +21,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		file := filepath.Join(t.TempDir(), name)
 		putFile(t, file, name)
 		c.Must("image", "push", file, name)
+		c.Must("secret", "create", name, file)
 		c.Must("network", "create", name, fmt.Sprintf("10.%d.0.0/24", i+1))
 	}
 	tested := map[string]bool{
@@ -35,7 +36,7 @@ func TestCommandsOfSeveralNamesPrintOneTable(t *testing.T) {
 		{"vm stop", "a b"}, {"vm start", "a b"}, {"vm restart", "a b"}, {"vm pause", "a b"}, {"vm resume", "a b"}, {"vm migrate --offline", "a b"},
 		{"node cordon", "n1 n2"}, {"node uncordon", "n1 n2"}, {"node drain --no-wait", "n1 n2"}, {"node restore", "n1 n2"},
 		{"vm delete", "a b"}, {"volume delete", "a b"}, {"network delete", "a b"}, {"image delete", "a b"},
-		{"volume rm", "c d"}, {"network rm", "c d"},
+		{"volume rm", "c d"}, {"network rm", "c d"}, {"secret delete", "a b"},
 	} {
 		words := strings.Fields(step.command)
 		tested[strings.Join(words[:2], " ")] = true

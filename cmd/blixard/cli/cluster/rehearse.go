@@ -97,7 +97,7 @@ func checkLosses(losses []*blixardv1.Loss) error {
 	}
 	return &failure.Failure{
 		Code: failure.ExitPartial, What: fmt.Sprintf("the cluster would not survive %d of %d losses", len(names), len(losses)),
-		Why:  "VMs, a floating address or the quorum depend on " + abbreviateNames(names),
+		Why: "VMs, a floating address or the quorum depend on " + abbreviateNames(names),
 		Next: "'blixard node invite' adds a machine; 'blixard vm update NAME --copies 2' protects a VM's disks; " +
 			"'blixard vm update NAME --on-host-loss wait' accepts that it waits",
 	}

@@ -31,7 +31,7 @@ func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.Cl
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(st.Servers), func(n *logv1.Node) bool { return n.Id == st.Identity.ID })
-	responding := backend.Responding(ctx, s.tls, others)
+	responding, _ := backend.Responding(ctx, s.tls, others)
 	var missing []string
 	voters, missingVoters := 0, 0
 	for _, n := range st.Servers {

@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
-	"slices"
 	"sync"
 	"syscall"
 
@@ -13,20 +12,21 @@ import (
 	"github.com/blixard/blixard/rpc/mtls"
 )
 
-// Responding connects to nodes in parallel, and returns those that show their key before ctx ends.
-func Responding(ctx context.Context, t *mtls.TLS, nodes []*logv1.Node) []*logv1.Node {
-	found := make([]*logv1.Node, len(nodes))
+// Responding connects to nodes in parallel. Responding returns those that show their key before ctx
+// ends, and the subject in the certificate of each.
+func Responding(ctx context.Context, t *mtls.TLS, nodes []*logv1.Node) (found []*logv1.Node, subjects []mtls.Subject) {
+	shown, failures := make([]mtls.Subject, len(nodes)), make([]error, len(nodes))
 	var all sync.WaitGroup
 	for i, n := range nodes {
-		all.Go(func() {
-			if conn, err := t.DialKey(ctx, n.Address, n.Key); err == nil {
-				conn.Close()
-				found[i] = n
-			}
-		})
+		all.Go(func() { shown[i], failures[i] = t.Probe(ctx, n.Address, n.Key) })
 	}
 	all.Wait()
-	return slices.DeleteFunc(found, func(n *logv1.Node) bool { return n == nil })
+	for i, n := range nodes {
+		if failures[i] == nil {
+			found, subjects = append(found, n), append(subjects, shown[i])
+		}
+	}
+	return found, subjects
 }
 
 // DescribeDial returns why a connection to a node has failed, in a few words.

@@ -28,7 +28,7 @@ func (s memberService) CheckAdmission(ctx context.Context, req *logv1.CheckAdmis
 	if _, err := s.tls.Probe(ctx, req.Address, key); err != nil {
 		out.Failure = backend.DescribeDial(err)
 	} else if req.ListServers {
-		out.Servers = backend.Responding(ctx, s.tls, slices.DeleteFunc(backend.Servers(view), func(n *logv1.Node) bool {
+		out.Servers, _ = backend.Responding(ctx, s.tls, slices.DeleteFunc(backend.Servers(view), func(n *logv1.Node) bool {
 			return n.Id == self.ID || n.Key == key
 		}))
 	}

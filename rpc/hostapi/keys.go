@@ -106,14 +106,9 @@ func (k *Keys) replicateKeyring(ctx context.Context, view *cluster.State) error 
 	}
 }
 
-func serversOf(view *cluster.State) (list []*logv1.Node) {
-	view.Nodes(func(n *logv1.Node) bool {
-		if n.Server != logv1.ServerState_SERVER_STATE_UNSPECIFIED && !n.Lost {
-			list = append(list, n)
-		}
-		return true
-	})
-	return list
+// trustedServers returns the servers that may get secrets. An evicted server is lost, and stays a server for a moment.
+func trustedServers(view *cluster.State) []*logv1.Node {
+	return slices.DeleteFunc(slices.Collect(view.Servers), (*logv1.Node).GetLost)
 }
 
 // mergeKeyrings exchanges secrets with all other servers. mergeKeyrings fails unless most voters have taken part.
@@ -124,7 +119,7 @@ func (k *Keys) mergeKeyrings(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
 	defer cancel()
-	servers, self := serversOf(view), k.store.Identity()
+	servers, self := trustedServers(view), k.store.Identity()
 	failures := make([]error, len(servers))
 	var wait sync.WaitGroup
 	for i, n := range servers {
@@ -192,7 +187,7 @@ func (s service) MergeKeyrings(ctx context.Context, req *hostv1.MergeKeyringsReq
 		return nil, err
 	}
 	isCaller := func(n *logv1.Node) bool { return n.Id == gate.CallerOf(ctx).Node.GetId() }
-	if req.ClusterId != self.ClusterID || !slices.ContainsFunc(serversOf(view), isCaller) {
+	if req.ClusterId != self.ClusterID || !slices.ContainsFunc(trustedServers(view), isCaller) {
 		return nil, apierr.PermissionDenied("the caller is not a server of this cluster", "")
 	}
 	if err := s.keys.keyring.AddSecrets(req.Secrets); err != nil {

@@ -120,6 +120,9 @@ func (t *TLS) Probe(ctx context.Context, address, key string) (Subject, error) {
 		return Subject{}, err
 	}
 	defer conn.Close()
+	if t == nil {
+		return Subject{}, nil
+	}
 	return SubjectOf(conn.(*tls.Conn).ConnectionState().PeerCertificates[0]), nil
 }
 

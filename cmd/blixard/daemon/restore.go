@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"connectrpc.com/connect"
@@ -19,6 +18,7 @@ import (
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
 	"github.com/blixard/blixard/rpc/api"
 	"github.com/blixard/blixard/rpc/apierr"
+	"github.com/blixard/blixard/rpc/backend"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/mtls"
 )
@@ -109,7 +109,8 @@ func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uin
 			nodes = append(nodes, n)
 		}
 	}
-	return d.probeNodes(ctx, nodes, self, func(r mtls.Subject) bool {
+	nodes = slices.DeleteFunc(nodes, func(n *logv1.Node) bool { return n.Id == self })
+	return d.describeResponding(ctx, nodes, func(r mtls.Subject) bool {
 		return r.Kind == mtls.Server && r.Cluster == m.GetClusterId() && r.Generation >= m.GetGeneration()
 	})
 }
@@ -118,33 +119,21 @@ func (d *daemon) oldServers(ctx context.Context, backup *cluster.State, self uin
 func (d *daemon) UnrestoredNodes(ctx context.Context, state *cluster.State) []string {
 	silent, _ := state.OldHosts()
 	m := state.Meta()
-	return d.probeNodes(ctx, silent, 0, func(r mtls.Subject) bool {
+	return d.describeResponding(ctx, silent, func(r mtls.Subject) bool {
 		return r.Cluster == m.GetClusterId() && r.Generation < m.GetGeneration()
 	})
 }
 
-// probeNodes contacts the nodes other than self in parallel. probeNodes returns a sentence for each
-// whose response satisfies listed.
-func (d *daemon) probeNodes(ctx context.Context, nodes []*logv1.Node, self uint64, listed func(mtls.Subject) bool) (alive []string) {
+// describeResponding returns a sentence for each node that responds with a certificate that satisfies listed.
+func (d *daemon) describeResponding(ctx context.Context, nodes []*logv1.Node, listed func(mtls.Subject) bool) (alive []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	var mu sync.Mutex
-	var all sync.WaitGroup
-	for _, n := range nodes {
-		if n.Id == self {
-			continue
+	nodes, subjects := backend.Responding(ctx, d.tls, nodes)
+	for i, n := range nodes {
+		if listed(subjects[i]) {
+			alive = append(alive, fmt.Sprintf("%s responds at %s, with generation %d", n.Name, n.Address, subjects[i].Generation))
 		}
-		all.Go(func() {
-			r, err := d.tls.Probe(ctx, n.Address, n.Key)
-			if err != nil || !listed(r) {
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			alive = append(alive, fmt.Sprintf("%s responds at %s, with generation %d", n.Name, n.Address, r.Generation))
-		})
 	}
-	all.Wait()
 	return alive
 }
 

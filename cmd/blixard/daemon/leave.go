@@ -66,7 +66,6 @@ func (d *daemon) prepareToLeave(ctx context.Context, was *liveNode, target *logv
 	}
 	err := d.tls.Rekey()
 	if err == nil && !isSame { // the other cluster may give the uids of these disks to its own VMs
-		d.log.Warn("keeping the disks of the earlier cluster", "directory", filepath.Join(d.cfg.DataDir, "host."+id.ClusterID))
 		err = d.setAside("host", id.ClusterID)
 	}
 	if d.self.Key = d.tls.Key(); err != nil {
@@ -161,11 +160,22 @@ func (d *daemon) forgetCluster(was *liveNode) error {
 	return err
 }
 
-// setAside appends the id of a cluster to a name in the data directory, if that exists.
+// setAside appends the id of a cluster to a name in the data directory, if that exists. A number
+// follows if the node has left that cluster before.
 func (d *daemon) setAside(name, clusterID string) error {
 	path := filepath.Join(d.cfg.DataDir, name)
-	if err := durable.Rename(path, path+"."+clusterID); !errors.Is(err, fs.ErrNotExist) {
+	to := path + "." + clusterID
+	for i := 2; ; i++ {
+		if _, err := os.Lstat(to); err != nil {
+			break
+		}
+		to = fmt.Sprintf("%s.%s.%d", path, clusterID, i)
+	}
+	if err := durable.Rename(path, to); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
 		return err
 	}
+	d.log.Warn("keeping data of the earlier cluster", "path", to)
 	return nil
 }

@@ -3,6 +3,7 @@ package daemon
 import (
 	"errors"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -31,5 +32,16 @@ func TestServerThatIsBehindJoinsOnlyItsRestoredCluster(t *testing.T) {
 	_, err := d.prepareToLeave(t.Context(), nil, &logv1.CheckAdmissionResponse{ClusterId: "own"}, j)
 	if st := d.Status(); err != nil || st.Behind != nil || st.Identity.ClusterID != "" || st.Identity.Key == key {
 		t.Errorf("got %v and %+v, want a node with a new key and no cluster", err, st)
+	}
+}
+
+func TestNodeLeavesTheSameClusterAgain(t *testing.T) {
+	dir := t.TempDir()
+	d := &daemon{cfg: &Config{DataDir: dir}, log: slog.New(slog.DiscardHandler)}
+	for _, kept := range []string{"host.a", "host.a.2", "host.a.3"} {
+		err := errors.Join(os.MkdirAll(filepath.Join(dir, "host", kept), 0o700), d.setAside("host", "a"))
+		if _, missing := os.Stat(filepath.Join(dir, kept, kept)); err != nil || missing != nil {
+			t.Fatal(err, missing)
+		}
 	}
 }

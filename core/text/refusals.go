@@ -76,7 +76,8 @@ var (
 	LeasesTooShort = define("LeasesTooShort",
 		"the leases of %[1]s are shorter than three times the new renewal interval (%[2]s)",
 		"give them longer leases first ('blixard vm update --lease'), or use a shorter --renew")
-	LevelTooLow      = define("LevelTooLow", "the cluster is at level %[1]s, and this node supports only level %[2]s", "upgrade Blixard on that node")
+	LevelTooLow = define("LevelTooLow", "the cluster is at level %[1]s, and this node supports only level %[2]s",
+		"install the cluster's version of Blixard on this machine, run 'blixard node restart', and repeat the command")
 	MachineIsOn      = define("MachineIsOn", "%[1]s responds, so its machine is on", "repeat the command: the list of machines has changed")
 	MachineNotListed = define("MachineNotListed",
 		"%[1]s does not respond, and is not among the machines that are off",
@@ -133,21 +134,22 @@ var (
 			"otherwise give this node another name with 'BLIXARD_NAME=NAME blixard node restart'")
 	NodeHasCopies = define("NodeHasCopies",
 		"%[1]s has not yet deleted its old copies of volumes that have moved (%[2]s)",
-		"wait a moment; 'blixard volume get NAME -o json' shows the copies. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
+		"start that node if it is off, and repeat the command in a moment. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
 	NodeHasDisks = define("NodeHasDisks",
 		"%[1]s still has the disks of %[2]s, which has no host now",
-		"start the VM there and move it, or delete it; 'blixard disk list' shows where disks are. "+
+		"if %[1]s is drained, run 'blixard node restore %[1]s'. "+
+			"Move the VM with 'blixard vm start %[2]s' and 'blixard vm migrate %[2]s'; or run 'blixard vm delete %[2]s'. "+
 			"If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
 	NodeHasSnapshots = define("NodeHasSnapshots",
 		"%[1]s still has snapshots: %[2]s",
-		"delete them with 'blixard snapshot delete'. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
+		"delete them with 'blixard snapshot delete NAME'. If the machine is permanently lost: 'blixard cluster remove --lost %[1]s'")
 	NodeHasVMs = define("NodeHasVMs",
 		"%[2]s still has VMs (%[1]s)",
 		"'blixard node drain %[2]s' moves them to other hosts, and lists those that can't move. "+
 			"If the machine is permanently lost: 'blixard cluster remove --lost %[2]s'")
 	NodeHasVolumes = define("NodeHasVolumes",
 		"%[2]s still has volumes (%[1]s)",
-		"copy their content elsewhere, and delete them; 'blixard volume list' shows them. "+
+		"'blixard volume list' shows them: copy their content elsewhere, and run 'blixard volume delete NAME'. "+
 			"If the machine is permanently lost: 'blixard cluster remove --lost %[2]s'")
 	NodeIDUnknown   = define("NodeIDUnknown", "no node has this id", "")
 	NodeNotFound    = define("NodeNotFound", "found no node named %[1]q", "'blixard node list' shows the nodes")
@@ -179,8 +181,8 @@ var (
 	RejoinMember = define("RejoinMember", "the node and this cluster are both of generation %[1]s",
 		"the node has rejoined if 'blixard cluster status' shows a quorum; otherwise use the address of the restored server")
 	RejoinUnknown = define("RejoinUnknown",
-		"the backup has no node %[1]s of generation %[2]s",
-		"the node joined after the backup, or was removed: run 'blixard node invite' on a server, "+
+		"the restored cluster has no node %[1]s of generation %[2]s",
+		"the node is not a host, joined after the backup, or was removed. Run 'blixard node invite' on a server, "+
 			"and the line that it prints on the node. The disks of its VMs stay, and 'blixard disk list --left' shows them")
 	RequestIDExpired = define("RequestIDExpired",
 		"the request id is older than the answers that the cluster remembers: the request may have been executed",
@@ -235,10 +237,11 @@ var (
 		"the VM %[1]s would have %[2]s addresses, including those of its earlier specs; the limit is %[3]s",
 		"create another VM")
 	TooManyAnnotations = define("TooManyAnnotations", "%[1]s annotations are too many", "use at most 64")
-	TooManyServers     = define("TooManyServers", "the cluster has %[1]s servers, which is the limit", "start the node with --role host")
-	TooManySessions    = define("TooManySessions", "too many clients have a session", "wait until some of them have ended")
-	UIDDiffers         = define("UIDDiffers", "%[1]s was deleted and created again: the uid is %[2]s, not %[3]s", "read it again")
-	UpdateDoesNotFit   = define("UpdateDoesNotFit",
+	TooManyServers     = define("TooManyServers", "the cluster has %[1]s servers, which is the limit",
+		"join with an invitation from 'blixard node invite --role host'; or first remove a server with 'blixard cluster remove NAME'")
+	TooManySessions  = define("TooManySessions", "too many clients have a session", "wait until some of them have ended")
+	UIDDiffers       = define("UIDDiffers", "%[1]s was deleted and created again: the uid is %[2]s, not %[3]s", "read it again")
+	UpdateDoesNotFit = define("UpdateDoesNotFit",
 		"the host %[1]s of the VM %[2]s can't run the new spec: it %[3]s",
 		"use a smaller spec, or free resources on this host")
 	StartDoesNotFit = define("StartDoesNotFit",

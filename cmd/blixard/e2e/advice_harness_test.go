@@ -2,12 +2,15 @@ package e2e
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/blixard/blixard/vmm/driver/fakevmm"
 	"github.com/blixard/blixard/vmm/testtier"
 )
 
@@ -98,4 +101,14 @@ func joinAll(first *lanMachine, others ...*lanMachine) {
 func (m *lanMachine) invitation() string {
 	m.t.Helper()
 	return strings.TrimSpace(m.paste("blixard node invite").out)
+}
+
+// createGuest is the start of a command that creates a VM on a machine with a fake hypervisor.
+const createGuest = "blixard vm create --hypervisor cloud-hypervisor --memory 192 --kernel ./kernel "
+
+// installFakeHypervisor must be called before the node starts.
+func (m *lanMachine) installFakeHypervisor() {
+	orPanic(0, os.Symlink(orPanic(os.Executable()), filepath.Join(m.programs, fakevmm.CloudHypervisor)))
+	orPanic(0, os.WriteFile(filepath.Join(m.home, "kernel"), []byte("\x7fELF of a fake guest"), 0o600))
+	m.env = append(m.env, "BLIXARD_KVM=yes")
 }

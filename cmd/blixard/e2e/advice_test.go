@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/votes"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/proto/blixard/log/v1/logv1connect"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/vmm/testtier"
 )
@@ -62,10 +64,13 @@ func TestMachineThatHasTriedBlixardJoins(t *testing.T) {
 	first.follow(first.refused("blixard cluster init", "in a cluster already").next(0))
 
 	// The advice deletes nothing of the cluster in the user's context.
-	ran.paste(create + " && blixard volume create data --size 16MiB")
+	ran.installFakeHypervisor()
+	ran.paste(create + " && blixard volume create data --size 16MiB --host n2 && echo x | blixard secret create password -")
+	ran.paste(createGuest + "guest && blixard snapshot create guest")
+	ran.paste(`cd $BLIXARD_DATA_DIR/host/volumes && mkdir 9-9 && echo x >9-9/disk && echo '{"version":1,"uid":"9-9","name":"old","format":1}' >9-9/volume.json`)
 	ran.paste(first.paste("blixard user invite ann --role admin").out)
 	line := first.invitation()
-	for _, kind := range []string{"VMs: 1", "volumes: 1"} {
+	for _, kind := range []string{"VMs: 2", "snapshots: 1", "volumes: 1", "secrets: 1", "left-behind disks: 1"} {
 		ran.follow(ran.refused(line, kind).next(0))
 	}
 	damaged := mtls.NewToken(mtls.Authority{}, []string{first.address}).String()
@@ -146,6 +151,104 @@ func TestAdviceOfRemovalsWorks(t *testing.T) {
 	n2.AwaitOutput("was removed", "cluster", "status")
 	advice := n2.refused("blixard --timeout 3s vm list", "was removed").next(1)
 	n2.follow(strings.Replace(advice, "TOKEN", n1.invite(), 1))
+}
+
+func TestAdviceEmptiesHostWithData(t *testing.T) {
+	ms := newMachines(t, 2)
+	n1, n2 := ms[0], ms[1]
+	kernel, initrd := guestFiles(t)
+	joinAll(n1)
+	n2.paste(n1.paste("blixard node invite --role host").out)
+	const remove = "blixard cluster remove -y n2"
+	advice := func(words string) string {
+		usual, _, _ := strings.Cut(n1.refused(remove, words).err, ". If the machine is permanently lost")
+		return usual
+	}
+	n1.paste("blixard volume create data --size 16MiB --host n2")
+	n1.follow(strings.Replace(advice("still has volumes"), "NAME", "data", 1))
+
+	// The VMs lose their host while n2 is off, and then wait for their disks.
+	n1.paste("blixard volume create twice --size 16MiB --host n1 --copies 2 && blixard node cordon n1")
+	n1.AwaitOutput(`"n2"`, "volume", "list", "-o", "json")
+	n1.paste("for vm in db old; do blixard vm create $vm --memory 192 --disk name=own,size=8 --on-host-loss replace " +
+		"--kernel " + kernel + " --initrd " + initrd + "; done")
+	n1.paste("blixard snapshot create old first && blixard vm stop db old")
+	n2.PowerOff()
+	n1.paste("blixard node confirm-off -y n2")
+	n1.AwaitOutput("VMReleased", "events")
+	n1.paste("for vm in db old; do blixard vm update $vm --on-host-loss wait; done; blixard node uncordon n1")
+
+	n1.paste("blixard volume update -y twice --copies 1 --no-wait")
+	n1.refused(remove, "its old copies", "start that node")
+	n2.PowerOn()
+	n1.AwaitReady(2)
+	n1.Eventually(time.Minute, "the copy is deleted", func() error {
+		if r := n1.refused(remove, "n2"); strings.Contains(r.err, "its old copies") {
+			return &failure.Failure{What: r.err}
+		}
+		return nil
+	})
+
+	n1.paste("blixard node drain -y n2")
+	move, _, _ := strings.Cut(advice("the disks of db"), "; or")
+	n1.follow(move)
+	_, deletion, _ := strings.Cut(advice("the disks of old"), "; or")
+	n1.follow(deletion)
+	n1.follow(strings.Replace(advice("still has snapshots: first"), "NAME", "first", 1))
+	n1.paste(remove)
+	n1.AwaitRunning("db", "n1")
+}
+
+func TestAdviceAboutServersWorks(t *testing.T) {
+	ms := newMachines(t, votes.MaxServers+1)
+	n1, n2, last := ms[0], ms[1], ms[votes.MaxServers]
+	joinAll(n1)
+	n2.env = append(n2.env, "BLIXARD_ROLES=server")
+	n2.paste(n1.follow(n2.refused(n1.paste("blixard node invite --role host").out, "does not run VMs").next(0)).out)
+
+	for _, step := range [][2]string{{"blixard node demote -y n1", "n2"}, {"blixard cluster remove -y n2", "n1"}} {
+		line, other := step[0], step[1]
+		n1.follow(strings.Replace(n1.refused(line, "only server with a vote").next(0), "NAME", other, 1))
+		n1.paste(line)
+	}
+
+	for _, m := range ms[1:votes.MaxServers] {
+		m.paste(n1.paste("blixard node invite --role standby").out)
+	}
+	line := n1.paste("blixard node invite --role server").out
+	last.paste(n1.follow(last.refused(line, "which is the limit").next(0)).out)
+	n1.paste("blixard cluster remove -y n8")
+	n1.follow(strings.Replace(last.refused(line, "which is the limit").next(1), "NAME", "n7", 1))
+	last.paste(line)
+}
+
+func TestOldVersionJoinsAfterItsUpgrade(t *testing.T) {
+	ms := newMachines(t, 2)
+	n1, n2 := ms[0], ms[1]
+	n1.Install(nextBuild())
+	joinAll(n1)
+	line := n1.invitation()
+	advice := n2.refused(line, "supports only level").next(0)
+	n2.Install(nextBuild())
+	n2.follow(advice)
+	n2.paste(line)
+}
+
+func TestCompletedEvictionReportsNewNodeWithTheSameName(t *testing.T) {
+	ms := newMachines(t, 2)
+	n1, n2 := ms[0], ms[1]
+	joinAll(n1, n2)
+	local := n1.node.Dial()
+	defer local.Close()
+	// Only the first step of an eviction.
+	orPanic(local.API.Cluster.RemoveNode(testContext(t), &blixardv1.RemoveNodeRequest{Name: "n2", Evict: true}))
+	n2.paste(n1.invitation())
+	advice := n1.refused("blixard cluster remove -y --evict n2", "n2 is still a member").next(0)
+	if out := n1.paste("blixard node get n2 && blixard cluster status").out; strings.Contains(out, "still has the keys") {
+		t.Error(out)
+	}
+	n1.follow(advice)
+	n1.refused("blixard node get n2", "no node named")
 }
 
 func TestClientsOutliveTheFirstMachine(t *testing.T) {

@@ -31,7 +31,7 @@ func (c *removeCmd) evict(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	_, missing := getNode(s, c.Name)
+	present, missing := getNode(s, c.Name)
 	if missing != nil && connect.CodeOf(missing) != connect.CodeNotFound {
 		return missing
 	}
@@ -67,6 +67,12 @@ func (c *removeCmd) evict(s *session.Session) error {
 		f := failure.AsFailure(err)
 		return &failure.Failure{Code: f.Code, What: "the eviction of " + c.Name + " is not complete", Why: f.Error(),
 			Next: strings.TrimPrefix(f.Next+"; repeating this command completes the eviction", "; ")}
+	}
+	// The caller may have meant either node, and an eviction can't be undone.
+	if repeated && missing == nil && present.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_LOST {
+		return &failure.Failure{Code: failure.ExitConflict, What: "the present node " + c.Name + " is still a member",
+			Why:  "this command has only completed the eviction of an earlier node with that name",
+			Next: "to evict the present node too, run 'blixard cluster remove --evict " + c.Name + "'"}
 	}
 	return nil
 }

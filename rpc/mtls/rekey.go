@@ -1,8 +1,12 @@
 package mtls
 
-import "os"
+import (
+	"net"
+	"os"
+)
 
-// Rekey replaces the credentials of Open with a new key, and a self-signed certificate.
+// Rekey replaces the credentials of Open with a new key, and a self-signed certificate. Rekey closes the
+// connections that were dialed with the old key, because transports would reuse them.
 func (t *TLS) Rekey() error {
 	if err := os.RemoveAll(t.dir); err != nil {
 		return err
@@ -13,5 +17,25 @@ func (t *TLS) Rekey() error {
 	}
 	t.pair.Store(fresh.pair.Load())
 	t.endorsements.Store(fresh.endorsements.Load())
+	for conn := range t.dialed.Range {
+		conn.(*dialedConn).Close()
+	}
 	return nil
+}
+
+// dialedConn is a connection that Rekey closes.
+type dialedConn struct {
+	net.Conn
+	owner *TLS
+}
+
+func (t *TLS) track(conn net.Conn) net.Conn {
+	c := &dialedConn{conn, t}
+	t.dialed.Store(c, nil)
+	return c
+}
+
+func (c *dialedConn) Close() error {
+	c.owner.dialed.Delete(c)
+	return c.Conn.Close()
 }

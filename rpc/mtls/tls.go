@@ -31,6 +31,7 @@ type TLS struct {
 	witnesses    []Contact // of ConfirmWith
 	confirmed    sync.Once
 	replaced     atomic.Bool // the CA has a notice
+	dialed       sync.Map    // has each open *dialedConn
 }
 
 // LoadTLS reads a user's certificate, its key and the CA's certificates, all PEM. LoadTLS returns nil
@@ -131,6 +132,7 @@ func (t *TLS) dial(ctx context.Context, address, name, protocol string, verify f
 	if err != nil || t == nil {
 		return raw, err
 	}
+	raw = t.track(raw) // before the key is read, so that Rekey misses no connection
 	config := &tls.Config{
 		MinVersion: tls.VersionTLS13, ServerName: name, NextProtos: []string{protocol},
 		InsecureSkipVerify: true, // VerifyConnection replaces the default verification

@@ -225,6 +225,9 @@ func (c *Client) check() {
 		if err = proto.Unmarshal(c.router.status.Report, report); c.router.status.Problem != "" {
 			err = errors.New(c.router.status.Problem)
 		}
+		if !c.allHostsRoute() { // this router remains from earlier VMs, and a newer host has none that could answer
+			report.UnreachablePeers = nil
+		}
 	}
 	if c.ctx.Err() == nil {
 		c.logProblem(err)
@@ -297,9 +300,14 @@ func (c *Client) connect() (*process, error) {
 	return p, nil
 }
 
-// needsRouter reports whether the host has work, or is probed by other routers. Hosts with root probe their peers
-// from the start, so that a closed port shows before a VM depends on it.
+// needsRouter reports whether the host has work, or is probed by other routers.
 func (c *Client) needsRouter() bool {
+	return c.allHostsRoute() || c.state.hasWork() || hasRun(c.cfg.Dir)
+}
+
+// allHostsRoute reports whether each host must run a router. Hosts with root probe their peers from the start, so
+// that a closed port shows before a VM depends on it.
+func (c *Client) allHostsRoute() bool {
 	plan := &c.state.Table.Plan
 	for p := range plan.Peers.All() {
 		if p.Root || c.cfg.Mode == logv1.NetworkMode_NETWORK_MODE_ROOT {
@@ -307,7 +315,7 @@ func (c *Client) needsRouter() bool {
 		}
 	}
 	othersHaveVMs := plan.Routes.Len() > 2*plan.Peers.Len() // each peer has two tunnel addresses
-	return c.state.hasWork() || othersHaveVMs || hasRun(c.cfg.Dir)
+	return othersHaveVMs || plan.Guests.Len() > 0
 }
 
 func (c *Client) disconnect() {

@@ -117,6 +117,9 @@ func (g *Gate) authorize(ctx context.Context, c Caller, path string) (Caller, er
 	}
 	// The state of a removed server gets no more revocations. The code makes clients try the next server.
 	if st := g.store.Status(); st.Removed && !st.Leading && !recoveryPaths[path] && !localProcedures[path] {
+		if c.Local { // a client of the socket has no next server, and would repeat the call until its timeout
+			return c, backend.ErrRemoved(logv1.ErrorCode_ERROR_CODE_UNAUTHENTICATED)
+		}
 		return c, backend.ErrRemoved(logv1.ErrorCode_ERROR_CODE_NO_QUORUM)
 	}
 	err := g.store.Decide(ctx, func(view *cluster.State) *logv1.Error {

@@ -133,7 +133,7 @@ func TestRemovedServerExplainsHowToJoinAgain(t *testing.T) {
 	c.Must("cluster", "remove", "-y", n.Name)
 	c.AwaitOutput("was removed", "--server", n.Socket(), "cluster", "status")
 	advice := []string{"this node was removed", "cluster join TOKEN"}
-	c.Fails(failure.ExitNoQuorum, advice, "--server", n.Socket(), "--timeout", "3s", "vm", "list")
+	c.Fails(failure.ExitDenied, advice, "--server", n.Socket(), "vm", "list")
 	c.Must("--server", n.Address+","+c.Node(1).Address, "vm", "list")
 	c.Must("--server", n.Socket(), "cluster", "join", c.invite("--role", "server"))
 	c.AwaitReady()

@@ -264,6 +264,10 @@ func (c *SpecFlags) applySource(d *draft.VM, argv []string) error {
 		return failure.Usagef("--process needs a program after --: --process -- /bin/sleep 1000")
 	case !c.Process && len(argv) > 0:
 		return failure.Usagef("unexpected argument %s; to run a program, use --image NAME -- PROGRAM", argv[0])
+	case !c.Process && len(c.Env) > 0 && !boot && c.Flake == "" && d.Spec.GetProcess() != nil:
+		d.Spec.GetProcess().Env = mergeMaps(d.Spec.GetProcess().Env, c.Env)
+	case !c.Process && len(c.Env) > 0 && !boot && c.Flake == "" && d.Spec.GetImage() != nil:
+		d.Spec.GetImage().Env = mergeMaps(d.Spec.GetImage().Env, c.Env)
 	case !c.Process && len(c.Env) > 0:
 		return failure.Usagef("--env is for --image and --process only")
 	case c.Process:

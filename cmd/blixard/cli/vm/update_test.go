@@ -133,3 +133,19 @@ func TestUpdateFlagsChangeOnlyTheirFields(t *testing.T) {
 func processSource(argv ...string) *blixardv1.VMSpec_Process {
 	return &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: argv}}
 }
+
+func TestUpdateChangesOneVariable(t *testing.T) {
+	env := map[string]string{"PW": "old", "USER": "ann"}
+	for _, spec := range []*blixardv1.VMSpec{
+		{Source: &blixardv1.VMSpec_Process{Process: &blixardv1.Process{Argv: []string{"/bin/true"}, Env: env}}},
+		{Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: "web", Env: env}}},
+	} {
+		d, err := parseArgs(t, "update", "a", "--env", "PW=new").Update.draftFromFlags(&blixardv1.VM{Name: "a", Spec: spec})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := mergeMaps(d.Spec.GetProcess().GetEnv(), d.Spec.GetImage().GetEnv()); !maps.Equal(got, map[string]string{"PW": "new", "USER": "ann"}) {
+			t.Error(d.Spec)
+		}
+	}
+}

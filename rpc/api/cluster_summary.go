@@ -5,6 +5,7 @@ import (
 
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/records"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/rpc/backend"
 )
@@ -14,6 +15,7 @@ const thirdServer = "A small machine with 'blixard serve --role server' is enoug
 // clusterSummary describes the health of the cluster as this node sees it.
 func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	voters, learners, leader, leaving, absent := 0, 0, "", "", absentVoters(st, nodes)
+	spare := "" // a server that can take an open vote
 	for _, n := range nodes {
 		if n.Server == logv1.ServerState_SERVER_STATE_LEAVING && !n.Lost {
 			leaving = n.Name
@@ -21,7 +23,9 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 		if n.Server == logv1.ServerState_SERVER_STATE_VOTER {
 			voters++
 		} else if cluster.IsServer(n) && !n.Demoted {
-			learners++
+			if learners++; records.Responds(n) && n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
+				spare = n.Name
+			}
 		}
 		if n.Id == st.Leader {
 			leader = n.Name
@@ -35,7 +39,7 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	case st.Wait != 0:
 		return DescribeWait(st.Wait)
 	case !st.Identity.Server && st.Granted:
-		return fmt.Sprintf("This host has a lease, so it reaches the servers. Ask one of the %d servers for details.", len(nodes))
+		return "This host has a lease, so it reaches the servers. Ask a server for details."
 	case !st.Identity.Server && st.Refusal != "":
 		return "This host responds, but gets no lease: " + st.Refusal + "."
 	case !st.Identity.Server:
@@ -46,6 +50,9 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	case st.Quorum && voters == 1 && learners == 1:
 		return fmt.Sprintf("There is a quorum, but only one voting server: the loss of %s stops the cluster. "+
 			"The second server votes when a third has joined. %s", leader, thirdServer)
+	case st.Quorum && voters == 2 && spare != "":
+		return fmt.Sprintf("There is a quorum of 2 servers; %s leads. The loss of either stops the cluster, until %s votes: see 'blixard node list'.",
+			leader, spare)
 	case st.Quorum && voters == 2:
 		return fmt.Sprintf("There is a quorum of 2 servers; %s leads. The loss of either stops the cluster. %s", leader, thirdServer)
 	case st.Quorum && voters == 1:

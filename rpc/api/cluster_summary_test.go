@@ -31,3 +31,17 @@ func TestWayOutNamesTheServersToStop(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestSummaryNamesTheStandbyInsteadOfANewMachine(t *testing.T) {
+	const voter = logv1.ServerState_SERVER_STATE_VOTER
+	st := core.Status{Identity: core.Identity{ClusterID: "c", Server: true}, Quorum: true, Leader: 2}
+	nodes := []*logv1.Node{{Id: 2, Name: "n2", Server: voter}, {Id: 3, Name: "n3", Server: voter}}
+	standby := &logv1.Node{Id: 4, Name: "n4", Server: logv1.ServerState_SERVER_STATE_LEARNER, Standby: true}
+	if got := clusterSummary(st, append(nodes, standby)); !strings.Contains(got, "until n4 votes") || strings.Contains(got, thirdServer) {
+		t.Error(got)
+	}
+	standby.Absence = &logv1.Absence{}
+	if got := clusterSummary(st, append(nodes, standby)); !strings.Contains(got, thirdServer) {
+		t.Error(got)
+	}
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/permit"
+	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	hostv1 "github.com/blixard/blixard/proto/blixard/host/v1"
@@ -284,8 +285,12 @@ func (s diskService) listLeftDisks(ctx context.Context) (list []*logv1.LeftDisk,
 	hosts = map[string]*logv1.Node{}
 	var mu sync.Mutex
 	var wait sync.WaitGroup
+	newest := map[string]uint64{} // by address
+	for n := range view.Nodes {
+		newest[n.Address] = max(newest[n.Address], n.Id)
+	}
 	view.Nodes(func(n *logv1.Node) bool {
-		if n.Host == nil {
+		if n.Host == nil || (n.Lost || !records.Responds(n)) && newest[n.Address] != n.Id { // the successor at the address would answer
 			return true
 		}
 		hosts[n.Name] = n

@@ -78,7 +78,7 @@ func selectNodes(view *cluster.State, names, labels []string) ([]*logv1.Node, er
 		key, value, _ := strings.Cut(label, "=")
 		nodes := groupNodes(view, key)[key+"="+value]
 		if len(nodes) == 0 {
-			return nil, errNoLabel("labels", label)
+			return nil, errNoLabel(label)
 		}
 		for _, n := range nodes {
 			byName[n.Name] = n
@@ -87,9 +87,8 @@ func selectNodes(view *cluster.State, names, labels []string) ([]*logv1.Node, er
 	return slices.SortedFunc(maps.Values(byName), func(a, b *logv1.Node) int { return cmp.Compare(a.Name, b.Name) }), nil
 }
 
-func errNoLabel(field, label string) error {
-	return apierr.Refuse(logv1.ErrorCode_ERROR_CODE_NOT_FOUND, field, fmt.Sprintf("no node has the label %.200q", label),
-		"'blixard node list -o wide' shows the labels")
+func errNoLabel(label string) error {
+	return apierr.NotFound(fmt.Sprintf("no node has the label %.200q", label), "'blixard node list -o wide' shows the labels")
 }
 
 // groupNodes returns the nodes that have a label, by KEY=VALUE.
@@ -115,7 +114,7 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 			groups[n.Name] = []*logv1.Node{n}
 		}
 	} else if len(groups) == 0 {
-		return nil, errNoLabel("each_label", key)
+		return nil, errNoLabel(key)
 	}
 	start, bytes := time.Now(), 0
 	b, out := rehearse.NewBaseline(view), &blixardv1.RehearseLossResponse{Revision: view.Revision()}

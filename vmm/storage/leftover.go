@@ -139,11 +139,19 @@ func (l *Leftovers) List() (list []*logv1.LeftDisk, err error) {
 	return append(list, l.snapshots.listUnknown()...), nil
 }
 
+// ConfirmOrders records that the cluster has sent all its orders. A host that has never had a volume gets
+// none, although it can have the volumes of the node that it was before.
+func (v *Volumes) ConfirmOrders() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.confirmed = true
+}
+
 // listUnknown returns the volumes that no order names.
 func (v *Volumes) listUnknown() (list []*logv1.LeftDisk) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.revision == 0 {
+	if v.revision == 0 && !v.confirmed {
 		return nil // the cluster has not sent its list yet
 	}
 	inv, err := v.list()

@@ -52,6 +52,7 @@ type Volumes struct {
 
 	mu           sync.Mutex
 	revision     uint64 // revision of orders
+	confirmed    bool   // see ConfirmOrders
 	orders       []*logv1.VolumeOrder
 	open         map[string]map[string]bool // by volume and VM; true if the VM writes
 	existed      map[string]bool            // volumes that have existed since the daemon started

@@ -47,7 +47,8 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 		public = append(public, strings.Trim(path, "/"))
 	}
 	handlePublic(blixardv1connect.NewAccessServiceHandler(api.NewAccessService(store, changes, cfg.Membership, s.Keys), opts))
-	handlePublic(blixardv1connect.NewClusterServiceHandler(api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version, cfg.Survey), opts))
+	clusterService := api.NewClusterService(store, changes, cfg.Membership, cfg.TLS, cfg.Version, cfg.Survey, s.Keys)
+	handlePublic(blixardv1connect.NewClusterServiceHandler(clusterService, opts))
 	handlePublic(blixardv1connect.NewDiskServiceHandler(api.NewDiskService(store, changes, s.Hosts), opts))
 	handlePublic(blixardv1connect.NewEventServiceHandler(api.NewEventService(store), opts))
 	handlePublic(blixardv1connect.NewFlakeServiceHandler(api.NewFlakeService(store, s.Hosts, s.Keys, s.Images), opts))

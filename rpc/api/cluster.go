@@ -28,6 +28,7 @@ import (
 	"github.com/blixard/blixard/rpc/chunk"
 	"github.com/blixard/blixard/rpc/client"
 	"github.com/blixard/blixard/rpc/gate"
+	"github.com/blixard/blixard/rpc/hostapi"
 	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/resource"
 )
@@ -69,13 +70,14 @@ type clusterService struct {
 	tls        *mtls.TLS
 	version    string
 	survey     *backend.Survey
+	keys       *hostapi.Keys
 }
 
 // NewClusterService returns ClusterService of the public API. version is that of the program.
 func NewClusterService(
-	store backend.Store, changes *gate.Submitter, membership Membership, tls *mtls.TLS, version string, survey *backend.Survey,
+	store backend.Store, changes *gate.Submitter, membership Membership, tls *mtls.TLS, version string, survey *backend.Survey, keys *hostapi.Keys,
 ) blixardv1connect.ClusterServiceHandler {
-	return clusterService{editor{store, changes}, membership, tls, version, survey}
+	return clusterService{editor{store, changes}, membership, tls, version, survey, keys}
 }
 
 func (s clusterService) GetCluster(ctx context.Context, req *blixardv1.GetClusterRequest) (*blixardv1.Cluster, error) {
@@ -342,9 +344,12 @@ func (s clusterService) RestoreCluster(
 		vms++
 		return true
 	})
+	warning := describeUnreadable(s.keys.CountUnreadable(state))
 	wait, err := s.membership.Restore(ctx, state, hostsOff)
 	if err != nil {
 		return nil, err
 	}
-	return &blixardv1.RestoreClusterResponse{Cluster: s.describeCluster(), VmCount: vms, Wait: durationpb.New(wait)}, nil
+	restored := s.describeCluster()
+	restored.Status.Message += warning
+	return &blixardv1.RestoreClusterResponse{Cluster: restored, VmCount: vms, Wait: durationpb.New(wait)}, nil
 }

@@ -120,3 +120,18 @@ func askServers(ctx context.Context, servers []*logv1.Node, ask func(context.Con
 	}
 	return nil, failure
 }
+
+// CountUnreadable returns how many secrets and SSH host keys of a state this server's keyring can't decrypt.
+func (k *Keys) CountUnreadable(view *cluster.State) (secrets, hostKeys int) {
+	for _, s := range cluster.Secrets(view) {
+		if _, err := k.keyring.Open(hostkey.SecretLabel(s.Name), s.Encrypted); err != nil {
+			secrets++
+		}
+	}
+	for _, key := range cluster.HostKeys(view) {
+		if _, err := k.keyring.Decrypt(key.Vm, key.Encrypted); err != nil {
+			hostKeys++
+		}
+	}
+	return secrets, hostKeys
+}

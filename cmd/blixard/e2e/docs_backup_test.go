@@ -32,12 +32,12 @@ func (p *page) loseCluster() (n4 *docMachine) {
 var _ = documented("backup.md", "Back up and restore a cluster", func(p *page) {
 	n1 := p.startCluster(3)
 	n1.Must(createTicker("web")...)
-	p.Run("blixard.backup", "1 VMs on 3 nodes")
+	p.Run("blixard.backup", "1 VM on 3 nodes")
 	p.On("n2").PowerOff()
 	p.On("n3").PowerOff()
 	n1.AwaitOutput("no quorum", "cluster", "status")
 	n1.Fails(failure.ExitNoQuorum, nil, "--timeout", "3s", "cluster", "backup", "none.backup")
-	p.Run("--stale", "1 VMs on 3 nodes")
+	p.Run("--stale", "1 VM on 3 nodes")
 	for _, file := range []string{"blixard.backup", "last.backup"} {
 		f := orPanic(os.Open(filepath.Join(n1.home, file)))
 		orPanic(backupfile.VerifyCluster(f))

@@ -49,8 +49,8 @@ func (c *backupCmd) Run(s *session.Session) error {
 	if s.Format.IsData() {
 		return s.PrintData(header)
 	}
-	fmt.Fprintf(s.Out, "%s contains cluster %s, generation %d, at revision %d: %d VMs on %d nodes.\nThe backup does not include disks or images.\n",
-		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), header.GetVmCount(), len(header.GetNodes()))
+	fmt.Fprintf(s.Out, "%s contains cluster %s, generation %d, at revision %d: %s.\nThe backup does not include disks or images.\n",
+		c.File, header.GetClusterId(), header.GetGeneration(), header.GetRevision(), describeContents(header))
 	return nil
 }
 
@@ -151,10 +151,14 @@ func (c *restoreCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
+	if _, warning, found := strings.Cut(m.GetCluster().GetStatus().GetMessage(), "\n"); found {
+		defer fmt.Fprintln(s.Err, warning)
+	}
 	if s.Format.IsData() {
 		return s.PrintData(m)
 	}
-	fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %d VMs.\n", m.GetCluster().GetId(), m.GetCluster().GetGeneration(), m.GetVmCount())
+	fmt.Fprintf(s.Out, "Cluster %s starts generation %d with this node and %s.\n",
+		m.GetCluster().GetId(), m.GetCluster().GetGeneration(), output.Count(int(m.GetVmCount()), "VM"))
 	if m.GetWait().AsDuration() > 0 {
 		fmt.Fprintf(s.Out, "These VMs may still run on other machines, so they start in %s at the earliest. New VMs start at once.\n"+
 			"If all machines of the old cluster are off, 'blixard cluster confirm-off' ends the wait.\n",
@@ -203,9 +207,9 @@ func (c *restoreCmd) confirmRestore(t *output.Terminal, h *blixardv1.ClusterBack
 		return &failure.Failure{Code: failure.ExitUsage, What: "a restore needs a confirmation", Why: why,
 			Next: "check all of this, then confirm it with -y"}
 	}
-	fmt.Fprintf(t.Err, "%s contains cluster %s, generation %d: %d VMs on %d nodes, written %s.\n"+
+	fmt.Fprintf(t.Err, "%s contains cluster %s, generation %d: %s, written %s.\n"+
 		"Later changes are lost. You confirm that no server of that cluster will run again",
-		c.File, h.GetClusterId(), h.GetGeneration(), h.GetVmCount(), len(h.GetNodes()), h.GetCreateTime().AsTime().Local().Format(time.DateTime))
+		c.File, h.GetClusterId(), h.GetGeneration(), describeContents(h), h.GetCreateTime().AsTime().Local().Format(time.DateTime))
 	if c.HostsOff {
 		fmt.Fprint(t.Err, ",\nand with --hosts-off that no VM of it is running on any machine. Such a VM would run twice.\n"+
 			"On each machine that is on, restart the daemon, which may still start a VM. Then 'pgrep blixard-shim' must find nothing")
@@ -290,4 +294,8 @@ func ownAddress(c *blixardv1.Cluster) string {
 		}
 	}
 	return "ADDRESS"
+}
+
+func describeContents(h *blixardv1.ClusterBackup) string {
+	return output.Count(int(h.GetVmCount()), "VM") + " on " + output.Count(len(h.GetNodes()), "node")
 }

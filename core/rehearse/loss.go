@@ -249,6 +249,12 @@ func (l *Loss) whyNoData(vm *logv1.VM) Reason {
 	return NoCurrentCopy
 }
 
+// HasOnlyDirectory reports whether the only data of a VM is the directory of a process, which can't have copies.
+func (l *Loss) HasOnlyDirectory(name string) bool {
+	vm := l.before.VM(name)
+	return vm.GetSpec().GetProcess() != nil && len(vm.Volumes) == 0
+}
+
 // lacksImage reports whether only lost nodes have a file that a VM boots from.
 func (l *Loss) lacksImage(vm *logv1.VM) bool {
 	return slices.ContainsFunc(records.InputArtifacts(vm.Spec, vm.Pins), func(a *logv1.Artifact) bool {

@@ -87,19 +87,31 @@ func (c *RehearseCmd) Run(open session.Opener) error {
 // checkLosses returns an error unless the cluster survives each loss.
 func checkLosses(losses []*blixardv1.Loss) error {
 	var names []string
+	hasProcesses, hasOthers := false, false
 	for _, l := range losses {
-		if !l.Survives {
-			names = append(names, l.Name)
+		if l.Survives {
+			continue
 		}
+		names = append(names, l.Name)
+		for _, vm := range l.Vms {
+			isProcess := strings.Contains(vm.Message, "--on-host-loss replace")
+			hasProcesses, hasOthers = hasProcesses || isProcess, hasOthers || vm.Reason == "OneCopy" && !isProcess
+		}
+	}
+	next := "'blixard node invite' adds a machine; "
+	if hasOthers {
+		next += "'blixard vm update NAME --copies 2' protects a VM's disks; "
+	}
+	if hasProcesses {
+		next += "'blixard vm update NAME --on-host-loss replace' lets a process start elsewhere; "
 	}
 	if len(names) == 0 {
 		return nil
 	}
 	return &failure.Failure{
 		Code: failure.ExitPartial, What: fmt.Sprintf("the cluster would not survive %d of %d losses", len(names), len(losses)),
-		Why: "VMs, a floating address or the quorum depend on " + abbreviateNames(names),
-		Next: "'blixard node invite' adds a machine; 'blixard vm update NAME --copies 2' protects a VM's disks; " +
-			"'blixard vm update NAME --on-host-loss wait' accepts that it waits",
+		Why:  "VMs, a floating address or the quorum depend on " + abbreviateNames(names),
+		Next: next + "'blixard vm update NAME --on-host-loss wait' accepts that it waits",
 	}
 }
 
@@ -154,7 +166,11 @@ func printEachLoss(w io.Writer, losses []*blixardv1.Loss) {
 		return
 	}
 	if len(survived) > 0 {
-		line := "All VMs run again after the loss of any one of " + abbreviateNames(survived)
+		line := "All VMs run again after the loss of "
+		if len(survived) > 1 {
+			line += "any one of "
+		}
+		line += abbreviateNames(survived)
 		if len(waiting) > 0 {
 			line += ", except those with on_host_loss wait: " + abbreviateNames(waiting)
 		}

@@ -63,6 +63,9 @@ func (s *server) applyConfChange(e *raftpb.Entry) {
 	s.state.Reconfigure(e.GetIndex(), e.GetTerm(), conf.GetVoters(), conf.GetLearners(), times)
 	if s.leading != nil {
 		s.leading.advanceLoggedTime(times)
+		if c := s.contactOf(cc.Changes[0].GetNodeId()); c.answeredAt == 0 { // a new learner gets its first message only now
+			c.nextAbsenceProposal = s.now.Boot + votes.Silence(s.state.Settings())
+		}
 	}
 }
 

@@ -1,0 +1,55 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+// The daemon keeps running, so it has connections with its old key. The new node has no volume of its own.
+func TestEvictedHostJoinsAgainWithItsVolumes(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	p := newPage(t)
+	n1, n2 := p.startCluster(2, "--role", "host"), p.On("n2")
+	n1.Must("volume", "create", "data", "--size", "16", "--host", "n2")
+	n1.createOn("n2", createCounter("db")...)
+	n1.AwaitOutput("start 1", "vm", "logs", "db")
+	r := n1.Run("rehearse", "--lose", "any")
+	if !strings.Contains(r.err, "--on-host-loss replace") || strings.Contains(r.err, "--copies") {
+		t.Errorf("the advice for a process: %s", r)
+	}
+	n2.Must("vm", "list")
+	n1.Must("cluster", "remove", "-y", "--evict", "n2")
+	n2.AwaitOutput("was removed", "cluster", "status")
+	n2.Fails(failure.ExitDenied, []string{"this node was removed"}, "vm", "list")
+	n2.Must("shutdown")
+	n2.Must("cluster", "join", n1.invite("--role", "host"))
+	n2.Must("vm", "list")
+	n1.AwaitOutput("no record of this volume", "disk", "list", "--left")
+	if out := n1.Must("disk", "list", "--left"); strings.Contains(out, "n2-lost") {
+		t.Error(out)
+	}
+}
+
+func TestRestoreWarnsWithoutTheKeyOfTheSecrets(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	p := newPage(t)
+	n1, n3 := p.startCluster(2), p.On("n3")
+	n1.MustShell("echo value | blixard secret create pw -")
+	n1.AwaitOutput("votes when a third has joined", "cluster", "status")
+	if out := n1.Must("events"); strings.Contains(out, "ServerAbsent") {
+		t.Errorf("a healthy join: %s", out)
+	}
+	n1.Must("cluster", "backup", "last.backup")
+	p.On("n2").PowerOff()
+	if r := n1.Run("cluster", "restore", "-y", "last.backup"); r.code != 0 || strings.Contains(r.err, "secrets.key") {
+		t.Errorf("with the key: %s", r)
+	}
+	n1.PowerOff()
+	n1.CopyTo(n3, "last.backup")
+	n3.Fails(0, []string{"lacks the secrets.key", "secrets: 1"}, "cluster", "restore", "-y", "last.backup")
+}

@@ -344,12 +344,13 @@ func (s clusterService) RestoreCluster(
 		vms++
 		return true
 	})
-	warning := describeUnreadable(s.keys.CountUnreadable(state))
+	secrets, hostKeys := s.keys.CountUnreadable(state)
 	wait, err := s.membership.Restore(ctx, state, hostsOff)
 	if err != nil {
 		return nil, err
 	}
-	restored := s.describeCluster()
-	restored.Status.Message += warning
-	return &blixardv1.RestoreClusterResponse{Cluster: restored, VmCount: vms, Wait: durationpb.New(wait)}, nil
+	return &blixardv1.RestoreClusterResponse{
+		Cluster: s.describeCluster(), VmCount: vms, Wait: durationpb.New(wait),
+		UnreadableSecretCount: uint32(secrets), UnreadableHostKeyCount: uint32(hostKeys),
+	}, nil
 }

@@ -79,18 +79,3 @@ func DescribeWait(w core.Wait) string {
 			"or it replaces the original at its next outage.",
 	}[w]
 }
-
-// describeUnreadable returns the lines that follow the summary in the response to a restore, or "".
-func describeUnreadable(secrets, hostKeys int) (lines string) {
-	if secrets > 0 {
-		lines += fmt.Sprintf("\n  secrets: %d. Their VMs don't start, unless 'blixard secret create --replace NAME FILE' stores the values again.", secrets)
-	}
-	if hostKeys > 0 {
-		lines += fmt.Sprintf("\n  SSH host keys: %d. Their VMs start only on their last hosts, or after 'blixard vm key --replace NAME'.", hostKeys)
-	}
-	if lines == "" {
-		return ""
-	}
-	return "\nWarning: this server lacks the secrets.key of the backup, and can't decrypt these:" + lines +
-		"\nAppend the lines of the saved secrets.key to that file in this node's data directory, or let a surviving server rejoin."
-}

@@ -1320,9 +1320,12 @@ type RestoreClusterResponse struct {
 	Cluster *Cluster               `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	VmCount uint32                 `protobuf:"varint,2,opt,name=vm_count,json=vmCount,proto3" json:"vm_count,omitempty"`
 	// How long the VMs of the old cluster wait before they start.
-	Wait          *durationpb.Duration `protobuf:"bytes,3,opt,name=wait,proto3" json:"wait,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Wait *durationpb.Duration `protobuf:"bytes,3,opt,name=wait,proto3" json:"wait,omitempty"`
+	// How many secrets and SSH host keys of the backup the server can't decrypt, because it lacks their secrets.key.
+	UnreadableSecretCount  uint32 `protobuf:"varint,4,opt,name=unreadable_secret_count,json=unreadableSecretCount,proto3" json:"unreadable_secret_count,omitempty"`
+	UnreadableHostKeyCount uint32 `protobuf:"varint,5,opt,name=unreadable_host_key_count,json=unreadableHostKeyCount,proto3" json:"unreadable_host_key_count,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *RestoreClusterResponse) Reset() {
@@ -1374,6 +1377,20 @@ func (x *RestoreClusterResponse) GetWait() *durationpb.Duration {
 		return x.Wait
 	}
 	return nil
+}
+
+func (x *RestoreClusterResponse) GetUnreadableSecretCount() uint32 {
+	if x != nil {
+		return x.UnreadableSecretCount
+	}
+	return 0
+}
+
+func (x *RestoreClusterResponse) GetUnreadableHostKeyCount() uint32 {
+	if x != nil {
+		return x.UnreadableHostKeyCount
+	}
+	return 0
 }
 
 type RejoinClusterRequest struct {
@@ -1657,11 +1674,13 @@ const file_blixard_v1_cluster_proto_rawDesc = "" +
 	"\bvm_count\x18\a \x01(\rR\avmCount\"H\n" +
 	"\x15RestoreClusterRequest\x12\x1b\n" +
 	"\thosts_off\x18\x01 \x01(\bR\bhostsOff\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"\x91\x01\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\"\x84\x02\n" +
 	"\x16RestoreClusterResponse\x12-\n" +
 	"\acluster\x18\x01 \x01(\v2\x13.blixard.v1.ClusterR\acluster\x12\x19\n" +
 	"\bvm_count\x18\x02 \x01(\rR\avmCount\x12-\n" +
-	"\x04wait\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"U\n" +
+	"\x04wait\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x126\n" +
+	"\x17unreadable_secret_count\x18\x04 \x01(\rR\x15unreadableSecretCount\x129\n" +
+	"\x19unreadable_host_key_count\x18\x05 \x01(\rR\x16unreadableHostKeyCount\"U\n" +
 	"\x14RejoinClusterRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\tR\x06server\x12%\n" +
 	"\x0eca_fingerprint\x18\x14 \x01(\tR\rcaFingerprint\"{\n" +

@@ -151,9 +151,7 @@ func (c *restoreCmd) Run(s *session.Session) error {
 	if err != nil {
 		return err
 	}
-	if _, warning, found := strings.Cut(m.GetCluster().GetStatus().GetMessage(), "\n"); found {
-		defer fmt.Fprintln(s.Err, warning)
-	}
+	defer warnOfUnreadable(s.Err, m.GetUnreadableSecretCount(), m.GetUnreadableHostKeyCount())
 	if s.Format.IsData() {
 		return s.PrintData(m)
 	}
@@ -298,4 +296,18 @@ func ownAddress(c *blixardv1.Cluster) string {
 
 func describeContents(h *blixardv1.ClusterBackup) string {
 	return output.Count(int(h.GetVmCount()), "VM") + " on " + output.Count(len(h.GetNodes()), "node")
+}
+
+func warnOfUnreadable(w io.Writer, secrets, hostKeys uint32) {
+	if secrets+hostKeys == 0 {
+		return
+	}
+	fmt.Fprintln(w, "Warning: this server lacks the secrets.key of the backup, and can't decrypt these:")
+	if secrets > 0 {
+		fmt.Fprintf(w, "  secrets: %d. Their VMs don't start, unless 'blixard secret create --replace NAME FILE' stores the values again.\n", secrets)
+	}
+	if hostKeys > 0 {
+		fmt.Fprintf(w, "  SSH host keys: %d. Their VMs start only on their last hosts, or after 'blixard vm key --replace NAME'.\n", hostKeys)
+	}
+	fmt.Fprintln(w, "Append the lines of the saved secrets.key to that file in this node's data directory, or let a surviving server rejoin.")
 }

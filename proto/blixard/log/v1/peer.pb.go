@@ -940,7 +940,7 @@ type Grant struct {
 	// revision were created after the restored backup, and are not deleted.
 	Known []*KnownHistory `protobuf:"bytes,142,rep,name=known,proto3" json:"known,omitempty"`
 	// The decisions about VMs in Sync.found. The host keeps the files of a VM until it gets a
-	// decision.
+	// decision. In a refusal after a restore: the VMs in Sync.alive that the host must kill.
 	Disposals []*Disposal `protobuf:"bytes,200,rep,name=disposals,proto3" json:"disposals,omitempty"`
 	// With granted: HostState.shutdown at servers_revision.
 	Shutdown *Shutdown `protobuf:"bytes,430,opt,name=shutdown,proto3" json:"shutdown,omitempty"`

@@ -67,6 +67,7 @@ func cutLink(s *sim.Story, a, b *world.Machine, d time.Duration) {
 // A server votes, crashes, and is asked again in the same term, by the partitioned old leader. The
 // order of the requests is random, so the story repeats.
 func votesTwice(s *sim.Story) {
+	s.Wait(time.Second) // until each follower knows that all three vote
 	for range 12 {
 		old := s.Leader()
 		s.Inject(fault.Isolate{Node: old.Number(), For: 8 * time.Second})

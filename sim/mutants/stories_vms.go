@@ -177,7 +177,8 @@ func cancelAfterHandover(s *sim.Story) {
 func cancelMigration(s *sim.Story) {
 	from, to := beginMigration(s)
 	awaitSending(s)
-	s.Wait(20 * time.Millisecond) // until the source has the order
+	delayOutgoing(s, to, 7*time.Second) // its report arrives after the cancellation
+	s.Wait(20 * time.Millisecond)       // until the source has the order
 	s.Inject(fault.Clog{From: s.Leader().Number(), To: from.Number(), For: 5 * time.Second})
 	s.Inject(fault.Clog{From: s.Leader().Number(), To: to.Number(), For: 10 * time.Second})
 	s.MustDo(client.CancelMigration, "a", nil)

@@ -30,12 +30,12 @@ func (tx *tx) updateVM(op *logv1.UpdateVMOp) *logv1.Response {
 		}
 		op = whole
 	}
-	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
-		return &logv1.Response{Error: err}
-	}
 	vm, resp := tx.updatableVM(op.Name)
 	if resp != nil {
 		return resp
+	}
+	if err := vmspec.ValidateVM(op.Name, op.Spec); err != nil {
+		return &logv1.Response{Error: err}
 	}
 	if resp := checkUnchanged(vm, op.Uid, op.SpecGeneration); resp != nil {
 		return resp

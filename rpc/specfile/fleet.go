@@ -1,0 +1,115 @@
+package specfile
+
+import (
+	"time"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Fleet describes all that one deploy creates, independently of its source. Each list is sorted by name.
+// Volumes, networks and secrets have their names in the cluster, which the specs of the services use.
+type Fleet struct {
+	Name     string
+	Services []*Service
+	Volumes  []*Volume
+	Networks []*Network
+	Secrets  []*Secret
+	// Inactive names the services whose profiles are not selected. A deploy leaves their VMs unchanged.
+	Inactive []string
+	// Paths are the local files and directories that a deploy reads. They are absolute, and have no links.
+	Paths []string
+	// Notes are sentences for the plan, such as keys that have no effect in a VM.
+	Notes []string
+}
+
+// Service is a number of VMs with the same spec. Its name is unique only in its fleet.
+type Service struct {
+	VM
+	Annotations map[string]string
+	Position    Position
+	// Replicas is nil if the source has no number. The service then has one VM.
+	Replicas  *uint32
+	DependsOn []Dependency
+	Update    UpdateConfig
+	// Pull is the policy for the image of Spec. PULL_POLICY_ALWAYS follows a moved tag at each deploy.
+	Pull blixardv1.PullPolicy
+	// Build produces the image of Spec, or is nil.
+	Build *Build
+	// Mounts are not yet part of Spec, because their form depends on the cluster.
+	Mounts []LocalMount
+}
+
+// Condition is the state that a service must reach before those that depend on it start.
+type Condition string
+
+// The conditions have the names of compose files.
+const (
+	Started   Condition = "service_started"
+	Healthy   Condition = "service_healthy"
+	Completed Condition = "service_completed_successfully"
+)
+
+// Dependency is another service of the fleet that is deployed first.
+type Dependency struct {
+	Service   string
+	Condition Condition
+	Optional  bool // the deploy continues if the condition is not reached
+	Restart   bool // an update of that service also restarts this one
+}
+
+// UpdateConfig describes how the replicas of a service are updated. The zero value has the defaults.
+type UpdateConfig struct {
+	Parallelism uint32        // replicas that are updated at once; 0 means 1
+	Delay       time.Duration // between two such groups
+	Monitor     time.Duration // how long an updated replica must stay healthy
+	NoRollback  bool          // a failure ends the deploy, and leaves all VMs as they are
+}
+
+// Build describes how a program on the user's machine builds an image. Local paths are absolute.
+type Build struct {
+	Context    string
+	Dockerfile string // a path; empty with Inline
+	Inline     string // the text of a Dockerfile
+	// Contexts has additional contexts by name: directories, or docker-image://NAME.
+	Contexts map[string]string
+	// Flags are understood by Docker, Podman and Buildah, such as --target=app.
+	Flags []string
+	// Always means that each deploy runs the builder, even if no input has changed.
+	Always bool
+}
+
+// LocalMount is a file or a directory of the user's machine that a VM mounts.
+type LocalMount struct {
+	Position       Position
+	Source, Target string // absolute; Source has no links, and a missing one becomes a directory
+	ReadOnly       bool
+}
+
+// Resource has the fields that volumes, networks and secrets share.
+type Resource struct {
+	Name                string
+	Labels, Annotations map[string]string
+	Position            Position
+	// External means that the resource must exist, and that no deploy changes or deletes it.
+	External bool
+}
+
+// Volume is a volume of a fleet.
+type Volume struct {
+	Resource
+	Spec *blixardv1.VolumeSpec // a field that is 0 has its default, or keeps its value
+	// PerReplica means that each VM that mounts the volume gets one of its own instead.
+	PerReplica bool
+}
+
+// Network is a network of a fleet.
+type Network struct {
+	Resource
+	Spec *blixardv1.NetworkSpec
+}
+
+// Secret is a secret of a fleet.
+type Secret struct {
+	Resource
+	Value []byte
+}

@@ -29,7 +29,7 @@ func copyVM(vm *logv1.VM) *logv1.VM {
 		Volumes: slices.Clone(vm.Volumes), DeleteVolumes: vm.DeleteVolumes, Disks: slices.Clone(vm.Disks), Searching: vm.Searching,
 		Tags: vm.Tags, ChangeRevision: vm.ChangeRevision, WrittenSpec: vm.WrittenSpec, RestartMark: vm.RestartMark, SpecRevision: vm.SpecRevision,
 		HostLoss: vm.HostLoss, StartFailures: slices.Clone(vm.StartFailures), Found: vm.Found, SearchIncomplete: vm.SearchIncomplete,
-		FoundHandedOver: vm.FoundHandedOver, FailedMigration: vm.FailedMigration,
+		FoundHandedOver: vm.FoundHandedOver, FailedMigration: vm.FailedMigration, StandInFor: vm.StandInFor,
 		EndpointRevision: vm.EndpointRevision, PortConflicts: slices.Clone(vm.PortConflicts), CopyNodes: slices.Clone(vm.CopyNodes),
 	}
 	if vm.Runner != nil {

@@ -23,7 +23,8 @@ func Spec(s *logv1.VMSpec) *blixardv1.VMSpec {
 		}),
 		RestartPolicy: blixardv1.RestartPolicy(s.Restart), OnHostLoss: blixardv1.OnHostLoss(s.OnHostLoss), OnUpdate: blixardv1.OnUpdate(s.OnUpdate),
 		Health: convertHealth(s.Health), Require: s.Require, Priority: s.Priority, Copies: s.Copies, MaxRestarts: s.MaxRestarts, CpuShares: s.CpuShares,
-		Lease: optionalDuration(s.LeaseMs), StopGrace: optionalDuration(s.StopGraceMs), Prebuild: s.Prebuild, DeleteAfterEnd: s.DeleteAfterEnd,
+		Service: s.Service,
+		Lease:   optionalDuration(s.LeaseMs), StopGrace: optionalDuration(s.StopGraceMs), Prebuild: s.Prebuild, DeleteAfterEnd: s.DeleteAfterEnd,
 		Secrets: Each(s.Secrets, secretMount),
 	}
 	switch src := s.Source.(type) {

@@ -359,7 +359,9 @@ type NetworkAddress struct {
 	Address string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Vm      string                 `protobuf:"bytes,2,opt,name=vm,proto3" json:"vm,omitempty"`
 	// The name of the host, if vm is empty.
-	Node          string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	// The name of the service, if vm and node are empty.
+	Service       string `protobuf:"bytes,4,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -411,6 +413,13 @@ func (x *NetworkAddress) GetVm() string {
 func (x *NetworkAddress) GetNode() string {
 	if x != nil {
 		return x.Node
+	}
+	return ""
+}
+
+func (x *NetworkAddress) GetService() string {
+	if x != nil {
+		return x.Service
 	}
 	return ""
 }
@@ -962,11 +971,12 @@ const file_blixard_v1_network_proto_rawDesc = "" +
 	"\raddress_count\x18\x01 \x01(\rR\faddressCount\x12%\n" +
 	"\x0eused_addresses\x18\x02 \x01(\rR\rusedAddresses\x128\n" +
 	"\taddresses\x18\x03 \x03(\v2\x1a.blixard.v1.NetworkAddressR\taddresses\x12\x14\n" +
-	"\x05cidr6\x18\x04 \x01(\tR\x05cidr6\"N\n" +
+	"\x05cidr6\x18\x04 \x01(\tR\x05cidr6\"h\n" +
 	"\x0eNetworkAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x0e\n" +
 	"\x02vm\x18\x02 \x01(\tR\x02vm\x12\x12\n" +
-	"\x04node\x18\x03 \x01(\tR\x04node\"\x8c\x03\n" +
+	"\x04node\x18\x03 \x01(\tR\x04node\x12\x18\n" +
+	"\aservice\x18\x04 \x01(\tR\aservice\"\x8c\x03\n" +
 	"\x14CreateNetworkRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +

@@ -413,7 +413,10 @@ type VMSpec struct {
 	// The host needs the cgroup controller cpu.
 	CpuShares uint32 `protobuf:"varint,42,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
 	// Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent.
-	Secrets       []*SecretMount `protobuf:"bytes,69,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	Secrets []*SecretMount `protobuf:"bytes,69,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	// Makes the VM a replica of a service: NAME, or FLEET/NAME. NAME and the VM's aliases have one address
+	// in each of its networks. That address and the published ports lead to the healthy replicas.
+	Service       string `protobuf:"bytes,70,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -659,6 +662,13 @@ func (x *VMSpec) GetSecrets() []*SecretMount {
 		return x.Secrets
 	}
 	return nil
+}
+
+func (x *VMSpec) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
 }
 
 type isVMSpec_Source interface {
@@ -3366,7 +3376,7 @@ var File_blixard_v1_spec_proto protoreflect.FileDescriptor
 const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\n" +
 	"\x15blixard/v1/spec.proto\x12\n" +
-	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xa4\n" +
+	"blixard.v1\x1a\x1egoogle/protobuf/duration.proto\"\xbe\n" +
 	"\n" +
 	"\x06VMSpec\x126\n" +
 	"\n" +
@@ -3404,7 +3414,8 @@ const file_blixard_v1_spec_proto_rawDesc = "" +
 	"\fmax_restarts\x18) \x01(\rR\vmaxRestarts\x12\x1d\n" +
 	"\n" +
 	"cpu_shares\x18* \x01(\rR\tcpuShares\x121\n" +
-	"\asecrets\x18E \x03(\v2\x17.blixard.v1.SecretMountR\asecrets\x1a:\n" +
+	"\asecrets\x18E \x03(\v2\x17.blixard.v1.SecretMountR\asecrets\x12\x18\n" +
+	"\aservice\x18F \x01(\tR\aservice\x1a:\n" +
 	"\fRequireEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\b\n" +

@@ -684,7 +684,11 @@ type VMStatus struct {
 	// If its host were lost now, the VM would start on one of copy_nodes by itself.
 	SurvivesHostLoss bool `protobuf:"varint,30,opt,name=survives_host_loss,json=survivesHostLoss,proto3" json:"survives_host_loss,omitempty"`
 	// The VM has ended by itself, and its restart policy does not start it again.
-	Finished      bool `protobuf:"varint,41,opt,name=finished,proto3" json:"finished,omitempty"`
+	Finished bool `protobuf:"varint,41,opt,name=finished,proto3" json:"finished,omitempty"`
+	// The VM is a healthy replica of its service, and no stop or restart is ordered.
+	InService bool `protobuf:"varint,70,opt,name=in_service,json=inService,proto3" json:"in_service,omitempty"`
+	// The name of the replica for which a drain has created this VM. The cluster deletes the VM afterwards.
+	StandInFor    string `protobuf:"bytes,71,opt,name=stand_in_for,json=standInFor,proto3" json:"stand_in_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -943,6 +947,20 @@ func (x *VMStatus) GetFinished() bool {
 	return false
 }
 
+func (x *VMStatus) GetInService() bool {
+	if x != nil {
+		return x.InService
+	}
+	return false
+}
+
+func (x *VMStatus) GetStandInFor() string {
+	if x != nil {
+		return x.StandInFor
+	}
+	return ""
+}
+
 // VMFailure is an end that the user did not ask for, or a start that failed.
 type VMFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1029,9 +1047,12 @@ type VMInterface struct {
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	Mac     string `protobuf:"bytes,3,opt,name=mac,proto3" json:"mac,omitempty"`
 	// The IPv6 address; empty on a bridge.
-	Address6      string `protobuf:"bytes,4,opt,name=address6,proto3" json:"address6,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Address6 string `protobuf:"bytes,4,opt,name=address6,proto3" json:"address6,omitempty"`
+	// The addresses of the VM's service in this network; empty: none.
+	ServiceAddress  string `protobuf:"bytes,5,opt,name=service_address,json=serviceAddress,proto3" json:"service_address,omitempty"`
+	ServiceAddress6 string `protobuf:"bytes,6,opt,name=service_address6,json=serviceAddress6,proto3" json:"service_address6,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *VMInterface) Reset() {
@@ -1088,6 +1109,20 @@ func (x *VMInterface) GetMac() string {
 func (x *VMInterface) GetAddress6() string {
 	if x != nil {
 		return x.Address6
+	}
+	return ""
+}
+
+func (x *VMInterface) GetServiceAddress() string {
+	if x != nil {
+		return x.ServiceAddress
+	}
+	return ""
+}
+
+func (x *VMInterface) GetServiceAddress6() string {
+	if x != nil {
+		return x.ServiceAddress6
 	}
 	return ""
 }
@@ -3848,8 +3883,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"BootReport\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.blixard.v1.BootStateR\x05state\x12!\n" +
-	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\xcf\n" +
-	"\n" +
+	"\ffailed_units\x18\x02 \x03(\tR\vfailedUnits\"\x90\v\n" +
 	"\bVMStatus\x12)\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x13.blixard.v1.VMPhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -3892,7 +3926,11 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"copy_nodes\x18\x1d \x03(\tR\tcopyNodes\x12,\n" +
 	"\x12survives_host_loss\x18\x1e \x01(\bR\x10survivesHostLoss\x12\x1a\n" +
-	"\bfinished\x18) \x01(\bR\bfinishedB\f\n" +
+	"\bfinished\x18) \x01(\bR\bfinished\x12\x1d\n" +
+	"\n" +
+	"in_service\x18F \x01(\bR\tinService\x12 \n" +
+	"\fstand_in_for\x18G \x01(\tR\n" +
+	"standInForB\f\n" +
 	"\n" +
 	"_exit_codeB\x0f\n" +
 	"\r_memory_bytes\"\xb3\x01\n" +
@@ -3903,12 +3941,14 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\texit_code\x18\x04 \x01(\x05H\x00R\bexitCode\x88\x01\x01\x12.\n" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04timeB\f\n" +
 	"\n" +
-	"_exit_code\"o\n" +
+	"_exit_code\"\xc3\x01\n" +
 	"\vVMInterface\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03mac\x18\x03 \x01(\tR\x03mac\x12\x1a\n" +
-	"\baddress6\x18\x04 \x01(\tR\baddress6\"\x82\x01\n" +
+	"\baddress6\x18\x04 \x01(\tR\baddress6\x12'\n" +
+	"\x0fservice_address\x18\x05 \x01(\tR\x0eserviceAddress\x12)\n" +
+	"\x10service_address6\x18\x06 \x01(\tR\x0fserviceAddress6\"\x82\x01\n" +
 	"\fPortConflict\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x120\n" +

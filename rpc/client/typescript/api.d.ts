@@ -1162,6 +1162,9 @@ export interface VMSpec {
   cpuShares?: number;
   /** Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent. */
   secrets?: SecretMount[];
+  /** Makes the VM a replica of a service: NAME, or FLEET/NAME. NAME and the VM's aliases have one address
+   * in each of its networks. That address and the published ports lead to the healthy replicas. */
+  service?: string;
 }
 
 /** ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
@@ -1847,6 +1850,8 @@ export interface NetworkAddress {
   vm?: string;
   /** The name of the host, if vm is empty. */
   node?: string;
+  /** The name of the service, if vm and node are empty. */
+  service?: string;
 }
 
 export interface GetNetworkRequest {
@@ -2343,6 +2348,10 @@ export interface VMStatus {
   survivesHostLoss?: boolean;
   /** The VM has ended by itself, and its restart policy does not start it again. */
   finished?: boolean;
+  /** The VM is a healthy replica of its service, and no stop or restart is ordered. */
+  inService?: boolean;
+  /** The name of the replica for which a drain has created this VM. The cluster deletes the VM afterwards. */
+  standInFor?: string;
 }
 
 /** VMFailure is an end that the user did not ask for, or a start that failed. */
@@ -2370,6 +2379,9 @@ export interface VMInterface {
   mac?: string;
   /** The IPv6 address; empty on a bridge. */
   address6?: string;
+  /** The addresses of the VM's service in this network; empty: none. */
+  serviceAddress?: string;
+  serviceAddress6?: string;
 }
 
 /** VMVolume is a volume that is attached to a VM. */

@@ -4796,7 +4796,8 @@ type Observation struct {
 	// The VM has never run on the host, and has no process there.
 	NeverRun bool `protobuf:"varint,240,opt,name=never_run,json=neverRun,proto3" json:"never_run,omitempty"`
 	// The VM has ended by itself, and its restart policy does not restart it.
-	Finished      bool `protobuf:"varint,245,opt,name=finished,proto3" json:"finished,omitempty"`
+	Finished      bool         `protobuf:"varint,245,opt,name=finished,proto3" json:"finished,omitempty"`
+	Replica       ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5053,6 +5054,13 @@ func (x *Observation) GetFinished() bool {
 		return x.Finished
 	}
 	return false
+}
+
+func (x *Observation) GetReplica() ReplicaState {
+	if x != nil {
+		return x.Replica
+	}
+	return ReplicaState_REPLICA_STATE_UNSPECIFIED
 }
 
 type MigrationReport struct {
@@ -7410,7 +7418,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\bPrepared\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1d\n" +
 	"\n" +
-	"store_path\x18\x02 \x01(\tR\tstorePath\"\xd2\t\n" +
+	"store_path\x18\x02 \x01(\tR\tstorePath\"\x8b\n" +
+	"\n" +
 	"\vObservation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x18\n" +
@@ -7445,7 +7454,8 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x05disks\x18\xc8\x01 \x03(\tR\x05disks\x12$\n" +
 	"\rmissing_disks\x18\xc9\x01 \x03(\tR\fmissingDisks\x12\x1c\n" +
 	"\tnever_run\x18\xf0\x01 \x01(\bR\bneverRun\x12\x1b\n" +
-	"\bfinished\x18\xf5\x01 \x01(\bR\bfinished\"\xad\x01\n" +
+	"\bfinished\x18\xf5\x01 \x01(\bR\bfinished\x127\n" +
+	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\"\xad\x01\n" +
 	"\x0fMigrationReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x121\n" +
 	"\x04step\x18\x02 \x01(\x0e2\x1d.blixard.log.v1.MigrationStepR\x04step\x12\x18\n" +
@@ -7776,22 +7786,23 @@ var file_blixard_log_v1_log_proto_goTypes = []any{
 	(*BootReport)(nil),              // 113: blixard.log.v1.BootReport
 	(*SnapshotResult)(nil),          // 114: blixard.log.v1.SnapshotResult
 	(*Failure)(nil),                 // 115: blixard.log.v1.Failure
-	(*MigrationProgress)(nil),       // 116: blixard.log.v1.MigrationProgress
-	(*ContainerConfig)(nil),         // 117: blixard.log.v1.ContainerConfig
-	(*GuestKernel)(nil),             // 118: blixard.log.v1.GuestKernel
-	(*VM)(nil),                      // 119: blixard.log.v1.VM
-	(*Node)(nil),                    // 120: blixard.log.v1.Node
-	(*ArtifactRecord)(nil),          // 121: blixard.log.v1.ArtifactRecord
-	(*ClusterNetwork)(nil),          // 122: blixard.log.v1.ClusterNetwork
-	(*FloatingAddress)(nil),         // 123: blixard.log.v1.FloatingAddress
-	(*ClusterVolume)(nil),           // 124: blixard.log.v1.ClusterVolume
-	(*VMSnapshot)(nil),              // 125: blixard.log.v1.VMSnapshot
-	(*Token)(nil),                   // 126: blixard.log.v1.Token
-	(*User)(nil),                    // 127: blixard.log.v1.User
-	(*Session)(nil),                 // 128: blixard.log.v1.Session
-	(*Secret)(nil),                  // 129: blixard.log.v1.Secret
-	(*Generation)(nil),              // 130: blixard.log.v1.Generation
-	(*timestamppb.Timestamp)(nil),   // 131: google.protobuf.Timestamp
+	(ReplicaState)(0),               // 116: blixard.log.v1.ReplicaState
+	(*MigrationProgress)(nil),       // 117: blixard.log.v1.MigrationProgress
+	(*ContainerConfig)(nil),         // 118: blixard.log.v1.ContainerConfig
+	(*GuestKernel)(nil),             // 119: blixard.log.v1.GuestKernel
+	(*VM)(nil),                      // 120: blixard.log.v1.VM
+	(*Node)(nil),                    // 121: blixard.log.v1.Node
+	(*ArtifactRecord)(nil),          // 122: blixard.log.v1.ArtifactRecord
+	(*ClusterNetwork)(nil),          // 123: blixard.log.v1.ClusterNetwork
+	(*FloatingAddress)(nil),         // 124: blixard.log.v1.FloatingAddress
+	(*ClusterVolume)(nil),           // 125: blixard.log.v1.ClusterVolume
+	(*VMSnapshot)(nil),              // 126: blixard.log.v1.VMSnapshot
+	(*Token)(nil),                   // 127: blixard.log.v1.Token
+	(*User)(nil),                    // 128: blixard.log.v1.User
+	(*Session)(nil),                 // 129: blixard.log.v1.Session
+	(*Secret)(nil),                  // 130: blixard.log.v1.Secret
+	(*Generation)(nil),              // 131: blixard.log.v1.Generation
+	(*timestamppb.Timestamp)(nil),   // 132: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	5,   // 0: blixard.log.v1.Command.tags:type_name -> blixard.log.v1.TagChange
@@ -7904,39 +7915,40 @@ var file_blixard_log_v1_log_proto_depIdxs = []int32{
 	114, // 107: blixard.log.v1.Observation.snapshots:type_name -> blixard.log.v1.SnapshotResult
 	115, // 108: blixard.log.v1.Observation.last_failure:type_name -> blixard.log.v1.Failure
 	56,  // 109: blixard.log.v1.Observation.migration:type_name -> blixard.log.v1.MigrationReport
-	1,   // 110: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
-	116, // 111: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
-	117, // 112: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
-	118, // 113: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
-	2,   // 114: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
-	67,  // 115: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
-	119, // 116: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
-	120, // 117: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
-	121, // 118: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
-	94,  // 119: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
-	122, // 120: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
-	123, // 121: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
-	124, // 122: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
-	125, // 123: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
-	126, // 124: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
-	127, // 125: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
-	128, // 126: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
-	118, // 127: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
-	129, // 128: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
-	130, // 129: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
-	68,  // 130: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
-	94,  // 131: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
-	97,  // 132: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
-	74,  // 133: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
-	131, // 134: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
-	120, // 135: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
-	77,  // 136: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
-	80,  // 137: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
-	138, // [138:138] is the sub-list for method output_type
-	138, // [138:138] is the sub-list for method input_type
-	138, // [138:138] is the sub-list for extension type_name
-	138, // [138:138] is the sub-list for extension extendee
-	0,   // [0:138] is the sub-list for field type_name
+	116, // 110: blixard.log.v1.Observation.replica:type_name -> blixard.log.v1.ReplicaState
+	1,   // 111: blixard.log.v1.MigrationReport.step:type_name -> blixard.log.v1.MigrationStep
+	117, // 112: blixard.log.v1.MigrationReport.progress:type_name -> blixard.log.v1.MigrationProgress
+	118, // 113: blixard.log.v1.AddContainerOp.container:type_name -> blixard.log.v1.ContainerConfig
+	119, // 114: blixard.log.v1.SetKernelOp.kernel:type_name -> blixard.log.v1.GuestKernel
+	2,   // 115: blixard.log.v1.Error.code:type_name -> blixard.log.v1.ErrorCode
+	67,  // 116: blixard.log.v1.Response.error:type_name -> blixard.log.v1.Error
+	120, // 117: blixard.log.v1.Response.vm:type_name -> blixard.log.v1.VM
+	121, // 118: blixard.log.v1.Response.node:type_name -> blixard.log.v1.Node
+	122, // 119: blixard.log.v1.Response.artifact:type_name -> blixard.log.v1.ArtifactRecord
+	94,  // 120: blixard.log.v1.Response.settings:type_name -> blixard.log.v1.Settings
+	123, // 121: blixard.log.v1.Response.network:type_name -> blixard.log.v1.ClusterNetwork
+	124, // 122: blixard.log.v1.Response.floating_address:type_name -> blixard.log.v1.FloatingAddress
+	125, // 123: blixard.log.v1.Response.volume:type_name -> blixard.log.v1.ClusterVolume
+	126, // 124: blixard.log.v1.Response.snapshot:type_name -> blixard.log.v1.VMSnapshot
+	127, // 125: blixard.log.v1.Response.token:type_name -> blixard.log.v1.Token
+	128, // 126: blixard.log.v1.Response.user:type_name -> blixard.log.v1.User
+	129, // 127: blixard.log.v1.Response.session:type_name -> blixard.log.v1.Session
+	119, // 128: blixard.log.v1.Response.kernel:type_name -> blixard.log.v1.GuestKernel
+	130, // 129: blixard.log.v1.Response.secret:type_name -> blixard.log.v1.Secret
+	131, // 130: blixard.log.v1.History.generations:type_name -> blixard.log.v1.Generation
+	68,  // 131: blixard.log.v1.DedupeRecord.response:type_name -> blixard.log.v1.Response
+	94,  // 132: blixard.log.v1.Meta.settings:type_name -> blixard.log.v1.Settings
+	97,  // 133: blixard.log.v1.Meta.pins:type_name -> blixard.log.v1.Pins
+	74,  // 134: blixard.log.v1.Meta.known:type_name -> blixard.log.v1.KnownHistory
+	132, // 135: blixard.log.v1.BackupHeader.create_time:type_name -> google.protobuf.Timestamp
+	121, // 136: blixard.log.v1.BackupHeader.nodes:type_name -> blixard.log.v1.Node
+	77,  // 137: blixard.log.v1.Snapshot.records:type_name -> blixard.log.v1.Record
+	80,  // 138: blixard.log.v1.SetHostKeyOp.key:type_name -> blixard.log.v1.HostKey
+	139, // [139:139] is the sub-list for method output_type
+	139, // [139:139] is the sub-list for method input_type
+	139, // [139:139] is the sub-list for extension type_name
+	139, // [139:139] is the sub-list for extension extendee
+	0,   // [0:139] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_log_proto_init() }

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17315) + uint(17315-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17372) + uint(17372-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -2937,6 +2937,9 @@ func (x *Observation) sizeWire() (n int) {
 	if x.Finished {
 		n += 2 + 1
 	}
+	if x.Replica != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.Replica))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2946,6 +2949,10 @@ func (x *Observation) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Replica != 0 {
+		i = putVarint(b, i, uint64(x.Replica))
+		i = putVarint(b, i, 5680)
+	}
 	if x.Finished {
 		i = putBool(b, i, x.Finished)
 		i = putVarint(b, i, 1960)

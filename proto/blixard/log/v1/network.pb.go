@@ -359,9 +359,11 @@ type FloatingAddress struct {
 	// When node_id last changed.
 	MoveTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=move_time,json=moveTime,proto3" json:"move_time,omitempty"`
 	// Log index of the last change.
-	Revision      uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Revision uint64 `protobuf:"varint,8,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The previous holder, if it responded at the move. Its open connections continue through it.
+	PreviousNodeId uint64 `protobuf:"varint,9,opt,name=previous_node_id,json=previousNodeId,proto3" json:"previous_node_id,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *FloatingAddress) Reset() {
@@ -446,6 +448,13 @@ func (x *FloatingAddress) GetMoveTime() *timestamppb.Timestamp {
 func (x *FloatingAddress) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *FloatingAddress) GetPreviousNodeId() uint64 {
+	if x != nil {
+		return x.PreviousNodeId
 	}
 	return 0
 }
@@ -852,8 +861,10 @@ type Peer struct {
 	// packets that the host sends to VMs. Empty: the node is not a host, or the range is full.
 	TunnelAddress  string `protobuf:"bytes,9,opt,name=tunnel_address,json=tunnelAddress,proto3" json:"tunnel_address,omitempty"`
 	TunnelAddress6 string `protobuf:"bytes,10,opt,name=tunnel_address6,json=tunnelAddress6,proto3" json:"tunnel_address6,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The host does not respond to the leader.
+	Suspect       bool `protobuf:"varint,11,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Peer) Reset() {
@@ -949,6 +960,13 @@ func (x *Peer) GetTunnelAddress6() string {
 	return ""
 }
 
+func (x *Peer) GetSuspect() bool {
+	if x != nil {
+		return x.Suspect
+	}
+	return false
+}
+
 // Endpoint is a VM in a NetworkTable. A VM that has never had an interface on a network has none.
 type Endpoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -960,7 +978,12 @@ type Endpoint struct {
 	// Those of the newest spec come first, in its order. The MAC address identifies an interface.
 	Interfaces []*EndpointInterface `protobuf:"bytes,4,rep,name=interfaces,proto3" json:"interfaces,omitempty"`
 	// The VM was stopped or deleted by a user, or has ended permanently. It may still be shutting down.
-	Stopped       bool `protobuf:"varint,5,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	Stopped bool `protobuf:"varint,5,opt,name=stopped,proto3" json:"stopped,omitempty"`
+	// See VMSpec.
+	Service string       `protobuf:"bytes,6,opt,name=service,proto3" json:"service,omitempty"`
+	Replica ReplicaState `protobuf:"varint,7,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
+	// Only for a replica that is being deleted: hosts don't offer its ports, and carry their open connections.
+	PortsReleased bool `protobuf:"varint,8,opt,name=ports_released,json=portsReleased,proto3" json:"ports_released,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1030,6 +1053,27 @@ func (x *Endpoint) GetStopped() bool {
 	return false
 }
 
+func (x *Endpoint) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Endpoint) GetReplica() ReplicaState {
+	if x != nil {
+		return x.Replica
+	}
+	return ReplicaState_REPLICA_STATE_UNSPECIFIED
+}
+
+func (x *Endpoint) GetPortsReleased() bool {
+	if x != nil {
+		return x.PortsReleased
+	}
+	return false
+}
+
 // EndpointInterface is an interface of a VM on a network, which may be routed or a bridge.
 type EndpointInterface struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1044,9 +1088,12 @@ type EndpointInterface struct {
 	// The published ports, with protocol set. No two in the cluster overlap.
 	Ports []*PortForward `protobuf:"bytes,6,rep,name=ports,proto3" json:"ports,omitempty"`
 	// Only an earlier spec has the interface. The guest may use it until its next start.
-	Detached      bool `protobuf:"varint,7,opt,name=detached,proto3" json:"detached,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Detached bool `protobuf:"varint,7,opt,name=detached,proto3" json:"detached,omitempty"`
+	// See Attachment.
+	ServiceAddress  string `protobuf:"bytes,8,opt,name=service_address,json=serviceAddress,proto3" json:"service_address,omitempty"`
+	ServiceAddress6 string `protobuf:"bytes,9,opt,name=service_address6,json=serviceAddress6,proto3" json:"service_address6,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *EndpointInterface) Reset() {
@@ -1126,6 +1173,20 @@ func (x *EndpointInterface) GetDetached() bool {
 		return x.Detached
 	}
 	return false
+}
+
+func (x *EndpointInterface) GetServiceAddress() string {
+	if x != nil {
+		return x.ServiceAddress
+	}
+	return ""
+}
+
+func (x *EndpointInterface) GetServiceAddress6() string {
+	if x != nil {
+		return x.ServiceAddress6
+	}
+	return ""
 }
 
 // NetworkCursor is the part of the NetworkTable that a host has received. A large table arrives in
@@ -1272,7 +1333,7 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12)\n" +
 	"\x04tags\x18\xe6\x01 \x01(\v2\x14.blixard.log.v1.TagsR\x04tags\x12(\n" +
 	"\x0fchange_revision\x18\xe7\x01 \x01(\x04R\x0echangeRevision\x12\x11\n" +
-	"\x03uid\x18\xe8\x01 \x01(\tR\x03uid\"\x9d\x02\n" +
+	"\x03uid\x18\xe8\x01 \x01(\tR\x03uid\"\xc7\x02\n" +
 	"\x0fFloatingAddress\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x17\n" +
@@ -1282,7 +1343,8 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\vcreate_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x127\n" +
 	"\tmove_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bmoveTime\x12\x1a\n" +
-	"\brevision\x18\b \x01(\x04R\brevision\"\xed\x02\n" +
+	"\brevision\x18\b \x01(\x04R\brevision\x12(\n" +
+	"\x10previous_node_id\x18\t \x01(\x04R\x0epreviousNodeId\"\xed\x02\n" +
 	"\vHostNetwork\x12/\n" +
 	"\x04mode\x18\x01 \x01(\x0e2\x1b.blixard.log.v1.NetworkModeR\x04mode\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x1d\n" +
@@ -1315,7 +1377,7 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\rNetworkConfig\x12\x12\n" +
 	"\x04cidr\x18\x01 \x01(\tR\x04cidr\x12\x14\n" +
 	"\x05cidr6\x18\x02 \x01(\tR\x05cidr6\x12\x1b\n" +
-	"\tblock_lan\x18\x03 \x01(\bR\bblockLan\"\x9f\x02\n" +
+	"\tblock_lan\x18\x03 \x01(\bR\bblockLan\"\xb9\x02\n" +
 	"\x04Peer\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1327,7 +1389,8 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\x04port\x18\a \x01(\rR\x04port\x12%\n" +
 	"\x0etunnel_address\x18\t \x01(\tR\rtunnelAddress\x12'\n" +
 	"\x0ftunnel_address6\x18\n" +
-	" \x01(\tR\x0etunnelAddress6\"\xa6\x01\n" +
+	" \x01(\tR\x0etunnelAddress6\x12\x18\n" +
+	"\asuspect\x18\v \x01(\bR\asuspect\"\x9f\x02\n" +
 	"\bEndpoint\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x17\n" +
@@ -1335,7 +1398,10 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\n" +
 	"interfaces\x18\x04 \x03(\v2!.blixard.log.v1.EndpointInterfaceR\n" +
 	"interfaces\x12\x18\n" +
-	"\astopped\x18\x05 \x01(\bR\astopped\"\xde\x01\n" +
+	"\astopped\x18\x05 \x01(\bR\astopped\x12\x18\n" +
+	"\aservice\x18\x06 \x01(\tR\aservice\x126\n" +
+	"\areplica\x18\a \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\x12%\n" +
+	"\x0eports_released\x18\b \x01(\bR\rportsReleased\"\xb2\x02\n" +
 	"\x11EndpointInterface\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x10\n" +
 	"\x03mac\x18\x02 \x01(\tR\x03mac\x12\x18\n" +
@@ -1343,7 +1409,9 @@ const file_blixard_log_v1_network_proto_rawDesc = "" +
 	"\baddress6\x18\x04 \x01(\tR\baddress6\x12\x18\n" +
 	"\aaliases\x18\x05 \x03(\tR\aaliases\x121\n" +
 	"\x05ports\x18\x06 \x03(\v2\x1b.blixard.log.v1.PortForwardR\x05ports\x12\x1a\n" +
-	"\bdetached\x18\a \x01(\bR\bdetached\"?\n" +
+	"\bdetached\x18\a \x01(\bR\bdetached\x12'\n" +
+	"\x0fservice_address\x18\b \x01(\tR\x0eserviceAddress\x12)\n" +
+	"\x10service_address6\x18\t \x01(\tR\x0fserviceAddress6\"?\n" +
 	"\rNetworkCursor\x12\x12\n" +
 	"\x04rows\x18\x01 \x01(\x04R\x04rows\x12\x1a\n" +
 	"\bremovals\x18\x02 \x01(\x04R\bremovals\"\xa3\x01\n" +
@@ -1390,7 +1458,8 @@ var file_blixard_log_v1_network_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
 	(*Tags)(nil),                  // 16: blixard.log.v1.Tags
 	(*PortConflict)(nil),          // 17: blixard.log.v1.PortConflict
-	(*PortForward)(nil),           // 18: blixard.log.v1.PortForward
+	(ReplicaState)(0),             // 18: blixard.log.v1.ReplicaState
+	(*PortForward)(nil),           // 19: blixard.log.v1.PortForward
 }
 var file_blixard_log_v1_network_proto_depIdxs = []int32{
 	2,  // 0: blixard.log.v1.NetworkSpec.host_ports:type_name -> blixard.log.v1.PortRange
@@ -1410,15 +1479,16 @@ var file_blixard_log_v1_network_proto_depIdxs = []int32{
 	4,  // 14: blixard.log.v1.NetworkTable.floating_addresses:type_name -> blixard.log.v1.FloatingAddress
 	0,  // 15: blixard.log.v1.Peer.mode:type_name -> blixard.log.v1.NetworkMode
 	11, // 16: blixard.log.v1.Endpoint.interfaces:type_name -> blixard.log.v1.EndpointInterface
-	18, // 17: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.log.v1.PortForward
-	12, // 18: blixard.log.v1.NetworkPage.from:type_name -> blixard.log.v1.NetworkCursor
-	12, // 19: blixard.log.v1.NetworkPage.to:type_name -> blixard.log.v1.NetworkCursor
-	7,  // 20: blixard.log.v1.NetworkPage.table:type_name -> blixard.log.v1.NetworkTable
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	18, // 17: blixard.log.v1.Endpoint.replica:type_name -> blixard.log.v1.ReplicaState
+	19, // 18: blixard.log.v1.EndpointInterface.ports:type_name -> blixard.log.v1.PortForward
+	12, // 19: blixard.log.v1.NetworkPage.from:type_name -> blixard.log.v1.NetworkCursor
+	12, // 20: blixard.log.v1.NetworkPage.to:type_name -> blixard.log.v1.NetworkCursor
+	7,  // 21: blixard.log.v1.NetworkPage.table:type_name -> blixard.log.v1.NetworkTable
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_network_proto_init() }

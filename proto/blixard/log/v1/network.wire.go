@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-3176) + uint(3176-len(file_blixard_log_v1_network_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_network_proto_rawDesc)-3449) + uint(3449-len(file_blixard_log_v1_network_proto_rawDesc))
 
 func (x *NetworkSpec) sizeWire() (n int) {
 	if x == nil {
@@ -220,6 +220,9 @@ func (x *FloatingAddress) sizeWire() (n int) {
 	if x.Revision != 0 {
 		n += 1 + protowire.SizeVarint(uint64(x.Revision))
 	}
+	if x.PreviousNodeId != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.PreviousNodeId))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -229,6 +232,10 @@ func (x *FloatingAddress) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.PreviousNodeId != 0 {
+		i = putVarint(b, i, uint64(x.PreviousNodeId))
+		i = putVarint(b, i, 72)
+	}
 	if x.Revision != 0 {
 		i = putVarint(b, i, uint64(x.Revision))
 		i = putVarint(b, i, 64)
@@ -594,6 +601,9 @@ func (x *Peer) sizeWire() (n int) {
 	if len(x.TunnelAddress6) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.TunnelAddress6))
 	}
+	if x.Suspect {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -603,6 +613,10 @@ func (x *Peer) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Suspect {
+		i = putBool(b, i, x.Suspect)
+		i = putVarint(b, i, 88)
+	}
 	if len(x.TunnelAddress6) > 0 {
 		i = putString(b, i, x.TunnelAddress6)
 		i = putVarint(b, i, 82)
@@ -662,6 +676,15 @@ func (x *Endpoint) sizeWire() (n int) {
 	if x.Stopped {
 		n += 1 + 1
 	}
+	if len(x.Service) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Service))
+	}
+	if x.Replica != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.Replica))
+	}
+	if x.PortsReleased {
+		n += 1 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -671,6 +694,18 @@ func (x *Endpoint) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.PortsReleased {
+		i = putBool(b, i, x.PortsReleased)
+		i = putVarint(b, i, 64)
+	}
+	if x.Replica != 0 {
+		i = putVarint(b, i, uint64(x.Replica))
+		i = putVarint(b, i, 56)
+	}
+	if len(x.Service) > 0 {
+		i = putString(b, i, x.Service)
+		i = putVarint(b, i, 50)
+	}
 	if x.Stopped {
 		i = putBool(b, i, x.Stopped)
 		i = putVarint(b, i, 40)
@@ -723,6 +758,12 @@ func (x *EndpointInterface) sizeWire() (n int) {
 	if x.Detached {
 		n += 1 + 1
 	}
+	if len(x.ServiceAddress) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.ServiceAddress))
+	}
+	if len(x.ServiceAddress6) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.ServiceAddress6))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -732,6 +773,14 @@ func (x *EndpointInterface) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.ServiceAddress6) > 0 {
+		i = putString(b, i, x.ServiceAddress6)
+		i = putVarint(b, i, 74)
+	}
+	if len(x.ServiceAddress) > 0 {
+		i = putString(b, i, x.ServiceAddress)
+		i = putVarint(b, i, 66)
+	}
 	if x.Detached {
 		i = putBool(b, i, x.Detached)
 		i = putVarint(b, i, 56)

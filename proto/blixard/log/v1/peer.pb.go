@@ -503,6 +503,10 @@ type Sync struct {
 	// Sent with facts, once it is known.
 	Network       *HostNetwork   `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
 	NetworkCursor *NetworkCursor `protobuf:"bytes,81,opt,name=network_cursor,json=networkCursor,proto3" json:"network_cursor,omitempty"`
+	// The revision of the NetworkTable that the host's router has carried out.
+	RoutedRevision uint64 `protobuf:"varint,82,opt,name=routed_revision,json=routedRevision,proto3" json:"routed_revision,omitempty"`
+	// The uids of the replicas that wait for Grant.withdrawn before they stop.
+	Withdrawing   []string `protobuf:"bytes,83,rep,name=withdrawing,proto3" json:"withdrawing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -694,6 +698,20 @@ func (x *Sync) GetNetwork() *HostNetwork {
 func (x *Sync) GetNetworkCursor() *NetworkCursor {
 	if x != nil {
 		return x.NetworkCursor
+	}
+	return nil
+}
+
+func (x *Sync) GetRoutedRevision() uint64 {
+	if x != nil {
+		return x.RoutedRevision
+	}
+	return 0
+}
+
+func (x *Sync) GetWithdrawing() []string {
+	if x != nil {
+		return x.Withdrawing
 	}
 	return nil
 }
@@ -947,7 +965,9 @@ type Grant struct {
 	// With granted, or in a push: the changes of the NetworkTable that the host lacks; unset: none.
 	Network *NetworkPage `protobuf:"bytes,80,opt,name=network,proto3" json:"network,omitempty"`
 	// The state has this host as a server, and its daemon has not started as one yet.
-	Promoted      bool `protobuf:"varint,440,opt,name=promoted,proto3" json:"promoted,omitempty"`
+	Promoted bool `protobuf:"varint,440,opt,name=promoted,proto3" json:"promoted,omitempty"`
+	// The uids in Sync.withdrawing to which no responding host leads new connections.
+	Withdrawn     []string `protobuf:"bytes,81,rep,name=withdrawn,proto3" json:"withdrawn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1176,6 +1196,13 @@ func (x *Grant) GetPromoted() bool {
 		return x.Promoted
 	}
 	return false
+}
+
+func (x *Grant) GetWithdrawn() []string {
+	if x != nil {
+		return x.Withdrawn
+	}
+	return nil
 }
 
 // Preparation is a runner that a host holds ready for a VM that it does not run.
@@ -1942,7 +1969,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1b\n" +
 	"\tleader_id\x18\x03 \x01(\x04R\bleaderId\x12\x14\n" +
 	"\x05start\x18\x04 \x01(\x04R\x05start\x12\x16\n" +
-	"\x06active\x18\x05 \x01(\bR\x06active\"\xb2\a\n" +
+	"\x06active\x18\x05 \x01(\bR\x06active\"\xfd\a\n" +
 	"\x04Sync\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -1967,7 +1994,9 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\bsearched\x18\xc9\x01 \x01(\bR\bsearched\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.HostNetworkR\anetwork\x12D\n" +
-	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\"Z\n" +
+	"\x0enetwork_cursor\x18Q \x01(\v2\x1d.blixard.log.v1.NetworkCursorR\rnetworkCursor\x12'\n" +
+	"\x0frouted_revision\x18R \x01(\x04R\x0eroutedRevision\x12 \n" +
+	"\vwithdrawing\x18S \x03(\tR\vwithdrawing\"Z\n" +
 	"\aAliveVM\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12=\n" +
 	"\vincarnation\x18\x02 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\"\x83\x01\n" +
@@ -1980,7 +2009,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x12\n" +
 	"\x04made\x18\x03 \x01(\bR\x04made\x12\x1c\n" +
-	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xa9\b\n" +
+	"\ttake_over\x18\xac\x02 \x01(\tR\btakeOver\"\xc7\b\n" +
 	"\x05Grant\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x17\n" +
 	"\aboot_id\x18\x02 \x01(\tR\x06bootId\x12\x14\n" +
@@ -2011,7 +2040,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\tdisposals\x18\xc8\x01 \x03(\v2\x18.blixard.log.v1.DisposalR\tdisposals\x125\n" +
 	"\bshutdown\x18\xae\x03 \x01(\v2\x18.blixard.log.v1.ShutdownR\bshutdown\x125\n" +
 	"\anetwork\x18P \x01(\v2\x1b.blixard.log.v1.NetworkPageR\anetwork\x12\x1b\n" +
-	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\"m\n" +
+	"\bpromoted\x18\xb8\x03 \x01(\bR\bpromoted\x12\x1c\n" +
+	"\twithdrawn\x18Q \x03(\tR\twithdrawn\"m\n" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-5952) + uint(5952-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6057) + uint(6057-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -297,6 +297,12 @@ func (x *Sync) sizeWire() (n int) {
 	if x.NetworkCursor != nil {
 		n += 2 + protowire.SizeBytes(x.NetworkCursor.sizeWire())
 	}
+	if x.RoutedRevision != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.RoutedRevision))
+	}
+	for _, v := range x.Withdrawing {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if x.VolumeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeRevision))
 	}
@@ -384,6 +390,14 @@ func (x *Sync) writeWire(b []byte, i int) int {
 	if x.VolumeRevision != 0 {
 		i = putVarint(b, i, uint64(x.VolumeRevision))
 		i = putVarint(b, i, 960)
+	}
+	for k := len(x.Withdrawing) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Withdrawing[k])
+		i = putVarint(b, i, 666)
+	}
+	if x.RoutedRevision != 0 {
+		i = putVarint(b, i, uint64(x.RoutedRevision))
+		i = putVarint(b, i, 656)
 	}
 	if x.NetworkCursor != nil {
 		{
@@ -645,6 +659,9 @@ func (x *Grant) sizeWire() (n int) {
 	if x.Network != nil {
 		n += 2 + protowire.SizeBytes(x.Network.sizeWire())
 	}
+	for _, v := range x.Withdrawn {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	if x.VolumeRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.VolumeRevision))
 	}
@@ -746,6 +763,10 @@ func (x *Grant) writeWire(b []byte, i int) int {
 	if x.VolumeRevision != 0 {
 		i = putVarint(b, i, uint64(x.VolumeRevision))
 		i = putVarint(b, i, 960)
+	}
+	for k := len(x.Withdrawn) - 1; k >= 0; k-- {
+		i = putString(b, i, x.Withdrawn[k])
+		i = putVarint(b, i, 650)
 	}
 	if x.Network != nil {
 		{

@@ -612,6 +612,75 @@ func (HealthState) EnumDescriptor() ([]byte, []int) {
 	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{8}
 }
 
+// ReplicaState decides whether a replica of a service gets new connections.
+type ReplicaState int32
+
+const (
+	// The VM is not a replica, or its host has not reported yet.
+	ReplicaState_REPLICA_STATE_UNSPECIFIED ReplicaState = 0
+	// The replica is stopped, has failed or is unhealthy.
+	ReplicaState_REPLICA_STATE_DOWN ReplicaState = 1
+	// The replica finishes its connections before it stops, or is paused.
+	ReplicaState_REPLICA_STATE_WITHDRAWN ReplicaState = 2
+	// The replica does not listen yet.
+	ReplicaState_REPLICA_STATE_STARTING ReplicaState = 3
+	// The replica listens, and its health check has no result yet.
+	ReplicaState_REPLICA_STATE_UNCHECKED ReplicaState = 4
+	// The replica has no health check, and has run for a while without listening at a port.
+	ReplicaState_REPLICA_STATE_PORTLESS ReplicaState = 5
+	// The replica is healthy. Without a health check, it listens.
+	ReplicaState_REPLICA_STATE_SERVING ReplicaState = 6
+)
+
+// Enum value maps for ReplicaState.
+var (
+	ReplicaState_name = map[int32]string{
+		0: "REPLICA_STATE_UNSPECIFIED",
+		1: "REPLICA_STATE_DOWN",
+		2: "REPLICA_STATE_WITHDRAWN",
+		3: "REPLICA_STATE_STARTING",
+		4: "REPLICA_STATE_UNCHECKED",
+		5: "REPLICA_STATE_PORTLESS",
+		6: "REPLICA_STATE_SERVING",
+	}
+	ReplicaState_value = map[string]int32{
+		"REPLICA_STATE_UNSPECIFIED": 0,
+		"REPLICA_STATE_DOWN":        1,
+		"REPLICA_STATE_WITHDRAWN":   2,
+		"REPLICA_STATE_STARTING":    3,
+		"REPLICA_STATE_UNCHECKED":   4,
+		"REPLICA_STATE_PORTLESS":    5,
+		"REPLICA_STATE_SERVING":     6,
+	}
+)
+
+func (x ReplicaState) Enum() *ReplicaState {
+	p := new(ReplicaState)
+	*p = x
+	return p
+}
+
+func (x ReplicaState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ReplicaState) Descriptor() protoreflect.EnumDescriptor {
+	return file_blixard_log_v1_vm_proto_enumTypes[9].Descriptor()
+}
+
+func (ReplicaState) Type() protoreflect.EnumType {
+	return &file_blixard_log_v1_vm_proto_enumTypes[9]
+}
+
+func (x ReplicaState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ReplicaState.Descriptor instead.
+func (ReplicaState) EnumDescriptor() ([]byte, []int) {
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+}
+
 // BootState is how far the system in a guest has booted.
 type BootState int32
 
@@ -652,11 +721,11 @@ func (x BootState) String() string {
 }
 
 func (BootState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[9].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[10].Descriptor()
 }
 
 func (BootState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[9]
+	return &file_blixard_log_v1_vm_proto_enumTypes[10]
 }
 
 func (x BootState) Number() protoreflect.EnumNumber {
@@ -665,7 +734,7 @@ func (x BootState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use BootState.Descriptor instead.
 func (BootState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{9}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
 }
 
 // Protocol of a port.
@@ -703,11 +772,11 @@ func (x Protocol) String() string {
 }
 
 func (Protocol) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[10].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[11].Descriptor()
 }
 
 func (Protocol) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[10]
+	return &file_blixard_log_v1_vm_proto_enumTypes[11]
 }
 
 func (x Protocol) Number() protoreflect.EnumNumber {
@@ -716,7 +785,7 @@ func (x Protocol) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Protocol.Descriptor instead.
 func (Protocol) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{10}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
 }
 
 // MigrationState is the progress of a migration.
@@ -786,11 +855,11 @@ func (x MigrationState) String() string {
 }
 
 func (MigrationState) Descriptor() protoreflect.EnumDescriptor {
-	return file_blixard_log_v1_vm_proto_enumTypes[11].Descriptor()
+	return file_blixard_log_v1_vm_proto_enumTypes[12].Descriptor()
 }
 
 func (MigrationState) Type() protoreflect.EnumType {
-	return &file_blixard_log_v1_vm_proto_enumTypes[11]
+	return &file_blixard_log_v1_vm_proto_enumTypes[12]
 }
 
 func (x MigrationState) Number() protoreflect.EnumNumber {
@@ -799,7 +868,7 @@ func (x MigrationState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MigrationState.Descriptor instead.
 func (MigrationState) EnumDescriptor() ([]byte, []int) {
-	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{11}
+	return file_blixard_log_v1_vm_proto_rawDescGZIP(), []int{12}
 }
 
 // Artifact names content by its SHA-256.
@@ -2747,7 +2816,9 @@ type VMSpec struct {
 	// The weight of each vCPU on a busy host, 2 to 262144; 0 means 1024.
 	CpuShares uint32 `protobuf:"varint,420,opt,name=cpu_shares,json=cpuShares,proto3" json:"cpu_shares,omitempty"`
 	// At most 32. The host passes the values to the guest's agent at each start.
-	Secrets       []*SecretMount `protobuf:"bytes,690,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	Secrets []*SecretMount `protobuf:"bytes,690,rep,name=secrets,proto3" json:"secrets,omitempty"`
+	// NAME or FLEET/NAME. The VMs with the same value are the replicas of one service.
+	Service       string `protobuf:"bytes,710,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3000,6 +3071,13 @@ func (x *VMSpec) GetSecrets() []*SecretMount {
 		return x.Secrets
 	}
 	return nil
+}
+
+func (x *VMSpec) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
 }
 
 type isVMSpec_Source interface {
@@ -4324,9 +4402,12 @@ type Attachment struct {
 	FixedAddress bool `protobuf:"varint,4,opt,name=fixed_address,json=fixedAddress,proto3" json:"fixed_address,omitempty"`
 	FixedMac     bool `protobuf:"varint,5,opt,name=fixed_mac,json=fixedMac,proto3" json:"fixed_mac,omitempty"`
 	// In a routed network: the network's IPv6 prefix, and the modified EUI-64 of mac (RFC 4291).
-	Address6      string `protobuf:"bytes,6,opt,name=address6,proto3" json:"address6,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Address6 string `protobuf:"bytes,6,opt,name=address6,proto3" json:"address6,omitempty"`
+	// In a routed network: the address of VMSpec.service. All its replicas have the same values.
+	ServiceAddress  string `protobuf:"bytes,7,opt,name=service_address,json=serviceAddress,proto3" json:"service_address,omitempty"`
+	ServiceAddress6 string `protobuf:"bytes,8,opt,name=service_address6,json=serviceAddress6,proto3" json:"service_address6,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Attachment) Reset() {
@@ -4397,6 +4478,20 @@ func (x *Attachment) GetFixedMac() bool {
 func (x *Attachment) GetAddress6() string {
 	if x != nil {
 		return x.Address6
+	}
+	return ""
+}
+
+func (x *Attachment) GetServiceAddress() string {
+	if x != nil {
+		return x.ServiceAddress
+	}
+	return ""
+}
+
+func (x *Attachment) GetServiceAddress6() string {
+	if x != nil {
+		return x.ServiceAddress6
 	}
 	return ""
 }
@@ -5094,7 +5189,8 @@ type VMStatus struct {
 	// The attempt resumed from a saved boot (VMSpec.warm).
 	Warm bool `protobuf:"varint,180,opt,name=warm,proto3" json:"warm,omitempty"`
 	// The assignment revision that the host had carried out or begun.
-	AssignmentRevision uint64 `protobuf:"varint,230,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
+	AssignmentRevision uint64       `protobuf:"varint,230,opt,name=assignment_revision,json=assignmentRevision,proto3" json:"assignment_revision,omitempty"`
+	Replica            ReplicaState `protobuf:"varint,710,opt,name=replica,proto3,enum=blixard.log.v1.ReplicaState" json:"replica,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -5269,6 +5365,13 @@ func (x *VMStatus) GetAssignmentRevision() uint64 {
 	return 0
 }
 
+func (x *VMStatus) GetReplica() ReplicaState {
+	if x != nil {
+		return x.Replica
+	}
+	return ReplicaState_REPLICA_STATE_UNSPECIFIED
+}
+
 // Failure is an unrequested exit or a failed start.
 type Failure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5439,7 +5542,9 @@ type VM struct {
 	// The VM is stopped or has finished, and no instance can run. See package reserve.
 	Deallocated bool `protobuf:"varint,246,opt,name=deallocated,proto3" json:"deallocated,omitempty"`
 	// Unset if the newest start, stop or deletion had no options.
-	PowerOrder    *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
+	PowerOrder *PowerOrder `protobuf:"bytes,410,opt,name=power_order,json=powerOrder,proto3" json:"power_order,omitempty"`
+	// The name of the replica for which a drain has created this VM.
+	StandInFor    string `protobuf:"bytes,710,opt,name=stand_in_for,json=standInFor,proto3" json:"stand_in_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5787,6 +5892,13 @@ func (x *VM) GetPowerOrder() *PowerOrder {
 		return x.PowerOrder
 	}
 	return nil
+}
+
+func (x *VM) GetStandInFor() string {
+	if x != nil {
+		return x.StandInFor
+	}
+	return ""
 }
 
 // PowerOrder has the options of one request to start, stop, restart or delete a VM. They affect only
@@ -6852,7 +6964,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\rother_storage\x18\x0e \x03(\tR\fotherStorage\"@\n" +
 	"\rMicrovmVolume\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x19\n" +
-	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xad\v\n" +
+	"\bsize_mib\x18\x02 \x01(\x04R\asizeMib\"\xc8\v\n" +
 	"\x06VMSpec\x12:\n" +
 	"\n" +
 	"hypervisor\x18\x01 \x01(\x0e2\x1a.blixard.log.v1.HypervisorR\n" +
@@ -6888,7 +7000,8 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\fmax_restarts\x18\x9a\x03 \x01(\rR\vmaxRestarts\x12\x1e\n" +
 	"\n" +
 	"cpu_shares\x18\xa4\x03 \x01(\rR\tcpuShares\x126\n" +
-	"\asecrets\x18\xb2\x05 \x03(\v2\x1b.blixard.log.v1.SecretMountR\asecrets\x1a9\n" +
+	"\asecrets\x18\xb2\x05 \x03(\v2\x1b.blixard.log.v1.SecretMountR\asecrets\x12\x19\n" +
+	"\aservice\x18\xc6\x05 \x01(\tR\aservice\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
@@ -6987,7 +7100,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x04node\x18\x05 \x01(\tR\x04node\"T\n" +
 	"\bHostPort\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x124\n" +
-	"\bprotocol\x18\x02 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\"\xb0\x01\n" +
+	"\bprotocol\x18\x02 \x01(\x0e2\x18.blixard.log.v1.ProtocolR\bprotocol\"\x84\x02\n" +
 	"\n" +
 	"Attachment\x12\x18\n" +
 	"\anetwork\x18\x01 \x01(\tR\anetwork\x12\x18\n" +
@@ -6995,7 +7108,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x03mac\x18\x03 \x01(\tR\x03mac\x12#\n" +
 	"\rfixed_address\x18\x04 \x01(\bR\ffixedAddress\x12\x1b\n" +
 	"\tfixed_mac\x18\x05 \x01(\bR\bfixedMac\x12\x1a\n" +
-	"\baddress6\x18\x06 \x01(\tR\baddress6\"\xa3\x01\n" +
+	"\baddress6\x18\x06 \x01(\tR\baddress6\x12'\n" +
+	"\x0fservice_address\x18\a \x01(\tR\x0eserviceAddress\x12)\n" +
+	"\x10service_address6\x18\b \x01(\tR\x0fserviceAddress6\"\xa3\x01\n" +
 	"\x04Pins\x12\x18\n" +
 	"\anixpkgs\x18\x01 \x01(\tR\anixpkgs\x12\x1f\n" +
 	"\vflake_parts\x18\x02 \x01(\tR\n" +
@@ -7065,7 +7180,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"unless_run\x18\xf1\x01 \x01(\bR\tunlessRun\x12\x1d\n" +
 	"\tevacuated\x18\xae\x03 \x01(\bR\tevacuated\x12?\n" +
-	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\x92\x06\n" +
+	"\rarriving_boot\x18? \x01(\v2\x1a.blixard.log.v1.BootReportR\farrivingBoot\"\xcb\x06\n" +
 	"\bVMStatus\x12+\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x15.blixard.log.v1.PhaseR\x05phase\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -7089,13 +7204,14 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"memory_mib\x18\xa1\x01 \x01(\x04R\tmemoryMib\x12&\n" +
 	"\x0ememory_message\x18\xa2\x01 \x01(\tR\rmemoryMessage\x12\x13\n" +
 	"\x04warm\x18\xb4\x01 \x01(\bR\x04warm\x120\n" +
-	"\x13assignment_revision\x18\xe6\x01 \x01(\x04R\x12assignmentRevision\"\xa2\x01\n" +
+	"\x13assignment_revision\x18\xe6\x01 \x01(\x04R\x12assignmentRevision\x127\n" +
+	"\areplica\x18\xc6\x05 \x01(\x0e2\x1c.blixard.log.v1.ReplicaStateR\areplica\"\xa2\x01\n" +
 	"\aFailure\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xba\x0f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xdd\x0f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -7146,7 +7262,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"copy_nodes\x18\xfc\x02 \x03(\x04R\tcopyNodes\x12!\n" +
 	"\vdeallocated\x18\xf6\x01 \x01(\bR\vdeallocated\x12<\n" +
 	"\vpower_order\x18\x9a\x03 \x01(\v2\x1a.blixard.log.v1.PowerOrderR\n" +
-	"powerOrderJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
+	"powerOrder\x12!\n" +
+	"\fstand_in_for\x18\xc6\x05 \x01(\tR\n" +
+	"standInForJ\x04\b\x0f\x10\x10\"\xad\x01\n" +
 	"\n" +
 	"PowerOrder\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +
@@ -7304,7 +7422,15 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x18HEALTH_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14HEALTH_STATE_UNKNOWN\x10\x01\x12\x18\n" +
 	"\x14HEALTH_STATE_HEALTHY\x10\x02\x12\x1a\n" +
-	"\x16HEALTH_STATE_UNHEALTHY\x10\x03*m\n" +
+	"\x16HEALTH_STATE_UNHEALTHY\x10\x03*\xd2\x01\n" +
+	"\fReplicaState\x12\x1d\n" +
+	"\x19REPLICA_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12REPLICA_STATE_DOWN\x10\x01\x12\x1b\n" +
+	"\x17REPLICA_STATE_WITHDRAWN\x10\x02\x12\x1a\n" +
+	"\x16REPLICA_STATE_STARTING\x10\x03\x12\x1b\n" +
+	"\x17REPLICA_STATE_UNCHECKED\x10\x04\x12\x1a\n" +
+	"\x16REPLICA_STATE_PORTLESS\x10\x05\x12\x19\n" +
+	"\x15REPLICA_STATE_SERVING\x10\x06*m\n" +
 	"\tBootState\x12\x1a\n" +
 	"\x16BOOT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12BOOT_STATE_BOOTING\x10\x01\x12\x15\n" +
@@ -7337,7 +7463,7 @@ func file_blixard_log_v1_vm_proto_rawDescGZIP() []byte {
 	return file_blixard_log_v1_vm_proto_rawDescData
 }
 
-var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 12)
+var file_blixard_log_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 13)
 var file_blixard_log_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(Hypervisor)(0),               // 0: blixard.log.v1.Hypervisor
@@ -7349,194 +7475,196 @@ var file_blixard_log_v1_vm_proto_goTypes = []any{
 	(LeaseClass)(0),               // 6: blixard.log.v1.LeaseClass
 	(Phase)(0),                    // 7: blixard.log.v1.Phase
 	(HealthState)(0),              // 8: blixard.log.v1.HealthState
-	(BootState)(0),                // 9: blixard.log.v1.BootState
-	(Protocol)(0),                 // 10: blixard.log.v1.Protocol
-	(MigrationState)(0),           // 11: blixard.log.v1.MigrationState
-	(*Artifact)(nil),              // 12: blixard.log.v1.Artifact
-	(*Image)(nil),                 // 13: blixard.log.v1.Image
-	(*Program)(nil),               // 14: blixard.log.v1.Program
-	(*ContainerImage)(nil),        // 15: blixard.log.v1.ContainerImage
-	(*GuestOptions)(nil),          // 16: blixard.log.v1.GuestOptions
-	(*MountedFiles)(nil),          // 17: blixard.log.v1.MountedFiles
-	(*Disk)(nil),                  // 18: blixard.log.v1.Disk
-	(*Process)(nil),               // 19: blixard.log.v1.Process
-	(*Nixos)(nil),                 // 20: blixard.log.v1.Nixos
-	(*Network)(nil),               // 21: blixard.log.v1.Network
-	(*Tap)(nil),                   // 22: blixard.log.v1.Tap
-	(*UserNetwork)(nil),           // 23: blixard.log.v1.UserNetwork
-	(*Volume)(nil),                // 24: blixard.log.v1.Volume
-	(*RootVolume)(nil),            // 25: blixard.log.v1.RootVolume
-	(*DataVolume)(nil),            // 26: blixard.log.v1.DataVolume
-	(*Share)(nil),                 // 27: blixard.log.v1.Share
-	(*NixosModule)(nil),           // 28: blixard.log.v1.NixosModule
-	(*Kernel)(nil),                // 29: blixard.log.v1.Kernel
-	(*Flake)(nil),                 // 30: blixard.log.v1.Flake
-	(*MicrovmConfig)(nil),         // 31: blixard.log.v1.MicrovmConfig
-	(*MicrovmVolume)(nil),         // 32: blixard.log.v1.MicrovmVolume
-	(*VMSpec)(nil),                // 33: blixard.log.v1.VMSpec
-	(*SecretMount)(nil),           // 34: blixard.log.v1.SecretMount
-	(*DeviceRequest)(nil),         // 35: blixard.log.v1.DeviceRequest
-	(*Device)(nil),                // 36: blixard.log.v1.Device
-	(*VolumeMount)(nil),           // 37: blixard.log.v1.VolumeMount
-	(*VolumeHold)(nil),            // 38: blixard.log.v1.VolumeHold
-	(*Health)(nil),                // 39: blixard.log.v1.Health
-	(*ProcessProbe)(nil),          // 40: blixard.log.v1.ProcessProbe
-	(*AgentProbe)(nil),            // 41: blixard.log.v1.AgentProbe
-	(*CommandProbe)(nil),          // 42: blixard.log.v1.CommandProbe
-	(*TCPProbe)(nil),              // 43: blixard.log.v1.TCPProbe
-	(*HTTPProbe)(nil),             // 44: blixard.log.v1.HTTPProbe
-	(*BootReport)(nil),            // 45: blixard.log.v1.BootReport
-	(*Interface)(nil),             // 46: blixard.log.v1.Interface
-	(*Bandwidth)(nil),             // 47: blixard.log.v1.Bandwidth
-	(*DiskLimit)(nil),             // 48: blixard.log.v1.DiskLimit
-	(*PortForward)(nil),           // 49: blixard.log.v1.PortForward
-	(*PortConflict)(nil),          // 50: blixard.log.v1.PortConflict
-	(*HostPort)(nil),              // 51: blixard.log.v1.HostPort
-	(*Attachment)(nil),            // 52: blixard.log.v1.Attachment
-	(*Pins)(nil),                  // 53: blixard.log.v1.Pins
-	(*Runner)(nil),                // 54: blixard.log.v1.Runner
-	(*Generation)(nil),            // 55: blixard.log.v1.Generation
-	(*RestoreFrom)(nil),           // 56: blixard.log.v1.RestoreFrom
-	(*Incarnation)(nil),           // 57: blixard.log.v1.Incarnation
-	(*Placement)(nil),             // 58: blixard.log.v1.Placement
-	(*VMStatus)(nil),              // 59: blixard.log.v1.VMStatus
-	(*Failure)(nil),               // 60: blixard.log.v1.Failure
-	(*VM)(nil),                    // 61: blixard.log.v1.VM
-	(*PowerOrder)(nil),            // 62: blixard.log.v1.PowerOrder
-	(*HostLoss)(nil),              // 63: blixard.log.v1.HostLoss
-	(*StartFailure)(nil),          // 64: blixard.log.v1.StartFailure
-	(*Tags)(nil),                  // 65: blixard.log.v1.Tags
-	(*RestartMark)(nil),           // 66: blixard.log.v1.RestartMark
-	(*VMDisk)(nil),                // 67: blixard.log.v1.VMDisk
-	(*Migration)(nil),             // 68: blixard.log.v1.Migration
-	(*MigrationProgress)(nil),     // 69: blixard.log.v1.MigrationProgress
-	(*Verdict)(nil),               // 70: blixard.log.v1.Verdict
-	(*Explanation)(nil),           // 71: blixard.log.v1.Explanation
-	nil,                           // 72: blixard.log.v1.Program.EnvEntry
-	nil,                           // 73: blixard.log.v1.ContainerImage.EnvEntry
-	nil,                           // 74: blixard.log.v1.Process.EnvEntry
-	nil,                           // 75: blixard.log.v1.VMSpec.LabelsEntry
-	nil,                           // 76: blixard.log.v1.VMSpec.RequireEntry
-	nil,                           // 77: blixard.log.v1.Tags.LabelsEntry
-	nil,                           // 78: blixard.log.v1.Tags.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 79: google.protobuf.Timestamp
+	(ReplicaState)(0),             // 9: blixard.log.v1.ReplicaState
+	(BootState)(0),                // 10: blixard.log.v1.BootState
+	(Protocol)(0),                 // 11: blixard.log.v1.Protocol
+	(MigrationState)(0),           // 12: blixard.log.v1.MigrationState
+	(*Artifact)(nil),              // 13: blixard.log.v1.Artifact
+	(*Image)(nil),                 // 14: blixard.log.v1.Image
+	(*Program)(nil),               // 15: blixard.log.v1.Program
+	(*ContainerImage)(nil),        // 16: blixard.log.v1.ContainerImage
+	(*GuestOptions)(nil),          // 17: blixard.log.v1.GuestOptions
+	(*MountedFiles)(nil),          // 18: blixard.log.v1.MountedFiles
+	(*Disk)(nil),                  // 19: blixard.log.v1.Disk
+	(*Process)(nil),               // 20: blixard.log.v1.Process
+	(*Nixos)(nil),                 // 21: blixard.log.v1.Nixos
+	(*Network)(nil),               // 22: blixard.log.v1.Network
+	(*Tap)(nil),                   // 23: blixard.log.v1.Tap
+	(*UserNetwork)(nil),           // 24: blixard.log.v1.UserNetwork
+	(*Volume)(nil),                // 25: blixard.log.v1.Volume
+	(*RootVolume)(nil),            // 26: blixard.log.v1.RootVolume
+	(*DataVolume)(nil),            // 27: blixard.log.v1.DataVolume
+	(*Share)(nil),                 // 28: blixard.log.v1.Share
+	(*NixosModule)(nil),           // 29: blixard.log.v1.NixosModule
+	(*Kernel)(nil),                // 30: blixard.log.v1.Kernel
+	(*Flake)(nil),                 // 31: blixard.log.v1.Flake
+	(*MicrovmConfig)(nil),         // 32: blixard.log.v1.MicrovmConfig
+	(*MicrovmVolume)(nil),         // 33: blixard.log.v1.MicrovmVolume
+	(*VMSpec)(nil),                // 34: blixard.log.v1.VMSpec
+	(*SecretMount)(nil),           // 35: blixard.log.v1.SecretMount
+	(*DeviceRequest)(nil),         // 36: blixard.log.v1.DeviceRequest
+	(*Device)(nil),                // 37: blixard.log.v1.Device
+	(*VolumeMount)(nil),           // 38: blixard.log.v1.VolumeMount
+	(*VolumeHold)(nil),            // 39: blixard.log.v1.VolumeHold
+	(*Health)(nil),                // 40: blixard.log.v1.Health
+	(*ProcessProbe)(nil),          // 41: blixard.log.v1.ProcessProbe
+	(*AgentProbe)(nil),            // 42: blixard.log.v1.AgentProbe
+	(*CommandProbe)(nil),          // 43: blixard.log.v1.CommandProbe
+	(*TCPProbe)(nil),              // 44: blixard.log.v1.TCPProbe
+	(*HTTPProbe)(nil),             // 45: blixard.log.v1.HTTPProbe
+	(*BootReport)(nil),            // 46: blixard.log.v1.BootReport
+	(*Interface)(nil),             // 47: blixard.log.v1.Interface
+	(*Bandwidth)(nil),             // 48: blixard.log.v1.Bandwidth
+	(*DiskLimit)(nil),             // 49: blixard.log.v1.DiskLimit
+	(*PortForward)(nil),           // 50: blixard.log.v1.PortForward
+	(*PortConflict)(nil),          // 51: blixard.log.v1.PortConflict
+	(*HostPort)(nil),              // 52: blixard.log.v1.HostPort
+	(*Attachment)(nil),            // 53: blixard.log.v1.Attachment
+	(*Pins)(nil),                  // 54: blixard.log.v1.Pins
+	(*Runner)(nil),                // 55: blixard.log.v1.Runner
+	(*Generation)(nil),            // 56: blixard.log.v1.Generation
+	(*RestoreFrom)(nil),           // 57: blixard.log.v1.RestoreFrom
+	(*Incarnation)(nil),           // 58: blixard.log.v1.Incarnation
+	(*Placement)(nil),             // 59: blixard.log.v1.Placement
+	(*VMStatus)(nil),              // 60: blixard.log.v1.VMStatus
+	(*Failure)(nil),               // 61: blixard.log.v1.Failure
+	(*VM)(nil),                    // 62: blixard.log.v1.VM
+	(*PowerOrder)(nil),            // 63: blixard.log.v1.PowerOrder
+	(*HostLoss)(nil),              // 64: blixard.log.v1.HostLoss
+	(*StartFailure)(nil),          // 65: blixard.log.v1.StartFailure
+	(*Tags)(nil),                  // 66: blixard.log.v1.Tags
+	(*RestartMark)(nil),           // 67: blixard.log.v1.RestartMark
+	(*VMDisk)(nil),                // 68: blixard.log.v1.VMDisk
+	(*Migration)(nil),             // 69: blixard.log.v1.Migration
+	(*MigrationProgress)(nil),     // 70: blixard.log.v1.MigrationProgress
+	(*Verdict)(nil),               // 71: blixard.log.v1.Verdict
+	(*Explanation)(nil),           // 72: blixard.log.v1.Explanation
+	nil,                           // 73: blixard.log.v1.Program.EnvEntry
+	nil,                           // 74: blixard.log.v1.ContainerImage.EnvEntry
+	nil,                           // 75: blixard.log.v1.Process.EnvEntry
+	nil,                           // 76: blixard.log.v1.VMSpec.LabelsEntry
+	nil,                           // 77: blixard.log.v1.VMSpec.RequireEntry
+	nil,                           // 78: blixard.log.v1.Tags.LabelsEntry
+	nil,                           // 79: blixard.log.v1.Tags.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil), // 80: google.protobuf.Timestamp
 }
 var file_blixard_log_v1_vm_proto_depIdxs = []int32{
-	12,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
-	12,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
-	18,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
-	14,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
-	72,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
-	16,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
-	73,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
-	16,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
-	17,  // 8: blixard.log.v1.ContainerImage.files:type_name -> blixard.log.v1.MountedFiles
-	12,  // 9: blixard.log.v1.MountedFiles.source:type_name -> blixard.log.v1.Artifact
-	12,  // 10: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
-	48,  // 11: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
-	74,  // 12: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
-	21,  // 13: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
-	24,  // 14: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
-	27,  // 15: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
-	28,  // 16: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
-	29,  // 17: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
-	22,  // 18: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
-	23,  // 19: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
-	25,  // 20: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
-	26,  // 21: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
-	12,  // 22: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
-	12,  // 23: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
-	12,  // 24: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
-	31,  // 25: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
+	13,  // 0: blixard.log.v1.Image.kernel:type_name -> blixard.log.v1.Artifact
+	13,  // 1: blixard.log.v1.Image.initrd:type_name -> blixard.log.v1.Artifact
+	19,  // 2: blixard.log.v1.Image.disks:type_name -> blixard.log.v1.Disk
+	15,  // 3: blixard.log.v1.Image.program:type_name -> blixard.log.v1.Program
+	73,  // 4: blixard.log.v1.Program.env:type_name -> blixard.log.v1.Program.EnvEntry
+	17,  // 5: blixard.log.v1.Program.guest:type_name -> blixard.log.v1.GuestOptions
+	74,  // 6: blixard.log.v1.ContainerImage.env:type_name -> blixard.log.v1.ContainerImage.EnvEntry
+	17,  // 7: blixard.log.v1.ContainerImage.guest:type_name -> blixard.log.v1.GuestOptions
+	18,  // 8: blixard.log.v1.ContainerImage.files:type_name -> blixard.log.v1.MountedFiles
+	13,  // 9: blixard.log.v1.MountedFiles.source:type_name -> blixard.log.v1.Artifact
+	13,  // 10: blixard.log.v1.Disk.source:type_name -> blixard.log.v1.Artifact
+	49,  // 11: blixard.log.v1.Disk.limit:type_name -> blixard.log.v1.DiskLimit
+	75,  // 12: blixard.log.v1.Process.env:type_name -> blixard.log.v1.Process.EnvEntry
+	22,  // 13: blixard.log.v1.Nixos.networks:type_name -> blixard.log.v1.Network
+	25,  // 14: blixard.log.v1.Nixos.volumes:type_name -> blixard.log.v1.Volume
+	28,  // 15: blixard.log.v1.Nixos.shares:type_name -> blixard.log.v1.Share
+	29,  // 16: blixard.log.v1.Nixos.modules:type_name -> blixard.log.v1.NixosModule
+	30,  // 17: blixard.log.v1.Nixos.kernel:type_name -> blixard.log.v1.Kernel
+	23,  // 18: blixard.log.v1.Network.tap:type_name -> blixard.log.v1.Tap
+	24,  // 19: blixard.log.v1.Network.user:type_name -> blixard.log.v1.UserNetwork
+	26,  // 20: blixard.log.v1.Volume.root:type_name -> blixard.log.v1.RootVolume
+	27,  // 21: blixard.log.v1.Volume.data:type_name -> blixard.log.v1.DataVolume
+	13,  // 22: blixard.log.v1.NixosModule.file:type_name -> blixard.log.v1.Artifact
+	13,  // 23: blixard.log.v1.Flake.packed:type_name -> blixard.log.v1.Artifact
+	13,  // 24: blixard.log.v1.Flake.closure:type_name -> blixard.log.v1.Artifact
+	32,  // 25: blixard.log.v1.Flake.config:type_name -> blixard.log.v1.MicrovmConfig
 	0,   // 26: blixard.log.v1.MicrovmConfig.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	49,  // 27: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
-	32,  // 28: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
+	50,  // 27: blixard.log.v1.MicrovmConfig.ports:type_name -> blixard.log.v1.PortForward
+	33,  // 28: blixard.log.v1.MicrovmConfig.volumes:type_name -> blixard.log.v1.MicrovmVolume
 	0,   // 29: blixard.log.v1.VMSpec.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	13,  // 30: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
-	19,  // 31: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
-	20,  // 32: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
-	30,  // 33: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
-	15,  // 34: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
+	14,  // 30: blixard.log.v1.VMSpec.image:type_name -> blixard.log.v1.Image
+	20,  // 31: blixard.log.v1.VMSpec.process:type_name -> blixard.log.v1.Process
+	21,  // 32: blixard.log.v1.VMSpec.nixos:type_name -> blixard.log.v1.Nixos
+	31,  // 33: blixard.log.v1.VMSpec.flake:type_name -> blixard.log.v1.Flake
+	16,  // 34: blixard.log.v1.VMSpec.container:type_name -> blixard.log.v1.ContainerImage
 	3,   // 35: blixard.log.v1.VMSpec.restart:type_name -> blixard.log.v1.RestartPolicy
 	4,   // 36: blixard.log.v1.VMSpec.on_host_loss:type_name -> blixard.log.v1.OnHostLoss
-	75,  // 37: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
-	76,  // 38: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
+	76,  // 37: blixard.log.v1.VMSpec.labels:type_name -> blixard.log.v1.VMSpec.LabelsEntry
+	77,  // 38: blixard.log.v1.VMSpec.require:type_name -> blixard.log.v1.VMSpec.RequireEntry
 	5,   // 39: blixard.log.v1.VMSpec.on_update:type_name -> blixard.log.v1.OnUpdate
-	39,  // 40: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
-	46,  // 41: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
-	35,  // 42: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
-	37,  // 43: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
+	40,  // 40: blixard.log.v1.VMSpec.health:type_name -> blixard.log.v1.Health
+	47,  // 41: blixard.log.v1.VMSpec.networks:type_name -> blixard.log.v1.Interface
+	36,  // 42: blixard.log.v1.VMSpec.devices:type_name -> blixard.log.v1.DeviceRequest
+	38,  // 43: blixard.log.v1.VMSpec.volumes:type_name -> blixard.log.v1.VolumeMount
 	2,   // 44: blixard.log.v1.VMSpec.machine:type_name -> blixard.log.v1.Machine
-	27,  // 45: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
-	34,  // 46: blixard.log.v1.VMSpec.secrets:type_name -> blixard.log.v1.SecretMount
-	48,  // 47: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
-	40,  // 48: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
-	41,  // 49: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
-	43,  // 50: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
-	44,  // 51: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
-	42,  // 52: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
-	9,   // 53: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
-	49,  // 54: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
-	47,  // 55: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
-	47,  // 56: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
-	10,  // 57: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 58: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
-	10,  // 59: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
-	12,  // 60: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
+	28,  // 45: blixard.log.v1.VMSpec.shares:type_name -> blixard.log.v1.Share
+	35,  // 46: blixard.log.v1.VMSpec.secrets:type_name -> blixard.log.v1.SecretMount
+	49,  // 47: blixard.log.v1.VolumeMount.limit:type_name -> blixard.log.v1.DiskLimit
+	41,  // 48: blixard.log.v1.Health.process:type_name -> blixard.log.v1.ProcessProbe
+	42,  // 49: blixard.log.v1.Health.agent:type_name -> blixard.log.v1.AgentProbe
+	44,  // 50: blixard.log.v1.Health.tcp:type_name -> blixard.log.v1.TCPProbe
+	45,  // 51: blixard.log.v1.Health.http:type_name -> blixard.log.v1.HTTPProbe
+	43,  // 52: blixard.log.v1.Health.command:type_name -> blixard.log.v1.CommandProbe
+	10,  // 53: blixard.log.v1.BootReport.state:type_name -> blixard.log.v1.BootState
+	50,  // 54: blixard.log.v1.Interface.ports:type_name -> blixard.log.v1.PortForward
+	48,  // 55: blixard.log.v1.Interface.receive:type_name -> blixard.log.v1.Bandwidth
+	48,  // 56: blixard.log.v1.Interface.send:type_name -> blixard.log.v1.Bandwidth
+	11,  // 57: blixard.log.v1.PortForward.protocol:type_name -> blixard.log.v1.Protocol
+	11,  // 58: blixard.log.v1.PortConflict.protocol:type_name -> blixard.log.v1.Protocol
+	11,  // 59: blixard.log.v1.HostPort.protocol:type_name -> blixard.log.v1.Protocol
+	13,  // 60: blixard.log.v1.Pins.lock:type_name -> blixard.log.v1.Artifact
 	0,   // 61: blixard.log.v1.Runner.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	33,  // 62: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
-	53,  // 63: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
-	54,  // 64: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
-	79,  // 65: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
-	33,  // 66: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
-	57,  // 67: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
+	34,  // 62: blixard.log.v1.Generation.spec:type_name -> blixard.log.v1.VMSpec
+	54,  // 63: blixard.log.v1.Generation.pins:type_name -> blixard.log.v1.Pins
+	55,  // 64: blixard.log.v1.Generation.runner:type_name -> blixard.log.v1.Runner
+	80,  // 65: blixard.log.v1.Generation.create_time:type_name -> google.protobuf.Timestamp
+	34,  // 66: blixard.log.v1.Generation.written_spec:type_name -> blixard.log.v1.VMSpec
+	58,  // 67: blixard.log.v1.Placement.incarnation:type_name -> blixard.log.v1.Incarnation
 	6,   // 68: blixard.log.v1.Placement.lease:type_name -> blixard.log.v1.LeaseClass
 	6,   // 69: blixard.log.v1.Placement.target_lease:type_name -> blixard.log.v1.LeaseClass
 	0,   // 70: blixard.log.v1.Placement.hypervisor:type_name -> blixard.log.v1.Hypervisor
-	51,  // 71: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
-	36,  // 72: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
-	45,  // 73: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
+	52,  // 71: blixard.log.v1.Placement.ports:type_name -> blixard.log.v1.HostPort
+	37,  // 72: blixard.log.v1.Placement.devices:type_name -> blixard.log.v1.Device
+	46,  // 73: blixard.log.v1.Placement.arriving_boot:type_name -> blixard.log.v1.BootReport
 	7,   // 74: blixard.log.v1.VMStatus.phase:type_name -> blixard.log.v1.Phase
-	79,  // 75: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	80,  // 75: blixard.log.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
 	8,   // 76: blixard.log.v1.VMStatus.health:type_name -> blixard.log.v1.HealthState
-	45,  // 77: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
-	60,  // 78: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
-	79,  // 79: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	33,  // 80: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
-	58,  // 81: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
-	59,  // 82: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
-	79,  // 83: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	53,  // 84: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
-	54,  // 85: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
-	52,  // 86: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
-	38,  // 87: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
-	56,  // 88: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
-	68,  // 89: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
-	67,  // 90: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
-	57,  // 91: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
-	65,  // 92: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
-	33,  // 93: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
-	66,  // 94: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
-	63,  // 95: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
-	64,  // 96: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
-	50,  // 97: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
-	62,  // 98: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
-	79,  // 99: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
-	77,  // 100: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
-	78,  // 101: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
-	57,  // 102: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
-	11,  // 103: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
-	58,  // 104: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
-	69,  // 105: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
-	79,  // 106: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
-	79,  // 107: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
-	61,  // 108: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
-	70,  // 109: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
-	110, // [110:110] is the sub-list for method output_type
-	110, // [110:110] is the sub-list for method input_type
-	110, // [110:110] is the sub-list for extension type_name
-	110, // [110:110] is the sub-list for extension extendee
-	0,   // [0:110] is the sub-list for field type_name
+	46,  // 77: blixard.log.v1.VMStatus.boot:type_name -> blixard.log.v1.BootReport
+	61,  // 78: blixard.log.v1.VMStatus.last_failure:type_name -> blixard.log.v1.Failure
+	9,   // 79: blixard.log.v1.VMStatus.replica:type_name -> blixard.log.v1.ReplicaState
+	80,  // 80: blixard.log.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	34,  // 81: blixard.log.v1.VM.spec:type_name -> blixard.log.v1.VMSpec
+	59,  // 82: blixard.log.v1.VM.placement:type_name -> blixard.log.v1.Placement
+	60,  // 83: blixard.log.v1.VM.status:type_name -> blixard.log.v1.VMStatus
+	80,  // 84: blixard.log.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	54,  // 85: blixard.log.v1.VM.pins:type_name -> blixard.log.v1.Pins
+	55,  // 86: blixard.log.v1.VM.runner:type_name -> blixard.log.v1.Runner
+	53,  // 87: blixard.log.v1.VM.attachments:type_name -> blixard.log.v1.Attachment
+	39,  // 88: blixard.log.v1.VM.volumes:type_name -> blixard.log.v1.VolumeHold
+	57,  // 89: blixard.log.v1.VM.restore:type_name -> blixard.log.v1.RestoreFrom
+	69,  // 90: blixard.log.v1.VM.migration:type_name -> blixard.log.v1.Migration
+	68,  // 91: blixard.log.v1.VM.disks:type_name -> blixard.log.v1.VMDisk
+	58,  // 92: blixard.log.v1.VM.found:type_name -> blixard.log.v1.Incarnation
+	66,  // 93: blixard.log.v1.VM.tags:type_name -> blixard.log.v1.Tags
+	34,  // 94: blixard.log.v1.VM.written_spec:type_name -> blixard.log.v1.VMSpec
+	67,  // 95: blixard.log.v1.VM.restart_mark:type_name -> blixard.log.v1.RestartMark
+	64,  // 96: blixard.log.v1.VM.host_loss:type_name -> blixard.log.v1.HostLoss
+	65,  // 97: blixard.log.v1.VM.start_failures:type_name -> blixard.log.v1.StartFailure
+	51,  // 98: blixard.log.v1.VM.port_conflicts:type_name -> blixard.log.v1.PortConflict
+	63,  // 99: blixard.log.v1.VM.power_order:type_name -> blixard.log.v1.PowerOrder
+	80,  // 100: blixard.log.v1.HostLoss.time:type_name -> google.protobuf.Timestamp
+	78,  // 101: blixard.log.v1.Tags.labels:type_name -> blixard.log.v1.Tags.LabelsEntry
+	79,  // 102: blixard.log.v1.Tags.annotations:type_name -> blixard.log.v1.Tags.AnnotationsEntry
+	58,  // 103: blixard.log.v1.VMDisk.written_by:type_name -> blixard.log.v1.Incarnation
+	12,  // 104: blixard.log.v1.Migration.state:type_name -> blixard.log.v1.MigrationState
+	59,  // 105: blixard.log.v1.Migration.other:type_name -> blixard.log.v1.Placement
+	70,  // 106: blixard.log.v1.Migration.progress:type_name -> blixard.log.v1.MigrationProgress
+	80,  // 107: blixard.log.v1.Migration.start_time:type_name -> google.protobuf.Timestamp
+	80,  // 108: blixard.log.v1.Migration.end_time:type_name -> google.protobuf.Timestamp
+	62,  // 109: blixard.log.v1.Explanation.vm:type_name -> blixard.log.v1.VM
+	71,  // 110: blixard.log.v1.Explanation.verdicts:type_name -> blixard.log.v1.Verdict
+	111, // [111:111] is the sub-list for method output_type
+	111, // [111:111] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_blixard_log_v1_vm_proto_init() }
@@ -7582,7 +7710,7 @@ func file_blixard_log_v1_vm_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_log_v1_vm_proto_rawDesc), len(file_blixard_log_v1_vm_proto_rawDesc)),
-			NumEnums:      12,
+			NumEnums:      13,
 			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   0,

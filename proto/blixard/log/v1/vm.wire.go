@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17277) + uint(17277-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17693) + uint(17693-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -1316,6 +1316,9 @@ func (x *VMSpec) sizeWire() (n int) {
 	for _, v := range x.Secrets {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if len(x.Service) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.Service))
+	}
 	switch o := x.Source.(type) {
 	case *VMSpec_Image:
 		n += 1 + protowire.SizeBytes(o.Image.sizeWire())
@@ -1373,6 +1376,10 @@ func (x *VMSpec) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 2002)
+	}
+	if len(x.Service) > 0 {
+		i = putString(b, i, x.Service)
+		i = putVarint(b, i, 5682)
 	}
 	for k := len(x.Secrets) - 1; k >= 0; k-- {
 		{
@@ -2301,6 +2308,12 @@ func (x *Attachment) sizeWire() (n int) {
 	if len(x.Address6) > 0 {
 		n += 1 + protowire.SizeBytes(len(x.Address6))
 	}
+	if len(x.ServiceAddress) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.ServiceAddress))
+	}
+	if len(x.ServiceAddress6) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.ServiceAddress6))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2310,6 +2323,14 @@ func (x *Attachment) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.ServiceAddress6) > 0 {
+		i = putString(b, i, x.ServiceAddress6)
+		i = putVarint(b, i, 66)
+	}
+	if len(x.ServiceAddress) > 0 {
+		i = putString(b, i, x.ServiceAddress)
+		i = putVarint(b, i, 58)
+	}
 	if len(x.Address6) > 0 {
 		i = putString(b, i, x.Address6)
 		i = putVarint(b, i, 50)
@@ -2888,6 +2909,9 @@ func (x *VMStatus) sizeWire() (n int) {
 	if x.AssignmentRevision != 0 {
 		n += 2 + protowire.SizeVarint(uint64(x.AssignmentRevision))
 	}
+	if x.Replica != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.Replica))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -2897,6 +2921,10 @@ func (x *VMStatus) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.Replica != 0 {
+		i = putVarint(b, i, uint64(x.Replica))
+		i = putVarint(b, i, 5680)
+	}
 	if x.AssignmentRevision != 0 {
 		i = putVarint(b, i, uint64(x.AssignmentRevision))
 		i = putVarint(b, i, 1840)
@@ -3194,6 +3222,9 @@ func (x *VM) sizeWire() (n int) {
 	if x.PowerOrder != nil {
 		n += 2 + protowire.SizeBytes(x.PowerOrder.sizeWire())
 	}
+	if len(x.StandInFor) > 0 {
+		n += 2 + protowire.SizeBytes(len(x.StandInFor))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3203,6 +3234,10 @@ func (x *VM) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.StandInFor) > 0 {
+		i = putString(b, i, x.StandInFor)
+		i = putVarint(b, i, 5682)
+	}
 	if x.PowerOrder != nil {
 		{
 			end := i

@@ -1200,6 +1200,9 @@ class VMSpec(TypedDict, total=False):
     cpuShares: int
     # Secrets that the guest gets at each start, at most 32. The guest must have Blixard's agent.
     secrets: list[SecretMount]
+    # Makes the VM a replica of a service: NAME, or FLEET/NAME. NAME and the VM's aliases have one address
+    # in each of its networks. That address and the published ports lead to the healthy replicas.
+    service: str
 
 
 class ContainerImage(TypedDict, total=False):
@@ -1887,6 +1890,8 @@ class NetworkAddress(TypedDict, total=False):
     vm: str
     # The name of the host, if vm is empty.
     node: str
+    # The name of the service, if vm and node are empty.
+    service: str
 
 
 class GetNetworkRequest(TypedDict, total=False):
@@ -2383,6 +2388,10 @@ class VMStatus(TypedDict, total=False):
     survivesHostLoss: bool
     # The VM has ended by itself, and its restart policy does not start it again.
     finished: bool
+    # The VM is a healthy replica of its service, and no stop or restart is ordered.
+    inService: bool
+    # The name of the replica for which a drain has created this VM. The cluster deletes the VM afterwards.
+    standInFor: str
 
 
 class VMFailure(TypedDict, total=False):
@@ -2410,6 +2419,9 @@ class VMInterface(TypedDict, total=False):
     mac: str
     # The IPv6 address; empty on a bridge.
     address6: str
+    # The addresses of the VM's service in this network; empty: none.
+    serviceAddress: str
+    serviceAddress6: str
 
 
 class VMVolume(TypedDict, total=False):

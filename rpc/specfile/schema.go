@@ -14,7 +14,12 @@ type object = map[string]any
 // Schema returns the JSON schema of one document of a spec file, for encoding/json. The schema uses
 // draft 7, which editors support best. The descriptions are the comments of the API.
 func Schema() map[string]any {
-	c := parseComments(blixardv1.SpecSource)
+	c := comments{}
+	files, _ := blixardv1.SpecSources.ReadDir(".") // embedded files can always be read
+	for _, f := range files {
+		source, _ := blixardv1.SpecSources.ReadFile(f.Name())
+		maps.Copy(c, parseComments(string(source)))
+	}
 	c["VM.name"], c["VM.labels"] = "The name of the VM, unique in the cluster.", "Labels that select the VM, as in 'blixard vm list -l'."
 	s := c.mappingSchema(document)
 	s["$schema"], s["title"] = "http://json-schema.org/draft-07/schema#", "Blixard VM"

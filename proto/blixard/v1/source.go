@@ -1,8 +1,8 @@
 package blixardv1
 
-import _ "embed"
+import "embed"
 
-// SpecSource is the text of spec.proto, whose comments describe the fields of a VMSpec to editors.
+// SpecSources has the .proto files whose comments describe the fields of spec files to editors.
 //
-//go:embed spec.proto
-var SpecSource string
+//go:embed spec.proto document.proto volume.proto network.proto
+var SpecSources embed.FS

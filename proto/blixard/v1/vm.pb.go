@@ -2058,7 +2058,11 @@ type UpdateVMRequest struct {
 	// Check the request and change nothing.
 	ValidateOnly bool `protobuf:"varint,9,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// Restart the VM when the new spec is ready.
-	Restart       bool `protobuf:"varint,10,opt,name=restart,proto3" json:"restart,omitempty"`
+	Restart bool `protobuf:"varint,10,opt,name=restart,proto3" json:"restart,omitempty"`
+	// Look up the name of the container image again, even if it has not changed. The VM then follows a moved tag.
+	ResolveImage bool `protobuf:"varint,71,opt,name=resolve_image,json=resolveImage,proto3" json:"resolve_image,omitempty"`
+	// Paths of unnamed volumes that the update may detach. Otherwise an update that leaves one unused is refused.
+	DetachPaths   []string `protobuf:"bytes,72,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2161,6 +2165,20 @@ func (x *UpdateVMRequest) GetRestart() bool {
 		return x.Restart
 	}
 	return false
+}
+
+func (x *UpdateVMRequest) GetResolveImage() bool {
+	if x != nil {
+		return x.ResolveImage
+	}
+	return false
+}
+
+func (x *UpdateVMRequest) GetDetachPaths() []string {
+	if x != nil {
+		return x.DetachPaths
+	}
+	return nil
 }
 
 type DeleteVMRequest struct {
@@ -4036,7 +4054,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x0fListVMsResponse\x12 \n" +
 	"\x03vms\x18\x01 \x03(\v2\x0e.blixard.v1.VMR\x03vms\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x86\x04\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xce\x04\n" +
 	"\x0fUpdateVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4050,7 +4068,9 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"updateMask\x12#\n" +
 	"\rvalidate_only\x18\t \x01(\bR\fvalidateOnly\x12\x18\n" +
 	"\arestart\x18\n" +
-	" \x01(\bR\arestart\x1a9\n" +
+	" \x01(\bR\arestart\x12#\n" +
+	"\rresolve_image\x18G \x01(\bR\fresolveImage\x12!\n" +
+	"\fdetach_paths\x18H \x03(\tR\vdetachPaths\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

@@ -1168,8 +1168,8 @@ export interface VMSpec {
 }
 
 /** ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
- * looked up once, when the VM is created. VM.effective_spec has the result: a BootImage with a
- * Program. */
+ * looked up when the VM is created, and when an update changes it. VM.effective_spec has the result:
+ * a BootImage with a Program. Another image gets a new, empty layer. */
 export interface ContainerImage {
   /** Such as nginx:1.29, or sha256:DIGEST for the digest of the image in the cluster. */
   reference?: string;
@@ -1191,7 +1191,7 @@ export interface ContainerImage {
   files?: MountedFiles[];
   /** Start the program on a terminal. */
   terminal?: boolean;
-  /** Paths that get an unnamed volume, like the VOLUME paths of the image. An update can't change them. */
+  /** Paths that get an unnamed volume, like the VOLUME paths of the image. An update keeps these volumes by their paths. */
   volumes?: string[];
   /** As Program.stop_signal (default: that of the image). */
   stopSignal?: string;
@@ -1298,6 +1298,11 @@ export interface Program {
   keepInput?: boolean;
   /** The name of the container image that the program is from. It is only shown. */
   image?: string;
+  /** The layer that the program writes. The disk named layer can hold several, and a missing one begins empty. */
+  layer?: Int64;
+  /** Other layers that the disk keeps for a rollback, at most 8. At its start, the guest deletes each further layer
+   * with a lower number than one of these or its own. */
+  keptLayers?: Int64[];
 }
 
 /** Process is a program of the host that runs without isolation. */
@@ -2557,6 +2562,10 @@ export interface UpdateVMRequest {
   validateOnly?: boolean;
   /** Restart the VM when the new spec is ready. */
   restart?: boolean;
+  /** Look up the name of the container image again, even if it has not changed. The VM then follows a moved tag. */
+  resolveImage?: boolean;
+  /** Paths of unnamed volumes that the update may detach. Otherwise an update that leaves one unused is refused. */
+  detachPaths?: string[];
 }
 
 export interface DeleteVMRequest {

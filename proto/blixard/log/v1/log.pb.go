@@ -1925,7 +1925,10 @@ type UpdateVMOp struct {
 	// Change only some fields of the spec that the user wrote, instead of all.
 	Merge bool `protobuf:"varint,230,opt,name=merge,proto3" json:"merge,omitempty"`
 	// With merge: the fields, such as image.disks; none: those that are set in spec.
-	Fields        []string `protobuf:"bytes,231,rep,name=fields,proto3" json:"fields,omitempty"`
+	Fields []string `protobuf:"bytes,231,rep,name=fields,proto3" json:"fields,omitempty"`
+	// See UpdateVMRequest.
+	ResolveImage  bool     `protobuf:"varint,710,opt,name=resolve_image,json=resolveImage,proto3" json:"resolve_image,omitempty"`
+	DetachPaths   []string `protobuf:"bytes,711,rep,name=detach_paths,json=detachPaths,proto3" json:"detach_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2012,6 +2015,20 @@ func (x *UpdateVMOp) GetMerge() bool {
 func (x *UpdateVMOp) GetFields() []string {
 	if x != nil {
 		return x.Fields
+	}
+	return nil
+}
+
+func (x *UpdateVMOp) GetResolveImage() bool {
+	if x != nil {
+		return x.ResolveImage
+	}
+	return false
+}
+
+func (x *UpdateVMOp) GetDetachPaths() []string {
+	if x != nil {
+		return x.DetachPaths
 	}
 	return nil
 }
@@ -7217,7 +7234,7 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\ttake_over\x18\xac\x02 \x01(\v2\x18.blixard.log.v1.TakeOverR\btakeOver\x12\x19\n" +
 	"\astopped\x18\x9a\x03 \x01(\bR\astopped\x12\"\n" +
 	"\fawait_client\x18\x9b\x03 \x01(\bR\vawaitClient\x12$\n" +
-	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\"\xf6\x01\n" +
+	"\rbefore_upload\x18\xbc\x05 \x01(\bR\fbeforeUpload\"\xc0\x02\n" +
 	"\n" +
 	"UpdateVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12*\n" +
@@ -7227,7 +7244,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\x03uid\x18\x05 \x01(\tR\x03uid\x12'\n" +
 	"\x0fspec_generation\x18\x06 \x01(\rR\x0especGeneration\x12\x15\n" +
 	"\x05merge\x18\xe6\x01 \x01(\bR\x05merge\x12\x17\n" +
-	"\x06fields\x18\xe7\x01 \x03(\tR\x06fields\"e\n" +
+	"\x06fields\x18\xe7\x01 \x03(\tR\x06fields\x12$\n" +
+	"\rresolve_image\x18\xc6\x05 \x01(\bR\fresolveImage\x12\"\n" +
+	"\fdetach_paths\x18\xc7\x05 \x03(\tR\vdetachPaths\"e\n" +
 	"\fRollbackVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
 	"\x0fspec_generation\x18\x02 \x01(\rR\x0especGeneration\x12\x18\n" +

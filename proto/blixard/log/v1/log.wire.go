@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17372) + uint(17372-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17446) + uint(17446-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -1059,6 +1059,12 @@ func (x *UpdateVMOp) sizeWire() (n int) {
 	for _, v := range x.Fields {
 		n += 2 + protowire.SizeBytes(len(v))
 	}
+	if x.ResolveImage {
+		n += 2 + 1
+	}
+	for _, v := range x.DetachPaths {
+		n += 2 + protowire.SizeBytes(len(v))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1068,6 +1074,14 @@ func (x *UpdateVMOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	for k := len(x.DetachPaths) - 1; k >= 0; k-- {
+		i = putString(b, i, x.DetachPaths[k])
+		i = putVarint(b, i, 5690)
+	}
+	if x.ResolveImage {
+		i = putBool(b, i, x.ResolveImage)
+		i = putVarint(b, i, 5680)
+	}
 	for k := len(x.Fields) - 1; k >= 0; k-- {
 		i = putString(b, i, x.Fields[k])
 		i = putVarint(b, i, 1850)

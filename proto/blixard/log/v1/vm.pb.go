@@ -1026,8 +1026,12 @@ type Program struct {
 	Terminal bool `protobuf:"varint,6,opt,name=terminal,proto3" json:"terminal,omitempty"`
 	// The input of the program stays open without a client.
 	KeepInput bool `protobuf:"varint,412,opt,name=keep_input,json=keepInput,proto3" json:"keep_input,omitempty"`
-	// ContainerImage.reference when the VM was created. It is only shown.
-	Image         string `protobuf:"bytes,700,opt,name=image,proto3" json:"image,omitempty"`
+	// ContainerImage.reference when the VM got the image. It is only shown.
+	Image string `protobuf:"bytes,700,opt,name=image,proto3" json:"image,omitempty"`
+	// The directory on the disk named layer that the program writes. See package layers.
+	Layer uint64 `protobuf:"varint,710,opt,name=layer,proto3" json:"layer,omitempty"`
+	// Other layers that the guest must not delete, at most 8.
+	KeptLayers    []uint64 `protobuf:"varint,711,rep,packed,name=kept_layers,json=keptLayers,proto3" json:"kept_layers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1132,6 +1136,20 @@ func (x *Program) GetImage() string {
 	return ""
 }
 
+func (x *Program) GetLayer() uint64 {
+	if x != nil {
+		return x.Layer
+	}
+	return 0
+}
+
+func (x *Program) GetKeptLayers() []uint64 {
+	if x != nil {
+		return x.KeptLayers
+	}
+	return nil
+}
+
 // ContainerImage names a container image of the cluster. The name is resolved when the VM is
 // created, and VM.spec has the result: an Image with a Program.
 type ContainerImage struct {
@@ -1155,7 +1173,7 @@ type ContainerImage struct {
 	Files []*MountedFiles `protobuf:"bytes,60,rep,name=files,proto3" json:"files,omitempty"`
 	// See Program.
 	Terminal bool `protobuf:"varint,8,opt,name=terminal,proto3" json:"terminal,omitempty"`
-	// Paths that get an unnamed volume, besides the image's. An update can't change them.
+	// Paths that get an unnamed volume, besides the image's.
 	Volumes []string `protobuf:"bytes,410,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// As Program.stop_signal; empty: the image's.
 	StopSignal string `protobuf:"bytes,411,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
@@ -6799,7 +6817,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06initrd\x18\x02 \x01(\v2\x18.blixard.log.v1.ArtifactR\x06initrd\x12\x18\n" +
 	"\acmdline\x18\x03 \x01(\tR\acmdline\x12*\n" +
 	"\x05disks\x18\x04 \x03(\v2\x14.blixard.log.v1.DiskR\x05disks\x122\n" +
-	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\x8c\x03\n" +
+	"\aprogram\x18\xfa\x01 \x01(\v2\x17.blixard.log.v1.ProgramR\aprogram\"\xc5\x03\n" +
 	"\aProgram\x12\x12\n" +
 	"\x04argv\x18\x01 \x03(\tR\x04argv\x122\n" +
 	"\x03env\x18\x02 \x03(\v2 .blixard.log.v1.Program.EnvEntryR\x03env\x12\x1f\n" +
@@ -6814,7 +6832,10 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\bterminal\x18\x06 \x01(\bR\bterminal\x12\x1e\n" +
 	"\n" +
 	"keep_input\x18\x9c\x03 \x01(\bR\tkeepInput\x12\x15\n" +
-	"\x05image\x18\xbc\x05 \x01(\tR\x05image\x1a6\n" +
+	"\x05image\x18\xbc\x05 \x01(\tR\x05image\x12\x15\n" +
+	"\x05layer\x18\xc6\x05 \x01(\x04R\x05layer\x12 \n" +
+	"\vkept_layers\x18\xc7\x05 \x03(\x04R\n" +
+	"keptLayers\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01J\x04\b\a\x10\b\"\x8d\x04\n" +

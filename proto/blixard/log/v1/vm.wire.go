@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17693) + uint(17693-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17750) + uint(17750-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -141,6 +141,16 @@ func (x *Program) sizeWire() (n int) {
 	if len(x.Image) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Image))
 	}
+	if x.Layer != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.Layer))
+	}
+	if len(x.KeptLayers) > 0 {
+		e := 0
+		for _, v := range x.KeptLayers {
+			e += protowire.SizeVarint(uint64(v))
+		}
+		n += 2 + protowire.SizeBytes(e)
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -150,6 +160,18 @@ func (x *Program) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.KeptLayers) > 0 {
+		end := i
+		for k := len(x.KeptLayers) - 1; k >= 0; k-- {
+			i = putVarint(b, i, uint64(x.KeptLayers[k]))
+		}
+		i = putVarint(b, i, uint64(end-i))
+		i = putVarint(b, i, 5690)
+	}
+	if x.Layer != 0 {
+		i = putVarint(b, i, uint64(x.Layer))
+		i = putVarint(b, i, 5680)
+	}
 	if len(x.Image) > 0 {
 		i = putString(b, i, x.Image)
 		i = putVarint(b, i, 5602)

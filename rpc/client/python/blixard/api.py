@@ -1207,8 +1207,8 @@ class VMSpec(TypedDict, total=False):
 
 class ContainerImage(TypedDict, total=False):
     """ContainerImage is a container image that the cluster has (ImageService.PullImage). The name is
-    looked up once, when the VM is created. VM.effective_spec has the result: a BootImage with a
-    Program."""
+    looked up when the VM is created, and when an update changes it. VM.effective_spec has the result:
+    a BootImage with a Program. Another image gets a new, empty layer."""
     # Such as nginx:1.29, or sha256:DIGEST for the digest of the image in the cluster.
     reference: str
     # Replaces the entry point and the command of the image.
@@ -1229,7 +1229,7 @@ class ContainerImage(TypedDict, total=False):
     files: list[MountedFiles]
     # Start the program on a terminal.
     terminal: bool
-    # Paths that get an unnamed volume, like the VOLUME paths of the image. An update can't change them.
+    # Paths that get an unnamed volume, like the VOLUME paths of the image. An update keeps these volumes by their paths.
     volumes: list[str]
     # As Program.stop_signal (default: that of the image).
     stopSignal: str
@@ -1336,6 +1336,11 @@ class Program(TypedDict, total=False):
     keepInput: bool
     # The name of the container image that the program is from. It is only shown.
     image: str
+    # The layer that the program writes. The disk named layer can hold several, and a missing one begins empty.
+    layer: Int64
+    # Other layers that the disk keeps for a rollback, at most 8. At its start, the guest deletes each further layer
+    # with a lower number than one of these or its own.
+    keptLayers: list[Int64]
 
 
 class Process(TypedDict, total=False):
@@ -2595,6 +2600,10 @@ class UpdateVMRequest(TypedDict, total=False):
     validateOnly: bool
     # Restart the VM when the new spec is ready.
     restart: bool
+    # Look up the name of the container image again, even if it has not changed. The VM then follows a moved tag.
+    resolveImage: bool
+    # Paths of unnamed volumes that the update may detach. Otherwise an update that leaves one unused is refused.
+    detachPaths: list[str]
 
 
 class DeleteVMRequest(TypedDict, total=False):

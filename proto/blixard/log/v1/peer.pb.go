@@ -1277,6 +1277,8 @@ type Assignment struct {
 	Revision uint64  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
 	Spec     *VMSpec `protobuf:"bytes,5,opt,name=spec,proto3" json:"spec,omitempty"`
 	Run      bool    `protobuf:"varint,6,opt,name=run,proto3" json:"run,omitempty"`
+	// Without run: a live instance of this or an earlier spec generation continues. Only the next start waits for a volume.
+	SparedGeneration uint32 `protobuf:"varint,121,opt,name=spared_generation,json=sparedGeneration,proto3" json:"spared_generation,omitempty"`
 	// VM.run_generation plus Placement.starts.
 	RunGeneration uint32 `protobuf:"varint,7,opt,name=run_generation,json=runGeneration,proto3" json:"run_generation,omitempty"`
 	// The host must stop the VM, remove it and acknowledge.
@@ -1400,6 +1402,13 @@ func (x *Assignment) GetRun() bool {
 		return x.Run
 	}
 	return false
+}
+
+func (x *Assignment) GetSparedGeneration() uint32 {
+	if x != nil {
+		return x.SparedGeneration
+	}
+	return 0
 }
 
 func (x *Assignment) GetRunGeneration() uint32 {
@@ -2045,7 +2054,7 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vPreparation\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12.\n" +
 	"\x06runner\x18\x02 \x01(\v2\x16.blixard.log.v1.RunnerR\x06runner\x12\x1c\n" +
-	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xb2\v\n" +
+	"\taddresses\x18\x03 \x03(\tR\taddresses\"\xdf\v\n" +
 	"\n" +
 	"Assignment\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -2053,7 +2062,8 @@ const file_blixard_log_v1_peer_proto_rawDesc = "" +
 	"\vincarnation\x18\x03 \x01(\v2\x1b.blixard.log.v1.IncarnationR\vincarnation\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12*\n" +
 	"\x04spec\x18\x05 \x01(\v2\x16.blixard.log.v1.VMSpecR\x04spec\x12\x10\n" +
-	"\x03run\x18\x06 \x01(\bR\x03run\x12%\n" +
+	"\x03run\x18\x06 \x01(\bR\x03run\x12+\n" +
+	"\x11spared_generation\x18y \x01(\rR\x10sparedGeneration\x12%\n" +
 	"\x0erun_generation\x18\a \x01(\rR\rrunGeneration\x12\x16\n" +
 	"\x06remove\x18\b \x01(\bR\x06remove\x120\n" +
 	"\x05lease\x18\t \x01(\x0e2\x1a.blixard.log.v1.LeaseClassR\x05lease\x12\x19\n" +

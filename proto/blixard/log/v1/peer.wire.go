@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6057) + uint(6057-len(file_blixard_log_v1_peer_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_peer_proto_rawDesc)-6102) + uint(6102-len(file_blixard_log_v1_peer_proto_rawDesc))
 
 func (x *Envelope) sizeWire() (n int) {
 	if x == nil {
@@ -979,6 +979,9 @@ func (x *Assignment) sizeWire() (n int) {
 	for _, v := range x.Volumes {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
+	if x.SparedGeneration != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.SparedGeneration))
+	}
 	for _, v := range x.Snapshots {
 		n += 2 + protowire.SizeBytes(v.sizeWire())
 	}
@@ -1060,6 +1063,10 @@ func (x *Assignment) writeWire(b []byte, i int) int {
 			i = putVarint(b, i, uint64(end-i))
 		}
 		i = putVarint(b, i, 1122)
+	}
+	if x.SparedGeneration != 0 {
+		i = putVarint(b, i, uint64(x.SparedGeneration))
+		i = putVarint(b, i, 968)
 	}
 	for k := len(x.Volumes) - 1; k >= 0; k-- {
 		{

@@ -3435,9 +3435,11 @@ type VolumeHold struct {
 	Uid      string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	ReadOnly bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// The volume belongs to an earlier spec, and is released when that spec no longer runs.
-	Leaving       bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Leaving bool `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// The last spec generation before an update added the volume; 0: the VM was created with it.
+	AddedAfterGeneration uint32 `protobuf:"varint,15,opt,name=added_after_generation,json=addedAfterGeneration,proto3" json:"added_after_generation,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *VolumeHold) Reset() {
@@ -3496,6 +3498,13 @@ func (x *VolumeHold) GetLeaving() bool {
 		return x.Leaving
 	}
 	return false
+}
+
+func (x *VolumeHold) GetAddedAfterGeneration() uint32 {
+	if x != nil {
+		return x.AddedAfterGeneration
+	}
+	return 0
 }
 
 // Health defines how the host checks a VM. An unhealthy VM counts as a failure for the restart
@@ -7051,13 +7060,14 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\vmount_point\x18\xfa\x01 \x01(\tR\n" +
 	"mountPoint\x12\x11\n" +
 	"\x03own\x18\xfc\x02 \x01(\bR\x03own\x12\x18\n" +
-	"\ano_copy\x18\xa4\x03 \x01(\bR\x06noCopy\"m\n" +
+	"\ano_copy\x18\xa4\x03 \x01(\bR\x06noCopy\"\xa3\x01\n" +
 	"\n" +
 	"VolumeHold\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x1b\n" +
 	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x18\n" +
-	"\aleaving\x18\x04 \x01(\bR\aleaving\"\x8c\x04\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\x124\n" +
+	"\x16added_after_generation\x18\x0f \x01(\rR\x14addedAfterGeneration\"\x8c\x04\n" +
 	"\x06Health\x128\n" +
 	"\aprocess\x18\x01 \x01(\v2\x1c.blixard.log.v1.ProcessProbeH\x00R\aprocess\x122\n" +
 	"\x05agent\x18\x02 \x01(\v2\x1a.blixard.log.v1.AgentProbeH\x00R\x05agent\x12,\n" +

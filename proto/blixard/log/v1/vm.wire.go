@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17750) + uint(17750-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17805) + uint(17805-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -1745,6 +1745,9 @@ func (x *VolumeHold) sizeWire() (n int) {
 	if x.Leaving {
 		n += 1 + 1
 	}
+	if x.AddedAfterGeneration != 0 {
+		n += 1 + protowire.SizeVarint(uint64(x.AddedAfterGeneration))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1754,6 +1757,10 @@ func (x *VolumeHold) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.AddedAfterGeneration != 0 {
+		i = putVarint(b, i, uint64(x.AddedAfterGeneration))
+		i = putVarint(b, i, 120)
+	}
 	if x.Leaving {
 		i = putBool(b, i, x.Leaving)
 		i = putVarint(b, i, 32)

@@ -99,7 +99,7 @@ func withTimes(cmd *logv1.Command, logged uint64, wall int64) *logv1.Command {
 	return &logv1.Command{
 		LoggedTime: logged, WallTime: wall,
 		RequestId: cmd.RequestId, Principal: cmd.Principal, PayloadHash: cmd.PayloadHash, Session: cmd.Session, Op: cmd.Op,
-		IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, Tags: cmd.Tags, Credential: cmd.Credential,
+		IfUid: cmd.IfUid, IfRevision: cmd.IfRevision, IfSession: cmd.IfSession, Tags: cmd.Tags, Credential: cmd.Credential,
 	}
 }
 

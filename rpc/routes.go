@@ -60,7 +60,7 @@ func (s *Server) routes(stopping context.Context, cfg Config, store backend.Stor
 	handlePublic(blixardv1connect.NewSecretServiceHandler(api.NewSecretService(store, changes, s.Keys), opts))
 	handlePublic(blixardv1connect.NewSessionServiceHandler(api.NewSessionService(changes), opts))
 	handlePublic(blixardv1connect.NewSnapshotServiceHandler(api.NewSnapshotService(store, changes, s.Hosts), opts))
-	handlePublic(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, cfg.CheckVM), opts))
+	handlePublic(blixardv1connect.NewVMServiceHandler(api.NewVMService(store, changes, s.Hosts, s.Keys, cfg.CheckVM), opts))
 	handlePublic(blixardv1connect.NewVolumeServiceHandler(api.NewVolumeService(store, changes), opts))
 	handlePublic(blixardv1connect.NewWatchServiceHandler(api.NewWatchService(store), opts))
 	mux.Handle("GET "+gate.WatchPath, endAtShutdown(stopping, api.NewWatchHandler(store)))

@@ -39,6 +39,7 @@ func (tx *tx) applyCommand() *logv1.Response {
 	if resp == nil {
 		resp = &logv1.Response{}
 	}
+	leaveVolumesBehind(tx)
 	tx.recordUserChange(resp)
 	resp.Revision = tx.index
 	tx.placePending()

@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -230,4 +231,21 @@ func renewOwnVolumes(tx *tx, vm *logv1.VM, names []string) {
 // HostLossRisk returns why a VM would not start on another host with its data if its own were lost now, or "".
 func HostLossRisk(s *State, vm *logv1.VM) copies.Risk {
 	return copySite(s).Risk(vm, s.Servers, func(n *logv1.Node) bool { return s.fitsNode(s.vmNeed(vm), n) })
+}
+
+// leaveVolumesBehind drops the records of the own volumes of VMs that were deleted with keep_disks. Each host then
+// reports its copy as an orphan. The operation itself can't do this, because it holds a copy of a node.
+func leaveVolumesBehind(tx *tx) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(tx.leftVolumes))) {
+		reserved := copies.Reservations(tx.Volume(name))
+		for _, id := range slices.Sorted(maps.Keys(reserved)) {
+			if n := tx.Node(id); n.GetHost() != nil {
+				n = copyNode(n)
+				reserve.AddDisk(n, -reserved[id])
+				n.Host.Revision, n.Host.WithdrawnRevision = tx.index, tx.index
+				tx.putRecord(nodeKey(id), n)
+			}
+		}
+		tx.forgetVolume(tx.Volume(name))
+	}
 }

@@ -21,7 +21,7 @@ import (
 func copyVM(vm *logv1.VM) *logv1.VM {
 	c := &logv1.VM{
 		Name: vm.Name, Uid: vm.Uid, Spec: vm.Spec, Run: vm.Run, RunGeneration: vm.RunGeneration, FinishedRun: vm.FinishedRun,
-		Deleting: vm.Deleting, DeletedBy: vm.DeletedBy, Deallocated: vm.Deallocated, PowerOrder: vm.PowerOrder,
+		Deleting: vm.Deleting, DeletedBy: vm.DeletedBy, KeepDisks: vm.KeepDisks, Deallocated: vm.Deallocated, PowerOrder: vm.PowerOrder,
 		Status: vm.Status, CreateTime: vm.CreateTime, Revision: vm.Revision, AssignmentRevision: vm.AssignmentRevision,
 		SpecGeneration: vm.SpecGeneration, Pins: vm.Pins, RestartWhenBuilt: vm.RestartWhenBuilt, Fresh: vm.Fresh, Paused: vm.Paused,
 		PauseRevision: vm.PauseRevision, PauseSession: vm.PauseSession,

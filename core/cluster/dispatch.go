@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
@@ -38,7 +39,7 @@ func (tx *tx) checkCommand() *logv1.Response {
 	if err := tx.AllowedCommand(tx.cmd); err != nil {
 		return &logv1.Response{Error: err}
 	}
-	if resp := tx.checkSession(tx.cmd.GetSession()); resp != nil {
+	if resp := cmp.Or(tx.checkSession(tx.cmd.GetSession()), tx.checkSession(tx.cmd.GetIfSession())); resp != nil {
 		return resp
 	}
 	if resp := tx.checkPreconditions(tx.cmd); resp != nil {

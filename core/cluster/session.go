@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -45,7 +46,7 @@ func (s *State) checkSession(id uint64) *logv1.Response {
 
 func (tx *tx) applySessionOp(op *logv1.SessionOp) *logv1.Response {
 	if op.Id == 0 {
-		return tx.createSession()
+		return tx.createSession(op.Lock)
 	}
 	old := tx.Session(op.Id)
 	if op.End {
@@ -63,13 +64,20 @@ func (tx *tx) applySessionOp(op *logv1.SessionOp) *logv1.Response {
 	return sessionResponse(p)
 }
 
-func (tx *tx) createSession() *logv1.Response {
+func (tx *tx) createSession(lock string) *logv1.Response {
+	if err := vmspec.ValidateLabels("lock", map[string]string{"lock": lock}); err != nil {
+		return &logv1.Response{Error: err}
+	}
 	n := 0
-	tx.Sessions(func(*logv1.Session) bool { n++; return true })
+	for p := range tx.Sessions {
+		if n++; lock != "" && p.Lock == lock && !p.Ended {
+			return refuse(logv1.ErrorCode_ERROR_CODE_ALREADY_EXISTS, text.LockHeld, lock, p.Owner)
+		}
+	}
 	if n >= maxSessions {
 		return refuse(logv1.ErrorCode_ERROR_CODE_FAILED_PRECONDITION, text.TooManySessions)
 	}
-	p := &logv1.Session{Id: tx.index, Owner: tx.cmd.Principal, Deadline: tx.meta.LoggedTime + sessionTTL}
+	p := &logv1.Session{Id: tx.index, Owner: tx.cmd.Principal, Lock: lock, Deadline: tx.meta.LoggedTime + sessionTTL}
 	tx.putRecord(sessionKey(p.Id), p)
 	return sessionResponse(p)
 }

@@ -124,6 +124,7 @@ const (
 	floorPrefix    = "f/"
 	historyPrefix  = "h/"
 	hostKeyPrefix  = "i/"
+	keptPrefix     = "kept/"
 	kernelsKey     = "k"
 	metaKey        = "m"
 	networkPrefix  = "w/"

@@ -25,6 +25,8 @@ type tx struct {
 	holdersChanged bool
 	// The names of the records that repairCopies must look at.
 	touchedVolumes, touchedVMs []string
+	// leftVolumes has the names for leaveVolumesBehind.
+	leftVolumes []string
 }
 
 func (tx *tx) wallTime() *timestamppb.Timestamp { return tx.timeBefore(0) }

@@ -155,6 +155,9 @@ func (tx *tx) deleteVM(op *logv1.DeleteVMOp) *logv1.Response {
 	vm.Deleting, vm.Run, vm.DeleteVolumes = true, false, op.Volumes
 	vm.DeletedBy, vm.PowerOrder = tx.cmd.GetPrincipal(), command.PowerOrder(vm, tx.index, op.StopGraceMs, false)
 	tx.setPhase(vm, logv1.Phase_PHASE_DELETING, "Deleting", text.DeletedByUser.With())
+	if vm.KeepDisks = op.KeepDisks; vm.KeepDisks { // a lost host may ask about the files at any later time
+		tx.putRecord(keptPrefix+vm.Uid, &logv1.Disposal{Uid: vm.Uid})
+	}
 	if records.IsMigrating(vm) {
 		tx.abortMigration(vm, nil, text.WasDeleted.With())
 	}

@@ -649,7 +649,9 @@ func (tx *tx) freeVolumes(vm *logv1.VM) {
 		if v.GetOwner() == "" && !vm.DeleteVolumes && !(vm.Spec.DeleteAfterEnd && records.IsImageVolume(vm, h.Volume)) {
 			continue
 		}
-		if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && otherUser(tx.State, v, "") == "" {
+		if vm.KeepDisks && v.GetOwner() != "" && !v.Deleting {
+			tx.leftVolumes = append(tx.leftVolumes, v.Name)
+		} else if v != nil && !h.ReadOnly && !h.Leaving && !v.Deleting && otherUser(tx.State, v, "") == "" {
 			tx.startVolumeDeletion(v)
 		}
 	}

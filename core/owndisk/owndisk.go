@@ -139,7 +139,7 @@ func Disposal(vm *logv1.VM, node uint64) *logv1.Disposal {
 	d := &logv1.Disposal{Uid: vm.Uid, Incarnation: records.PlacementOn(vm, node).Incarnation}
 	switch {
 	case vm.Deleting:
-		d.All = true
+		d.All = !vm.KeepDisks
 	case !records.IsStandbyOn(vm, node) && vm.Placement.UnlessRun: // no guest has written anything
 		d.All = true
 	case !records.IsStandbyOn(vm, node): // the VM leaves, and its disks stay behind

@@ -3,11 +3,13 @@
 package rehearse
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/text"
+	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -67,4 +69,36 @@ func (r *Rehearsal) whyNoHost(vm *logv1.VM) string {
 		return text.Sentence(text.AndOthers.With(strings.Join(hosts[:maxHosts], "; ")))
 	}
 	return strings.Join(hosts, "; ")
+}
+
+// AssumeImages adds the files, the container image and the kernel that a spec requires and the cluster lacks.
+// Try reports what is wrong with the spec, so the answers here are dropped.
+func (r *Rehearsal) AssumeImages(spec *logv1.VMSpec) {
+	announce := func(a *logv1.Artifact) *logv1.Artifact {
+		for n := range r.state.Nodes {
+			r.apply(&logv1.Command{Op: &logv1.Command_Announce{Announce: &logv1.AnnounceOp{Digest: a.GetDigest(), Size: a.GetSize(), NodeId: n.Id}}})
+			break
+		}
+		return a
+	}
+	for _, a := range records.SpecArtifacts(spec) {
+		announce(a)
+	}
+	c := spec.GetContainer()
+	if c == nil {
+		return
+	}
+	for _, f := range c.Files {
+		announce(f.Source)
+	}
+	empty := announce(&logv1.Artifact{Digest: strings.Repeat("0", 64), Size: 1 << 20})
+	if len(r.state.Kernels()) == 0 {
+		kernel := &logv1.GuestKernel{Version: "6.0", Kernel: empty, Initrd: empty}
+		r.apply(&logv1.Command{Op: &logv1.Command_SetKernel{SetKernel: &logv1.SetKernelOp{Kernel: kernel}}})
+	}
+	if reference, _ := vmspec.ImageReference("", c.Reference); r.state.Image(reference) == nil {
+		image := announce(&logv1.Artifact{Digest: fmt.Sprintf("%064x", r.state.Revision()), Size: empty.Size})
+		r.apply(&logv1.Command{Op: &logv1.Command_AddContainer{AddContainer: &logv1.AddContainerOp{
+			Digest: image.Digest, Container: &logv1.ContainerConfig{References: []string{reference}, Command: []string{"/unknown"}}}}})
+	}
 }

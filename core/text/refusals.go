@@ -198,6 +198,9 @@ var (
 	RevisionMissing = define("RevisionMissing",
 		"a change that replaces a list or a whole part of the spec needs the revision that it replaces",
 		"read the VM, change what you have read, and send its revision; otherwise the change could undo that of another client")
+	LockHeld = define("LockHeld",
+		"a command of %[2]s has the lock %[1]s",
+		"try again when that command has ended; a killed one releases the lock after 20 s")
 	SessionEnded = define("SessionEnded",
 		"the session of this command has ended, because the client did not respond for 20 s",
 		"run the command again")

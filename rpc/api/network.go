@@ -23,12 +23,20 @@ func NewNetworkService(store backend.Store, changes *gate.Submitter) blixardv1co
 }
 
 func (s networkService) CreateNetwork(ctx context.Context, req *blixardv1.CreateNetworkRequest) (*blixardv1.Network, error) {
+	cmd, err := createNetworkCommand(req)
+	if err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, cmd, s.networkOf(ctx))
+}
+
+func createNetworkCommand(req *blixardv1.CreateNetworkRequest) (*logv1.Command, error) {
 	spec := resource.NetworkSpecRecord(req.Spec)
 	if err := apierr.From(vmspec.ValidateNetwork(req.Name, spec)); err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateNetwork{
-		CreateNetwork: &logv1.CreateNetworkOp{Name: req.Name, Spec: spec}}}, s.networkOf(ctx))
+	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateNetwork{
+		CreateNetwork: &logv1.CreateNetworkOp{Name: req.Name, Spec: spec}}}, nil
 }
 
 func (s networkService) networkOf(ctx context.Context) func(*logv1.Response) *blixardv1.Network {

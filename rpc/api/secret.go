@@ -27,23 +27,31 @@ func NewSecretService(store backend.Store, changes *gate.Submitter, keys *hostap
 	return secretService{editor{store, changes}, keys}
 }
 
-func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSecretRequest) (*blixardv1.Secret, error) {
+func createSecretCommand(ctx context.Context, keys *hostapi.Keys, req *blixardv1.CreateSecretRequest) (*logv1.Command, error) {
 	value := req.GetSpec().GetValue()
 	if err := apierr.From(vmspec.ValidateSecret(req.Name, len(value))); err != nil {
 		return nil, err
 	}
-	encrypted, err := s.keys.SealSecret(ctx, req.Name, value)
+	encrypted, err := keys.SealSecret(ctx, req.Name, value)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := s.changes.Submit(ctx, req.RequestId, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_PutSecret{
-		PutSecret: &logv1.PutSecretOp{Name: req.Name, Encrypted: encrypted, Replace: req.Replace}}})
+	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_PutSecret{
+		PutSecret: &logv1.PutSecretOp{Name: req.Name, Encrypted: encrypted, Replace: req.Replace}}}, nil
+}
+
+func (s secretService) CreateSecret(ctx context.Context, req *blixardv1.CreateSecretRequest) (*blixardv1.Secret, error) {
+	cmd, err := createSecretCommand(ctx, s.keys, req)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := s.changes.Submit(ctx, req.RequestId, cmd)
 	if err != nil {
 		return nil, err
 	}
 	view := s.localState(ctx)
 	// The hash of a request does not cover the value, so this may be the answer to an earlier request with the same id.
-	if now := cluster.Secret(view, req.Name); now != nil && now.Revision == resp.GetSecret().Revision && s.keys.SecretDiffers(now, value) {
+	if now := cluster.Secret(view, req.Name); now != nil && now.Revision == resp.GetSecret().Revision && s.keys.SecretDiffers(now, req.Spec.Value) {
 		return nil, apierr.From(text.Error(logv1.ErrorCode_ERROR_CODE_REQUEST_ID_REUSED, "", text.RequestIDReused))
 	}
 	return secretIn(view, resp.GetSecret()), nil

@@ -21,7 +21,9 @@ func NewSessionService(changes *gate.Submitter) blixardv1connect.SessionServiceH
 }
 
 func (s sessionService) CreateSession(ctx context.Context, req *blixardv1.CreateSessionRequest) (*blixardv1.Session, error) {
-	return submitChange(ctx, s.changes, req, sessionCommand(0, false), sessionOf)
+	cmd := sessionCommand(0, false)
+	cmd.GetSessionOp().Lock = req.Lock
+	return submitChange(ctx, s.changes, req, cmd, sessionOf)
 }
 
 func sessionOf(resp *logv1.Response) *blixardv1.Session {

@@ -30,12 +30,13 @@ type SpecCheck func(context.Context, *logv1.VMSpec) error
 type vmService struct {
 	editor
 	hosts   *hostapi.Client
+	keys    *hostapi.Keys
 	checkVM SpecCheck
 }
 
-// NewVMService returns VMService of the public API. checkVM may be nil.
-func NewVMService(store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, checkVM SpecCheck) blixardv1connect.VMServiceHandler {
-	return vmService{editor{store, changes}, hosts, checkVM}
+// NewVMService returns VMService of the public API. check may be nil.
+func NewVMService(store backend.Store, changes *gate.Submitter, hosts *hostapi.Client, keys *hostapi.Keys, check SpecCheck) blixardv1connect.VMServiceHandler {
+	return vmService{editor{store, changes}, hosts, keys, check}
 }
 
 func (s vmService) CreateVM(ctx context.Context, req *blixardv1.CreateVMRequest) (*blixardv1.VM, error) {
@@ -159,7 +160,7 @@ func (s vmService) DeleteVM(ctx context.Context, req *blixardv1.DeleteVMRequest)
 		return nil, err
 	}
 	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_DeleteVm{
-		DeleteVm: &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes, StopGraceMs: grace}}})
+		DeleteVm: &logv1.DeleteVMOp{Name: req.Name, Volumes: req.DeleteVolumes, KeepDisks: req.KeepDisks, StopGraceMs: grace}}})
 }
 
 // stopGraceMs converts the grace period of a request, which may be nil.
@@ -207,7 +208,7 @@ func (s vmService) ResumeVM(ctx context.Context, req *blixardv1.ResumeVMRequest)
 }
 
 func (s vmService) RollbackVM(ctx context.Context, req *blixardv1.RollbackVMRequest) (*blixardv1.VM, error) {
-	return s.changeVM(ctx, req, &logv1.Command{Op: &logv1.Command_RollbackVm{
+	return s.changeVM(ctx, req, &logv1.Command{Tags: tagsOf(nil, req.Annotations), Op: &logv1.Command_RollbackVm{
 		RollbackVm: &logv1.RollbackVMOp{Name: req.Name, SpecGeneration: req.Generation, Restart: req.Restart}}})
 }
 

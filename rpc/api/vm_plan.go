@@ -1,9 +1,12 @@
 package api
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 
+	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/rehearse"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -36,6 +39,9 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 			return nil, ctx.Err()
 		case err == nil:
 			cmd.Principal, cmd.Credential = caller.Name, caller.Credential
+			if req.BeforeUpload {
+				rehearsal.AssumeImages(cmp.Or(cmd.GetCreateVm().GetSpec(), cmd.GetUpdateVm().GetSpec()))
+			}
 			o = rehearsal.Try(cmd)
 		case apierr.Code(err) == logv1.ErrorCode_ERROR_CODE_INVALID || apierr.IsDenial(err):
 			o.Refusal, _ = apierr.Refused(err)
@@ -46,13 +52,16 @@ func (s vmService) PlanVMs(ctx context.Context, req *blixardv1.PlanVMsRequest) (
 		if o.Refusal != nil {
 			outcome.Refusal = apierr.PublicDetail(o.Refusal)
 			outcome.Refusal.Field = resource.PublicPath(o.Refusal.Field)
+		} else if secret := change.GetCreateSecret(); secret != nil {
+			old := cluster.Secret(view, secret.Name)
+			outcome.Unchanged = old != nil && bytes.Equal(old.Encrypted, cmd.GetPutSecret().Encrypted)
 		}
 		out.Outcomes = append(out.Outcomes, outcome)
 	}
 	return out, nil
 }
 
-// plannedCommand returns the command that CreateVM or UpdateVM would submit.
+// plannedCommand returns the command that the call of a change would submit.
 func (s vmService) plannedCommand(ctx context.Context, change *blixardv1.VMChange) (*logv1.Command, error) {
 	switch req := change.GetRequest().(type) {
 	case *blixardv1.VMChange_Create:
@@ -63,6 +72,12 @@ func (s vmService) plannedCommand(ctx context.Context, change *blixardv1.VMChang
 			cmd.IfUid, cmd.IfRevision = req.Update.Uid, req.Update.Revision
 		}
 		return cmd, err
+	case *blixardv1.VMChange_CreateVolume:
+		return createVolumeCommand(req.CreateVolume)
+	case *blixardv1.VMChange_CreateNetwork:
+		return createNetworkCommand(req.CreateNetwork)
+	case *blixardv1.VMChange_CreateSecret:
+		return createSecretCommand(ctx, s.keys, req.CreateSecret)
 	}
 	return nil, apierr.Invalid("changes", "a change is empty", "set create or update")
 }

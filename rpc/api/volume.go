@@ -26,6 +26,14 @@ func NewVolumeService(store backend.Store, changes *gate.Submitter) blixardv1con
 }
 
 func (s volumeService) CreateVolume(ctx context.Context, req *blixardv1.CreateVolumeRequest) (*blixardv1.Volume, error) {
+	cmd, err := createVolumeCommand(req)
+	if err != nil {
+		return nil, err
+	}
+	return submitChange(ctx, s.changes, req, cmd, s.volumeOf(ctx))
+}
+
+func createVolumeCommand(req *blixardv1.CreateVolumeRequest) (*logv1.Command, error) {
 	spec := &logv1.VolumeSpec{Format: logv1.VolumeFormat(req.GetSpec().GetFormat()), Copies: req.GetSpec().GetCopies()}
 	var err error
 	if spec.SizeMib, err = wholeMiB(req.GetSpec().GetSizeBytes()); err == nil {
@@ -34,8 +42,8 @@ func (s volumeService) CreateVolume(ctx context.Context, req *blixardv1.CreateVo
 	if err != nil {
 		return nil, err
 	}
-	return submitChange(ctx, s.changes, req, &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVolume{
-		CreateVolume: &logv1.CreateVolumeOp{Name: req.Name, Spec: spec, Host: req.Node}}}, s.volumeOf(ctx))
+	return &logv1.Command{Tags: tagsOf(req.Labels, req.Annotations), Op: &logv1.Command_CreateVolume{
+		CreateVolume: &logv1.CreateVolumeOp{Name: req.Name, Spec: spec, Host: req.Node}}}, nil
 }
 
 // wholeMiB converts a size to MiB.

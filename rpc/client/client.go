@@ -146,6 +146,10 @@ func (c *Client) send(r *http.Request) (*http.Response, error) {
 		r.Header = r.Header.Clone()
 		r.Header.Set(requestIDHeader, id)
 	}
+	if id, ok := r.Context().Value(ifSessionKey{}).(string); ok {
+		r = r.Clone(r.Context())
+		r.Header.Set(IfSessionHeader, id)
+	}
 	if IsDuplex(r) {
 		return c.cursor.Send(c.duplex, r, c.servers.get())
 	}

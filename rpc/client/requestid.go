@@ -51,3 +51,13 @@ func (c *Client) Change(ctx context.Context, do func(requestID string) error) er
 		}
 	}
 }
+
+// IfSessionHeader has the id of a session. The cluster refuses the change once that session has ended.
+const IfSessionHeader = "Blixard-If-Session"
+
+type ifSessionKey struct{}
+
+// IfSession returns a context whose changes have IfSessionHeader.
+func IfSession(ctx context.Context, id uint64) context.Context {
+	return context.WithValue(ctx, ifSessionKey{}, fmt.Sprint(id))
+}

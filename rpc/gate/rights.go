@@ -41,7 +41,7 @@ var methodRights = invertRights(map[permit.Right][]string{
 	},
 	permit.Edit: {
 		"CreateVM", "UpdateVM", "DeleteVM", "RollbackVM", "PlanVMs", "CreateSecret", "DeleteSecret",
-		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "DeleteImage",
+		"UploadImage", "NameImage", "DownloadImage", "PullImage", "ImportImage", "PrefetchImage", "DeleteImage",
 		"CreateSnapshot", "UpdateSnapshot", "DeleteSnapshot", "RestoreSnapshot", "CloneSnapshot", "ReadSnapshot",
 		"CreateVolume", "UpdateVolume", "RecoverVolume", "DeleteVolume", "ReadDisk", "CaptureDisks", "WriteVolume", "AttachLeftDisk", "DeleteLeftDisk",
 	},

@@ -3,8 +3,11 @@ package gate
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
+
+	"connectrpc.com/connect"
 
 	"github.com/blixard/blixard/core/cluster"
 	"github.com/blixard/blixard/core/command"
@@ -39,6 +42,11 @@ func (s *Submitter) Submit(ctx context.Context, requestID string, cmd *logv1.Com
 	}
 	c := CallerOf(ctx)
 	cmd.RequestId, cmd.Principal, cmd.Credential = id, c.Name, c.Credential
+	if call, ok := connect.CallInfoForHandlerContext(ctx); ok && call.RequestHeader().Get(client.IfSessionHeader) != "" {
+		if cmd.IfSession, _ = strconv.ParseUint(call.RequestHeader().Get(client.IfSessionHeader), 10, 64); cmd.IfSession == 0 {
+			return nil, apierr.Invalid(client.IfSessionHeader, "the header is not the id of a session", "use the id that CreateSession returned")
+		}
+	}
 	var resp *logv1.Response
 	err := s.admit(ctx, cmd)
 	if err == nil {

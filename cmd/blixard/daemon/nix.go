@@ -70,26 +70,28 @@ func FlakeVMs(flake *logv1.Flake, fleet *nix.Fleet) (list []*blixardv1.FlakeVM, 
 			return nil, fmt.Errorf("the VM %s: %w", vm.Name, err)
 		}
 		spec := resource.Spec(&logv1.VMSpec{Source: &logv1.VMSpec_Flake{Flake: f}})
+		out := &blixardv1.FlakeVM{Name: vm.Name, Spec: spec, BuildInputs: vm.BuildInputs}
 		for name, value := range vm.Options {
-			if err := setOption(spec, name, value); err != nil {
+			if err := setOption(out, name, value); err != nil {
 				return nil, fmt.Errorf("blixard.vms.%s.%s: %w", vm.Name, name, err)
 			}
 		}
-		list = append(list, &blixardv1.FlakeVM{Name: vm.Name, Spec: spec, BuildInputs: vm.BuildInputs})
+		list = append(list, out)
 	}
 	return list, nil
 }
 
 // deployOptions are the options in nixflake/modules/core/deploy-options.nix, with the prefixes of their enums.
 var deployOptions = map[string]string{
-	"require": "", "priority": "", "prebuild": "", "copies": "", "health": "", "secrets": "", "restartPolicy": "RESTART_POLICY_", "onHostLoss": "ON_HOST_LOSS_",
+	"require": "", "priority": "", "prebuild": "", "copies": "", "health": "", "secrets": "", "replicas": "", "interfaces": "",
+	"restartPolicy": "RESTART_POLICY_", "onHostLoss": "ON_HOST_LOSS_",
 }
 
-func setOption(spec *blixardv1.VMSpec, name string, value any) error {
+func setOption(vm *blixardv1.FlakeVM, name string, value any) error {
 	prefix, known := deployOptions[name]
 	if !known {
 		return errors.New("unknown option; without Blixard's flake module, " +
-			"a VM has require, priority, restartPolicy, onHostLoss, copies, prebuild, secrets and health")
+			"a VM has replicas, interfaces, require, priority, restartPolicy, onHostLoss, copies, prebuild, secrets and health")
 	}
 	if word, ok := value.(string); ok {
 		value = prefix + strings.ToUpper(strings.ReplaceAll(word, "-", "_"))
@@ -98,10 +100,14 @@ func setOption(spec *blixardv1.VMSpec, name string, value any) error {
 	if err != nil {
 		return err
 	}
-	option := &blixardv1.VMSpec{}
+	var target proto.Message = vm.Spec
+	if name == "replicas" {
+		target = vm
+	}
+	option := target.ProtoReflect().New().Interface()
 	if err := protojson.Unmarshal(encoded, option); err != nil {
 		return err
 	}
-	proto.Merge(spec, option)
+	proto.Merge(target, option)
 	return nil
 }

@@ -6,12 +6,16 @@ let
   optional = type: description: lib.mkOption { type = types.nullOr type; default = null; inherit description; };
 in
 {
+  replicas = optional (types.ints.between 0 1000) "The number of VMs with this system, named NAME-1, NAME-2 and so on.";
   require = optional (types.attrsOf types.str) "Labels that the VM's host must have.";
   priority = optional (types.ints.between (-1000) 1000) "VMs with a higher priority get a new host first.";
   restartPolicy = optional (types.enum [ "always" "on-failure" "never" ]) "After which ends the VM restarts (default always).";
   onHostLoss = optional (types.enum [ "wait" "replace" ]) "Whether the VM stays on a lost host, or starts elsewhere with new disks (default wait, without copies).";
   copies = optional (types.ints.between 1 3) "The number of hosts that keep the VM's volumes (default: unchanged, or the cluster's default-copies).";
   prebuild = optional (types.ints.between 0 16) "The number of other hosts that also keep the built system.";
+  interfaces = optional (types.listOf (types.attrsOf types.anything)) ''
+    Networks of the cluster and published ports, with the fields of the API: `[ { ports = [ { hostPort = 80; guestPort = 80; } ]; } ]`.
+  '';
   secrets = optional (types.listOf (types.attrsOf types.anything)) ''
     Secrets of the cluster, with the fields of the API: `[ { secret = "smtp"; mode = "0400"; } ]`.
   '';

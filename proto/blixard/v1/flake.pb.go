@@ -219,7 +219,9 @@ type FlakeVM struct {
 	Spec *VMSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
 	// Empty with an attribute in the request.
-	BuildInputs   []string `protobuf:"bytes,3,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
+	BuildInputs []string `protobuf:"bytes,3,rep,name=build_inputs,json=buildInputs,proto3" json:"build_inputs,omitempty"`
+	// The option replicas of blixard.vms.
+	Replicas      *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -273,6 +275,13 @@ func (x *FlakeVM) GetBuildInputs() []string {
 		return x.BuildInputs
 	}
 	return nil
+}
+
+func (x *FlakeVM) GetReplicas() uint32 {
+	if x != nil && x.Replicas != nil {
+		return *x.Replicas
+	}
+	return 0
 }
 
 type EnsureHostKeyRequest struct {
@@ -415,11 +424,13 @@ const file_blixard_v1_flake_proto_rawDesc = "" +
 	"\askipped\x18\x14 \x03(\tR\askipped\x12\x1e\n" +
 	"\n" +
 	"unreadable\x18\x15 \x03(\tR\n" +
-	"unreadable\"h\n" +
+	"unreadable\"\x96\x01\n" +
 	"\aFlakeVM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x04spec\x18\x02 \x01(\v2\x12.blixard.v1.VMSpecR\x04spec\x12!\n" +
-	"\fbuild_inputs\x18\x03 \x03(\tR\vbuildInputs\"X\n" +
+	"\fbuild_inputs\x18\x03 \x03(\tR\vbuildInputs\x12\x1f\n" +
+	"\breplicas\x18\x04 \x01(\rH\x00R\breplicas\x88\x01\x01B\v\n" +
+	"\t_replicas\"X\n" +
 	"\x14EnsureHostKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\x12replace_public_key\x18\x02 \x01(\tR\x10replacePublicKey\"a\n" +
@@ -479,6 +490,7 @@ func file_blixard_v1_flake_proto_init() {
 		return
 	}
 	file_blixard_v1_spec_proto_init()
+	file_blixard_v1_flake_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

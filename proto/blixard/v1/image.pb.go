@@ -1529,6 +1529,112 @@ func (x *SetKernelRequest) GetVersion() string {
 	return ""
 }
 
+type PrefetchImageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in GetImageRequest.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The name of the host.
+	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrefetchImageRequest) Reset() {
+	*x = PrefetchImageRequest{}
+	mi := &file_blixard_v1_image_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrefetchImageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrefetchImageRequest) ProtoMessage() {}
+
+func (x *PrefetchImageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_image_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrefetchImageRequest.ProtoReflect.Descriptor instead.
+func (*PrefetchImageRequest) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *PrefetchImageRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PrefetchImageRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+type PrefetchImageResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SentBytes     uint64                 `protobuf:"varint,1,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
+	SizeBytes     uint64                 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrefetchImageResponse) Reset() {
+	*x = PrefetchImageResponse{}
+	mi := &file_blixard_v1_image_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrefetchImageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrefetchImageResponse) ProtoMessage() {}
+
+func (x *PrefetchImageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_blixard_v1_image_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrefetchImageResponse.ProtoReflect.Descriptor instead.
+func (*PrefetchImageResponse) Descriptor() ([]byte, []int) {
+	return file_blixard_v1_image_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *PrefetchImageResponse) GetSentBytes() uint64 {
+	if x != nil {
+		return x.SentBytes
+	}
+	return 0
+}
+
+func (x *PrefetchImageResponse) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
 var File_blixard_v1_image_proto protoreflect.FileDescriptor
 
 const file_blixard_v1_image_proto_rawDesc = "" +
@@ -1659,13 +1765,21 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\x10SetKernelRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\tR\aversion*q\n" +
+	"\aversion\x18\x02 \x01(\tR\aversion\">\n" +
+	"\x14PrefetchImageRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\"U\n" +
+	"\x15PrefetchImageResponse\x12\x1d\n" +
+	"\n" +
+	"sent_bytes\x18\x01 \x01(\x04R\tsentBytes\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes*q\n" +
 	"\n" +
 	"PullPolicy\x12\x1b\n" +
 	"\x17PULL_POLICY_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13PULL_POLICY_MISSING\x10\x01\x12\x16\n" +
 	"\x12PULL_POLICY_ALWAYS\x10\x02\x12\x15\n" +
-	"\x11PULL_POLICY_NEVER\x10\x032\xe6\x05\n" +
+	"\x11PULL_POLICY_NEVER\x10\x032\xbe\x06\n" +
 	"\fImageService\x12?\n" +
 	"\bGetImage\x12\x1b.blixard.v1.GetImageRequest\x1a\x11.blixard.v1.Image\"\x03\x90\x02\x01\x12P\n" +
 	"\n" +
@@ -1674,7 +1788,8 @@ const file_blixard_v1_image_proto_rawDesc = "" +
 	"\tNameImage\x12\x1c.blixard.v1.NameImageRequest\x1a\x11.blixard.v1.Image\x12V\n" +
 	"\rDownloadImage\x12 .blixard.v1.DownloadImageRequest\x1a!.blixard.v1.DownloadImageResponse0\x01\x12J\n" +
 	"\tPullImage\x12\x1c.blixard.v1.PullImageRequest\x1a\x1d.blixard.v1.PullImageResponse0\x01\x12B\n" +
-	"\vImportImage\x12\x1e.blixard.v1.ImportImageRequest\x1a\x11.blixard.v1.Image(\x01\x12@\n" +
+	"\vImportImage\x12\x1e.blixard.v1.ImportImageRequest\x1a\x11.blixard.v1.Image(\x01\x12V\n" +
+	"\rPrefetchImage\x12 .blixard.v1.PrefetchImageRequest\x1a!.blixard.v1.PrefetchImageResponse0\x01\x12@\n" +
 	"\vDeleteImage\x12\x1e.blixard.v1.DeleteImageRequest\x1a\x11.blixard.v1.Image\x12S\n" +
 	"\vListKernels\x12\x1e.blixard.v1.ListKernelsRequest\x1a\x1f.blixard.v1.ListKernelsResponse\"\x03\x90\x02\x01\x12B\n" +
 	"\tSetKernel\x12\x1c.blixard.v1.SetKernelRequest\x1a\x17.blixard.v1.GuestKernelB7Z5github.com/blixard/blixard/proto/blixard/v1;blixardv1b\x06proto3"
@@ -1692,7 +1807,7 @@ func file_blixard_v1_image_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_image_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_blixard_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_blixard_v1_image_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_blixard_v1_image_proto_goTypes = []any{
 	(PullPolicy)(0),               // 0: blixard.v1.PullPolicy
 	(*Image)(nil),                 // 1: blixard.v1.Image
@@ -1716,34 +1831,36 @@ var file_blixard_v1_image_proto_goTypes = []any{
 	(*ListKernelsRequest)(nil),    // 19: blixard.v1.ListKernelsRequest
 	(*ListKernelsResponse)(nil),   // 20: blixard.v1.ListKernelsResponse
 	(*SetKernelRequest)(nil),      // 21: blixard.v1.SetKernelRequest
-	nil,                           // 22: blixard.v1.Image.LabelsEntry
-	nil,                           // 23: blixard.v1.Image.AnnotationsEntry
-	nil,                           // 24: blixard.v1.ContainerConfig.EnvEntry
-	nil,                           // 25: blixard.v1.ListImagesRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
-	(*Health)(nil),                // 27: blixard.v1.Health
-	(*ImageRef)(nil),              // 28: blixard.v1.ImageRef
+	(*PrefetchImageRequest)(nil),  // 22: blixard.v1.PrefetchImageRequest
+	(*PrefetchImageResponse)(nil), // 23: blixard.v1.PrefetchImageResponse
+	nil,                           // 24: blixard.v1.Image.LabelsEntry
+	nil,                           // 25: blixard.v1.Image.AnnotationsEntry
+	nil,                           // 26: blixard.v1.ContainerConfig.EnvEntry
+	nil,                           // 27: blixard.v1.ListImagesRequest.LabelsEntry
+	(*timestamppb.Timestamp)(nil), // 28: google.protobuf.Timestamp
+	(*Health)(nil),                // 29: blixard.v1.Health
+	(*ImageRef)(nil),              // 30: blixard.v1.ImageRef
 }
 var file_blixard_v1_image_proto_depIdxs = []int32{
-	22, // 0: blixard.v1.Image.labels:type_name -> blixard.v1.Image.LabelsEntry
-	23, // 1: blixard.v1.Image.annotations:type_name -> blixard.v1.Image.AnnotationsEntry
-	26, // 2: blixard.v1.Image.create_time:type_name -> google.protobuf.Timestamp
+	24, // 0: blixard.v1.Image.labels:type_name -> blixard.v1.Image.LabelsEntry
+	25, // 1: blixard.v1.Image.annotations:type_name -> blixard.v1.Image.AnnotationsEntry
+	28, // 2: blixard.v1.Image.create_time:type_name -> google.protobuf.Timestamp
 	2,  // 3: blixard.v1.Image.spec:type_name -> blixard.v1.ImageSpec
 	4,  // 4: blixard.v1.Image.status:type_name -> blixard.v1.ImageStatus
 	3,  // 5: blixard.v1.ImageSpec.container:type_name -> blixard.v1.ContainerConfig
-	24, // 6: blixard.v1.ContainerConfig.env:type_name -> blixard.v1.ContainerConfig.EnvEntry
-	27, // 7: blixard.v1.ContainerConfig.health:type_name -> blixard.v1.Health
-	25, // 8: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
+	26, // 6: blixard.v1.ContainerConfig.env:type_name -> blixard.v1.ContainerConfig.EnvEntry
+	29, // 7: blixard.v1.ContainerConfig.health:type_name -> blixard.v1.Health
+	27, // 8: blixard.v1.ListImagesRequest.labels:type_name -> blixard.v1.ListImagesRequest.LabelsEntry
 	1,  // 9: blixard.v1.ListImagesResponse.images:type_name -> blixard.v1.Image
 	9,  // 10: blixard.v1.UploadImageRequest.header:type_name -> blixard.v1.UploadImageHeader
 	3,  // 11: blixard.v1.UploadImageHeader.container:type_name -> blixard.v1.ContainerConfig
 	0,  // 12: blixard.v1.PullImageRequest.policy:type_name -> blixard.v1.PullPolicy
 	1,  // 13: blixard.v1.PullImageResponse.image:type_name -> blixard.v1.Image
 	16, // 14: blixard.v1.ImportImageRequest.header:type_name -> blixard.v1.ImportImageHeader
-	28, // 15: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
-	28, // 16: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
-	28, // 17: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
-	26, // 18: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
+	30, // 15: blixard.v1.GuestKernel.kernel:type_name -> blixard.v1.ImageRef
+	30, // 16: blixard.v1.GuestKernel.initrd:type_name -> blixard.v1.ImageRef
+	30, // 17: blixard.v1.GuestKernel.modules:type_name -> blixard.v1.ImageRef
+	28, // 18: blixard.v1.GuestKernel.create_time:type_name -> google.protobuf.Timestamp
 	18, // 19: blixard.v1.ListKernelsResponse.kernels:type_name -> blixard.v1.GuestKernel
 	5,  // 20: blixard.v1.ImageService.GetImage:input_type -> blixard.v1.GetImageRequest
 	6,  // 21: blixard.v1.ImageService.ListImages:input_type -> blixard.v1.ListImagesRequest
@@ -1752,21 +1869,23 @@ var file_blixard_v1_image_proto_depIdxs = []int32{
 	11, // 24: blixard.v1.ImageService.DownloadImage:input_type -> blixard.v1.DownloadImageRequest
 	13, // 25: blixard.v1.ImageService.PullImage:input_type -> blixard.v1.PullImageRequest
 	15, // 26: blixard.v1.ImageService.ImportImage:input_type -> blixard.v1.ImportImageRequest
-	17, // 27: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
-	19, // 28: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
-	21, // 29: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
-	1,  // 30: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
-	7,  // 31: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
-	1,  // 32: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
-	1,  // 33: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
-	12, // 34: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
-	14, // 35: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
-	1,  // 36: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.Image
-	1,  // 37: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
-	20, // 38: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
-	18, // 39: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
-	30, // [30:40] is the sub-list for method output_type
-	20, // [20:30] is the sub-list for method input_type
+	22, // 27: blixard.v1.ImageService.PrefetchImage:input_type -> blixard.v1.PrefetchImageRequest
+	17, // 28: blixard.v1.ImageService.DeleteImage:input_type -> blixard.v1.DeleteImageRequest
+	19, // 29: blixard.v1.ImageService.ListKernels:input_type -> blixard.v1.ListKernelsRequest
+	21, // 30: blixard.v1.ImageService.SetKernel:input_type -> blixard.v1.SetKernelRequest
+	1,  // 31: blixard.v1.ImageService.GetImage:output_type -> blixard.v1.Image
+	7,  // 32: blixard.v1.ImageService.ListImages:output_type -> blixard.v1.ListImagesResponse
+	1,  // 33: blixard.v1.ImageService.UploadImage:output_type -> blixard.v1.Image
+	1,  // 34: blixard.v1.ImageService.NameImage:output_type -> blixard.v1.Image
+	12, // 35: blixard.v1.ImageService.DownloadImage:output_type -> blixard.v1.DownloadImageResponse
+	14, // 36: blixard.v1.ImageService.PullImage:output_type -> blixard.v1.PullImageResponse
+	1,  // 37: blixard.v1.ImageService.ImportImage:output_type -> blixard.v1.Image
+	23, // 38: blixard.v1.ImageService.PrefetchImage:output_type -> blixard.v1.PrefetchImageResponse
+	1,  // 39: blixard.v1.ImageService.DeleteImage:output_type -> blixard.v1.Image
+	20, // 40: blixard.v1.ImageService.ListKernels:output_type -> blixard.v1.ListKernelsResponse
+	18, // 41: blixard.v1.ImageService.SetKernel:output_type -> blixard.v1.GuestKernel
+	31, // [31:42] is the sub-list for method output_type
+	20, // [20:31] is the sub-list for method input_type
 	20, // [20:20] is the sub-list for extension type_name
 	20, // [20:20] is the sub-list for extension extendee
 	0,  // [0:20] is the sub-list for field type_name
@@ -1792,7 +1911,7 @@ func file_blixard_v1_image_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_image_proto_rawDesc), len(file_blixard_v1_image_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -67,8 +67,11 @@ func (x *Session) GetId() uint64 {
 }
 
 type CreateSessionRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// A name such as fleet/shop that only one session has at a time, with the syntax of a label.
+	// ALREADY_EXISTS: another session has it.
+	Lock          string `protobuf:"bytes,2,opt,name=lock,proto3" json:"lock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -106,6 +109,13 @@ func (*CreateSessionRequest) Descriptor() ([]byte, []int) {
 func (x *CreateSessionRequest) GetRequestId() string {
 	if x != nil {
 		return x.RequestId
+	}
+	return ""
+}
+
+func (x *CreateSessionRequest) GetLock() string {
+	if x != nil {
+		return x.Lock
 	}
 	return ""
 }
@@ -221,10 +231,11 @@ const file_blixard_v1_session_proto_rawDesc = "" +
 	"\x18blixard/v1/session.proto\x12\n" +
 	"blixard.v1\"\x19\n" +
 	"\aSession\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\"5\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\"I\n" +
 	"\x14CreateSessionRequest\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\"D\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
+	"\x04lock\x18\x02 \x01(\tR\x04lock\"D\n" +
 	"\x13RenewSessionRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x0e\n" +

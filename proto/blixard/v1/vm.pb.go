@@ -2190,7 +2190,9 @@ type DeleteVMRequest struct {
 	// Also delete the volumes that only this VM uses.
 	DeleteVolumes bool `protobuf:"varint,5,opt,name=delete_volumes,json=deleteVolumes,proto3" json:"delete_volumes,omitempty"`
 	// As in StopVMRequest.
-	StopGrace     *durationpb.Duration `protobuf:"bytes,41,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
+	StopGrace *durationpb.Duration `protobuf:"bytes,41,opt,name=stop_grace,json=stopGrace,proto3" json:"stop_grace,omitempty"`
+	// The VM's own disks become left-behind disks (DiskService.ListLeftDisks).
+	KeepDisks     bool `protobuf:"varint,6,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2265,6 +2267,13 @@ func (x *DeleteVMRequest) GetStopGrace() *durationpb.Duration {
 		return x.StopGrace
 	}
 	return nil
+}
+
+func (x *DeleteVMRequest) GetKeepDisks() bool {
+	if x != nil {
+		return x.KeepDisks
+	}
+	return false
 }
 
 type StartVMRequest struct {
@@ -2672,7 +2681,9 @@ type RollbackVMRequest struct {
 	// One of ListVMGenerations (default: the one before).
 	Generation uint32 `protobuf:"varint,5,opt,name=generation,proto3" json:"generation,omitempty"`
 	// Restart the VM when the spec is ready.
-	Restart       bool `protobuf:"varint,6,opt,name=restart,proto3" json:"restart,omitempty"`
+	Restart bool `protobuf:"varint,6,opt,name=restart,proto3" json:"restart,omitempty"`
+	// Added to those of the VM.
+	Annotations   map[string]string `protobuf:"bytes,7,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2747,6 +2758,13 @@ func (x *RollbackVMRequest) GetRestart() bool {
 		return x.Restart
 	}
 	return false
+}
+
+func (x *RollbackVMRequest) GetAnnotations() map[string]string {
+	if x != nil {
+		return x.Annotations
+	}
+	return nil
 }
 
 type BuildVMRequest struct {
@@ -3479,7 +3497,9 @@ func (x *PlacementVerdict) GetLoadPercent() float64 {
 type PlanVMsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 4096. Their request_id and validate_only are ignored.
-	Changes       []*VMChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	Changes []*VMChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// Assume that the cluster has all files and container images. A missing image counts as an empty one.
+	BeforeUpload  bool `protobuf:"varint,2,opt,name=before_upload,json=beforeUpload,proto3" json:"before_upload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3521,6 +3541,13 @@ func (x *PlanVMsRequest) GetChanges() []*VMChange {
 	return nil
 }
 
+func (x *PlanVMsRequest) GetBeforeUpload() bool {
+	if x != nil {
+		return x.BeforeUpload
+	}
+	return false
+}
+
 // VMChange is a request that PlanVMs tries.
 type VMChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3528,6 +3555,9 @@ type VMChange struct {
 	//
 	//	*VMChange_Create
 	//	*VMChange_Update
+	//	*VMChange_CreateVolume
+	//	*VMChange_CreateNetwork
+	//	*VMChange_CreateSecret
 	Request       isVMChange_Request `protobuf_oneof:"request"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3588,6 +3618,33 @@ func (x *VMChange) GetUpdate() *UpdateVMRequest {
 	return nil
 }
 
+func (x *VMChange) GetCreateVolume() *CreateVolumeRequest {
+	if x != nil {
+		if x, ok := x.Request.(*VMChange_CreateVolume); ok {
+			return x.CreateVolume
+		}
+	}
+	return nil
+}
+
+func (x *VMChange) GetCreateNetwork() *CreateNetworkRequest {
+	if x != nil {
+		if x, ok := x.Request.(*VMChange_CreateNetwork); ok {
+			return x.CreateNetwork
+		}
+	}
+	return nil
+}
+
+func (x *VMChange) GetCreateSecret() *CreateSecretRequest {
+	if x != nil {
+		if x, ok := x.Request.(*VMChange_CreateSecret); ok {
+			return x.CreateSecret
+		}
+	}
+	return nil
+}
+
 type isVMChange_Request interface {
 	isVMChange_Request()
 }
@@ -3600,9 +3657,28 @@ type VMChange_Update struct {
 	Update *UpdateVMRequest `protobuf:"bytes,2,opt,name=update,proto3,oneof"`
 }
 
+type VMChange_CreateVolume struct {
+	// Later changes may use the results of these.
+	CreateVolume *CreateVolumeRequest `protobuf:"bytes,3,opt,name=create_volume,json=createVolume,proto3,oneof"`
+}
+
+type VMChange_CreateNetwork struct {
+	CreateNetwork *CreateNetworkRequest `protobuf:"bytes,4,opt,name=create_network,json=createNetwork,proto3,oneof"`
+}
+
+type VMChange_CreateSecret struct {
+	CreateSecret *CreateSecretRequest `protobuf:"bytes,5,opt,name=create_secret,json=createSecret,proto3,oneof"`
+}
+
 func (*VMChange_Create) isVMChange_Request() {}
 
 func (*VMChange_Update) isVMChange_Request() {}
+
+func (*VMChange_CreateVolume) isVMChange_Request() {}
+
+func (*VMChange_CreateNetwork) isVMChange_Request() {}
+
+func (*VMChange_CreateSecret) isVMChange_Request() {}
 
 type PlanVMsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3657,7 +3733,9 @@ type VMOutcome struct {
 	// Why the VM would wait for a host.
 	NoHostReason string `protobuf:"bytes,2,opt,name=no_host_reason,json=noHostReason,proto3" json:"no_host_reason,omitempty"`
 	// Why the change would be refused.
-	Refusal       *Error `protobuf:"bytes,3,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	Refusal *Error `protobuf:"bytes,3,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	// With create_secret: the secret exists, and has this value.
+	Unchanged     bool `protobuf:"varint,4,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3711,6 +3789,13 @@ func (x *VMOutcome) GetRefusal() *Error {
 		return x.Refusal
 	}
 	return nil
+}
+
+func (x *VMOutcome) GetUnchanged() bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return false
 }
 
 type StreamVMLogsRequest struct {
@@ -3874,7 +3959,7 @@ var File_blixard_v1_vm_proto protoreflect.FileDescriptor
 const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"\x13blixard/v1/vm.proto\x12\n" +
-	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x15blixard/v1/spec.proto\x1a\x17blixard/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x05\n" +
+	"blixard.v1\x1a\x16blixard/v1/error.proto\x1a\x18blixard/v1/network.proto\x1a\x17blixard/v1/secret.proto\x1a\x15blixard/v1/spec.proto\x1a\x17blixard/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8c\x05\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x122\n" +
@@ -4076,7 +4161,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd3\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xf2\x01\n" +
 	"\x0fDeleteVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4085,7 +4170,9 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\x04R\brevision\x12%\n" +
 	"\x0edelete_volumes\x18\x05 \x01(\bR\rdeleteVolumes\x128\n" +
 	"\n" +
-	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\"\xb1\x01\n" +
+	"stop_grace\x18) \x01(\v2\x19.google.protobuf.DurationR\tstopGrace\x12\x1d\n" +
+	"\n" +
+	"keep_disks\x18\x06 \x01(\bR\tkeepDisks\"\xb1\x01\n" +
 	"\x0eStartVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4123,7 +4210,7 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\tR\x03uid\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\xae\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xc0\x02\n" +
 	"\x11RollbackVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4133,7 +4220,11 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x05 \x01(\rR\n" +
 	"generation\x12\x18\n" +
-	"\arestart\x18\x06 \x01(\bR\arestart\"\xd3\x01\n" +
+	"\arestart\x18\x06 \x01(\bR\arestart\x12P\n" +
+	"\vannotations\x18\a \x03(\v2..blixard.v1.RollbackVMRequest.AnnotationsEntryR\vannotations\x1a>\n" +
+	"\x10AnnotationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd3\x01\n" +
 	"\x0eBuildVMRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x12\n" +
@@ -4192,19 +4283,24 @@ const file_blixard_v1_vm_proto_rawDesc = "" +
 	"\x04fits\x18\x02 \x01(\bR\x04fits\x12\x16\n" +
 	"\x06chosen\x18\x03 \x01(\bR\x06chosen\x12\x18\n" +
 	"\areasons\x18\x04 \x03(\tR\areasons\x12!\n" +
-	"\fload_percent\x18\x05 \x01(\x01R\vloadPercent\"@\n" +
+	"\fload_percent\x18\x05 \x01(\x01R\vloadPercent\"e\n" +
 	"\x0ePlanVMsRequest\x12.\n" +
-	"\achanges\x18\x01 \x03(\v2\x14.blixard.v1.VMChangeR\achanges\"\x83\x01\n" +
+	"\achanges\x18\x01 \x03(\v2\x14.blixard.v1.VMChangeR\achanges\x12#\n" +
+	"\rbefore_upload\x18\x02 \x01(\bR\fbeforeUpload\"\xde\x02\n" +
 	"\bVMChange\x125\n" +
 	"\x06create\x18\x01 \x01(\v2\x1b.blixard.v1.CreateVMRequestH\x00R\x06create\x125\n" +
-	"\x06update\x18\x02 \x01(\v2\x1b.blixard.v1.UpdateVMRequestH\x00R\x06updateB\t\n" +
+	"\x06update\x18\x02 \x01(\v2\x1b.blixard.v1.UpdateVMRequestH\x00R\x06update\x12F\n" +
+	"\rcreate_volume\x18\x03 \x01(\v2\x1f.blixard.v1.CreateVolumeRequestH\x00R\fcreateVolume\x12I\n" +
+	"\x0ecreate_network\x18\x04 \x01(\v2 .blixard.v1.CreateNetworkRequestH\x00R\rcreateNetwork\x12F\n" +
+	"\rcreate_secret\x18\x05 \x01(\v2\x1f.blixard.v1.CreateSecretRequestH\x00R\fcreateSecretB\t\n" +
 	"\arequest\"D\n" +
 	"\x0fPlanVMsResponse\x121\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x15.blixard.v1.VMOutcomeR\boutcomes\"r\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x15.blixard.v1.VMOutcomeR\boutcomes\"\x90\x01\n" +
 	"\tVMOutcome\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12$\n" +
 	"\x0eno_host_reason\x18\x02 \x01(\tR\fnoHostReason\x12+\n" +
-	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\"\xd3\x01\n" +
+	"\arefusal\x18\x03 \x01(\v2\x11.blixard.v1.ErrorR\arefusal\x12\x1c\n" +
+	"\tunchanged\x18\x04 \x01(\bR\tunchanged\"\xd3\x01\n" +
 	"\x13StreamVMLogsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06follow\x18\x02 \x01(\bR\x06follow\x12\x1d\n" +
@@ -4310,7 +4406,7 @@ func file_blixard_v1_vm_proto_rawDescGZIP() []byte {
 }
 
 var file_blixard_v1_vm_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_blixard_v1_vm_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_blixard_v1_vm_proto_goTypes = []any{
 	(DesiredState)(0),                 // 0: blixard.v1.DesiredState
 	(VMPhase)(0),                      // 1: blixard.v1.VMPhase
@@ -4365,26 +4461,30 @@ var file_blixard_v1_vm_proto_goTypes = []any{
 	nil,                               // 50: blixard.v1.ListVMsRequest.LabelsEntry
 	nil,                               // 51: blixard.v1.UpdateVMRequest.LabelsEntry
 	nil,                               // 52: blixard.v1.UpdateVMRequest.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil),     // 53: google.protobuf.Timestamp
-	(*VMSpec)(nil),                    // 54: blixard.v1.VMSpec
-	(Hypervisor)(0),                   // 55: blixard.v1.Hypervisor
-	(Protocol)(0),                     // 56: blixard.v1.Protocol
-	(*Replication)(nil),               // 57: blixard.v1.Replication
-	(*durationpb.Duration)(nil),       // 58: google.protobuf.Duration
-	(*Error)(nil),                     // 59: blixard.v1.Error
+	nil,                               // 53: blixard.v1.RollbackVMRequest.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 54: google.protobuf.Timestamp
+	(*VMSpec)(nil),                    // 55: blixard.v1.VMSpec
+	(Hypervisor)(0),                   // 56: blixard.v1.Hypervisor
+	(Protocol)(0),                     // 57: blixard.v1.Protocol
+	(*Replication)(nil),               // 58: blixard.v1.Replication
+	(*durationpb.Duration)(nil),       // 59: google.protobuf.Duration
+	(*CreateVolumeRequest)(nil),       // 60: blixard.v1.CreateVolumeRequest
+	(*CreateNetworkRequest)(nil),      // 61: blixard.v1.CreateNetworkRequest
+	(*CreateSecretRequest)(nil),       // 62: blixard.v1.CreateSecretRequest
+	(*Error)(nil),                     // 63: blixard.v1.Error
 }
 var file_blixard_v1_vm_proto_depIdxs = []int32{
 	46, // 0: blixard.v1.VM.labels:type_name -> blixard.v1.VM.LabelsEntry
 	47, // 1: blixard.v1.VM.annotations:type_name -> blixard.v1.VM.AnnotationsEntry
-	53, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
-	54, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
-	54, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
+	54, // 2: blixard.v1.VM.create_time:type_name -> google.protobuf.Timestamp
+	55, // 3: blixard.v1.VM.spec:type_name -> blixard.v1.VMSpec
+	55, // 4: blixard.v1.VM.effective_spec:type_name -> blixard.v1.VMSpec
 	0,  // 5: blixard.v1.VM.desired_state:type_name -> blixard.v1.DesiredState
 	8,  // 6: blixard.v1.VM.status:type_name -> blixard.v1.VMStatus
 	3,  // 7: blixard.v1.BootReport.state:type_name -> blixard.v1.BootState
 	1,  // 8: blixard.v1.VMStatus.phase:type_name -> blixard.v1.VMPhase
-	53, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
-	55, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
+	54, // 9: blixard.v1.VMStatus.change_time:type_name -> google.protobuf.Timestamp
+	56, // 10: blixard.v1.VMStatus.hypervisor:type_name -> blixard.v1.Hypervisor
 	9,  // 11: blixard.v1.VMStatus.last_failure:type_name -> blixard.v1.VMFailure
 	2,  // 12: blixard.v1.VMStatus.health:type_name -> blixard.v1.HealthState
 	7,  // 13: blixard.v1.VMStatus.boot:type_name -> blixard.v1.BootReport
@@ -4395,83 +4495,87 @@ var file_blixard_v1_vm_proto_depIdxs = []int32{
 	15, // 18: blixard.v1.VMStatus.build:type_name -> blixard.v1.VMBuild
 	13, // 19: blixard.v1.VMStatus.disks:type_name -> blixard.v1.VMDisk
 	11, // 20: blixard.v1.VMStatus.port_conflicts:type_name -> blixard.v1.PortConflict
-	53, // 21: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
-	56, // 22: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
-	57, // 23: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
-	57, // 24: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
+	54, // 21: blixard.v1.VMFailure.time:type_name -> google.protobuf.Timestamp
+	57, // 22: blixard.v1.PortConflict.protocol:type_name -> blixard.v1.Protocol
+	58, // 23: blixard.v1.VMVolume.replication:type_name -> blixard.v1.Replication
+	58, // 24: blixard.v1.VMDisk.replication:type_name -> blixard.v1.Replication
 	4,  // 25: blixard.v1.VMMigration.state:type_name -> blixard.v1.MigrationState
-	53, // 26: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
-	53, // 27: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
-	58, // 28: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
+	54, // 26: blixard.v1.VMMigration.start_time:type_name -> google.protobuf.Timestamp
+	54, // 27: blixard.v1.VMMigration.end_time:type_name -> google.protobuf.Timestamp
+	59, // 28: blixard.v1.VMMigration.downtime:type_name -> google.protobuf.Duration
 	48, // 29: blixard.v1.CreateVMRequest.labels:type_name -> blixard.v1.CreateVMRequest.LabelsEntry
 	49, // 30: blixard.v1.CreateVMRequest.annotations:type_name -> blixard.v1.CreateVMRequest.AnnotationsEntry
-	54, // 31: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	55, // 31: blixard.v1.CreateVMRequest.spec:type_name -> blixard.v1.VMSpec
 	18, // 32: blixard.v1.CreateVMRequest.take_over:type_name -> blixard.v1.TakeOver
 	50, // 33: blixard.v1.ListVMsRequest.labels:type_name -> blixard.v1.ListVMsRequest.LabelsEntry
 	6,  // 34: blixard.v1.ListVMsResponse.vms:type_name -> blixard.v1.VM
-	54, // 35: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
+	55, // 35: blixard.v1.UpdateVMRequest.spec:type_name -> blixard.v1.VMSpec
 	51, // 36: blixard.v1.UpdateVMRequest.labels:type_name -> blixard.v1.UpdateVMRequest.LabelsEntry
 	52, // 37: blixard.v1.UpdateVMRequest.annotations:type_name -> blixard.v1.UpdateVMRequest.AnnotationsEntry
-	58, // 38: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	58, // 39: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	58, // 40: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
-	58, // 41: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
-	5,  // 42: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
-	58, // 43: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
-	36, // 44: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
-	54, // 45: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
-	53, // 46: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
-	15, // 47: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
-	54, // 48: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
-	39, // 49: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
-	41, // 50: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
-	17, // 51: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
-	22, // 52: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
-	43, // 53: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
-	59, // 54: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
-	17, // 55: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
-	19, // 56: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
-	20, // 57: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
-	22, // 58: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
-	23, // 59: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
-	24, // 60: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
-	25, // 61: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
-	26, // 62: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
-	27, // 63: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
-	28, // 64: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
-	29, // 65: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
-	30, // 66: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
-	31, // 67: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
-	32, // 68: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
-	33, // 69: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
-	34, // 70: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
-	37, // 71: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
-	40, // 72: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
-	44, // 73: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
-	6,  // 74: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
-	6,  // 75: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
-	21, // 76: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
-	6,  // 77: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
-	6,  // 78: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
-	6,  // 79: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
-	6,  // 80: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
-	6,  // 81: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
-	6,  // 82: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
-	6,  // 83: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
-	6,  // 84: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
-	6,  // 85: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
-	6,  // 86: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
-	6,  // 87: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
-	6,  // 88: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
-	35, // 89: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
-	38, // 90: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
-	42, // 91: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
-	45, // 92: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
-	74, // [74:93] is the sub-list for method output_type
-	55, // [55:74] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	59, // 38: blixard.v1.DeleteVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	59, // 39: blixard.v1.StopVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	59, // 40: blixard.v1.RestartVMRequest.stop_grace:type_name -> google.protobuf.Duration
+	53, // 41: blixard.v1.RollbackVMRequest.annotations:type_name -> blixard.v1.RollbackVMRequest.AnnotationsEntry
+	59, // 42: blixard.v1.MigrateVMRequest.timeout:type_name -> google.protobuf.Duration
+	5,  // 43: blixard.v1.WaitVMRequest.condition:type_name -> blixard.v1.VMCondition
+	59, // 44: blixard.v1.WaitVMRequest.timeout:type_name -> google.protobuf.Duration
+	36, // 45: blixard.v1.ListVMGenerationsResponse.generations:type_name -> blixard.v1.VMGeneration
+	55, // 46: blixard.v1.VMGeneration.spec:type_name -> blixard.v1.VMSpec
+	54, // 47: blixard.v1.VMGeneration.replace_time:type_name -> google.protobuf.Timestamp
+	15, // 48: blixard.v1.VMGeneration.build:type_name -> blixard.v1.VMBuild
+	55, // 49: blixard.v1.VMGeneration.effective_spec:type_name -> blixard.v1.VMSpec
+	39, // 50: blixard.v1.ExplainVMResponse.verdicts:type_name -> blixard.v1.PlacementVerdict
+	41, // 51: blixard.v1.PlanVMsRequest.changes:type_name -> blixard.v1.VMChange
+	17, // 52: blixard.v1.VMChange.create:type_name -> blixard.v1.CreateVMRequest
+	22, // 53: blixard.v1.VMChange.update:type_name -> blixard.v1.UpdateVMRequest
+	60, // 54: blixard.v1.VMChange.create_volume:type_name -> blixard.v1.CreateVolumeRequest
+	61, // 55: blixard.v1.VMChange.create_network:type_name -> blixard.v1.CreateNetworkRequest
+	62, // 56: blixard.v1.VMChange.create_secret:type_name -> blixard.v1.CreateSecretRequest
+	43, // 57: blixard.v1.PlanVMsResponse.outcomes:type_name -> blixard.v1.VMOutcome
+	63, // 58: blixard.v1.VMOutcome.refusal:type_name -> blixard.v1.Error
+	17, // 59: blixard.v1.VMService.CreateVM:input_type -> blixard.v1.CreateVMRequest
+	19, // 60: blixard.v1.VMService.GetVM:input_type -> blixard.v1.GetVMRequest
+	20, // 61: blixard.v1.VMService.ListVMs:input_type -> blixard.v1.ListVMsRequest
+	22, // 62: blixard.v1.VMService.UpdateVM:input_type -> blixard.v1.UpdateVMRequest
+	23, // 63: blixard.v1.VMService.DeleteVM:input_type -> blixard.v1.DeleteVMRequest
+	24, // 64: blixard.v1.VMService.StartVM:input_type -> blixard.v1.StartVMRequest
+	25, // 65: blixard.v1.VMService.StopVM:input_type -> blixard.v1.StopVMRequest
+	26, // 66: blixard.v1.VMService.RestartVM:input_type -> blixard.v1.RestartVMRequest
+	27, // 67: blixard.v1.VMService.PauseVM:input_type -> blixard.v1.PauseVMRequest
+	28, // 68: blixard.v1.VMService.ResumeVM:input_type -> blixard.v1.ResumeVMRequest
+	29, // 69: blixard.v1.VMService.RollbackVM:input_type -> blixard.v1.RollbackVMRequest
+	30, // 70: blixard.v1.VMService.BuildVM:input_type -> blixard.v1.BuildVMRequest
+	31, // 71: blixard.v1.VMService.MigrateVM:input_type -> blixard.v1.MigrateVMRequest
+	32, // 72: blixard.v1.VMService.CancelVMMigration:input_type -> blixard.v1.CancelVMMigrationRequest
+	33, // 73: blixard.v1.VMService.WaitVM:input_type -> blixard.v1.WaitVMRequest
+	34, // 74: blixard.v1.VMService.ListVMGenerations:input_type -> blixard.v1.ListVMGenerationsRequest
+	37, // 75: blixard.v1.VMService.ExplainVM:input_type -> blixard.v1.ExplainVMRequest
+	40, // 76: blixard.v1.VMService.PlanVMs:input_type -> blixard.v1.PlanVMsRequest
+	44, // 77: blixard.v1.VMService.StreamVMLogs:input_type -> blixard.v1.StreamVMLogsRequest
+	6,  // 78: blixard.v1.VMService.CreateVM:output_type -> blixard.v1.VM
+	6,  // 79: blixard.v1.VMService.GetVM:output_type -> blixard.v1.VM
+	21, // 80: blixard.v1.VMService.ListVMs:output_type -> blixard.v1.ListVMsResponse
+	6,  // 81: blixard.v1.VMService.UpdateVM:output_type -> blixard.v1.VM
+	6,  // 82: blixard.v1.VMService.DeleteVM:output_type -> blixard.v1.VM
+	6,  // 83: blixard.v1.VMService.StartVM:output_type -> blixard.v1.VM
+	6,  // 84: blixard.v1.VMService.StopVM:output_type -> blixard.v1.VM
+	6,  // 85: blixard.v1.VMService.RestartVM:output_type -> blixard.v1.VM
+	6,  // 86: blixard.v1.VMService.PauseVM:output_type -> blixard.v1.VM
+	6,  // 87: blixard.v1.VMService.ResumeVM:output_type -> blixard.v1.VM
+	6,  // 88: blixard.v1.VMService.RollbackVM:output_type -> blixard.v1.VM
+	6,  // 89: blixard.v1.VMService.BuildVM:output_type -> blixard.v1.VM
+	6,  // 90: blixard.v1.VMService.MigrateVM:output_type -> blixard.v1.VM
+	6,  // 91: blixard.v1.VMService.CancelVMMigration:output_type -> blixard.v1.VM
+	6,  // 92: blixard.v1.VMService.WaitVM:output_type -> blixard.v1.VM
+	35, // 93: blixard.v1.VMService.ListVMGenerations:output_type -> blixard.v1.ListVMGenerationsResponse
+	38, // 94: blixard.v1.VMService.ExplainVM:output_type -> blixard.v1.ExplainVMResponse
+	42, // 95: blixard.v1.VMService.PlanVMs:output_type -> blixard.v1.PlanVMsResponse
+	45, // 96: blixard.v1.VMService.StreamVMLogs:output_type -> blixard.v1.StreamVMLogsResponse
+	78, // [78:97] is the sub-list for method output_type
+	59, // [59:78] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_blixard_v1_vm_proto_init() }
@@ -4480,6 +4584,8 @@ func file_blixard_v1_vm_proto_init() {
 		return
 	}
 	file_blixard_v1_error_proto_init()
+	file_blixard_v1_network_proto_init()
+	file_blixard_v1_secret_proto_init()
 	file_blixard_v1_spec_proto_init()
 	file_blixard_v1_volume_proto_init()
 	file_blixard_v1_vm_proto_msgTypes[2].OneofWrappers = []any{}
@@ -4488,6 +4594,9 @@ func file_blixard_v1_vm_proto_init() {
 	file_blixard_v1_vm_proto_msgTypes[35].OneofWrappers = []any{
 		(*VMChange_Create)(nil),
 		(*VMChange_Update)(nil),
+		(*VMChange_CreateVolume)(nil),
+		(*VMChange_CreateNetwork)(nil),
+		(*VMChange_CreateSecret)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4495,7 +4604,7 @@ func file_blixard_v1_vm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_blixard_v1_vm_proto_rawDesc), len(file_blixard_v1_vm_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1095,6 +1095,8 @@ export interface FlakeVM {
   /** The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
    * Empty with an attribute in the request. */
   buildInputs?: string[];
+  /** The option replicas of blixard.vms. */
+  replicas?: number;
 }
 
 /** VMSpec describes a VM. A field that is not set has its default. */
@@ -1750,6 +1752,18 @@ export interface PullImageResponse {
   image?: Image;
 }
 
+export interface PrefetchImageRequest {
+  /** As in GetImageRequest. */
+  name?: string;
+  /** The name of the host. */
+  node?: string;
+}
+
+export interface PrefetchImageResponse {
+  sentBytes?: Int64;
+  sizeBytes?: Int64;
+}
+
 export interface DeleteImageRequest {
   requestId?: string;
   /** The name, or sha256:DIGEST. */
@@ -2155,6 +2169,9 @@ export interface DeleteSecretRequest {
 
 export interface CreateSessionRequest {
   requestId?: string;
+  /** A name such as fleet/shop that only one session has at a time, with the syntax of a label.
+   * ALREADY_EXISTS: another session has it. */
+  lock?: string;
 }
 
 /** Session is a client that does something in several steps. */
@@ -2577,6 +2594,8 @@ export interface DeleteVMRequest {
   deleteVolumes?: boolean;
   /** As in StopVMRequest. */
   stopGrace?: string;
+  /** The VM's own disks become left-behind disks (DiskService.ListLeftDisks). */
+  keepDisks?: boolean;
 }
 
 export interface StartVMRequest {
@@ -2637,6 +2656,8 @@ export interface RollbackVMRequest {
   generation?: number;
   /** Restart the VM when the spec is ready. */
   restart?: boolean;
+  /** Added to those of the VM. */
+  annotations?: Record<string, string>;
 }
 
 export interface BuildVMRequest {
@@ -2738,12 +2759,28 @@ export interface PlacementVerdict {
 export interface PlanVMsRequest {
   /** At most 4096. Their request_id and validate_only are ignored. */
   changes?: VMChange[];
+  /** Assume that the cluster has all files and container images. A missing image counts as an empty one. */
+  beforeUpload?: boolean;
 }
 
 /** VMChange is a request that PlanVMs tries. */
 export interface VMChange {
   create?: CreateVMRequest;
   update?: UpdateVMRequest;
+  /** Later changes may use the results of these. */
+  createVolume?: CreateVolumeRequest;
+  createNetwork?: CreateNetworkRequest;
+  createSecret?: CreateSecretRequest;
+}
+
+export interface CreateVolumeRequest {
+  requestId?: string;
+  name?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  spec?: VolumeSpec;
+  /** The name of the host (default: that of the first VM that uses the volume). */
+  node?: string;
 }
 
 export interface PlanVMsResponse {
@@ -2759,6 +2796,8 @@ export interface VMOutcome {
   noHostReason?: string;
   /** Why the change would be refused. */
   refusal?: Error;
+  /** With create_secret: the secret exists, and has this value. */
+  unchanged?: boolean;
 }
 
 /** Error is the detail of each error that Blixard returns. */
@@ -2799,16 +2838,6 @@ export interface StreamVMLogsResponse {
   /** Where the log continues after these data. Empty in a heartbeat. When a stream with follow
    * ends with UNAVAILABLE, continue it with a request for the last position. */
   position?: string;
-}
-
-export interface CreateVolumeRequest {
-  requestId?: string;
-  name?: string;
-  labels?: Record<string, string>;
-  annotations?: Record<string, string>;
-  spec?: VolumeSpec;
-  /** The name of the host (default: that of the first VM that uses the volume). */
-  node?: string;
 }
 
 export interface GetVolumeRequest {

@@ -264,6 +264,8 @@ type Command struct {
 	IfUid string `protobuf:"bytes,231,opt,name=if_uid,json=ifUid,proto3" json:"if_uid,omitempty"`
 	// The operation is also refused if a user has changed the resource after this revision.
 	IfRevision uint64 `protobuf:"varint,232,opt,name=if_revision,json=ifRevision,proto3" json:"if_revision,omitempty"`
+	// The operation is also refused if this session has ended.
+	IfSession uint64 `protobuf:"varint,234,opt,name=if_session,json=ifSession,proto3" json:"if_session,omitempty"`
 	// Set on the resource that the operation creates or changes.
 	Tags *TagChange `protobuf:"bytes,233,opt,name=tags,proto3" json:"tags,omitempty"`
 	// Unset for the commands of servers themselves.
@@ -426,6 +428,13 @@ func (x *Command) GetIfUid() string {
 func (x *Command) GetIfRevision() uint64 {
 	if x != nil {
 		return x.IfRevision
+	}
+	return 0
+}
+
+func (x *Command) GetIfSession() uint64 {
+	if x != nil {
+		return x.IfSession
 	}
 	return 0
 }
@@ -1494,8 +1503,10 @@ func (*Command_SetKernel) isCommand_Op() {}
 type SessionOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 0: a new one.
-	Id            uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	End           bool   `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
+	Id  uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	End bool   `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
+	// For a new session: a name that no other session may have.
+	Lock          string `protobuf:"bytes,3,opt,name=lock,proto3" json:"lock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1542,6 +1553,13 @@ func (x *SessionOp) GetEnd() bool {
 		return x.End
 	}
 	return false
+}
+
+func (x *SessionOp) GetLock() string {
+	if x != nil {
+		return x.Lock
+	}
+	return ""
 }
 
 // TagChange changes the labels and annotations of a resource.
@@ -2599,7 +2617,9 @@ type DeleteVMOp struct {
 	Uid     string                 `protobuf:"bytes,2,opt,name=uid,proto3" json:"uid,omitempty"`
 	Volumes bool                   `protobuf:"varint,120,opt,name=volumes,proto3" json:"volumes,omitempty"`
 	// See PowerOrder.
-	StopGraceMs   *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
+	StopGraceMs *uint32 `protobuf:"varint,410,opt,name=stop_grace_ms,json=stopGraceMs,proto3,oneof" json:"stop_grace_ms,omitempty"`
+	// The own disks of the VM become left-behind disks.
+	KeepDisks     bool `protobuf:"varint,720,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2660,6 +2680,13 @@ func (x *DeleteVMOp) GetStopGraceMs() uint32 {
 		return *x.StopGraceMs
 	}
 	return 0
+}
+
+func (x *DeleteVMOp) GetKeepDisks() bool {
+	if x != nil {
+		return x.KeepDisks
+	}
+	return false
 }
 
 type PowerOp struct {
@@ -7093,7 +7120,7 @@ var File_blixard_log_v1_log_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\n" +
-	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89%\n" +
+	"\x18blixard/log/v1/log.proto\x12\x0eblixard.log.v1\x1a\x1bblixard/log/v1/access.proto\x1a\x1dblixard/log/v1/artifact.proto\x1a\x1cblixard/log/v1/cluster.proto\x1a\x1cblixard/log/v1/network.proto\x1a\x19blixard/log/v1/node.proto\x1a\x1bblixard/log/v1/secret.proto\x1a\x1cblixard/log/v1/session.proto\x1a\x1dblixard/log/v1/snapshot.proto\x1a\x17blixard/log/v1/vm.proto\x1a\x1bblixard/log/v1/volume.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa9%\n" +
 	"\aCommand\x12\x1f\n" +
 	"\vlogged_time\x18\x01 \x01(\x04R\n" +
 	"loggedTime\x12\x1b\n" +
@@ -7105,7 +7132,9 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\asession\x18\x06 \x01(\x04R\asession\x12\x16\n" +
 	"\x06if_uid\x18\xe7\x01 \x01(\tR\x05ifUid\x12 \n" +
 	"\vif_revision\x18\xe8\x01 \x01(\x04R\n" +
-	"ifRevision\x12.\n" +
+	"ifRevision\x12\x1e\n" +
+	"\n" +
+	"if_session\x18\xea\x01 \x01(\x04R\tifSession\x12.\n" +
 	"\x04tags\x18\xe9\x01 \x01(\v2\x19.blixard.log.v1.TagChangeR\x04tags\x12;\n" +
 	"\n" +
 	"credential\x18\x90\x03 \x01(\v2\x1a.blixard.log.v1.CredentialR\n" +
@@ -7193,10 +7222,11 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"\fdelete_image\x18\xfb\x01 \x01(\v2\x1d.blixard.log.v1.DeleteImageOpH\x00R\vdeleteImage\x12=\n" +
 	"\n" +
 	"set_kernel\x18\xfc\x01 \x01(\v2\x1b.blixard.log.v1.SetKernelOpH\x00R\tsetKernelB\x04\n" +
-	"\x02op\"-\n" +
+	"\x02op\"A\n" +
 	"\tSessionOp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\bR\x03end\"\xe7\x02\n" +
+	"\x03end\x18\x02 \x01(\bR\x03end\x12\x12\n" +
+	"\x04lock\x18\x03 \x01(\tR\x04lock\"\xe7\x02\n" +
 	"\tTagChange\x12=\n" +
 	"\x06labels\x18\x01 \x03(\v2%.blixard.log.v1.TagChange.LabelsEntryR\x06labels\x12#\n" +
 	"\rremove_labels\x18\x02 \x03(\tR\fremoveLabels\x12L\n" +
@@ -7286,13 +7316,15 @@ const file_blixard_log_v1_log_proto_rawDesc = "" +
 	"generation\x12-\n" +
 	"\x04node\x18\x03 \x01(\v2\x19.blixard.log.v1.AddNodeOpR\x04node\"E\n" +
 	"\rSetSettingsOp\x124\n" +
-	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"\x88\x01\n" +
+	"\bsettings\x18\x01 \x01(\v2\x18.blixard.log.v1.SettingsR\bsettings\"\xa8\x01\n" +
 	"\n" +
 	"DeleteVMOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x18\n" +
 	"\avolumes\x18x \x01(\bR\avolumes\x12(\n" +
-	"\rstop_grace_ms\x18\x9a\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01B\x10\n" +
+	"\rstop_grace_ms\x18\x9a\x03 \x01(\rH\x00R\vstopGraceMs\x88\x01\x01\x12\x1e\n" +
+	"\n" +
+	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisksB\x10\n" +
 	"\x0e_stop_grace_ms\"\xc7\x01\n" +
 	"\aPowerOp\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +

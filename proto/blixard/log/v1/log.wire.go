@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17446) + uint(17446-len(file_blixard_log_v1_log_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_log_proto_rawDesc)-17530) + uint(17530-len(file_blixard_log_v1_log_proto_rawDesc))
 
 func (x *Command) sizeWire() (n int) {
 	if x == nil {
@@ -39,6 +39,9 @@ func (x *Command) sizeWire() (n int) {
 	}
 	if x.Tags != nil {
 		n += 2 + protowire.SizeBytes(x.Tags.sizeWire())
+	}
+	if x.IfSession != 0 {
+		n += 2 + protowire.SizeVarint(uint64(x.IfSession))
 	}
 	if x.Credential != nil {
 		n += 2 + protowire.SizeBytes(x.Credential.sizeWire())
@@ -685,6 +688,10 @@ func (x *Command) writeWire(b []byte, i int) int {
 		}
 		i = putVarint(b, i, 3202)
 	}
+	if x.IfSession != 0 {
+		i = putVarint(b, i, uint64(x.IfSession))
+		i = putVarint(b, i, 1872)
+	}
 	if x.Tags != nil {
 		{
 			end := i
@@ -739,6 +746,9 @@ func (x *SessionOp) sizeWire() (n int) {
 	if x.End {
 		n += 1 + 1
 	}
+	if len(x.Lock) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Lock))
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -748,6 +758,10 @@ func (x *SessionOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if len(x.Lock) > 0 {
+		i = putString(b, i, x.Lock)
+		i = putVarint(b, i, 26)
+	}
 	if x.End {
 		i = putBool(b, i, x.End)
 		i = putVarint(b, i, 16)
@@ -1498,6 +1512,9 @@ func (x *DeleteVMOp) sizeWire() (n int) {
 	if x.StopGraceMs != nil {
 		n += 2 + protowire.SizeVarint(uint64(*x.StopGraceMs))
 	}
+	if x.KeepDisks {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -1507,6 +1524,10 @@ func (x *DeleteVMOp) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.KeepDisks {
+		i = putBool(b, i, x.KeepDisks)
+		i = putVarint(b, i, 5760)
+	}
 	if x.StopGraceMs != nil {
 		i = putVarint(b, i, uint64(*x.StopGraceMs))
 		i = putVarint(b, i, 3280)

@@ -34,7 +34,9 @@ type Session struct {
 	// The session has ended, and some of its items could not be removed yet.
 	Ended bool `protobuf:"varint,4,opt,name=ended,proto3" json:"ended,omitempty"`
 	// The principal that created the session.
-	Owner         string `protobuf:"bytes,400,opt,name=owner,proto3" json:"owner,omitempty"`
+	Owner string `protobuf:"bytes,400,opt,name=owner,proto3" json:"owner,omitempty"`
+	// See SessionOp.
+	Lock          string `protobuf:"bytes,5,opt,name=lock,proto3" json:"lock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,6 +102,13 @@ func (x *Session) GetEnded() bool {
 func (x *Session) GetOwner() string {
 	if x != nil {
 		return x.Owner
+	}
+	return ""
+}
+
+func (x *Session) GetLock() string {
+	if x != nil {
+		return x.Lock
 	}
 	return ""
 }
@@ -178,13 +187,14 @@ var File_blixard_log_v1_session_proto protoreflect.FileDescriptor
 
 const file_blixard_log_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x1cblixard/log/v1/session.proto\x12\x0eblixard.log.v1\"\x95\x01\n" +
+	"\x1cblixard/log/v1/session.proto\x12\x0eblixard.log.v1\"\xa9\x01\n" +
 	"\aSession\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
 	"\bdeadline\x18\x02 \x01(\x04R\bdeadline\x121\n" +
 	"\x05items\x18\x03 \x03(\v2\x1b.blixard.log.v1.SessionItemR\x05items\x12\x14\n" +
 	"\x05ended\x18\x04 \x01(\bR\x05ended\x12\x15\n" +
-	"\x05owner\x18\x90\x03 \x01(\tR\x05owner\"c\n" +
+	"\x05owner\x18\x90\x03 \x01(\tR\x05owner\x12\x12\n" +
+	"\x04lock\x18\x05 \x01(\tR\x04lock\"c\n" +
 	"\vSessionItem\x12\x0e\n" +
 	"\x02vm\x18\x01 \x01(\tR\x02vm\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x16\n" +

@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_session_proto_rawDesc)-364) + uint(364-len(file_blixard_log_v1_session_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_session_proto_rawDesc)-384) + uint(384-len(file_blixard_log_v1_session_proto_rawDesc))
 
 func (x *Session) sizeWire() (n int) {
 	if x == nil {
@@ -25,6 +25,9 @@ func (x *Session) sizeWire() (n int) {
 	if x.Ended {
 		n += 1 + 1
 	}
+	if len(x.Lock) > 0 {
+		n += 1 + protowire.SizeBytes(len(x.Lock))
+	}
 	if len(x.Owner) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.Owner))
 	}
@@ -40,6 +43,10 @@ func (x *Session) writeWire(b []byte, i int) int {
 	if len(x.Owner) > 0 {
 		i = putString(b, i, x.Owner)
 		i = putVarint(b, i, 3202)
+	}
+	if len(x.Lock) > 0 {
+		i = putString(b, i, x.Lock)
+		i = putVarint(b, i, 42)
 	}
 	if x.Ended {
 		i = putBool(b, i, x.Ended)

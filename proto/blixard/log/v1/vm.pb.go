@@ -5527,6 +5527,8 @@ type VM struct {
 	Volumes []*VolumeHold `protobuf:"bytes,120,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	// The volumes are deleted with the VM.
 	DeleteVolumes bool `protobuf:"varint,121,opt,name=delete_volumes,json=deleteVolumes,proto3" json:"delete_volumes,omitempty"`
+	// See DeleteVMOp.
+	KeepDisks bool `protobuf:"varint,720,opt,name=keep_disks,json=keepDisks,proto3" json:"keep_disks,omitempty"`
 	// Set until the restore is done.
 	Restore *RestoreFrom `protobuf:"bytes,140,opt,name=restore,proto3" json:"restore,omitempty"`
 	// The move that is under way, or the last one that was asked for.
@@ -5770,6 +5772,13 @@ func (x *VM) GetVolumes() []*VolumeHold {
 func (x *VM) GetDeleteVolumes() bool {
 	if x != nil {
 		return x.DeleteVolumes
+	}
+	return false
+}
+
+func (x *VM) GetKeepDisks() bool {
+	if x != nil {
+		return x.KeepDisks
 	}
 	return false
 }
@@ -7242,7 +7251,7 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x1b\n" +
 	"\texit_code\x18\x04 \x01(\x05R\bexitCode\x12.\n" +
-	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xdd\x0f\n" +
+	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\"\xfd\x0f\n" +
 	"\x02VM\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12*\n" +
@@ -7270,7 +7279,9 @@ const file_blixard_log_v1_vm_proto_rawDesc = "" +
 	"\rpause_session\x18\x15 \x01(\x04R\fpauseSession\x12<\n" +
 	"\vattachments\x18P \x03(\v2\x1a.blixard.log.v1.AttachmentR\vattachments\x124\n" +
 	"\avolumes\x18x \x03(\v2\x1a.blixard.log.v1.VolumeHoldR\avolumes\x12%\n" +
-	"\x0edelete_volumes\x18y \x01(\bR\rdeleteVolumes\x126\n" +
+	"\x0edelete_volumes\x18y \x01(\bR\rdeleteVolumes\x12\x1e\n" +
+	"\n" +
+	"keep_disks\x18\xd0\x05 \x01(\bR\tkeepDisks\x126\n" +
 	"\arestore\x18\x8c\x01 \x01(\v2\x1b.blixard.log.v1.RestoreFromR\arestore\x127\n" +
 	"\tmigration\x18d \x01(\v2\x19.blixard.log.v1.MigrationR\tmigration\x12-\n" +
 	"\x05disks\x18\xc8\x01 \x03(\v2\x16.blixard.log.v1.VMDiskR\x05disks\x12\x1d\n" +

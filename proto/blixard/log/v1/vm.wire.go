@@ -7,7 +7,7 @@ import (
 )
 
 // Run scripts/generate, if this does not compile.
-const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17805) + uint(17805-len(file_blixard_log_v1_vm_proto_rawDesc))
+const _ = uint(len(file_blixard_log_v1_vm_proto_rawDesc)-17837) + uint(17837-len(file_blixard_log_v1_vm_proto_rawDesc))
 
 func (x *Artifact) sizeWire() (n int) {
 	if x == nil {
@@ -3254,6 +3254,9 @@ func (x *VM) sizeWire() (n int) {
 	if len(x.StandInFor) > 0 {
 		n += 2 + protowire.SizeBytes(len(x.StandInFor))
 	}
+	if x.KeepDisks {
+		n += 2 + 1
+	}
 	return n + len(x.unknownFields)
 }
 
@@ -3263,6 +3266,10 @@ func (x *VM) writeWire(b []byte, i int) int {
 		return i
 	}
 	i = putBytes(b, i, x.unknownFields)
+	if x.KeepDisks {
+		i = putBool(b, i, x.KeepDisks)
+		i = putVarint(b, i, 5760)
+	}
 	if len(x.StandInFor) > 0 {
 		i = putString(b, i, x.StandInFor)
 		i = putVarint(b, i, 5682)

@@ -50,6 +50,9 @@ const (
 	// ImageServiceImportImageProcedure is the fully-qualified name of the ImageService's ImportImage
 	// RPC.
 	ImageServiceImportImageProcedure = "/blixard.v1.ImageService/ImportImage"
+	// ImageServicePrefetchImageProcedure is the fully-qualified name of the ImageService's
+	// PrefetchImage RPC.
+	ImageServicePrefetchImageProcedure = "/blixard.v1.ImageService/PrefetchImage"
 	// ImageServiceDeleteImageProcedure is the fully-qualified name of the ImageService's DeleteImage
 	// RPC.
 	ImageServiceDeleteImageProcedure = "/blixard.v1.ImageService/DeleteImage"
@@ -78,6 +81,8 @@ type ImageServiceClient interface {
 	// ImportImage stores a container image of a tar archive: one of 'docker save', or one with an
 	// OCI image layout. The first message has the header, the others the content.
 	ImportImage(context.Context) (*connect.ClientStreamForClientSimple[v1.ImportImageRequest, v1.Image], error)
+	// PrefetchImage copies an image to a host before a VM needs it there. The messages show the progress.
+	PrefetchImage(context.Context, *v1.PrefetchImageRequest) (*connect.ServerStreamForClient[v1.PrefetchImageResponse], error)
 	// DeleteImage deletes an image, or only a name of an image with several.
 	// FAILED_PRECONDITION: a VM uses the image.
 	DeleteImage(context.Context, *v1.DeleteImageRequest) (*v1.Image, error)
@@ -142,6 +147,12 @@ func NewImageServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(imageServiceMethods.ByName("ImportImage")),
 			connect.WithClientOptions(opts...),
 		),
+		prefetchImage: connect.NewClient[v1.PrefetchImageRequest, v1.PrefetchImageResponse](
+			httpClient,
+			baseURL+ImageServicePrefetchImageProcedure,
+			connect.WithSchema(imageServiceMethods.ByName("PrefetchImage")),
+			connect.WithClientOptions(opts...),
+		),
 		deleteImage: connect.NewClient[v1.DeleteImageRequest, v1.Image](
 			httpClient,
 			baseURL+ImageServiceDeleteImageProcedure,
@@ -173,6 +184,7 @@ type imageServiceClient struct {
 	downloadImage *connect.Client[v1.DownloadImageRequest, v1.DownloadImageResponse]
 	pullImage     *connect.Client[v1.PullImageRequest, v1.PullImageResponse]
 	importImage   *connect.Client[v1.ImportImageRequest, v1.Image]
+	prefetchImage *connect.Client[v1.PrefetchImageRequest, v1.PrefetchImageResponse]
 	deleteImage   *connect.Client[v1.DeleteImageRequest, v1.Image]
 	listKernels   *connect.Client[v1.ListKernelsRequest, v1.ListKernelsResponse]
 	setKernel     *connect.Client[v1.SetKernelRequest, v1.GuestKernel]
@@ -225,6 +237,11 @@ func (c *imageServiceClient) ImportImage(ctx context.Context) (*connect.ClientSt
 	return c.importImage.CallClientStreamSimple(ctx)
 }
 
+// PrefetchImage calls blixard.v1.ImageService.PrefetchImage.
+func (c *imageServiceClient) PrefetchImage(ctx context.Context, req *v1.PrefetchImageRequest) (*connect.ServerStreamForClient[v1.PrefetchImageResponse], error) {
+	return c.prefetchImage.CallServerStream(ctx, connect.NewRequest(req))
+}
+
 // DeleteImage calls blixard.v1.ImageService.DeleteImage.
 func (c *imageServiceClient) DeleteImage(ctx context.Context, req *v1.DeleteImageRequest) (*v1.Image, error) {
 	response, err := c.deleteImage.CallUnary(ctx, connect.NewRequest(req))
@@ -270,6 +287,8 @@ type ImageServiceHandler interface {
 	// ImportImage stores a container image of a tar archive: one of 'docker save', or one with an
 	// OCI image layout. The first message has the header, the others the content.
 	ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*v1.Image, error)
+	// PrefetchImage copies an image to a host before a VM needs it there. The messages show the progress.
+	PrefetchImage(context.Context, *v1.PrefetchImageRequest, *connect.ServerStream[v1.PrefetchImageResponse]) error
 	// DeleteImage deletes an image, or only a name of an image with several.
 	// FAILED_PRECONDITION: a VM uses the image.
 	DeleteImage(context.Context, *v1.DeleteImageRequest) (*v1.Image, error)
@@ -330,6 +349,12 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 		connect.WithSchema(imageServiceMethods.ByName("ImportImage")),
 		connect.WithHandlerOptions(opts...),
 	)
+	imageServicePrefetchImageHandler := connect.NewServerStreamHandlerSimple(
+		ImageServicePrefetchImageProcedure,
+		svc.PrefetchImage,
+		connect.WithSchema(imageServiceMethods.ByName("PrefetchImage")),
+		connect.WithHandlerOptions(opts...),
+	)
 	imageServiceDeleteImageHandler := connect.NewUnaryHandlerSimple(
 		ImageServiceDeleteImageProcedure,
 		svc.DeleteImage,
@@ -365,6 +390,8 @@ func NewImageServiceHandler(svc ImageServiceHandler, opts ...connect.HandlerOpti
 			imageServicePullImageHandler.ServeHTTP(w, r)
 		case ImageServiceImportImageProcedure:
 			imageServiceImportImageHandler.ServeHTTP(w, r)
+		case ImageServicePrefetchImageProcedure:
+			imageServicePrefetchImageHandler.ServeHTTP(w, r)
 		case ImageServiceDeleteImageProcedure:
 			imageServiceDeleteImageHandler.ServeHTTP(w, r)
 		case ImageServiceListKernelsProcedure:
@@ -406,6 +433,10 @@ func (UnimplementedImageServiceHandler) PullImage(context.Context, *v1.PullImage
 
 func (UnimplementedImageServiceHandler) ImportImage(context.Context, *connect.ClientStream[v1.ImportImageRequest]) (*v1.Image, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.ImportImage is not implemented"))
+}
+
+func (UnimplementedImageServiceHandler) PrefetchImage(context.Context, *v1.PrefetchImageRequest, *connect.ServerStream[v1.PrefetchImageResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("blixard.v1.ImageService.PrefetchImage is not implemented"))
 }
 
 func (UnimplementedImageServiceHandler) DeleteImage(context.Context, *v1.DeleteImageRequest) (*v1.Image, error) {

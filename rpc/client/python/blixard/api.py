@@ -1133,6 +1133,8 @@ class FlakeVM(TypedDict, total=False):
     # The packages that the VM is built from, as "NAME VERSION". The result contains some of them.
     # Empty with an attribute in the request.
     buildInputs: list[str]
+    # The option replicas of blixard.vms.
+    replicas: int
 
 
 class VMSpec(TypedDict, total=False):
@@ -1790,6 +1792,18 @@ class PullImageResponse(TypedDict, total=False):
     image: Image
 
 
+class PrefetchImageRequest(TypedDict, total=False):
+    # As in GetImageRequest.
+    name: str
+    # The name of the host.
+    node: str
+
+
+class PrefetchImageResponse(TypedDict, total=False):
+    sentBytes: Int64
+    sizeBytes: Int64
+
+
 class DeleteImageRequest(TypedDict, total=False):
     requestId: str
     # The name, or sha256:DIGEST.
@@ -2195,6 +2209,9 @@ class DeleteSecretRequest(TypedDict, total=False):
 
 class CreateSessionRequest(TypedDict, total=False):
     requestId: str
+    # A name such as fleet/shop that only one session has at a time, with the syntax of a label.
+    # ALREADY_EXISTS: another session has it.
+    lock: str
 
 
 class Session(TypedDict, total=False):
@@ -2615,6 +2632,8 @@ class DeleteVMRequest(TypedDict, total=False):
     deleteVolumes: bool
     # As in StopVMRequest.
     stopGrace: str
+    # The VM's own disks become left-behind disks (DiskService.ListLeftDisks).
+    keepDisks: bool
 
 
 class StartVMRequest(TypedDict, total=False):
@@ -2675,6 +2694,8 @@ class RollbackVMRequest(TypedDict, total=False):
     generation: int
     # Restart the VM when the spec is ready.
     restart: bool
+    # Added to those of the VM.
+    annotations: dict[str, str]
 
 
 class BuildVMRequest(TypedDict, total=False):
@@ -2776,12 +2797,28 @@ class PlacementVerdict(TypedDict, total=False):
 class PlanVMsRequest(TypedDict, total=False):
     # At most 4096. Their request_id and validate_only are ignored.
     changes: list[VMChange]
+    # Assume that the cluster has all files and container images. A missing image counts as an empty one.
+    beforeUpload: bool
 
 
 class VMChange(TypedDict, total=False):
     """VMChange is a request that PlanVMs tries."""
     create: CreateVMRequest
     update: UpdateVMRequest
+    # Later changes may use the results of these.
+    createVolume: CreateVolumeRequest
+    createNetwork: CreateNetworkRequest
+    createSecret: CreateSecretRequest
+
+
+class CreateVolumeRequest(TypedDict, total=False):
+    requestId: str
+    name: str
+    labels: dict[str, str]
+    annotations: dict[str, str]
+    spec: VolumeSpec
+    # The name of the host (default: that of the first VM that uses the volume).
+    node: str
 
 
 class PlanVMsResponse(TypedDict, total=False):
@@ -2797,6 +2834,8 @@ class VMOutcome(TypedDict, total=False):
     noHostReason: str
     # Why the change would be refused.
     refusal: Error
+    # With create_secret: the secret exists, and has this value.
+    unchanged: bool
 
 
 class Error(TypedDict, total=False):
@@ -2837,16 +2876,6 @@ class StreamVMLogsResponse(TypedDict, total=False):
     # Where the log continues after these data. Empty in a heartbeat. When a stream with follow
     # ends with UNAVAILABLE, continue it with a request for the last position.
     position: str
-
-
-class CreateVolumeRequest(TypedDict, total=False):
-    requestId: str
-    name: str
-    labels: dict[str, str]
-    annotations: dict[str, str]
-    spec: VolumeSpec
-    # The name of the host (default: that of the first VM that uses the volume).
-    node: str
 
 
 class GetVolumeRequest(TypedDict, total=False):

@@ -90,7 +90,7 @@ func (u *Unit) recordExit(now int64) {
 	u.failPendingSnapshots()
 	stopping, killed, hung := u.stopDeadline != 0, u.killedAt != 0, u.bootTimedOut
 	was := u.health
-	was.mustRestart = was.mustRestart && u.Want != nil && u.Want.Run && !u.shouldRemove()
+	was.mustRestart = was.mustRestart && u.wantsInstance() && !u.shouldRemove()
 	began := u.readyAt
 	ran := u.readyAt != 0 && now-u.readyAt >= stableRun && (!was.mustRestart || was.everPassed)
 	u.health = health{}
@@ -155,7 +155,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		return u.planHandedOver(now, c)
 	case u.Seen.Incoming != 0:
 		return u.planIncoming(now, c)
-	case u.shouldRemove() || !w.Run, u.health.mustRestart && !u.stopsForShutdown(c):
+	case u.shouldRemove() || !u.wantsInstance(), u.health.mustRestart && !u.stopsForShutdown(c):
 		return u.planStop(now, c)
 	case u.stopsForShutdown(c):
 		return u.planShutdown(now, c)
@@ -301,6 +301,11 @@ func (u *Unit) hasIncarnation(i *logv1.Incarnation) bool {
 	return u.Seen.Instance.Generation == i.GetGeneration() && u.Seen.Instance.Index == i.GetIndex()
 }
 
+// wantsInstance reports whether the assignment lets the newest instance continue. A new one also requires Run.
+func (u *Unit) wantsInstance() bool {
+	return u.Want.GetRun() || u.specGeneration != 0 && u.specGeneration <= u.Want.GetSparedGeneration()
+}
+
 func (u *Unit) isBusy() bool { return u.pendingVerb != 0 }
 
 // planStop presses the power button, and kills the instance after the grace period.
@@ -311,7 +316,7 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 		phase, reason = logv1.Phase_PHASE_DELETING, "Deleting"
 	case u.shutdownOrdered:
 		reason = HostShutdown
-	case u.health.mustRestart && u.Want.GetRun():
+	case u.health.mustRestart && u.wantsInstance():
 		reason = "Unhealthy"
 	}
 	if order := u.stopOrder(); u.stopDeadline == 0 || u.killedAt == 0 && order != nil && order.Revision != u.stopRevision {

@@ -51,7 +51,8 @@ func (s *State) assignmentFor(vm *logv1.VM, node uint64) *logv1.Assignment {
 	a.Paused, a.ArrivingBoot = vm.Paused, vm.Placement.GetArrivingBoot()
 	a.Restore, a.Snapshots = vm.Restore, s.snapshotOrders(vm)
 	a.Interfaces, a.Devices = ipam.InterfaceConfigs(vm, s.Network), reserve.DevicesForSpec(vm)
-	a.Volumes, a.Run = s.volumeConfigs(vm, node), a.Run && !copySite(s).AwaitsWriter(vm)
+	a.Volumes = s.volumeConfigs(vm, node)
+	copySite(s).PostponeStart(vm, a)
 	a.SpecGeneration, a.RestartWhenBuilt, a.Pins, a.Fresh = vm.SpecGeneration, vm.RestartWhenBuilt, vm.Pins, vm.Fresh
 	if a.Migration.GetRole() == logv1.MigrationRole_MIGRATION_ROLE_TARGET {
 		if g := s.generationBeforeResize(vm); g != nil { // the target must match the size of the running guest

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/copies"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/schedule"
@@ -215,6 +216,7 @@ func (tx *tx) replaceSpec(old *logv1.VM, next *logv1.Generation, c change) *logv
 	if resp := tx.holdVolumes(vm); resp != nil {
 		return resp
 	}
+	copies.DateHolds(vm.Volumes, old)
 	if vm.Run && !records.HasFinished(vm) { // the new policy may restart a VM that has finished
 		if resp := admitStart(tx.State, vm, tx.cmd.Credential); resp != nil {
 			return resp

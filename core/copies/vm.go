@@ -126,11 +126,32 @@ func (s Site) HasCopiesOn(vm *logv1.VM, node uint64) bool {
 
 // AwaitsWriter reports whether a placed VM can't start, because its host is not the writer of a replicated volume.
 func (s Site) AwaitsWriter(vm *logv1.VM) bool {
-	return slices.ContainsFunc(s.VolumesOf(vm), func(v *logv1.ClusterVolume) bool {
-		// The next start releases a volume that the spec has dropped, so it must not wait for that volume.
-		isKept := slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return h.Uid == v.Uid && !h.Leaving })
-		return isKept && (v.Replication.Searching || v.NodeId != vm.Placement.NodeId)
-	})
+	return slices.ContainsFunc(vm.Volumes, func(h *logv1.VolumeHold) bool { return s.awaitsVolume(vm, h) })
+}
+
+func (s Site) awaitsVolume(vm *logv1.VM, h *logv1.VolumeHold) bool {
+	v := s.Volume(h.Uid)
+	// The next start releases a volume that the spec has dropped, so it must not wait for that volume.
+	return !h.Leaving && v.GetReplication() != nil && (v.Replication.Searching || v.NodeId != vm.Placement.NodeId)
+}
+
+// PostponeStart clears a.Run while a VM awaits a writer. An instance from before the VM got those volumes is spared.
+func (s Site) PostponeStart(vm *logv1.VM, a *logv1.Assignment) {
+	for _, h := range vm.Volumes {
+		if s.awaitsVolume(vm, h) && (a.Run || h.AddedAfterGeneration < a.SparedGeneration) {
+			a.Run, a.SparedGeneration = false, h.AddedAfterGeneration
+		}
+	}
+}
+
+// DateHolds sets added_after_generation in the holds that an update of old has created.
+func DateHolds(holds []*logv1.VolumeHold, old *logv1.VM) {
+	for _, h := range holds {
+		h.AddedAfterGeneration = old.SpecGeneration
+		if i := slices.IndexFunc(old.Volumes, func(o *logv1.VolumeHold) bool { return o.Uid == h.Uid }); i >= 0 {
+			h.AddedAfterGeneration = old.Volumes[i].AddedAfterGeneration
+		}
+	}
 }
 
 // MustLeave reports whether a placed VM can only continue on another host, or after a recovery.

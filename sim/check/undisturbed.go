@@ -59,11 +59,6 @@ func shouldKeepRunning(w *env, m *world.Machine, d *world.Dir) bool {
 	if w.Newest.Nodes[p.GetNodeId()].GetLost() {
 		return false // a host that was removed as lost stops its VMs when it returns
 	}
-	for _, h := range vm.GetVolumes() {
-		if v := w.Newest.Volumes[h.Volume]; !h.Leaving && v.GetReplication() != nil && v.NodeId != p.GetNodeId() && len(vm.Disks) > 0 {
-			return false // the VM starts again when the volume has been copied back
-		}
-	}
 	return p != nil && vm.Run && !vm.Deleting && !p.Leaving && !p.Held && !cluster.StoppedForMigration(vm) &&
 		requestedRuns(vm) == d.RunGeneration && !w.specs.mayRestartForSpec(vm, d) && w.ByID(p.NodeId) == m &&
 		p.Incarnation.GetIndex() == i.Index && p.Incarnation.GetGeneration() == i.Generation

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/blixard/blixard/core/copies"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim"
 	"github.com/blixard/blixard/sim/client"
@@ -59,6 +60,10 @@ var copyBugs = []Mutant{
 	{
 		Name: "RecoveryOverwrites", What: "the old writer becomes a mirror of a recovered copy", Caught: []string{keepsWriter, setIsCurrent},
 		Story: recoverOldCopy, Config: twoHosts,
+	},
+	{
+		Name: "CopyBackStopsGuest", What: "a guest is stopped for a volume that only its next start needs", Caught: []string{undisturbed},
+		Story: loseAttachedVolume, Config: twoHosts,
 	},
 	{Name: "CopiedVMWaits", What: "a VM with a second copy keeps the long lease", Caught: []string{"a failover takes one lease"}, Harder: copiesAndFailover},
 	{Name: "MirrorLacksBuild", What: "a host with a copy does not fetch the Nix build", Caught: []string{atRest}, Harder: sim.Copies},
@@ -190,5 +195,25 @@ func recoverOldCopy(s *sim.Story) {
 		_, host := s.Running("a")
 		return host == c.mirror
 	})
+	c.finish()
+}
+
+// An update adds a volume to a running VM that has a disk without copies. The writer's file disappears before the next start.
+func loseAttachedVolume(s *sim.Story) {
+	spec := sim.VolumeVM()
+	spec.Volumes = nil
+	s.UploadImage()
+	s.MustDo(client.Create, "a", spec)
+	_, host := s.AwaitRunning("a")
+	s.Do(client.NewOperation(&logv1.CreateVolumeOp{Name: client.VolumeNames[0], Spec: &logv1.VolumeSpec{SizeMib: 1024, Copies: 2}}))
+	s.MustDo(client.Update, "a", sim.VolumeVM())
+	c := copiedVM{Story: s}
+	s.Until("the mirror is in the set", time.Minute, func() bool { return len(copies.InSet(c.volume())) == 2 })
+	s.Wait(10 * time.Second)
+	delete(host.Volumes, c.volume().Uid)
+	host.Daemon.ScheduleReconcile(1)
+	s.Until("the mirror is the writer", time.Minute, func() bool { return c.volume().NodeId != host.ID })
+	s.Until("the volume is back", time.Minute, func() bool { return c.volume().NodeId == host.ID })
+	s.MustDo(client.Restart, "a", nil)
 	c.finish()
 }

@@ -12,6 +12,8 @@
 // The reader, the writer and the JSON schema apply these rules to the descriptors of the API. So a
 // new field of VMSpec needs no code here.
 //
+// The files of a [Fleet] also have other kinds of documents: see [ReadFleet].
+//
 // A mistake in a file must not change a VM. So the reader rejects all that it would otherwise have
 // to ignore, except top-level fields that begin with x-. The reader checks only the form of a spec,
 // and the cluster checks the meaning. The package opens no files: see [Reference].

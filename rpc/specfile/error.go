@@ -1,7 +1,10 @@
 package specfile
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -35,7 +38,49 @@ func (e *Error) Error() string { return join("; ", e.Summary(), e.Advice) }
 // Summary returns the position and the message.
 func (e *Error) Summary() string { return join(": ", e.Position.String(), e.Message) }
 
+// Errors are all mistakes in the files of a fleet.
+type Errors []*Error
+
+// Error returns one line for each mistake.
+func (list Errors) Error() string {
+	var lines []string
+	for _, e := range list {
+		lines = append(lines, e.Error())
+	}
+	return strings.Join(lines, "\n")
+}
+
+// Add adds an error unless it is nil, and reports whether there was one. An error without a file gets the position.
+func (list *Errors) Add(at Position, err error) bool {
+	if err == nil {
+		return false
+	}
+	e := Error{Message: err.Error()}
+	if known, ok := errors.AsType[*Error](err); ok {
+		e = *known
+	}
+	if e.File == "" {
+		e.Position = at
+	}
+	if !slices.ContainsFunc(*list, func(o *Error) bool { return *o == e }) {
+		*list = append(*list, &e)
+	}
+	return true
+}
+
+// Err returns the mistakes in the order of their lines, or nil if there is none.
+func (list Errors) Err() error {
+	if len(list) == 0 {
+		return nil
+	}
+	slices.SortStableFunc(list, func(a, b *Error) int { return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line) })
+	return list
+}
+
 func invalid(message, advice string) *Error { return &Error{Message: message, Advice: advice} }
+
+// SetLines tells Locate the file of a VM that is not from a spec file, and the lines of its fields. The VM itself is the field "".
+func (vm *VM) SetLines(file string, lines map[string]int) { vm.file, vm.lines = file, lines }
 
 // Locate translates an error of the API about this VM into the names of a file. The line is that of
 // the field, or of the nearest parent if the file lacks the field.

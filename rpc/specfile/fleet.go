@@ -1,6 +1,7 @@
 package specfile
 
 import (
+	"io/fs"
 	"time"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -10,6 +11,7 @@ import (
 // Volumes, networks and secrets have their names in the cluster, which the specs of the services use.
 type Fleet struct {
 	Name     string
+	Dir      string // of the first file
 	Services []*Service
 	Volumes  []*Volume
 	Networks []*Network
@@ -62,6 +64,7 @@ type UpdateConfig struct {
 	Parallelism uint32        // replicas that are updated at once; 0 means 1
 	Delay       time.Duration // between two such groups
 	Monitor     time.Duration // how long an updated replica must stay healthy
+	StartFirst  bool          // a temporary, additional replica serves during the update
 	NoRollback  bool          // a failure ends the deploy, and leaves all VMs as they are
 }
 
@@ -72,6 +75,8 @@ type Build struct {
 	Inline     string // the text of a Dockerfile
 	// Contexts has additional contexts by name: directories, or docker-image://NAME.
 	Contexts map[string]string
+	// Secrets has the values that RUN can mount, by their ids.
+	Secrets map[string][]byte
 	// Flags are understood by Docker, Podman and Buildah, such as --target=app.
 	Flags []string
 	// Always means that each deploy runs the builder, even if no input has changed.
@@ -83,6 +88,47 @@ type LocalMount struct {
 	Position       Position
 	Source, Target string // absolute; Source has no links, and a missing one becomes a directory
 	ReadOnly       bool
+	// File replaces Source, or is nil.
+	File *File
+}
+
+// File is a read-only file whose content is in memory.
+type File struct {
+	Content        []byte
+	UID, GID, Mode uint32
+}
+
+// Machine is the user's machine, as far as the files of a fleet may use it. Relative paths begin in Fleet.Dir.
+// An [*Error] of a method has no position yet.
+type Machine interface {
+	// Resolve returns a path without links, or an error if the fleet must not read it. The path need not exist.
+	Resolve(path string) (string, error)
+	// Stat resolves a path, and describes its file.
+	Stat(path string) (fs.FileInfo, error)
+	// ReadFile resolves a path, and returns the content of a regular file.
+	ReadFile(path string) ([]byte, error)
+	// Environ returns a copy of the environment.
+	Environ() map[string]string
+}
+
+// Pasted is a Machine that has one file, named [PastedFile], and no environment.
+type Pasted []byte
+
+// PastedFile is the path of the text of [Pasted].
+const PastedFile = "/pasted/text"
+
+func (Pasted) Resolve(string) (string, error) {
+	return "", invalid("pasted text can't use local files", "run 'blixard deploy' in the directory of the project")
+}
+
+func (Pasted) Stat(string) (fs.FileInfo, error) { return nil, fs.ErrNotExist }
+func (Pasted) Environ() map[string]string       { return map[string]string{} }
+
+func (p Pasted) ReadFile(path string) ([]byte, error) {
+	if _, err := p.Resolve(path); path != PastedFile {
+		return nil, err
+	}
+	return p, nil
 }
 
 // Resource has the fields that volumes, networks and secrets share.

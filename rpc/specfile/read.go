@@ -24,6 +24,9 @@ func Read(file string, content []byte) ([]*VM, error) {
 			continue
 		}
 		r, m := newReader(file, document), &blixardv1.VM{Spec: &blixardv1.VMSpec{}}
+		if kind := takeKind(doc); !strings.EqualFold(kind.Value, vmKind) {
+			return nil, r.errorAt(kind, kindKey, fmt.Sprintf("this command reads only VMs, and not %.40q", kind.Value), deployAdvice)
+		}
 		if err := r.readMapping(doc, m.ProtoReflect(), ""); err != nil {
 			return nil, err
 		}
@@ -199,7 +202,7 @@ func (r *reader) readValue(n *yaml.Node, empty protoreflect.Value, f protoreflec
 		return empty, r.errorAt(n, path, err.Error(), "write "+form.syntax)
 	}
 	if target, ok := m.(*blixardv1.ImageRef); ok {
-		r.references = append(r.references, Reference{Position{r.file, n.Line, path}, n.Value, f.FullName(), target})
+		r.references = append(r.references, Reference{Position: Position{r.file, n.Line, path}, Text: n.Value, Field: f.FullName(), Target: target})
 	}
 	return protoreflect.ValueOfMessage(m.ProtoReflect()), nil
 }

@@ -2,6 +2,7 @@ package specfile
 
 import (
 	"maps"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -20,10 +21,19 @@ func Schema() map[string]any {
 		source, _ := blixardv1.SpecSources.ReadFile(f.Name())
 		maps.Copy(c, parseComments(string(source)))
 	}
-	c["VM.name"], c["VM.labels"] = "The name of the VM, unique in the cluster.", "Labels that select the VM, as in 'blixard vm list -l'."
-	s := c.mappingSchema(document)
-	s["$schema"], s["title"] = "http://json-schema.org/draft-07/schema#", "Blixard VM"
-	s["patternProperties"] = object{"^" + extensionPrefix: object{"description": "Ignored. Use it to define anchors."}}
+	var cases []object
+	names := slices.Sorted(maps.Keys(kinds))
+	for _, kind := range names {
+		condition, s := object{"properties": object{kindKey: object{"const": kind}}}, c.mappingSchema(kinds[kind].ProtoReflect().Descriptor())
+		if kind != vmKind {
+			condition["required"] = []string{kindKey}
+		}
+		s["properties"].(object)[kindKey] = true
+		s["patternProperties"] = object{"^" + extensionPrefix: object{"description": "Ignored. Use it to define anchors."}}
+		cases = append(cases, object{"if": condition, "then": s})
+	}
+	s := object{"$schema": "http://json-schema.org/draft-07/schema#", "title": "Blixard spec file", "type": "object", "allOf": cases}
+	s["properties"] = object{kindKey: object{"enum": names, "description": "The kind of resource that the document describes (default: vm)."}}
 	s["anyOf"] = []object{{"required": []string{"name"}}, {"propertyNames": object{"pattern": "^" + extensionPrefix}, "minProperties": 1}}
 	return s
 }

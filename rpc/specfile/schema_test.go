@@ -70,13 +70,13 @@ func TestExamplesAreValid(t *testing.T) {
 			}
 			for _, match := range examples {
 				example := match[1]
-				if bytes.Contains(example, []byte("scrape_configs:")) { // a file of Prometheus
+				if bytes.Contains(example, []byte("scrape_configs:")) || bytes.Contains(example, []byte("services:\n")) { // of Prometheus or Compose
 					continue
 				}
 				if !name.Match(example) {
 					example = append([]byte("name: fragment\n"), example...)
 				}
-				_, err := Read(file, example)
+				_, err := ReadFleet(anyFiles{Pasted(example)}, PastedFile)
 				if err := errors.Join(err, validate(schema, example)); err != nil {
 					t.Errorf("%s:\n%s%v", file, example, err)
 				}
@@ -106,13 +106,39 @@ func TestSchemaRejectsWhatReadRejects(t *testing.T) {
 }
 
 func TestSchemaDescribesEachTopLevelField(t *testing.T) {
-	properties := Schema()["properties"].(object)
-	for key, s := range properties {
-		if text, _ := s.(object)["description"].(string); text == "" {
-			t.Errorf("%s has no description", key)
+	properties := object{}
+	for _, kind := range Schema()["allOf"].([]object) {
+		for key, s := range kind["then"].(object)["properties"].(object) {
+			if properties[key] = s; key != kindKey && s.(object)["description"] == nil {
+				t.Errorf("%s has no description", key)
+			}
 		}
 	}
 	if text := properties["on_host_loss"].(object)["description"].(string); !strings.Contains(text, "not set: wait for VMs with disks, replace for the others.") {
 		t.Errorf("on_host_loss is described as %q", text)
+	}
+}
+
+// anyFiles is a machine on which each path exists.
+type anyFiles struct{ Pasted }
+
+func (anyFiles) Resolve(path string) (string, error) { return path, nil }
+func (m anyFiles) ReadFile(string) ([]byte, error)   { return m.Pasted, nil }
+
+func TestSchemaAndReaderAgreeOnKinds(t *testing.T) {
+	schema := compileSchema(t)
+	for fields, valid := range map[string]bool{
+		"kind: vm, image: a, replicas: 3, update_config: {delay: 5s}": true, "kind: volume, size: 1GiB, copies: 2, per_replica: true": true,
+		"kind: network, internal: true": true, "kind: secret, file: a": true, "kind: secret, external: true": true, "kind: fleet": true,
+		"kind: pod": false, "kind: volume, image: a": false, "size: 1GiB": false, "kind: secret, value: a": false, "kind: network, replicas: 1": false,
+		"kind: secret, file: a, external: true": false, "depends_on: {a: ready}": false,
+	} {
+		file := []byte("{name: a, " + fields + "}")
+		if _, err := ReadFleet(anyFiles{file}, PastedFile); (err == nil) != valid || (validate(schema, file) == nil) != valid {
+			t.Errorf("%s: the reader reports %v, and the schema %v", fields, err, validate(schema, file))
+		}
+		if _, err := Read("f", file); err == nil || valid && !strings.Contains(err.Error(), "blixard deploy") {
+			t.Errorf("%s: a command for single VMs reports %v", fields, err)
+		}
 	}
 }

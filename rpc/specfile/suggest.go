@@ -31,6 +31,9 @@ func (r *reader) suggest(m protoreflect.MessageDescriptor, key, value string) st
 	if m == document && document.Fields().ByName(protoreflect.Name(word)) != nil && findField(m, word) == nil {
 		return "'blixard vm get NAME --spec' prints a VM as a spec file"
 	}
+	if m == document && findField(kinds[vmKind].ProtoReflect().Descriptor(), word) != nil && findField(m, word) == nil {
+		return deployAdvice
+	}
 	for _, candidate := range []string{word, synonyms[word]} {
 		if findField(m, candidate) != nil {
 			return "write " + join(": ", candidate, withUnit(value, unit))

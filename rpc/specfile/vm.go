@@ -25,17 +25,18 @@ type VM struct {
 // Reference is an ImageRef that was written as a string, such as "kernel: ./vmlinuz". The caller
 // finds or uploads the content, and then fills Target.
 type Reference struct {
-	Position Position
-	Text     string                // a path, sha256:DIGEST or the name of an image
-	Field    protoreflect.FullName // such as blixard.v1.BootImage.kernel
-	Target   *blixardv1.ImageRef
+	Position  Position
+	Text      string                // a path, sha256:DIGEST or the name of an image
+	Field     protoreflect.FullName // such as blixard.v1.BootImage.kernel
+	Target    *blixardv1.ImageRef
+	File      *File // replaces Text, or is nil
+	InCluster bool  // Text is not a path
 }
 
 // A document is the API's VM with only a name and labels, and with the fields of the spec at the top.
-var (
-	document  = (&blixardv1.VM{}).ProtoReflect().Descriptor()
-	specField = document.Fields().ByName("spec")
-)
+var document = (&blixardv1.VM{}).ProtoReflect().Descriptor()
+
+const specField = "spec"
 
 func (vm *VM) message() *blixardv1.VM {
 	return &blixardv1.VM{Name: vm.Name, Labels: vm.Labels, Spec: vm.Spec}
@@ -43,12 +44,13 @@ func (vm *VM) message() *blixardv1.VM {
 
 // fieldsOf returns the fields that a message has in a file.
 func fieldsOf(m protoreflect.MessageDescriptor) (fields []protoreflect.FieldDescriptor) {
-	if m == document {
-		fields = append(fields, m.Fields().ByName("name"), m.Fields().ByName("labels"))
-		m = specField.Message()
-	}
 	for i := range m.Fields().Len() {
-		fields = append(fields, m.Fields().Get(i))
+		switch f := m.Fields().Get(i); {
+		case f.Name() == specField:
+			fields = append(fields, fieldsOf(f.Message())...)
+		case m != document || f.Name() == "name" || f.Name() == "labels":
+			fields = append(fields, f)
+		}
 	}
 	return fields
 }
@@ -56,7 +58,7 @@ func fieldsOf(m protoreflect.MessageDescriptor) (fields []protoreflect.FieldDesc
 // holder returns the message that holds one of the fields of m: the spec of a document, or else m.
 func holder(m protoreflect.Message, f protoreflect.FieldDescriptor) protoreflect.Message {
 	if f.ContainingMessage() != m.Descriptor() {
-		return m.Mutable(specField).Message()
+		return m.Mutable(m.Descriptor().Fields().ByName(specField)).Message()
 	}
 	return m
 }

@@ -40,7 +40,7 @@ func TestRandomSpecsCoverEachField(t *testing.T) {
 			return nil
 		})
 	}
-	for _, f := range allFields(specField.Message()) {
+	for _, f := range allFields(document.Fields().ByName(specField).Message()) {
 		if !seen[f] {
 			t.Errorf("no spec has %s", f.FullName())
 		}

@@ -105,6 +105,26 @@ func ValidateVM(name string, labels map[string]string, s *blixardv1.VMSpec) *bli
 	return nil
 }
 
+// ValidateResource is ValidateVM for a volume, a network or a secret. Without a spec, it checks the other arguments.
+func ValidateResource(name string, labels, annotations map[string]string, spec any) *blixardv1.Error {
+	err := cmp.Or(vmspec.ValidateName(name), vmspec.ValidateLabels("labels", labels), vmspec.ValidateAnnotations("annotations", annotations))
+	switch s := spec.(type) {
+	case *blixardv1.VolumeSpec:
+		err = cmp.Or(err, vmspec.ValidateVolume(name, &logv1.VolumeSpec{SizeMib: s.SizeBytes / mib, Format: logv1.VolumeFormat(s.Format), Copies: s.Copies}))
+		if s.SizeBytes%mib != 0 {
+			return &blixardv1.Error{Field: "spec.size_bytes", Message: "the size is not a multiple of 1 MiB", Advice: "use MiB or GiB"}
+		}
+	case *blixardv1.NetworkSpec:
+		err = cmp.Or(err, vmspec.ValidateNetwork(name, NetworkSpecRecord(s)))
+	case *blixardv1.SecretSpec:
+		err = cmp.Or(err, vmspec.ValidateSecret(name, len(s.Value)))
+	}
+	if err == nil {
+		return nil
+	}
+	return &blixardv1.Error{Field: PublicPath(err.Field), Message: err.Message, Advice: err.Advice}
+}
+
 // nixosRecord moves the interfaces, shares and disks of a NixOS VM into the record's Nixos message.
 func nixosRecord(out *logv1.VMSpec, s *blixardv1.VMSpec) *logv1.Error {
 	n := out.GetNixos()

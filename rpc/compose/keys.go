@@ -1,0 +1,135 @@
+package compose
+
+import (
+	"maps"
+	"slices"
+	"strings"
+)
+
+// Support is how Blixard treats a key.
+type Support int
+
+const (
+	// Supported keys are converted. Some of their values may be refused.
+	Supported Support = iota
+	// NoEffect keys are accepted, with a note in the plan.
+	NoEffect
+	// Refused keys end the deploy before anything changes.
+	Refused
+)
+
+// KeyGroup has some keys of one parent, and all keys below them.
+type KeyGroup struct {
+	Support          Support
+	Parent           string // * stands for a name; the items of a list have the path of the list
+	Keys             string // separated by spaces
+	Why, Alternative string
+}
+
+const (
+	service   = "services.*"
+	extension = "x-blixard"
+	removeKey = "remove the key"
+	ownKernel = "a VM has its own kernel"
+)
+
+// Keys has all keys of the compose specification. Any other key is refused.
+var Keys = []KeyGroup{
+	{Keys: "name version include"},
+	{Parent: extension, Keys: "copies hypervisor on_host_loss size"},
+	{Parent: service, Keys: "image pull_policy platform command entrypoint environment env_file user group_add working_dir stdin_open tty init"},
+	{Parent: service, Keys: "hostname domainname container_name expose links network_mode mac_address extra_hosts dns dns_opt dns_search"},
+	{Parent: service, Keys: "healthcheck depends_on restart stop_signal stop_grace_period labels label_file annotations extends profiles scale"},
+	{Parent: service, Keys: "cpus cpu_count cpu_shares mem_limit mem_reservation pids_limit ulimits shm_size sysctls"},
+	{Parent: service, Keys: "configs secrets tmpfs read_only privileged cap_add cap_drop security_opt"},
+	{Parent: service + ".ports", Keys: "target published host_ip protocol mode"},
+	{Parent: service + ".networks.*", Keys: "aliases ipv4_address mac_address priority gw_priority"},
+	{Parent: service + ".volumes", Keys: "type source target read_only bind.create_host_path volume.nocopy tmpfs.size tmpfs.mode"},
+	{Parent: service + ".build", Keys: "context dockerfile dockerfile_inline target args labels additional_contexts secrets.source secrets.target"},
+	{Parent: service + ".build", Keys: "no_cache pull network extra_hosts shm_size ulimits platforms tags"},
+	{Parent: service + ".deploy", Keys: "mode replicas labels placement.constraints placement.preferences restart_policy.condition restart_policy.max_attempts"},
+	{Parent: service + ".deploy.resources", Keys: "limits.cpus limits.memory limits.pids reservations.cpus reservations.memory"},
+	{Parent: service + ".deploy.update_config", Keys: "parallelism delay monitor failure_action order"},
+	{Parent: service + "." + extension, Keys: "copies hypervisor on_host_loss size"},
+	{Parent: "volumes.*", Keys: "name external labels driver x-blixard.size x-blixard.copies x-blixard.per_replica"},
+	{Parent: "networks.*", Keys: "name external labels driver internal attachable enable_ipv4 enable_ipv6 ipam.driver ipam.config.subnet ipam.config.gateway"},
+	{Parent: "secrets.*", Keys: "name external labels file environment"},
+	{Parent: "configs.*", Keys: "name external file environment content"},
+
+	{NoEffect, service, "logging attach", "the host stores the output of each VM, for 'blixard logs'", ""},
+	{NoEffect, service, "develop", "a deploy does not watch files", ""},
+	{NoEffect, service, "memswap_limit mem_swappiness oom_kill_disable oom_score_adj", "a VM has reserved memory, and no swap space", ""},
+	{NoEffect, service, "cgroup cgroup_parent userns_mode device_cgroup_rules isolation", ownKernel, ""},
+	{NoEffect, service, "ports.name ports.app_protocol", "the key is only a description", ""},
+	{NoEffect, service + ".volumes", "consistency bind.selinux bind.propagation", ownKernel, ""},
+	{NoEffect, service + ".build", "cache_from cache_to provenance sbom isolation", "the builder uses its defaults", ""},
+	{NoEffect, service + ".deploy", "restart_policy.delay restart_policy.window", "the delay of a restart grows with each failure", ""},
+	{NoEffect, service + ".deploy", "rollback_config update_config.max_failure_ratio", "the first failure ends a deploy, and starts the rollback", ""},
+	{NoEffect, service + ".deploy", "endpoint_mode", "each service has one address", ""},
+	{NoEffect, "configs.*", "labels", "a config is part of its VMs", ""},
+
+	{Refused, service, "pid ipc uts", "a VM shares no namespace with its host or other VMs", "remove the key, or run both programs in one service"},
+	{Refused, service, "devices gpus deploy.resources.reservations.devices deploy.resources.reservations.generic_resources",
+		"a VM can't open the devices of its host", "remove the key: the VM has its own /dev/fuse and /dev/net/tun, and a spec file can pass PCI devices"},
+	{Refused, service, "runtime", "each image runs as a Linux program in a VM", "use an image that contains the runtime"},
+	{Refused, service, "use_api_socket provider models credential_spec", "the key needs Docker's engine", "run that program as a service"},
+	{Refused, service, "cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpuset", "a VM has whole vCPUs", "use cpus"},
+	{Refused, service, "blkio_config storage_opt", "a VM has its own disks", "use x-blixard.size, or limit the disks in a spec file"},
+	{Refused, service, "volumes_from", "only one VM can write a volume", "give each service its own volumes"},
+	{Refused, service, "external_links", "names resolve within a network", "join an external network"},
+	{Refused, service, "pre_start post_start pre_stop umask", "a VM runs only the command of its service", "use a script as the entrypoint"},
+	{Refused, service, "pull_refresh_after", "a tag is followed only on request", "use 'blixard deploy --pull'"},
+	{Refused, service + ".networks.*", "ipv6_address link_local_ips interface_name driver_opts use_service_name_alias",
+		"Blixard configures the interfaces and their names", removeKey},
+	{Refused, service + ".volumes", "volume.subpath volume.labels image bind.recursive", "a VM mounts whole volumes and directories", "use a named volume"},
+	{Refused, service + ".build", "ssh privileged entitlements no_cache_filter secrets.uid secrets.gid secrets.mode",
+		"a deploy does not pass this option to the builder", "build the image yourself, and use 'blixard image import'"},
+	{Refused, service + ".deploy", "placement.max_replicas_per_node", "replicas are spread over the hosts without a limit", removeKey},
+	{Refused, "volumes.*", "driver_opts", "a volume is a disk", "mount a local directory, or use x-blixard.size and x-blixard.copies"},
+	{Refused, "networks.*", "driver_opts ipam.options ipam.config.ip_range ipam.config.aux_addresses", "Blixard routes its networks itself", removeKey},
+	{Refused, "", "secrets.*.driver secrets.*.driver_opts secrets.*.template_driver configs.*.template_driver", "Blixard has no plugins", "use file"},
+	{Refused, "", "jobs models", "Blixard runs only services", "use a service with restart: \"no\""},
+}
+
+// keyGroups has the group of each path in Keys, and nil for each parent of one. Paths begin with a dot.
+var keyGroups = func() map[string]*KeyGroup {
+	groups := map[string]*KeyGroup{}
+	for _, g := range Keys {
+		for _, key := range strings.Fields(g.Keys) {
+			path := strings.TrimSuffix("."+g.Parent, ".") + "." + key
+			for groups[path] = &g; path != ""; groups[path] = nil {
+				path = path[:strings.LastIndexByte(path, '.')]
+			}
+		}
+	}
+	return groups
+}()
+
+// checkKeys reports each key below a value that is not supported. pattern is the path of the value in keyGroups.
+func (r *reader) checkKeys(value any, pattern string, path []string) {
+	list, _ := value.([]any)
+	for _, item := range list {
+		r.checkKeys(item, pattern, path)
+	}
+	children, isMapping := value.(mapping)
+	if !isMapping && value != nil && strings.HasSuffix(pattern, extension) {
+		r.refuse(r.locate(path...), "the value is not a mapping", "write {copies: 2}")
+	}
+	for _, key := range slices.Sorted(maps.Keys(children)) {
+		next, at := pattern+"."+key, append(slices.Clip(path), key)
+		if _, isName := keyGroups[pattern+".*"]; isName {
+			next = pattern + ".*"
+		}
+		switch g, known := keyGroups[next]; {
+		case !known && strings.HasPrefix(key, "x-") && !strings.HasPrefix(key, extension):
+		case !known:
+			r.refuse(r.locate(at...), "unknown key", "docs/deploy.md lists the supported keys")
+		case g == nil:
+			r.checkKeys(children[key], next, at)
+		case g.Support == NoEffect:
+			r.noteNoEffect(r.locate(at...), g.Why)
+		case g.Support == Refused:
+			r.refuse(r.locate(at...), g.Why, g.Alternative)
+		}
+	}
+}

@@ -1,0 +1,78 @@
+package compose
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"github.com/compose-spec/compose-go/v2/schema"
+
+	"github.com/blixard/blixard/rpc/specfile"
+)
+
+func TestKeysEqualComposeSchema(t *testing.T) {
+	var root mapping
+	if err := json.Unmarshal([]byte(schema.Schema), &root); err != nil {
+		t.Fatal(err)
+	}
+	seen := map[string]bool{}
+	var visit func(node any, path string)
+	visit = func(node any, path string) {
+		seen[path] = true
+		if g, known := keyGroups[path]; !known || g != nil {
+			if !known {
+				t.Errorf("Keys lacks %s", path)
+			}
+			return
+		}
+		n, _ := node.(mapping)
+		for key, value := range n {
+			switch key {
+			case "$ref":
+				parts := strings.Split(value.(string), "/")
+				visit(root[parts[1]].(mapping)[parts[2]], path)
+			case "items":
+				visit(value, path)
+			case "oneOf", "allOf", "anyOf":
+				for _, choice := range value.([]any) {
+					visit(choice, path)
+				}
+			case "properties", "patternProperties":
+				for name, child := range value.(mapping) {
+					if key == "properties" {
+						visit(child, path+"."+name)
+					} else if name != "^x-" {
+						visit(child, path+".*")
+					}
+				}
+			}
+		}
+	}
+	visit(root, "")
+	for path := range keyGroups {
+		if !seen[path] && !strings.Contains(path, extension) {
+			t.Errorf("the schema lacks %s", path)
+		}
+	}
+}
+
+func TestPastedComposeUsesNothingLocal(t *testing.T) {
+	load := func(text string) (*specfile.Fleet, error) {
+		return Load(t.Context(), specfile.Pasted(text), Options{Files: []string{specfile.PastedFile}})
+	}
+	f, err := load("services: {a: {image: a, environment: [PATH, 'B=${PATH}']}}")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if env := f.Services[0].Spec.GetImage().Env; len(env) != 1 || env["B"] != "" {
+		t.Errorf("the environment is %v", env)
+	}
+	for _, rest := range []string{
+		"env_file: /etc/passwd}}", "label_file: [/etc/passwd]}}", "build: .}}", "volumes: ['~:/a']}}", "extends: {file: /etc/passwd, service: a}}}",
+		"}}\ninclude: [/etc/passwd]", "secrets: [s]}}\nsecrets: {s: {file: /etc/passwd}}", "configs: [s]}}\nconfigs: {s: {file: /etc/passwd}}",
+	} {
+		if _, err := load("services: {a: {image: a, " + rest); err == nil || !strings.Contains(err.Error(), "pasted text can't use local files") {
+			t.Errorf("%s: %v", rest, err)
+		}
+	}
+}

@@ -6,22 +6,17 @@ import (
 	"strings"
 
 	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/rpc/compose"
 )
 
 // ParseLabels parses values of --label. Docker allows any value, so those that labels can't have become annotations.
 func ParseLabels(flags []string) (labels, annotations map[string]string) {
-	labels, annotations = map[string]string{}, map[string]string{}
+	all := map[string]string{}
 	for _, flag := range flags {
 		key, value, _ := strings.Cut(flag, "=")
-		delete(labels, key)
-		delete(annotations, key)
-		if vmspec.ValidateLabels("", map[string]string{key: value}) == nil {
-			labels[key] = value
-		} else {
-			annotations[key] = value
-		}
+		all[key] = value
 	}
-	return labels, annotations
+	return compose.SplitLabels(all)
 }
 
 // labeled is a VM or a volume.

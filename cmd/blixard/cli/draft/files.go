@@ -1,6 +1,7 @@
 package draft
 
 import (
+	"bytes"
 	"fmt"
 	"io/fs"
 	"os"
@@ -9,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/blixard/blixard/rpc/specfile"
 	"github.com/blixard/blixard/vmm/guest/container"
 	"github.com/blixard/blixard/vmm/oci/erofs"
 )
@@ -19,11 +21,23 @@ func packFiles(path string) (f *os.File, note string, err error) {
 	if path, err = filepath.EvalSymlinks(path); err != nil {
 		return nil, "", err
 	}
+	return writeFiles(path, func(p *filePacker) (*erofs.Inode, error) { return p.pack(unix.AT_FDCWD, path, path) })
+}
+
+// packFile is packFiles for a file in memory.
+func packFile(file *specfile.File) (*os.File, string, error) {
+	return writeFiles("", func(p *filePacker) (*erofs.Inode, error) {
+		data, err := p.w.Write(bytes.NewReader(file.Content))
+		return &erofs.Inode{Mode: unix.S_IFREG | file.Mode, UID: file.UID, GID: file.GID, Data: data}, err
+	})
+}
+
+func writeFiles(path string, pack func(*filePacker) (*erofs.Inode, error)) (f *os.File, note string, err error) {
 	if f, err = ScratchFile(); err != nil {
 		return nil, "", err
 	}
 	p := filePacker{w: erofs.NewWriter(f), seen: map[[2]uint64]*erofs.Inode{}}
-	content, err := p.pack(unix.AT_FDCWD, path, path)
+	content, err := pack(&p)
 	if err == nil && content == nil {
 		err = fmt.Errorf("%s is not a regular file or a directory", path)
 	}

@@ -24,6 +24,12 @@ import (
 // summarizes it for the user.
 func (r ref) openLocal() (f *os.File, packed string, err error) {
 	path := r.localPath()
+	if r.InCluster {
+		return nil, "", fs.ErrNotExist
+	}
+	if r.File != nil {
+		return packFile(r.File)
+	}
 	if r.Field == Files {
 		return packFiles(path)
 	}

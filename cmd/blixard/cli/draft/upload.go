@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -26,9 +27,14 @@ import (
 // once.
 
 // ResolveImages finds every artifact of a draft, uploading what the cluster lacks.
-func (d *VM) ResolveImages(s *session.Session) error {
+func (d *VM) ResolveImages(s *session.Session) error { return d.resolveImages(s, true) }
+
+// DigestImages is ResolveImages without the uploads.
+func (d *VM) DigestImages(s *session.Session) error { return d.resolveImages(s, false) }
+
+func (d *VM) resolveImages(s *session.Session, upload bool) error {
 	for _, r := range d.refs() {
-		a, err := r.findOrUpload(s)
+		a, err := r.findOrUpload(s, upload)
 		if err != nil {
 			return err
 		}
@@ -39,7 +45,7 @@ func (d *VM) ResolveImages(s *session.Session) error {
 
 // findOrUpload returns the image that r refers to. findOrUpload tries sha256:DIGEST, then a local
 // file, then the name of an image in the cluster.
-func (r ref) findOrUpload(s *session.Session) (*blixardv1.Image, error) {
+func (r ref) findOrUpload(s *session.Session, upload bool) (*blixardv1.Image, error) {
 	if digest, ok := strings.CutPrefix(r.Text, "sha256:"); ok {
 		a, err := findImage(s, digest)
 		if a == nil && err == nil {
@@ -81,6 +87,17 @@ func (r ref) findOrUpload(s *session.Session) (*blixardv1.Image, error) {
 		}
 		if err != nil {
 			return nil, r.usageError("%v", err)
+		}
+	}
+	if planned := r.Target.Digest; !upload || planned != "" {
+		h := sha256.New()
+		size, err := io.Copy(h, io.NewSectionReader(f, 0, math.MaxInt64))
+		digest := hex.EncodeToString(h.Sum(nil))
+		if err != nil || !upload {
+			return &blixardv1.Image{Spec: &blixardv1.ImageSpec{Digest: digest, SizeBytes: uint64(size)}}, err
+		}
+		if digest != planned {
+			return nil, &failure.Failure{Code: failure.ExitConflict, What: path + " has changed during the command", Next: "repeat the command"}
 		}
 	}
 	a, there, err := UploadImage(s, f, "")

@@ -3,7 +3,6 @@ package vm
 import (
 	"cmp"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path"
 	"slices"
@@ -247,9 +246,6 @@ func (c *RunCmd) addVolumesOfVMs(s *session.Session, d *draft.VM) error {
 	return nil
 }
 
-// The ports that 'run' chooses. Linux does not use them for outgoing connections.
-const firstFreePort, lastFreePort = 61000, 65535
-
 // lacksHostPort reports whether a value of -p is GUEST, :GUEST or ADDRESS::GUEST, or has the host port 0.
 func lacksHostPort(text string) bool {
 	host := ":" + text[:strings.LastIndex(text, ":")+1]
@@ -257,7 +253,6 @@ func lacksHostPort(text string) bool {
 }
 
 // withHostPorts completes the values of -p that lack a host port, with ports that none of the VMs has.
-// The choice is random, so that two commands at the same time rarely collide.
 func withHostPorts(flags []string, vms []*blixardv1.VM) (complete []string) {
 	var taken []uint32
 	for _, vm := range vms {
@@ -267,19 +262,9 @@ func withHostPorts(flags []string, vms []*blixardv1.VM) (complete []string) {
 	}
 	for _, text := range flags {
 		at := strings.LastIndex(text, ":")
-		if r, err := specfile.ParsePortRange(text[at+1:]); err == nil && lacksHostPort(text) && r.Count <= lastFreePort-firstFreePort {
-			count, first := max(r.Count, 1), uint32(0)
-			for range 1000 { // if none is free, the cluster reports the conflict
-				first = firstFreePort + rand.N(lastFreePort-firstFreePort+2-count)
-				if !slices.ContainsFunc(taken, func(p uint32) bool { return p >= first && p < first+count }) {
-					break
-				}
-			}
-			for n := range count {
-				taken = append(taken, first+n)
-			}
+		if r, err := specfile.ParsePortRange(text[at+1:]); err == nil && lacksHostPort(text) && r.Count < draft.FreePorts {
 			address := text[:strings.LastIndex(text[:max(at, 0)], ":")+1]
-			text = address + specfile.FormatPorts(first, count) + ":" + text[at+1:]
+			text = address + specfile.FormatPorts(draft.TakeFreePorts(&taken, max(r.Count, 1)), r.Count) + ":" + text[at+1:]
 		}
 		complete = append(complete, text)
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/client"
-	"github.com/blixard/blixard/vmm/bootspec"
+	"github.com/blixard/blixard/rpc/compose"
 )
 
 // localMount is a file or a directory of this machine that a VM mounts.
@@ -52,13 +52,11 @@ func newLocalMount(source, target string, readOnly bool) (localMount, error) {
 	if err == nil {
 		path, err = filepath.EvalSymlinks(path)
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return refuse(err.Error(), "")
-	case !info.IsDir() && !info.Mode().IsRegular():
-		return refuse("a VM has its own kernel, and can't use the sockets, FIFOs and devices of this machine", "connect over the network instead")
-	case path == "/" || bootspec.Within(path, []string{"/proc", "/sys", "/dev"}) && !bootspec.Within(path, []string{"/dev/shm"}):
-		return refuse("a VM has its own kernel, and can't use /proc, /sys and /dev of this machine", "mount a directory with regular files")
+	}
+	if why, next := compose.WhyNotMountable(path, info.Mode()); why != "" {
+		return refuse(why, next)
 	}
 	return localMount{source: path, target: target, readOnly: readOnly, isDir: info.IsDir()}, nil
 }
@@ -70,7 +68,7 @@ func addLocalMounts(s *session.Session, d *draft.VM, mounts []localMount) error 
 	for i, m := range mounts {
 		if !m.readOnly {
 			share := &blixardv1.Share{Tag: fmt.Sprint("local-", i), Source: m.source, MountPoint: m.target, User: strconv.Itoa(os.Geteuid())}
-			why, err := whyNotShared(s, d, share)
+			why, err := draft.WhyNotShared(s, d, share)
 			if err == nil && why == "" {
 				d.Spec.Shares = append(d.Spec.Shares, share)
 				continue
@@ -114,28 +112,6 @@ func (c *RunCmd) addLocalMountsOf(other *blixardv1.VM, d *draft.VM, readOnly boo
 func isClosedShare(s *session.Session, share *blixardv1.Share) bool {
 	isAllowed := os.Geteuid() == 0 || strconv.Itoa(os.Geteuid()) == share.User
 	return share.User != "" && !(isAllowed && strings.HasPrefix(s.Flags.Server[0], client.UnixScheme))
-}
-
-// whyNotShared returns why a VM can't have a live share, or "".
-func whyNotShared(s *session.Session, d *draft.VM, share *blixardv1.Share) (why string, err error) {
-	if !strings.HasPrefix(s.Flags.Server[0], client.UnixScheme) {
-		return "the command does not use the socket of a node on this machine", nil
-	}
-	cluster, err := s.API.Cluster.GetCluster(s.Context(), &blixardv1.GetClusterRequest{})
-	switch {
-	case err != nil:
-		return "", err
-	case len(cluster.GetStatus().GetNodes()) > 1:
-		return "the cluster has several machines", nil
-	case d.Spec.Hypervisor == blixardv1.Hypervisor_HYPERVISOR_FIRECRACKER:
-		return "Firecracker does not support shares", nil
-	}
-	trial := &blixardv1.VMSpec{Source: d.Spec.Source, Shares: []*blixardv1.Share{share}}
-	_, err = s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{NamePrefix: "trial-", Spec: trial, ValidateOnly: true})
-	if code := connect.CodeOf(err); code == connect.CodePermissionDenied || code == connect.CodeFailedPrecondition {
-		return failure.AsFailure(err).What, nil
-	}
-	return "", d.LocateRefusal(err)
 }
 
 // addVolume gives a draft the volume for a directory that can't be shared, and tells the user. Each run with the

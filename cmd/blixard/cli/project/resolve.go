@@ -1,0 +1,237 @@
+package project
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/docker"
+	"github.com/blixard/blixard/cmd/blixard/cli/draft"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/compose"
+	"github.com/blixard/blixard/rpc/specfile"
+)
+
+// Resolve completes the specs of a fleet with local mounts, digests, free ports and the names of built images.
+// existing has one VM of each deployed service. Only flakes are uploaded, because a host evaluates them.
+func Resolve(s *session.Session, f *specfile.Fleet, existing map[string]*blixardv1.VM) error {
+	defer s.SuspendTimeout()()
+	if err := cmp.Or(nameBuilds(s, f), choosePorts(s, f, existing)); err != nil {
+		return err
+	}
+	for _, service := range f.Services {
+		m := mounter{s, f, service, existing[service.Name]}
+		for i, mount := range service.Mounts {
+			if err := m.add(mount, fmt.Sprint(localPrefix, i)); err != nil {
+				return err
+			}
+		}
+		d := &draft.VM{VM: service.VM}
+		err := d.DigestImages(s)
+		if err == nil && service.Spec.GetFlake() != nil {
+			err = draft.Prepare(s, d)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	f.Sort()
+	return explain(compose.Validate(f))
+}
+
+// find returns the first element that matches, or nil.
+func find[T any](list []*T, matches func(*T) bool) *T {
+	if i := slices.IndexFunc(list, matches); i >= 0 {
+		return list[i]
+	}
+	return nil
+}
+
+func portsOf(spec *blixardv1.VMSpec) (ports []*blixardv1.PortForward) {
+	for _, i := range spec.GetInterfaces() {
+		ports = append(ports, i.Ports...)
+	}
+	return ports
+}
+
+// choosePorts gives each port without a host port the one of an earlier deploy, or else a free one.
+func choosePorts(s *session.Session, f *specfile.Fleet, existing map[string]*blixardv1.VM) error {
+	var missing []*blixardv1.PortForward
+	var taken []uint32
+	for _, service := range f.Services {
+		for _, p := range portsOf(service.Spec) {
+			taken = append(taken, p.HostPort)
+		}
+	}
+	for _, service := range f.Services {
+		for _, p := range portsOf(service.Spec) {
+			old := find(portsOf(existing[service.Name].GetSpec()), func(o *blixardv1.PortForward) bool {
+				return o.GuestPort == p.GuestPort && o.Protocol == p.Protocol && o.Address == p.Address && !slices.Contains(taken, o.HostPort)
+			})
+			if p.HostPort = cmp.Or(p.HostPort, old.GetHostPort()); p.HostPort == 0 {
+				missing = append(missing, p)
+			}
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	all, err := s.ListVMs(nil, false)
+	for _, vm := range all.GetVms() {
+		for _, p := range docker.Ports(vm) {
+			taken = append(taken, p.Host)
+		}
+	}
+	for _, p := range missing {
+		p.HostPort = draft.TakeFreePorts(&taken, 1)
+	}
+	return err
+}
+
+// localPrefix begins the tag of a share and the name of a disk for a local mount.
+const localPrefix = "local-"
+
+// LocalVolumeName returns the name of the volume with the copy of a local directory.
+func LocalVolumeName(fleet, path string) string {
+	return fmt.Sprintf("%.24s_%s%.16s-%.4x", fleet, localPrefix, compose.DefaultName(path), sha256.Sum256([]byte(fleet+"/"+path)))
+}
+
+// A mounter adds the local mounts of one service to its spec.
+type mounter struct {
+	s       *session.Session
+	fleet   *specfile.Fleet
+	service *specfile.Service
+	old     *blixardv1.VM // may be nil
+}
+
+func (m mounter) notef(format string, args ...any) {
+	m.fleet.Notes = append(m.fleet.Notes, m.service.Name+": "+fmt.Sprintf(format, args...))
+}
+
+// add adds a copy, a live share or a volume. A writable mount keeps the form that has its data.
+func (m mounter) add(mount specfile.LocalMount, name string) error {
+	if mount.ReadOnly {
+		m.addCopy(mount)
+		return nil
+	}
+	spec, old, shown := m.service.Spec, m.old.GetSpec(), m.fleet.Relative(mount.Source)
+	isCopy := func(v *blixardv1.VolumeMount) bool {
+		return v.MountPoint == mount.Target && strings.HasPrefix(v.Disk, localPrefix)
+	}
+	if v := find(old.GetVolumes(), isCopy); v != nil {
+		if files := find(old.GetImage().GetFiles(), func(f *blixardv1.MountedFiles) bool { return f.MountPoint == mount.Target }); files != nil {
+			spec.GetImage().Files = append(spec.GetImage().Files, files) // the volume may not be filled yet
+		}
+		m.notef("%s is in the volume %s, and local changes don't reach it; with :ro, each deploy copies them", shown, v.Volume)
+		return m.addVolume(mount, v.Volume, name)
+	}
+	share := &blixardv1.Share{Tag: name, Source: mount.Source, MountPoint: mount.Target, User: strconv.Itoa(os.Geteuid())}
+	why, err := m.whyNotShared(share)
+	info, missing := os.Stat(mount.Source)
+	isShared := func(o *blixardv1.Share) bool { return o.MountPoint == mount.Target || o.Source == mount.Source }
+	switch live := cmp.Or(find(old.GetShares(), func(o *blixardv1.Share) bool { return o.MountPoint == mount.Target }), find(old.GetShares(), isShared)); {
+	case err != nil:
+		return err
+	case why == "":
+		spec.Shares = append(spec.Shares, share)
+		m.notef("%s is a live share, which the VM can write", shown)
+	case live != nil:
+		share.Source, share.User = live.Source, live.User
+		spec.Shares = append(spec.Shares, share)
+		m.notef("%s stays a live share of %s; 'blixard vm unshare %s' copies it into a volume", live.Source, m.old.GetStatus().GetNode(), m.old.Name)
+	case missing == nil && !info.IsDir():
+		m.addCopy(mount)
+		m.notef("the file %s is a read-only copy, because %s", shown, why)
+	default:
+		volume := LocalVolumeName(m.fleet.Name, shown)
+		if missing == nil {
+			m.addCopy(mount)
+		}
+		m.notef("%s is copied into the volume %s once, because %s; with :ro, each deploy copies it", shown, volume, why)
+		return m.addVolume(mount, volume, name)
+	}
+	return nil
+}
+
+func (m mounter) whyNotShared(share *blixardv1.Share) (string, error) {
+	spec := m.service.Spec
+	if spec.Copies > 1 {
+		return "the service has copies", nil
+	}
+	trial := draft.New(m.service.Name)
+	trial.Spec.Hypervisor = spec.Hypervisor
+	trial.Spec.Source = &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: spec.GetImage().Reference, Args: []string{"trial"}}}
+	existing := share.Source // a missing directory is created after the confirmation
+	for _, err := os.Stat(existing); err != nil && existing != "/"; _, err = os.Stat(existing) {
+		existing = filepath.Dir(existing)
+	}
+	return draft.WhyNotShared(m.s, trial, &blixardv1.Share{Tag: share.Tag, Source: existing, MountPoint: share.MountPoint, User: share.User})
+}
+
+func (m mounter) addCopy(mount specfile.LocalMount) {
+	image := m.service.Spec.GetImage()
+	if _, err := os.Stat(mount.Source); os.IsNotExist(err) && mount.File == nil {
+		image.Guest = cmp.Or(image.Guest, &blixardv1.GuestOptions{})
+		image.Guest.Tmpfs = append(image.Guest.Tmpfs, mount.Target+":ro")
+		m.notef("%s does not exist, so %s is an empty directory", m.fleet.Relative(mount.Source), mount.Target)
+		return
+	}
+	files := &blixardv1.MountedFiles{Source: &blixardv1.ImageRef{}, MountPoint: mount.Target}
+	image.Files = append(image.Files, files)
+	m.service.References = append(m.service.References,
+		specfile.Reference{Position: mount.Position, Text: mount.Source, File: mount.File, Field: draft.Files, Target: files.Source})
+}
+
+func (m mounter) addVolume(mount specfile.LocalMount, name, disk string) error {
+	if n := m.service.Replicas; n != nil && *n > 1 || find(m.fleet.Volumes, func(v *specfile.Volume) bool { return v.Name == name }) != nil {
+		return explain(specfile.Errors{{Position: mount.Position, Advice: "add :ro, or use a named volume with x-blixard: {per_replica: true}",
+			Message: m.fleet.Relative(mount.Source) + " becomes a volume on this cluster, and only one VM can write a volume"}})
+	}
+	m.fleet.Volumes = append(m.fleet.Volumes, &specfile.Volume{Resource: specfile.Resource{Name: name, Position: mount.Position}, Spec: &blixardv1.VolumeSpec{}})
+	m.service.Spec.Volumes = append(m.service.Spec.Volumes, &blixardv1.VolumeMount{Volume: name, Disk: disk, MountPoint: mount.Target})
+	return nil
+}
+
+// Provide gives the cluster the files and images of a resolved fleet. With pull, it also follows moved tags, and builds again.
+func Provide(s *session.Session, f *specfile.Fleet, pull bool) error {
+	defer s.SuspendTimeout()()
+	provided := map[string]bool{}
+	for _, service := range buildOrder(f) {
+		if name := service.Spec.GetImage().Reference; !provided[name] {
+			if err := provideBuild(s, service, pull); err != nil {
+				return err
+			}
+			provided[name] = true
+		}
+	}
+	for _, service := range f.Services {
+		if name := service.Spec.GetImage().GetReference(); name != "" && !provided[name] {
+			policy := cmp.Or(service.Pull, blixardv1.PullPolicy_PULL_POLICY_MISSING)
+			if pull && policy != blixardv1.PullPolicy_PULL_POLICY_NEVER {
+				policy = blixardv1.PullPolicy_PULL_POLICY_ALWAYS
+			}
+			if _, err := draft.PullImage(s, name, policy); err != nil {
+				return fmt.Errorf("cannot get the image of %s: %w", service.Name, err)
+			}
+		}
+		for _, mount := range service.Mounts {
+			isShared := find(service.Spec.Shares, func(o *blixardv1.Share) bool { return o.Source == mount.Source }) != nil
+			if _, err := os.Stat(mount.Source); isShared && err != nil {
+				if err := os.MkdirAll(mount.Source, 0o777); err != nil {
+					return err
+				}
+			}
+		}
+		s.SuspendTimeout() // a pull resumes it
+		if err := (&draft.VM{VM: service.VM}).ResolveImages(s); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -166,7 +166,11 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int6
 		}
 	}
 	slices.SortStableFunc(ops, func(a, b *logv1.FenceOp) int { return cmp.Compare(a.WaitedNs, b.WaitedNs) })
+	replaceAt := replacementDelay(r.state.Meta().Settings)
 	for i, op := range ops {
+		if op.WaitedNs > replaceAt && (i == 0 || ops[i-1].WaitedNs <= replaceAt) {
+			r.replaceCopies(nodes)
+		}
 		r.apply(&logv1.Command{Op: &logv1.Command_Fence{Fence: op}})
 		delays[r.state.Revision()] = op.WaitedNs
 		if i+1 < len(ops) && ops[i+1].WaitedNs == op.WaitedNs {
@@ -176,6 +180,24 @@ func (r *Rehearsal) fence(nodes []*logv1.Node, long bool, delays map[uint64]int6
 			r.apply(&logv1.Command{Op: &logv1.Command_Place{Place: &logv1.PlaceOp{}}})
 			delays[r.state.Revision()] = now
 		}
+	}
+}
+
+// replacementDelay returns the time from a loss until other hosts reserve space for its copies, in nanoseconds.
+// The host is suspect after three renewals, and the leader checks the copies once a second.
+func replacementDelay(s *logv1.Settings) int64 {
+	return (3*int64(s.RenewMs)+int64(s.CopyAbsenceMs))*1e6 + 1e9
+}
+
+// replaceCopies records the absence of the copies on nodes, and lets its limit pass.
+func (r *Rehearsal) replaceCopies(nodes []*logv1.Node) {
+	op := &logv1.RepairCopiesOp{}
+	for _, v := range volumesOn(r.state, nodes...) {
+		op.Volumes = append(op.Volumes, v.Name)
+	}
+	meta := r.state.Meta()
+	for _, passed := range []uint64{0, uint64(meta.Settings.CopyAbsenceMs) * 1e6} {
+		r.apply(&logv1.Command{LoggedTime: meta.LoggedTime + 1 + passed, Op: &logv1.Command_RepairCopies{RepairCopies: op}})
 	}
 }
 

@@ -210,3 +210,17 @@ func BenchmarkRehearse(b *testing.B) {
 		})
 	}
 }
+
+// Seed 1000315: the replacement of a copy changed the load of a host before the fence.
+func TestLossReplacesCopiesBeforeLateFence(t *testing.T) {
+	s := newSite(t, 4096, 4096, 4096)
+	s.must(&logv1.Command{Op: &logv1.Command_SetSettings{SetSettings: &logv1.SetSettingsOp{Settings: &logv1.Settings{CopyAbsenceMs: 10_000}}}})
+	s.cordon(true, "n2")
+	s.create("db", 128, withDisk, func(spec *logv1.VMSpec) { spec.Copies, spec.GetImage().Disks[0].SizeMib = 2, 1<<19 })
+	s.cordon(true, "n1")
+	s.create("web", 128, withDisk, onLoss(logv1.OnHostLoss_ON_HOST_LOSS_REPLACE), func(spec *logv1.VMSpec) { spec.GetImage().Disks[0].SizeMib = 1 << 18 })
+	s.cordon(false, "n2")
+	s.cordon(true, "n3")
+	s.create("mail", 128, withDisk, func(spec *logv1.VMSpec) { spec.GetImage().Disks[0].SizeMib = 3 << 17 })
+	s.wantVMs(s.forecast("n3"), VM{"web", "n3", "", NoHost, NoHostFits, 0})
+}

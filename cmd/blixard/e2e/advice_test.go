@@ -205,6 +205,7 @@ func TestAdviceAboutServersWorks(t *testing.T) {
 	joinAll(n1)
 	n2.env = append(n2.env, "BLIXARD_ROLES=server")
 	n2.paste(n1.follow(n2.refused(n1.paste("blixard node invite --role host").out, "does not run VMs").next(0)).out)
+	n1.paste("blixard node demote -y n2") // the advised role votes as soon as it has caught up
 
 	for _, step := range [][2]string{{"blixard node demote -y n1", "n2"}, {"blixard cluster remove -y n2", "n1"}} {
 		line, other := step[0], step[1]

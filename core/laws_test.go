@@ -58,7 +58,7 @@ var layers = []string{
 	"core/describe",
 	"core/vmspec",
 	"core/epoch core/schedule core/text/texttest",
-	"core/text",
+	"core/sorted core/text",
 
 	"vmm/runner vmm/hosttest",
 	"vmm/driver/microvm",
@@ -96,7 +96,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 var purePackages = []string{
 	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
 	"core/votes", "core/rekey", "core/candidate", "core/owndisk", "core/records", "core/secrets",
-	"core/ipam", "core/nettable", "core/rehearse", "core/reserve", "core/schedule", "core/text", "core/vmspec",
+	"core/ipam", "core/nettable", "core/rehearse", "core/reserve", "core/schedule", "core/sorted", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage",
 }
 

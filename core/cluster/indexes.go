@@ -3,7 +3,7 @@ package cluster
 import (
 	"reflect"
 
-	"github.com/tidwall/btree"
+	"github.com/blixard/blixard/core/sorted"
 )
 
 // indexes declares every index of the state. Each comment lists the parts of the key, in order,
@@ -56,6 +56,6 @@ func (x *indexes) copyTo(dst *indexes) {
 }
 
 // sortedIndex is an ordered, copy-on-write map. The zero value is empty.
-type sortedIndex[K string | uint64, V any] struct{ btree.Map[K, V] }
+type sortedIndex[K string | uint64, V any] struct{ sorted.Map[K, V] }
 
 func (x *sortedIndex[K, V]) copyTo(dst any) { dst.(*sortedIndex[K, V]).Map = *x.Copy() }

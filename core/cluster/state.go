@@ -5,17 +5,17 @@ import (
 	"math/bits"
 	"strings"
 
-	"github.com/tidwall/btree"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/blixard/blixard/core/ipam"
+	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
 // State is the cluster's replicated state: one ordered table of immutable records, and indexes
 // derived from it. Only applying a log entry changes it.
 type State struct {
-	records *btree.Map[string, record]
+	records *sorted.Map[string, record]
 	meta    *logv1.Meta
 
 	// hash is the sum of the records' hashes, maintained from the first call of Hash (hashing).
@@ -91,7 +91,7 @@ func (c *Change) Value() []byte {
 // New returns the state before the first entry.
 func New() *State {
 	return &State{
-		records:      btree.NewMap[string, record](0),
+		records:      &sorted.Map[string, record]{},
 		meta:         &logv1.Meta{},
 		retention:    retention{answers: maxRemembered, removals: 1 << 16, eventBytes: 8 << 20, eventAge: 7 * 24 * 3600 * 1e9},
 		trackChanges: true,

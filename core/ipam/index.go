@@ -7,8 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/tidwall/btree"
-
+	"github.com/blixard/blixard/core/sorted"
 	"github.com/blixard/blixard/core/text"
 	"github.com/blixard/blixard/core/vmspec"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
@@ -16,15 +15,15 @@ import (
 
 // Index has the owners of addresses and published ports. The zero value is empty.
 type Index struct {
-	owners btree.Map[uint32, Owner]
+	owners sorted.Map[uint32, Owner]
 	// runs has the maximal runs of used addresses, first -> last. Finding a free address costs O(log n).
-	runs      btree.Map[uint32, uint32]
-	macs      btree.Map[string, string]                // MAC address -> name of a VM
-	users     btree.Map[string, string]                // network, MAC address -> name of a VM
-	published btree.Map[string, publication]           // by portKey
-	conflicts btree.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
-	members   btree.Map[string, int]                   // by memberKey -> number of placed VMs
-	portCount int                                      // of all published ranges
+	runs      sorted.Map[uint32, uint32]
+	macs      sorted.Map[string, string]                // MAC address -> name of a VM
+	users     sorted.Map[string, string]                // network, MAC address -> name of a VM
+	published sorted.Map[string, publication]           // by portKey
+	conflicts sorted.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
+	members   sorted.Map[string, int]                   // by memberKey -> number of placed VMs
+	portCount int                                       // of all published ranges
 }
 
 // Owner is the VM or the host that has an address, or the cluster for a floating one.

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/tidwall/btree"
+	"github.com/blixard/blixard/core/sorted"
 )
 
 // CloneTo copies the disk and the VM files of a host to c, and boots c. With steal, c receives the
@@ -18,7 +18,7 @@ func (m *Machine) CloneTo(c *Machine, steal bool) {
 	c.Sender, c.movedTo = m.Sender, m.movedTo
 	c.Capacity = m.Capacity // the same size, because existing placements are not checked again
 	c.softwareOf = m.softwareIndex()
-	c.Dirs = btree.NewMap[string, *Dir](0)
+	c.Dirs = &sorted.Map[string, *Dir]{}
 	Emit(w, MachineCloned{c})
 	c.Volumes = maps.Clone(m.Volumes)
 	// any order: each alike

@@ -6,10 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/tidwall/btree"
-
 	"github.com/blixard/blixard/core"
 	"github.com/blixard/blixard/core/cluster"
+	"github.com/blixard/blixard/core/sorted"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/chance"
 	"github.com/blixard/blixard/sim/clock"
@@ -83,7 +82,7 @@ type location struct {
 
 // vmFiles are the files of VMs on a machine, which survive a power loss.
 type vmFiles struct {
-	Dirs      *btree.Map[string, *Dir] // by uid
+	Dirs      *sorted.Map[string, *Dir] // by uid
 	Nix       nixstore.Store
 	Snapshots map[string]*Snapshot // snapshots, by uid
 	Volumes   map[string]*Volume   // by uid
@@ -91,7 +90,7 @@ type vmFiles struct {
 }
 
 func newVMFiles() vmFiles {
-	return vmFiles{Dirs: btree.NewMap[string, *Dir](0), Nix: nixstore.New(), Snapshots: map[string]*Snapshot{}, Volumes: map[string]*Volume{}}
+	return vmFiles{Dirs: &sorted.Map[string, *Dir]{}, Nix: nixstore.New(), Snapshots: map[string]*Snapshot{}, Volumes: map[string]*Volume{}}
 }
 
 func (w *World) newMachine(index int, server, host bool) *Machine {

@@ -1,0 +1,68 @@
+// Package sorted has the ordered, copy-on-write map of the state's indexes.
+//
+// Go compiles all methods of a generic type again in each package that can reach the type, also through
+// unexported fields. So all maps with one type of key share one type of B-tree.
+package sorted
+
+import (
+	"cmp"
+
+	"github.com/tidwall/btree"
+)
+
+// Map is an ordered map. The zero value is empty. V must not be an interface.
+type Map[K cmp.Ordered, V any] struct{ tree btree.Map[K, any] }
+
+// Copy returns an independent copy in constant time. Copy writes to m.
+func (m *Map[K, V]) Copy() *Map[K, V] { return &Map[K, V]{*m.tree.Copy()} }
+
+// Len returns the number of keys.
+func (m *Map[K, V]) Len() int { return m.tree.Len() }
+
+// Get returns the value of a key, and reports whether the key exists.
+func (m *Map[K, V]) Get(key K) (V, bool) { return unbox[V](m.tree.Get(key)) }
+
+// Set stores a value, and returns what Get returned before.
+func (m *Map[K, V]) Set(key K, value V) (V, bool) { return unbox[V](m.tree.Set(key, value)) }
+
+// Delete removes a key, and returns what Get returned before.
+func (m *Map[K, V]) Delete(key K) (V, bool) { return unbox[V](m.tree.Delete(key)) }
+
+// Min returns the first entry, and reports whether there is one.
+func (m *Map[K, V]) Min() (K, V, bool) {
+	key, boxed, _ := m.tree.Min()
+	value, ok := boxed.(V)
+	return key, value, ok
+}
+
+// Scan yields all entries in ascending order.
+func (m *Map[K, V]) Scan(yield func(K, V) bool) {
+	m.tree.Scan(func(k K, v any) bool { return yield(k, v.(V)) })
+}
+
+// Ascend yields the entries with a key of at least from, in ascending order.
+func (m *Map[K, V]) Ascend(from K, yield func(K, V) bool) {
+	m.tree.Ascend(from, func(k K, v any) bool { return yield(k, v.(V)) })
+}
+
+// Descend yields the entries with a key of at most from, in descending order.
+func (m *Map[K, V]) Descend(from K, yield func(K, V) bool) {
+	m.tree.Descend(from, func(k K, v any) bool { return yield(k, v.(V)) })
+}
+
+// Keys returns all keys in ascending order.
+func (m *Map[K, V]) Keys() []K { return m.tree.Keys() }
+
+// Values returns all values in the order of their keys.
+func (m *Map[K, V]) Values() []V {
+	values := make([]V, 0, m.Len())
+	for _, v := range m.Scan {
+		values = append(values, v)
+	}
+	return values
+}
+
+func unbox[V any](boxed any, exists bool) (V, bool) {
+	value, _ := boxed.(V)
+	return value, exists
+}

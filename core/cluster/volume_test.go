@@ -649,6 +649,9 @@ func TestPlacedVMKeepsHoldsThatItsNewSpecDoesNotCover(t *testing.T) {
 		next := onHost(c.host, specWithVolumes(c.to))
 		next.Vcpus = 2
 		want := []*logv1.VolumeHold{holdOf(c.to, false)}
+		if c.to == "logs" {
+			want[0].AddedAfterGeneration = 1
+		}
 		if c.kept {
 			want = append(want, holdOf(c.from, true))
 		}

@@ -5,7 +5,7 @@
 //
 // A [Table] accumulates the rows that the cluster sends to every host. Each row contributes entries to the
 // host's [Plan], independently of all other rows. So the work for a change depends only on the size of that
-// change, and the same rows always give the same plan.
+// change, and the same rows always give the same plan. The replicas of a service contribute together.
 //
 // Rows come from other machines. A value that can't be parsed contributes no entry.
 //

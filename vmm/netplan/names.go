@@ -14,6 +14,16 @@ type Member struct {
 	Interface *logv1.EndpointInterface
 }
 
+// AddressesFor returns the IPv4 and the IPv6 address for one of the member's names. A replica has its own addresses
+// only under a name that is neither that of its service nor an alias.
+func (m Member) AddressesFor(label string) [2]string {
+	i, matches := m.Interface, func(name string) bool { return strings.EqualFold(name, label) }
+	if i.ServiceAddress != "" && (matches(ServiceLabel(m.VM)) || slices.ContainsFunc(i.Aliases, matches)) {
+		return [2]string{i.ServiceAddress, i.ServiceAddress6}
+	}
+	return [2]string{i.Address, i.Address6}
+}
+
 // MemberAt returns the VM that has an address.
 func (t *Table) MemberAt(address netip.Addr) (Member, bool) {
 	if list := t.byAddress[address]; len(list) > 0 {
@@ -22,7 +32,7 @@ func (t *Table) MemberAt(address netip.Addr) (Member, bool) {
 	return Member{}, false
 }
 
-// MembersNamed returns the VMs of a network that have a name or an alias in lower case, sorted by their MAC addresses.
+// MembersNamed returns the VMs of a network that have a name, a service or an alias in lower case, sorted by their MAC addresses.
 // Stopped VMs are included. The caller must not change the list.
 func (t *Table) MembersNamed(network, label string) []Member { return t.byName[name{network, label}] }
 
@@ -38,8 +48,10 @@ func (t *Table) indexInterface(vm *logv1.Endpoint, i *logv1.EndpointInterface, d
 			t.byAddress.update(a, Member{vm, i}, d)
 		}
 	}
-	for _, label := range append([]string{vm.Name}, i.Aliases...) {
-		t.byName.update(name{i.Network, strings.ToLower(label)}, Member{vm, i}, d)
+	for _, label := range append([]string{vm.Name, ServiceLabel(vm)}, i.Aliases...) {
+		if label != "" {
+			t.byName.update(name{i.Network, strings.ToLower(label)}, Member{vm, i}, d)
+		}
 	}
 }
 

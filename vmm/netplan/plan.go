@@ -27,6 +27,12 @@ type Plan struct {
 	Guests Set[Guest]
 	// Forwards are the published ports of the whole cluster.
 	Forwards Set[Forward]
+	// Released are the Forwards of replicas that are being deleted. A host with an older table still uses them.
+	Released Set[Forward]
+	// Services, Replicas and Choices lead the clients of all services to replicas.
+	Services Set[Service]
+	Replicas Set[Replica]
+	Choices  Set[Choice]
 	// Nodes are the addresses of all nodes, and those of Floating.
 	Nodes Set[netip.Addr]
 	// Floating are the floating addresses that no other machine has.
@@ -50,6 +56,10 @@ func (p *Plan) Settle() {
 	p.Routes.settle()
 	p.Guests.settle()
 	p.Forwards.settle()
+	p.Released.settle()
+	p.Services.settle()
+	p.Replicas.settle()
+	p.Choices.settle()
 	p.Nodes.settle()
 	p.Floating.settle()
 	p.Advertised.settle()
@@ -139,6 +149,13 @@ type Forward struct {
 	Ports
 	// To is the destination of the first port.
 	To netip.AddrPort
+	// Service is set if the VM shares the ports as a replica. Plan.Choices then has their destinations.
+	Service string
+}
+
+// Front returns the front for one port of a range that a service has.
+func (f Forward) Front(port uint16) Front {
+	return Front{f.Protocol, netip.AddrPortFrom(f.Listen, port)}
 }
 
 // Target returns the destination of one port of the range.
@@ -213,30 +230,41 @@ func (t *Table) planEndpoint(row *logv1.Endpoint, d direction) {
 			t.Plan.Routes.count(Route{g.Address, row.NodeId}, d)
 			t.Plan.Routes.count(Route{g.Address6, row.NodeId}, d)
 		}
-		for _, p := range i.Ports {
-			t.planPorts(g, p, d)
+		forwards := &t.Plan.Forwards
+		if row.PortsReleased {
+			forwards = &t.Plan.Released
+		}
+		for _, f := range forwardsOf(Member{row, i}) {
+			forwards.count(f, d)
+		}
+		if i.ServiceAddress != "" {
+			t.services.members.update(row.Service, Member{row, i}, d)
+			t.services.touched[row.Service] = true
 		}
 	}
 }
 
-func (t *Table) planPorts(g Guest, p *logv1.PortForward, d direction) {
-	ports, ok := parsePorts(p.Protocol, p.HostPort, p.Count)
-	if _, fits := parsePorts(p.Protocol, p.GuestPort, p.Count); !ok || !fits {
-		return
-	}
-	listen := []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()}
-	if p.Address != "" {
-		listen = []netip.Addr{parseAddress(p.Address)}
-	}
-	for _, a := range listen {
-		to := g.Address
-		if a.Is6() {
-			to = g.Address6
+func forwardsOf(m Member) (list []Forward) {
+	for _, p := range m.Interface.Ports {
+		ports, ok := parsePorts(p.Protocol, p.HostPort, p.Count)
+		if _, fits := parsePorts(p.Protocol, p.GuestPort, p.Count); !ok || !fits {
+			continue
 		}
-		if a.IsValid() {
-			t.Plan.Forwards.count(Forward{g.UID, a, ports, netip.AddrPortFrom(to, uint16(p.GuestPort))}, d)
+		listen := []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()}
+		if p.Address != "" {
+			listen = []netip.Addr{parseAddress(p.Address)}
+		}
+		for _, a := range listen {
+			to := m.Interface.Address
+			if a.Is6() {
+				to = m.Interface.Address6
+			}
+			if a.IsValid() {
+				list = append(list, Forward{m.VM.Uid, a, ports, netip.AddrPortFrom(parseAddress(to), uint16(p.GuestPort)), m.VM.Service})
+			}
 		}
 	}
+	return list
 }
 
 func (t *Table) planFloating(row *logv1.FloatingAddress, d direction) {

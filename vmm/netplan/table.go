@@ -25,11 +25,12 @@ type Table struct {
 	resolved  map[string][]netip.Addr // by the DNS name of a node
 	byAddress index[netip.Addr]
 	byName    index[name]
+	services  services
 }
 
 // NewTable returns the empty table of the host with a node id.
 func NewTable(self uint64) *Table {
-	t := &Table{self: self, resolved: map[string][]netip.Addr{}, byAddress: index[netip.Addr]{}, byName: index[name]{}}
+	t := &Table{self: self, resolved: map[string][]netip.Addr{}, byAddress: index[netip.Addr]{}, byName: index[name]{}, services: newServices()}
 	t.networks = newRows((*logv1.ClusterNetwork).GetName, t.planNetwork)
 	t.peers = newRows((*logv1.Peer).GetNodeId, t.planPeer)
 	t.endpoints = newRows((*logv1.Endpoint).GetUid, t.planEndpoint)
@@ -44,6 +45,7 @@ func (t *Table) Apply(change *logv1.NetworkTable) {
 	t.peers.apply(change.Full, change.RemovedPeers, change.Peers)
 	t.endpoints.apply(change.Full, change.RemovedEndpoints, change.Endpoints)
 	t.floating.apply(change.Full, change.RemovedFloatingAddresses, change.FloatingAddresses)
+	t.planServices(change.Peers)
 }
 
 // Full returns the change that turns any table into this one. The rows are sorted by their keys.
@@ -76,6 +78,23 @@ func (t *Table) Network(name string) (Network, bool) { return parseNetwork(t.net
 
 // FloatingAddresses returns the floating addresses, sorted as strings.
 func (t *Table) FloatingAddresses() []*logv1.FloatingAddress { return t.floating.sorted() }
+
+// Handover is a floating address of this host, and the address of its previous holder in the same subnet.
+type Handover struct{ Address, Previous netip.Addr }
+
+// Handovers returns the floating addresses whose previous holders may still carry connections.
+func (t *Table) Handovers() (list []Handover) {
+	for _, f := range t.floating.sorted() {
+		previous := t.peers.byKey[f.PreviousNodeId]
+		for _, text := range previous.GetAddresses() {
+			if own, _ := netip.ParsePrefix(text); f.NodeId == t.self && !previous.Suspect && own.Contains(parseAddress(f.Address)) {
+				list = append(list, Handover{parseAddress(f.Address), own.Addr()})
+				break
+			}
+		}
+	}
+	return list
+}
 
 // NodeNames returns the DNS names in the addresses of nodes, sorted. See Resolve.
 func (t *Table) NodeNames() (names []string) {

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/driver"
 	"github.com/blixard/blixard/vmm/migrate"
+	"github.com/blixard/blixard/vmm/network/router"
 	"github.com/blixard/blixard/vmm/shim"
 	"github.com/blixard/blixard/vmm/shim/shims"
 )
@@ -95,9 +96,15 @@ func (v *vm) startSend(a vmm.Action) error {
 			p.Shape, p.Disk = migrate.ShapeWith(version, shape), drive
 			return v.h.cfg.OpenMigration(ctx, p)
 		},
-		RecordOffer: func(ctx context.Context) error { return v.recordOffer(ctx, l) },
-		OnProgress:  v.progressReporter(l),
-		OnStep:      func(name string) { migrationStepHook(v.paths.Run, name) },
+		RecordOffer: func(ctx context.Context) error {
+			p := p
+			p.Disk = flowsStream
+			err := v.h.router.SendFlows(ctx, v.uid, func(ctx context.Context) (router.Stream, error) { return v.h.cfg.OpenMigration(ctx, p) })
+			v.h.warnIfError("failed to move a guest's connections to services", err)
+			return v.recordOffer(ctx, l)
+		},
+		OnProgress: v.progressReporter(l),
+		OnStep:     func(name string) { migrationStepHook(v.paths.Run, name) },
 	})
 	v.h.workers.Go(func() {
 		defer l.cancel()

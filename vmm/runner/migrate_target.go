@@ -135,6 +135,9 @@ func (v *vm) takeOver(ctx context.Context, i shim.Instance, a *logv1.Assignment)
 // incomingTimeout limits connecting an incoming stream to the hypervisor.
 const incomingTimeout = 10 * time.Second
 
+// flowsStream is the MigrationStream.Disk that carries the guest's connections to services.
+const flowsStream = "/flows"
+
 // Admit checks whether this host expects a migration stream with a guest's memory or disk. The
 // stream must come from the recorded source host, and the machines must be compatible. The returned
 // function relays the stream to QEMU until it ends. QEMU loads the guest, but does not run it.
@@ -173,6 +176,9 @@ func (h *Host) Admit(ctx context.Context, p MigrationStream) (func(context.Conte
 			}
 		})
 		return nil, ctx.Err()
+	}
+	if p.Disk == flowsStream {
+		return func(ctx context.Context, from migrate.Stream) error { return h.router.ReceiveFlows(ctx, p.UID, from) }, nil
 	}
 	gone, socket := func() { v.q.push(func() { v.receiving = false }) }, driver.IncomingSocket
 	if p.Disk != "" {
@@ -216,6 +222,8 @@ func (v *vm) admitStream(p MigrationStream) (migrate.Target, error) {
 		return nil, fmt.Errorf("this host does not expect a guest of the VM %s by migration %d", p.UID, p.Migration)
 	case p.Node != v.rec.SourceNode:
 		return nil, fmt.Errorf("this host expects the guest of the VM %s from node %d, not from node %d", p.UID, v.rec.SourceNode, p.Node)
+	case p.Disk == flowsStream:
+		return m, nil
 	case v.incoming == vmm.Loaded || v.receiving:
 		return nil, fmt.Errorf("the guest of the VM %s has arrived already, or is on its way", p.UID)
 	case p.Disk != "" && v.rec.Nix == nil && !slices.Contains(v.rec.WritableDrives, p.Disk): // the session of a Nix VM checks its drives

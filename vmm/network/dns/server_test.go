@@ -36,6 +36,11 @@ func testTable() *netplan.Table {
 	vm := func(name string, interfaces ...*logv1.EndpointInterface) *logv1.Endpoint {
 		return &logv1.Endpoint{Uid: name, Name: name, NodeId: 1, Stopped: name == "old", Interfaces: interfaces}
 	}
+	replica := func(name string, host int) *logv1.Endpoint {
+		e := vm(name, on("shop", 1, host, "backend", "db"))
+		e.Service, e.Interfaces[0].ServiceAddress, e.Interfaces[0].ServiceAddress6 = "shop/api", "127.1.0.200", "fd00:1::200"
+		return e
+	}
 	t := netplan.NewTable(1)
 	t.Apply(&logv1.NetworkTable{
 		Networks: []*logv1.ClusterNetwork{
@@ -44,7 +49,7 @@ func testTable() *netplan.Table {
 		},
 		Endpoints: []*logv1.Endpoint{
 			vm("web", on("shop", 1, 2, "www")), vm("db", on("shop", 1, 3, "My_db.1", "safe.vault.blixard.internal")), vm("both", on("shop", 1, 4, "www"), on("vault", 2, 4)),
-			vm("old", on("shop", 1, 5, "www")), vm("safe", on("vault", 2, 2)),
+			vm("old", on("shop", 1, 5, "www")), vm("safe", on("vault", 2, 2)), replica("api", 21), replica("api-2", 22), vm("thief", on("shop", 1, 23, "api")),
 		},
 	})
 	return t
@@ -121,6 +126,9 @@ func TestNames(t *testing.T) {
 	}{
 		{web, "db", dns.TypeA, "127.1.0.3"},
 		{web, "DB.Shop.blixard.internal", dns.TypeAAAA, "fd00:1::3"},
+		{web, "api", dns.TypeA, "127.1.0.200"},
+		{web, "backend", dns.TypeAAAA, "fd00:1::200"},
+		{web, "api-2", dns.TypeA, "127.1.0.22"},
 		{web, "my_DB.1", dns.TypeA, "127.1.0.3"},
 		{both, "safe.vault.blixard.internal", dns.TypeA, "127.2.0.2"}, // not the alias of db
 		{web, "db", dns.TypeMX, "NOERROR"},

@@ -65,11 +65,17 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 		if strings.HasSuffix(label, "."+boot.Domain) { // a name with dots must not replace the full name of a VM of another network
 			continue
 		}
-		for _, m := range preferRunning(z.table.MembersNamed(own.Network, label)) {
-			if a, err := netip.ParseAddr(m.Interface.Address); err == nil {
+		listed := map[[2]string]bool{}
+		for _, m := range preferRunning(preferOwners(z.table.MembersNamed(own.Network, label), label)) {
+			addresses := m.AddressesFor(label)
+			if listed[addresses] {
+				continue
+			}
+			listed[addresses] = true
+			if a, err := netip.ParseAddr(addresses[0]); err == nil {
 				records = append(records, &dns.A{Hdr: header(dns.TypeA), A: a.AsSlice()})
 			}
-			if a, err := netip.ParseAddr(m.Interface.Address6); err == nil {
+			if a, err := netip.ParseAddr(addresses[1]); err == nil {
 				records = append(records, &dns.AAAA{Hdr: header(dns.TypeAAAA), AAAA: a.AsSlice()})
 			}
 		}
@@ -78,6 +84,17 @@ func (z zone) lookUp(owner, name string) (records []dns.RR, exists bool) {
 		}
 	}
 	return nil, exists
+}
+
+// preferOwners leaves out the members that have a label only as an alias, if a VM or a service has it as its name.
+func preferOwners(all []netplan.Member, label string) []netplan.Member {
+	owners := slices.DeleteFunc(slices.Clone(all), func(m netplan.Member) bool {
+		return m.Interface.Detached || !strings.EqualFold(m.VM.Name, label) && !strings.EqualFold(netplan.ServiceLabel(m.VM), label)
+	})
+	if len(owners) == 0 {
+		return all
+	}
+	return owners
 }
 
 // preferRunning leaves out the members that can't answer, unless none can. A stopped VM keeps its addresses, and

@@ -55,6 +55,7 @@ type Backend struct {
 	closeSockets context.CancelFunc
 
 	maxConnections uint32
+	choiceCounts   []int
 
 	checks     int
 	complete   bool       // the last reconcile has succeeded
@@ -114,7 +115,10 @@ func Open(env router.Env) (*Backend, error) {
 
 // Update implements router.Backend.
 func (b *Backend) Update(s router.State) error {
-	defer b.floating.update(s) // an address needs its rules first
+	defer b.floating.update(s)          // an address needs its rules first
+	if s.Table.Plan.Choices.Changed() { // flows of datagrams must leave a replica before it stops
+		defer b.deleteStaleFlows(&s.Table.Plan)
+	}
 	return b.reconcile(s, false)
 }
 
@@ -169,7 +173,12 @@ func (b *Backend) reconcile(s router.State, repair bool) error {
 		maps.Copy(changed, portContents(plan))
 		errs = append(errs, b.findConflicts(plan))
 	}
-	if all || plan.Forwards.Changed() || guestsChanged {
+	if all || plan.Services.Changed() || plan.Replicas.Changed() || plan.Choices.Changed() {
+		elements, counts := serviceContents(plan)
+		maps.Copy(changed, elements)
+		b.choiceCounts, b.staleFlows = counts, b.staleFlows || plan.Replicas.Changed() || plan.Choices.Changed()
+	}
+	if all || plan.Forwards.Changed() || plan.Released.Changed() || guestsChanged {
 		maps.Copy(changed, guestContents(plan, b.guests()))
 		b.staleFlows = true
 	}
@@ -276,6 +285,7 @@ func (b *Backend) deleteStaleFlows(plan *netplan.Plan) {
 
 func (b *Backend) policy(t *netplan.Table) policy {
 	p := policy{self: b.self, dnsPorts: b.dnsPorts, maxConnections: b.maxConnections, guard6: b.forwarding.IPv6}
+	p.choiceCounts, p.handovers, p.hasPeers = b.choiceCounts, t.Handovers(), t.Plan.Peers.Len() > 0
 	used := map[string]bool{}
 	for g := range t.Plan.Guests.All() {
 		used[g.Network] = true

@@ -119,6 +119,11 @@ func (f *firewall) commit() error {
 		f.log.Info("another program has changed the nftables table; creating it again")
 		f.committed = ruleset{}
 	}
+	if list := f.wanted.policy.handovers; f.committed.policy == nil || !slices.Equal(list, f.committed.policy.handovers) {
+		if err := f.transact(func(c *nftables.Conn) error { queueHandovers(c, list); return nil }); err != nil {
+			f.log.Warn("failed to keep the connections of a floating address open", "error", err)
+		}
+	}
 	err := f.transact(func(c *nftables.Conn) error { return queueChanges(c, f.committed, f.wanted) })
 	if f.committed = f.wanted; err != nil {
 		f.committed = ruleset{}
@@ -226,7 +231,7 @@ func (f *firewall) remove() error {
 	f.close()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return errors.Join(f.transact(restoreForeignChains), f.transact(func(c *nftables.Conn) error { queueDeletion(c); return nil }))
+	return errors.Join(f.transact(restoreForeignChains), f.transact(func(c *nftables.Conn) error { queueDeletion(c); queueHandovers(c, nil); return nil }))
 }
 
 // close stops the repairs.

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 
 	"github.com/blixard/blixard/vmm/netplan"
 )
@@ -26,10 +27,15 @@ type flowFilter struct {
 	contents contents
 	networks []netip.Prefix
 	guests   map[netip.Addr]bool // of this host
+	replicas map[netip.Addr]netplan.Replica
+	counts   []int // policy.choiceCounts
 }
 
 func (b *Backend) newFlowFilter(plan *netplan.Plan) *flowFilter {
-	f := &flowFilter{contents: b.firewall.contents(), guests: map[netip.Addr]bool{}}
+	f := &flowFilter{contents: b.firewall.contents(), guests: map[netip.Addr]bool{}, replicas: map[netip.Addr]netplan.Replica{}, counts: b.choiceCounts}
+	for r := range plan.Replicas.All() {
+		f.replicas[r.Address] = r
+	}
 	for n := range plan.Networks.All() {
 		f.networks = append(f.networks, n.Prefix, n.Prefix6)
 	}
@@ -58,14 +64,28 @@ func (f *flowFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 	_, isBusy := f.find(busy, busyAt, asked, proto)
 	_, isFloating := f.contents[floating.of(asked.Addr())][element(asked.Addr().AsSlice())]
 	isBusy = isBusy && !isFloating
+	isShared := slices.ContainsFunc(f.counts, func(count int) bool {
+		_, found := f.find(sharedPorts, sharedPortsAt, asked, proto, native(firstSlot(count))...)
+		return found
+	})
+	replica, isReplica := f.replicas[server.Addr()]
 	switch {
 	case f.isVM(client) && !f.guests[client] && !keepsClient: // the next VM with that address must not get the replies
 		return true
+	case server != asked && isReplica:
+		toService := asked.Addr() == replica.Service
+		if keepsClient && !f.guests[client] && (f.isVM(client) || !replica.Local) {
+			return true
+		}
+		if proto == netplan.TCP { // any other replica may complete the handshake before the deletion
+			return tcpState(flow) == nl.TCP_CONNTRACK_SYN_SENT && replica.Suspect && !replica.Chosen
+		}
+		return !replica.Chosen && client != replica.Address || !toService && (isBusy || !isShared)
 	case server != asked && f.isVM(server.Addr()):
 		return target != targetValue(server) || keepsClient && !f.guests[server.Addr()] || isBusy && proto == netplan.UDP
 	}
 	_, toNode := f.contents[nodes.of(asked.Addr())][element(asked.Addr().AsSlice())]
-	return server == asked && proto == netplan.UDP && isPublished && !isBusy && (toNode || asked.Addr().IsLoopback())
+	return server == asked && proto == netplan.UDP && (isPublished || isShared) && !isBusy && (toNode || asked.Addr().IsLoopback())
 }
 
 func (f *flowFilter) isVM(a netip.Addr) bool {
@@ -74,14 +94,14 @@ func (f *flowFilter) isVM(a netip.Addr) bool {
 }
 
 // find looks up a port in the set for one address, and then in that for all.
-func (f *flowFilter) find(all, at setPair, to netip.AddrPort, p netplan.Protocol) (value string, found bool) {
+func (f *flowFilter) find(all, at setPair, to netip.AddrPort, p netplan.Protocol, slot ...byte) (value string, found bool) {
 	everywhere := netip.IPv6Unspecified()
 	if to.Addr().Is4() {
 		everywhere = netip.IPv4Unspecified()
 	}
 	for _, a := range []netip.Addr{to.Addr(), everywhere} {
 		s, key := portKey(all, at, a, p, to.Port())
-		if value, found = f.contents[s][key]; found {
+		if value, found = f.contents[s][key+string(slot)]; found {
 			break
 		}
 	}

@@ -205,6 +205,10 @@ func nat(kind expr.NATType, a netip.Addr, port uint16) term {
 func dnat(a netip.Addr, port uint16) term { return nat(expr.NATTypeDestNAT, a, port) }
 func snat(a netip.Addr) term              { return nat(expr.NATTypeSourceNAT, a, 0) }
 
+func (f *family) dnatToSource() term {
+	return term{f.saddr.load(1), &expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(f.number), RegAddrMin: 1}}
+}
+
 // setDaddr6 overwrites the destination of an IPv6 packet. Checksums and conntrack's entry are not changed.
 func setDaddr6(a netip.Addr) term {
 	return term{
@@ -220,6 +224,8 @@ type set struct {
 	key    []field
 	// isMap is set if each element has an address and a port as its value.
 	isMap bool
+	// hasNoPorts is set if the values are only addresses.
+	hasNoPorts bool
 	// isDynamic is set if rules add the elements.
 	isDynamic bool
 }
@@ -247,14 +253,15 @@ func (s *set) has(fields ...field) term {
 	return append(s.loadKey(fields), &expr.Lookup{SourceRegister: unix.NFT_REG32_00, SetName: s.name})
 }
 
-// dnat translates the destination to the value of the packet's key, if the map has that.
-func (s *set) dnat() term {
-	return append(s.loadKey(s.key),
-		&expr.Lookup{SourceRegister: unix.NFT_REG32_00, DestRegister: unix.NFT_REG32_00, IsDestRegSet: true, SetName: s.name},
-		&expr.NAT{
-			Type: expr.NATTypeDestNAT, Family: uint32(s.family.number),
-			RegAddrMin: unix.NFT_REG32_00, RegProtoMin: unix.NFT_REG32_00 + words(s.family.daddr.kind.Bytes),
-		})
+func (s *set) dnat() term { return s.nat(expr.NATTypeDestNAT, s.key) }
+
+// nat translates an address to the value of a key, if the map has that.
+func (s *set) nat(kind expr.NATType, key []field) term {
+	action := &expr.NAT{Type: kind, Family: uint32(s.family.number), RegAddrMin: unix.NFT_REG32_00}
+	if !s.hasNoPorts {
+		action.RegProtoMin = unix.NFT_REG32_00 + words(s.family.daddr.kind.Bytes)
+	}
+	return append(s.loadKey(key), &expr.Lookup{SourceRegister: unix.NFT_REG32_00, DestRegister: unix.NFT_REG32_00, IsDestRegSet: true, SetName: s.name}, action)
 }
 
 // countsOver adds the packet's connection to those of its key, and matches if they are more than limit.
@@ -274,7 +281,9 @@ func (s *set) declaration(table *nftables.Table) *nftables.Set {
 	} else if d.KeyType == nftables.TypeIFName {
 		d.KeyByteOrder = binaryutil.NativeEndian
 	}
-	if s.isMap {
+	if s.hasNoPorts {
+		d.DataType = s.family.daddr.kind
+	} else if s.isMap {
 		d.DataType = nftables.MustConcatSetType(s.family.daddr.kind, nftables.TypeInetService)
 	}
 	return d

@@ -24,6 +24,10 @@ type policy struct {
 	maxConnections uint32
 	// guard6 is set if the host forwards IPv6 only because of Blixard.
 	guard6 bool
+	// choiceCounts are the values of Choice.Count, sorted.
+	choiceCounts []int
+	handovers    []netplan.Handover
+	hasPeers     bool
 }
 
 // chain is a chain of the table with its rules.
@@ -91,7 +95,9 @@ func (p policy) dnatChains() []*chain {
 	unlessBusy := regularChain("publish_unless_busy")
 	for _, f := range families {
 		publish.add(portsAt[f].dnat())
+		p.addChoices(publish, sharedPortsAt[f])
 		publish.add(ports[f].dnat())
+		p.addChoices(publish, sharedPorts[f])
 		unlessBusy.add(busyAt[f].has(), goBack)
 		unlessBusy.add(busy[f].has(), goBack)
 	}
@@ -100,7 +106,7 @@ func (p policy) dnatChains() []*chain {
 	// A guest's own host translates the ports of all nodes. Otherwise the guest could reach the program
 	// that keeps a node from offering a port.
 	hairpin := regularChain("hairpin")
-	guest := regularChain("dnat_guest")
+	guest, service := regularChain("dnat_guest"), p.serviceChain()
 	for _, n := range p.networks {
 		for _, proto := range []netplan.Protocol{netplan.UDP, netplan.TCP} {
 			guest.add(to(only(n.Gateway)), toPort(proto, 53), dnat(p.self.Address, p.dnsPorts[proto]))
@@ -114,6 +120,8 @@ func (p policy) dnatChains() []*chain {
 	for _, n := range p.networks {
 		guest.add(to(only(n.Gateway)), jump(hairpin.Name))
 		guest.add(to(only(n.Gateway)), dnat(p.self.Address, 0))
+		guest.add(from(n.Prefix), to(n.Prefix), jump(service.Name))
+		guest.add(from(n.Prefix6), to(n.Prefix6), jump(service.Name))
 	}
 	for _, f := range families {
 		guest.add(hairpins[f].has(), goTo(hairpin.Name))
@@ -135,7 +143,7 @@ func (p policy) dnatChains() []*chain {
 		local.add(floating[f].has(), toThisHost, jump(publish.Name))
 	}
 	local.add(toThisHost, goTo(unlessBusy.Name))
-	return []*chain{publish, unlessBusy, hairpin, guest, arriving, local}
+	return []*chain{publish, unlessBusy, hairpin, service, guest, arriving, local}
 }
 
 // forwardChains decide which packets pass through the host.
@@ -252,6 +260,7 @@ func (p policy) hostChains() []*chain {
 }
 
 // stoppedChains refuse the connections to a stopped VM that the other chains have accepted. The client would wait for minutes.
+// A packet that still has the address of a service has found no replica.
 func stoppedChains() []*chain {
 	chains := []*chain{
 		baseChain("forward_stopped", nftables.ChainTypeFilter, nftables.ChainHookForward, priorityFilter+late),
@@ -261,6 +270,10 @@ func stoppedChains() []*chain {
 		for _, f := range families {
 			c.add(stopped[f].has(), protocol(netplan.TCP), resetTCP)
 			c.add(stopped[f].has(), refuse)
+			c.add(waiting[f].has(), drop)
+			c.add(services[f].has(), isInvalid, drop)
+			c.add(services[f].has(), protocol(netplan.TCP), resetTCP)
+			c.add(services[f].has(), refuse)
 		}
 	}
 	return chains
@@ -276,6 +289,7 @@ func (p policy) snatChains() []*chain {
 	c := baseChain("snat_leaving", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, prioritySNAT-late)
 	c.add(fromInside, toOutside, masquerade)
 	c.add(toOutside, accept)
+	p.addServiceSources(c, asHost.Name)
 	for _, client := range []term{toTunnel, fromInside, fromThisHost} {
 		c.add(isTranslated, client, goTo(asHost.Name))
 	}

@@ -3,6 +3,7 @@ package kernel
 import (
 	"iter"
 	"net/netip"
+	"slices"
 
 	"github.com/blixard/blixard/vmm/netplan"
 )
@@ -114,8 +115,9 @@ func portContents(plan *netplan.Plan) contents {
 	c := newContents(ports, portsAt)
 	for f := range plan.Forwards.All() {
 		for port := range f.All() {
-			s, key := portKey(ports, portsAt, f.Listen, f.Protocol, port)
-			c[s][key] = targetValue(f.Target(port))
+			if s, key := portKey(ports, portsAt, f.Listen, f.Protocol, port); f.Service == "" {
+				c[s][key] = targetValue(f.Target(port))
+			}
 		}
 	}
 	return c
@@ -140,7 +142,7 @@ func guestContents(plan *netplan.Plan, guests iter.Seq2[string, netplan.Guest]) 
 			}
 		}
 	}
-	for f := range plan.Forwards.All() {
+	for _, f := range slices.AppendSeq(slices.Collect(plan.Forwards.All()), plan.Released.All()) {
 		if a := f.To.Addr(); here[a] {
 			for port := range f.All() {
 				c[targets.of(a)][element(a.AsSlice(), []byte{byte(f.Protocol)}, portBytes(f.Target(port).Port()))] = ""

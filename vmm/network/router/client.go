@@ -30,6 +30,8 @@ type Config struct {
 	Detail string
 	// Report gets the host's report before Open returns, and after each change. A failure of the router is in detail.
 	Report func(*logv1.HostNetwork)
+	// Routed, if set, gets the revision of the table each time that the router has carried out a newer one.
+	Routed func(revision uint64)
 	Log    *slog.Logger
 }
 
@@ -53,6 +55,7 @@ type Client struct {
 	current bool     // the table came from the cluster, and not from the file
 	unsaved bool     // the table differs from the file
 	left    bool
+	routed  uint64 // last passed to Config.Routed
 	problem string // the last one that was logged
 
 	reached  atomic.Pointer[[]uint64]
@@ -246,6 +249,12 @@ func (c *Client) sync(attachmentsChanged bool) (err error) {
 		c.current, c.unsaved = true, true
 	}
 	c.state.Table.Plan.Settle()
+	defer func() {
+		if revision := c.state.Table.Revision(); err == nil && c.current && revision != c.routed && c.cfg.Routed != nil {
+			c.routed = revision
+			c.cfg.Routed(revision)
+		}
+	}()
 	switch {
 	case c.left:
 		return nil

@@ -68,6 +68,8 @@ type Status struct {
 	Reached []uint64
 	// Problem is the error of the backend's last call.
 	Problem string
+	// Flows is the result of the call ExportFlows.
+	Flows []Flow
 }
 
 // server is the state of a router's process.
@@ -82,11 +84,12 @@ type server struct {
 	mu      sync.Mutex
 	backend Backend // nil after leave
 	state   State
+	moves   map[string][]Flow // by the uid of a VM that is leaving or arriving
 }
 
 // Serve runs a router in dir until it has left the host. The identity is read from input, as JSON.
 func Serve(dir string, input io.Reader, open func(Env) (Backend, error)) error {
-	s := &server{env: Env{Dir: dir, Log: slog.New(slog.NewTextHandler(os.Stderr, nil))}, left: make(chan error, 1)}
+	s := &server{env: Env{Dir: dir, Log: slog.New(slog.NewTextHandler(os.Stderr, nil))}, left: make(chan error, 1), moves: map[string][]Flow{}}
 	if err := json.NewDecoder(input).Decode(&s.env.Identity); err != nil {
 		return fmt.Errorf("read the identity: %w", err)
 	}
@@ -205,6 +208,9 @@ func (s *server) update(change func(*State)) error {
 	s.tableMu.Unlock()
 	if s.state.Table.Revision() == 0 {
 		return nil // the tables of an earlier router are better than empty ones
+	}
+	if err := s.finishMoves(); err != nil {
+		s.env.Log.Warn("failed to take over the connections of a guest", "error", err)
 	}
 	err := s.backend.Update(s.state)
 	s.tableMu.Lock()

@@ -36,6 +36,8 @@ type Backend struct {
 	ports  publisher
 	local  atomic.Pointer[localView]
 
+	translations *translations
+
 	links       map[router.Attachment]*link
 	nameServers map[netip.Addr]context.CancelFunc // by gateway
 }
@@ -65,12 +67,12 @@ type attachedGuest struct {
 // Open returns a backend without guests. resolvers returns the host's name servers: see dns.HostResolvers.
 func Open(env router.Env, dialHypervisor Dialer, resolvers func() []string) (*Backend, error) {
 	b := &Backend{
-		env: env, dialHypervisor: dialHypervisor, names: dns.NewServer(env.View, resolvers),
+		env: env, dialHypervisor: dialHypervisor, names: dns.NewServer(env.View, resolvers), translations: newTranslations(),
 		links: map[router.Attachment]*link{}, nameServers: map[netip.Addr]context.CancelFunc{},
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.local.Store(&localView{})
-	b.ports = publisher{dial: b.dialGuest, total: map[netplan.Protocol]limit{netplan.TCP: make(limit, maxClients), netplan.UDP: make(limit, maxClients)}}
+	b.ports = publisher{dial: b.dialPublished, total: map[netplan.Protocol]limit{netplan.TCP: make(limit, maxClients), netplan.UDP: make(limit, maxClients)}}
 	var err error
 	if b.stack, err = newNetStack(b.forwardTCP, b.forwardUDP); err != nil {
 		return nil, err
@@ -119,6 +121,7 @@ func (b *Backend) Check(s router.State, report *logv1.HostNetwork) error {
 			b.tun.send(echoRequest(self, peer))
 		}
 	}
+	b.translations.expire(s.Table, b.local.Load())
 	report.PortConflicts = b.ports.check(b.ctx, s.Table)
 	return err
 }

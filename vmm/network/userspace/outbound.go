@@ -78,29 +78,29 @@ func (b *Backend) flowOf(id stack.TransportEndpointID) (*attachedGuest, netip.Ad
 func (b *Backend) dialFor(g *attachedGuest, protocol netplan.Protocol, to netip.AddrPort) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(g.link.ctx, dialTimeout)
 	defer cancel()
-	var published netip.AddrPort
+	var published publishedPort
 	b.env.View(func(t *netplan.Table) {
 		if n, _ := t.Network(g.Network); !n.Internal && (to.Addr() == g.Gateway || t.OffersPortsAt(to.Addr())) {
-			published = publishedTarget(t, protocol, to)
+			published = findPublished(t, protocol, to)
 		}
 	})
 	switch {
-	case published.IsValid():
-		return b.dialGuest(ctx, protocol, published)
+	case published.at.IsValid():
+		return b.dialPublished(ctx, published)
 	case b.mayLeave(g.Network, protocol, to):
 		return new(net.Dialer).DialContext(ctx, protocolName(protocol), to.String())
 	}
 	return nil, errClosed
 }
 
-// publishedTarget returns where a published port leads, or the zero value.
-func publishedTarget(t *netplan.Table, protocol netplan.Protocol, at netip.AddrPort) netip.AddrPort {
+// findPublished returns the published port at an address, or the zero value.
+func findPublished(t *netplan.Table, protocol netplan.Protocol, at netip.AddrPort) publishedPort {
 	for f := range t.Plan.Forwards.All() {
 		if f.Contains(protocol, at.Port()) && (f.Listen == at.Addr() || f.Listen.IsUnspecified() && f.Listen.Is4() == at.Addr().Is4()) {
-			return f.Target(at.Port())
+			return portOf(f, at.Port())
 		}
 	}
-	return netip.AddrPort{}
+	return publishedPort{}
 }
 
 // mayLeave reports whether the router may open a socket for a guest. The table lacks an address that the host has

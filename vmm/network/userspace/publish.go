@@ -37,16 +37,23 @@ type publisher struct {
 }
 
 // dialFunc connects to a VM.
-type dialFunc func(context.Context, netplan.Protocol, netip.AddrPort) (net.Conn, error)
+type dialFunc func(context.Context, publishedPort) (net.Conn, error)
 
 // connectFunc calls serve with a new connection to the VM of a port, unless that fails or the port has too many clients.
 type connectFunc func(serve func(guest net.Conn))
 
-// publishedPort is one port in one address family.
+// publishedPort is one port in one address family. The port of a service has that in place of a uid, and no target.
 type publishedPort struct {
 	uid        string
 	protocol   netplan.Protocol
 	at, target netip.AddrPort
+}
+
+func portOf(f netplan.Forward, port uint16) publishedPort {
+	if f.Service != "" {
+		return publishedPort{uid: "service " + f.Service, protocol: f.Protocol, at: netip.AddrPortFrom(f.Listen, port)}
+	}
+	return publishedPort{f.UID, f.Protocol, netip.AddrPortFrom(f.Listen, port), f.Target(port)}
 }
 
 // portNumber identifies a published port in all families.
@@ -75,8 +82,8 @@ func (p *publisher) update(ctx context.Context, t *netplan.Table) {
 		p.claim.release()
 	} else if p.claim.take(t) {
 		for f := range t.Plan.Forwards.All() {
-			for port := int(f.First); port <= int(f.Last); port++ {
-				wanted[publishedPort{f.UID, f.Protocol, netip.AddrPortFrom(f.Listen, uint16(port)), f.Target(uint16(port))}] = true
+			for port := range f.All() {
+				wanted[portOf(f, port)] = true
 			}
 		}
 	}
@@ -118,10 +125,14 @@ func (p *publisher) check(ctx context.Context, t *netplan.Table) (conflicts []*l
 		return nil
 	}
 	p.update(ctx, t)
-	for port, l := range p.ports {
-		if l.conflict != "" {
-			c := &logv1.PortConflict{VmUid: port.uid, Port: uint32(port.at.Port()), Protocol: logv1.Protocol_PROTOCOL_TCP, Program: l.conflict}
-			if conflicts = append(conflicts, c); port.protocol == netplan.UDP {
+	for f := range t.Plan.Forwards.All() {
+		for port := range f.All() {
+			l := p.ports[portOf(f, port)]
+			if l == nil || l.conflict == "" {
+				continue
+			}
+			c := &logv1.PortConflict{VmUid: f.UID, Port: uint32(port), Protocol: logv1.Protocol_PROTOCOL_TCP, Program: l.conflict}
+			if conflicts = append(conflicts, c); f.Protocol == netplan.UDP {
 				c.Protocol = logv1.Protocol_PROTOCOL_UDP
 			}
 		}
@@ -163,7 +174,7 @@ func (l *listener) open(ctx context.Context, port publishedPort, dial dialFunc, 
 		}
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
-		if guest, err := dial(ctx, port.protocol, port.target); err == nil {
+		if guest, err := dial(ctx, port); err == nil {
 			serve(guest)
 		}
 	}

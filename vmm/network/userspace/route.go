@@ -20,6 +20,7 @@ type packet struct {
 	payload  []byte
 	// laterFragment is set if the payload does not begin with the header of the protocol.
 	laterFragment bool
+	firstFragment bool
 }
 
 func parsePacket(data []byte) (p packet, valid bool) {
@@ -32,11 +33,13 @@ func parsePacket(data []byte) (p packet, valid bool) {
 	default:
 		return p, false
 	}
-	p = packet{data, fromStackAddress(ip.SourceAddress()), fromStackAddress(ip.DestinationAddress()), ip.TransportProtocol(), ip.Payload(), false}
+	p = packet{data, fromStackAddress(ip.SourceAddress()), fromStackAddress(ip.DestinationAddress()), ip.TransportProtocol(), ip.Payload(), false, false}
 	if fragment := header.IPv6Fragment(p.payload); p.to.Is4() {
 		p.laterFragment = header.IPv4(data).FragmentOffset() != 0
+		p.firstFragment = header.IPv4(data).More() && !p.laterFragment
 	} else if p.protocol == header.IPv6FragmentHeader && fragment.IsValid() {
 		p.protocol, p.payload, p.laterFragment = fragment.TransportProtocol(), fragment.Payload(), fragment.FragmentOffset() != 0
+		p.firstFragment = !p.laterFragment
 	}
 	// A socket would treat ::ffff:127.0.0.1 as IPv4. A connection to a metadata address gets a reset, so that cloud-init does not wait.
 	return p, p.to.IsGlobalUnicast() && !p.to.Is4In6() || p.to.Is4() && p.to.IsLinkLocalUnicast()
@@ -63,8 +66,9 @@ func (b *Backend) routeFromGuest(l *link, frame []byte) {
 	}
 	switch network := b.networkOf(p.to); {
 	case network == source.Network:
+		b.translations.bypass(p)
 		b.deliver(view, p)
-	case network != "":
+	case network != "", b.routeToService(view, source, p):
 	case view.peers[p.to]:
 		if source.publishes(p, sourcePort) {
 			b.tun.send(p.data)
@@ -91,7 +95,7 @@ func (b *Backend) routeFromTunnel(data []byte) {
 	case view.isSelf(p.to):
 		b.stack.inject(data)
 	case g != nil && (view.peers[p.from] && g.publishes(p, destinationPort) || b.networkOf(p.from) == g.Network):
-		g.link.send(g.Frame(data))
+		b.deliver(view, p)
 	}
 }
 
@@ -105,6 +109,7 @@ func (b *Backend) routeFromStack(data []byte) {
 // deliver passes a packet to the guest or the host that has its destination. The tunnel drops all other packets.
 func (b *Backend) deliver(view *localView, p packet) {
 	if g := view.guests[p.to]; g != nil {
+		b.translations.toClient(&p)
 		g.link.send(g.Frame(p.data))
 	} else {
 		b.tun.send(p.data)

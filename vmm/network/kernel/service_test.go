@@ -1,0 +1,144 @@
+package kernel_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/network/netnstest"
+	"github.com/blixard/blixard/vmm/network/router"
+)
+
+const serviceAddress, serviceAddress6 = "10.211.200.1", "fd0b:0:0:1::c801"
+
+// addReplica returns a healthy replica of a service in the network shop, which publishes port 80.
+func (h *host) addReplica(name string) *guest {
+	g := h.addGuest(name, "shop", publish("", 80)...)
+	g.row.Service, g.row.Replica = "shop/web", logv1.ReplicaState_REPLICA_STATE_SERVING
+	g.ServiceAddress, g.ServiceAddress6 = serviceAddress, serviceAddress6
+	return g
+}
+
+// leadsTo checks that new flows reach each of some servers, and no other.
+func (w *world) leadsTo(from *netnstest.Namespace, to string, want ...string) {
+	w.t.Helper()
+	for _, network := range []string{"tcp", "udp"} {
+		seen := map[string]bool{}
+		for i := 0; i < 10 || len(seen) < len(want) && i < 500; i++ {
+			greeting, err := ask(from, network, to, patience)
+			w.must(err)
+			seen[strings.Fields(greeting)[0]] = true
+		}
+		if got := slices.Sorted(maps.Keys(seen)); !slices.Equal(got, want) {
+			w.t.Fatalf("%s to %s leads to %v, want %v", network, to, got, want)
+		}
+	}
+}
+
+func TestServiceLeadsToHealthyReplicas(t *testing.T) {
+	w := newWorld(t, 2)
+	h1, h2 := w.hosts[0], w.hosts[1]
+	a, b := h1.addReplica("a"), h2.addReplica("b")
+	client, stranger := h1.addGuest("client", "shop"), h1.addGuest("stranger", "default")
+	leadsTo := func(want ...string) {
+		t.Helper()
+		w.push()
+		w.leadsTo(client.Namespace, at(serviceAddress, 7), want...)
+		w.leadsTo(client.Namespace, at(serviceAddress6, 7), want...)
+		w.leadsTo(w.outside, at(h1.address(), 80), want...)
+		w.leadsTo(w.outside, at(h2.address6(), 80), want...)
+		w.leadsTo(h1.Namespace, "127.0.0.1:80", want...)
+	}
+	leadsTo("a", "b")
+	w.leadsTo(a.Namespace, at(serviceAddress, 7), "a", "b")
+	w.leadsTo(a.Namespace, at(serviceAddress6, 7), "a", "b")
+	w.reaches(client.Namespace, at(serviceAddress, 7), "b "+client.Address)
+	w.reachesNone(stranger.Namespace, "", at(serviceAddress, 7), at(serviceAddress6, 7))
+
+	w.leadsTo(a.Namespace, at(h2.address(), 80), "a", "b")
+	w.needs("nft")
+	h1.Run("nft list ruleset") // nft aborts at some valid rules
+
+	w.table.Peers[1].Suspect = true
+	leadsTo("a")
+	open := []net.Conn{w.connect(client.Namespace, at(serviceAddress, 7)), w.connect(w.outside, at(h2.address(), 80))}
+	datagrams, err := client.Dial("udp", nil, at(serviceAddress, 7), patience)
+	w.must(err)
+	defer datagrams.Close()
+	answers := func(want string) {
+		w.eventually("a flow of datagrams", func() error {
+			datagrams.Write([]byte("?"))
+			if got, _ := readLine(datagrams, time.Second); !strings.HasPrefix(got, want+" ") {
+				return fmt.Errorf("got %q, want %s", got, want)
+			}
+			return nil
+		})
+	}
+	answers("a")
+	a.row.Replica, a.row.PortsReleased = logv1.ReplicaState_REPLICA_STATE_DOWN, true
+	leadsTo("b")
+	answers("b")
+	w.echoes(open...)
+	w.leadsTo(a.Namespace, at(serviceAddress, 7), "a")
+
+	for state, isRefused := range map[logv1.ReplicaState]bool{logv1.ReplicaState_REPLICA_STATE_DOWN: true, logv1.ReplicaState_REPLICA_STATE_STARTING: false} {
+		b.row.Replica = state
+		w.push()
+		for from, to := range map[*netnstest.Namespace]string{client.Namespace: at(serviceAddress, 7), w.outside: at(h1.address(), 80), h1.Namespace: "127.0.0.1:80"} {
+			_, err := ask(from, "tcp", to, map[bool]time.Duration{true: patience, false: silence}[isRefused])
+			if err == nil || errors.Is(err, syscall.ECONNREFUSED) != isRefused {
+				t.Errorf("with %v, the connection to %s ended with %v", state, to, err)
+			}
+		}
+	}
+}
+
+func TestServiceConnectionsSurviveMoves(t *testing.T) {
+	w := newWorld(t, 3)
+	h1, h2, h3 := w.hosts[0], w.hosts[1], w.hosts[2]
+	a := h1.addReplica("a")
+	h1.addReplica("b")
+	h2.addReplica("c")
+	w.push()
+	var conns []net.Conn
+	for range 10 {
+		conns = append(conns,
+			w.connect(a.Namespace, at(serviceAddress, 7)), w.connect(a.Namespace, at(serviceAddress6, 7)), w.connect(w.outside, at(h1.address(), 80)))
+	}
+	for _, target := range []*host{h2, h3, h1} {
+		w.must(target.client.Attach(a.row.Uid, []router.Attachment{{UID: a.row.Uid, MAC: a.Mac, Tap: a.tap}}))
+		w.must(a.host.client.SendFlows(t.Context(), a.row.Uid, func(ctx context.Context) (router.Stream, error) {
+			here, there := net.Pipe()
+			go target.client.ReceiveFlows(ctx, a.row.Uid, there)
+			return here, nil
+		}))
+		a.moveTo(target)
+		w.push()
+		w.echoes(conns...)
+	}
+}
+
+func TestConnectionsSurviveHandoverOfFloatingAddress(t *testing.T) {
+	w := floatingWorld(t)
+	conns := []net.Conn{w.connect(w.outside, at(floatingAddresses[0], 80)), w.connect(w.outside, at(floatingAddresses[1], 80))}
+	w.assign(w.hosts[1])
+	for _, f := range w.table.FloatingAddresses {
+		f.PreviousNodeId = w.hosts[0].id
+	}
+	w.hosts[1].extendLease(time.Hour)
+	w.push()
+	w.hosts[0].awaitHeld(0)
+	w.hosts[1].awaitAnnounced()
+	w.echoes(conns...)
+	w.reachesWeb()
+	w.needs("nft")
+	w.hosts[1].Run("nft list ruleset")
+}

@@ -1,0 +1,159 @@
+package router
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/blixard/blixard/vmm/netplan"
+)
+
+// A guest's own host translates its connections to services, so a live move takes the translations along. The source
+// exports them while the guest is paused. Both routers change nothing until their tables have the guest on the target,
+// because the move may still fail.
+
+// Flow is the translation of a TCP connection from a guest to a service.
+type Flow struct {
+	// The guest sends from Client to Service, and the replica receives from Source at Replica.
+	Client, Service, Source, Replica netip.AddrPort
+	// State and Seconds are conntrack's state and timeout, in mode ROOT.
+	State   uint8
+	Seconds uint32
+}
+
+// Translator is a Backend that leads guests to services.
+type Translator interface {
+	// Flows returns the open connections of all guests.
+	Flows(*netplan.Table) ([]Flow, error)
+	// ReplaceFlows forgets some flows, and adds others.
+	ReplaceFlows(old, added []Flow) error
+}
+
+// Move has the flows of a VM.
+type Move struct {
+	UID   string
+	Flows []Flow
+}
+
+const (
+	maxMoveBytes = 16 << 20
+	// moveTimeout limits how long the transfer of the flows keeps a guest paused.
+	moveTimeout = 3 * time.Second
+)
+
+// Stream is a connection between the two hosts of a move.
+type Stream = io.ReadWriteCloser
+
+// SendFlows passes the flows of a paused guest to ReceiveFlows on another host. open is called only if there are any.
+func (c *Client) SendFlows(ctx context.Context, uid string, open func(context.Context) (Stream, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
+	defer cancel()
+	flows, err := c.callForFlows(ctx, "ExportFlows", Move{UID: uid})
+	if len(flows) == 0 {
+		return err
+	}
+	to, err := open(ctx)
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { to.Close() })
+	if err = json.NewEncoder(to).Encode(flows); err == nil {
+		_, err = io.ReadFull(to, make([]byte, 1))
+	}
+	return err
+}
+
+// ReceiveFlows stores the flows of a VM that is about to arrive, and closes the stream.
+func (c *Client) ReceiveFlows(ctx context.Context, uid string, from Stream) error {
+	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
+	defer cancel()
+	context.AfterFunc(ctx, func() { from.Close() })
+	move := Move{UID: uid}
+	err := json.NewDecoder(io.LimitReader(from, maxMoveBytes)).Decode(&move.Flows)
+	if err == nil {
+		_, err = c.callForFlows(ctx, "ImportFlows", move)
+	}
+	if err == nil {
+		_, err = from.Write([]byte{1})
+	}
+	return err
+}
+
+func (c *Client) callForFlows(ctx context.Context, method string, move Move) ([]Flow, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.router == nil || c.state.Table.Plan.Services.Len() == 0 {
+		return nil, nil
+	}
+	if err := c.router.call(ctx, method, move); err != nil {
+		return nil, err
+	}
+	return c.router.status.Flows, nil
+}
+
+// ExportFlows returns the flows of a VM, and remembers to delete them when the VM has left.
+func (s service) ExportFlows(move Move, status *Status) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	translator, ok := s.backend.(Translator)
+	if *status = *s.status.Load(); !ok {
+		return errors.New("the router is ending")
+	}
+	all, err := translator.Flows(s.state.Table)
+	status.Flows = flowsOf(s.state.Table, move.UID, all)
+	s.moves[move.UID] = status.Flows
+	return err
+}
+
+// ImportFlows remembers to add flows when their VM has arrived.
+func (s service) ImportFlows(move Move, status *Status) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	*status, s.moves[move.UID] = *s.status.Load(), flowsOf(s.state.Table, move.UID, move.Flows)
+	return nil
+}
+
+// flowsOf keeps the flows that a VM can have opened. Another host could send any.
+func flowsOf(t *netplan.Table, uid string, all []Flow) []Flow {
+	return slices.DeleteFunc(all, func(f Flow) bool {
+		client, _ := t.MemberAt(f.Client.Addr())
+		service, found := t.ServiceAt(f.Service.Addr())
+		loops := f.Source.Addr() == service.Address && f.Replica.Addr() == f.Client.Addr()
+		return !found || client.VM.GetUid() != uid || client.Interface.GetNetwork() != service.Network || f.Client.Addr().Is4() != service.Address.Is4() ||
+			t.ReplicaAt(f.Replica.Addr()).Service != service.Address || f.Source.Addr() != f.Client.Addr() && !loops
+	})
+}
+
+// finishMoves replaces the flows of the guests that have left or arrived. The backend must not have routed them yet.
+func (s *server) finishMoves() error {
+	translator, ok := s.backend.(Translator)
+	if !ok || len(s.moves) == 0 {
+		return nil
+	}
+	var old, added []Flow
+	for g := range s.state.Table.Plan.Guests.Added() {
+		added, s.moves[g.UID] = append(added, s.moves[g.UID]...), nil
+	}
+	for g := range s.state.Table.Plan.Guests.Removed() {
+		old, s.moves[g.UID] = append(old, s.moves[g.UID]...), nil
+	}
+	kept := map[string][]Flow{}
+	for _, a := range s.state.Attachments {
+		if flows := s.moves[a.UID]; len(flows) > 0 {
+			kept[a.UID] = flows
+		}
+	}
+	for g := range s.state.Table.Plan.Guests.All() { // the source's hypervisor may end before its table changes
+		if flows := s.moves[g.UID]; len(flows) > 0 {
+			kept[g.UID] = flows
+		}
+	}
+	if s.moves = kept; len(old)+len(added) == 0 {
+		return nil
+	}
+	return translator.ReplaceFlows(old, added)
+}

@@ -119,6 +119,8 @@ type Action struct {
 	Preparations []*logv1.Preparation
 	// Health is the check that Probe runs.
 	Health *logv1.Health
+	// Inspect makes a Probe ask the agent for Done.Sockets, in place of a check. Done is sent within seconds.
+	Inspect bool
 	// MayBoot is set for a Probe of a guest that has started recently, and has passed no check.
 	MayBoot bool
 	// Volumes is the list for Keep, and Revision is the revision of that list.
@@ -302,6 +304,8 @@ type Done struct {
 	Missing []string
 	// Runner is the result of a successful Build of a NixOS VM or flake. The list of nodes is empty.
 	Runner *logv1.Runner
+	// Sockets is the result of a Probe with Inspect.
+	Sockets Sockets
 	// Image is the result of a Snapshot.
 	Image *logv1.SnapshotImage
 	// Unknown is set if a failed Probe is inconclusive: it could not run, or this host stalled during

@@ -31,12 +31,14 @@ const (
 )
 
 // healthCheck returns the health check in the spec that the live instance was started with. The
-// result is nil if that spec has no probe, or is no longer in the assignment.
+// result is nil if that spec has no probe, or is no longer in the assignment. A replica keeps its check until the daemon restarts.
 func (u *Unit) healthCheck() *logv1.Health {
 	spec := u.Want.GetSpec()
 	if g := u.Seen.SpecGeneration; g != u.Want.GetSpecGeneration() {
 		if spec = nil; g == u.Want.GetFallback().GetSpecGeneration() {
 			spec = u.Want.GetFallback().GetSpec()
+		} else if u.isReplica() {
+			return u.replica.check
 		}
 	}
 	h := spec.GetHealth()

@@ -18,6 +18,8 @@ type Observed struct {
 	Facts *logv1.HostFacts
 	// Network, when set, replaces the host's report about its networking.
 	Network *logv1.HostNetwork
+	// Routed, when not 0, is the revision of the network table that the router has carried out.
+	Routed uint64
 	// Lapsed, when not 0, is an epoch with a lease page that expired before it could be extended.
 	Lapsed uint64
 	// Prepared, when not nil, lists all Nix runners requested by Prepare that are ready.

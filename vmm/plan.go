@@ -93,7 +93,7 @@ func (u *Unit) recordExit(now int64) {
 	was.mustRestart = was.mustRestart && u.wantsInstance() && !u.shouldRemove()
 	began := u.readyAt
 	ran := u.readyAt != 0 && now-u.readyAt >= stableRun && (!was.mustRestart || was.everPassed)
-	u.health = health{}
+	u.health, u.replica = health{}, replica{hadListened: u.replica.listens || u.replica.hadListened && !u.replica.overdue}
 	u.aliveAt, u.readyAt, u.stopDeadline, u.killedAt, u.bootTimedOut, u.lease.rebindFailed = 0, 0, 0, 0, false, false
 	u.pause.reason, u.pause.message, u.pause.retryAt = "", "", 0
 	u.balloon, u.shutdownOrdered = balloon{}, false
@@ -169,6 +169,7 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 			return u.planStop(now, c)
 		}
 	}
+	u.replica.withdrawal = withdrawal{}
 	if a := u.planBuild(now, c); a != nil {
 		return a
 	}
@@ -205,6 +206,9 @@ func (u *Unit) planAlive(now int64, c Context) *Action {
 		return a
 	}
 	if a := u.planSnapshot(c); a != nil {
+		return a
+	}
+	if a := u.planReplica(now, c); a != nil {
 		return a
 	}
 	return u.planHealth(now, c)
@@ -318,6 +322,10 @@ func (u *Unit) planStop(now int64, c Context) *Action {
 		reason = HostShutdown
 	case u.health.mustRestart && u.wantsInstance():
 		reason = "Unhealthy"
+	}
+	if a, waits := u.planWithdrawal(now, c); waits {
+		u.setStatus(phase, reason, "the replica gets no new connections, and finishes its open ones")
+		return a
 	}
 	if order := u.stopOrder(); u.stopDeadline == 0 || u.killedAt == 0 && order != nil && order.Revision != u.stopRevision {
 		u.stopDeadline, u.stopRevision = now+u.gracePeriod(), order.GetRevision()

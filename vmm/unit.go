@@ -36,6 +36,7 @@ type Unit struct {
 	health    health
 	migration migration
 	balloon   balloon
+	replica   replica
 
 	pendingSnapshot string                           // uid of the Snapshot in progress
 	snapshots       map[string]*logv1.SnapshotResult // results, by uid
@@ -58,7 +59,6 @@ type Unit struct {
 	aliveAt         int64  // start of the boot timeout of the live attempt, or 0
 	bootTimedOut    bool   // the attempt is being killed because it never became ready
 	stopState
-	killedAt int64 // when Kill was last ordered
 	failures uint32
 	retryAt  int64
 	due      int64 // see Due
@@ -70,6 +70,7 @@ type Unit struct {
 type stopState struct {
 	stopDeadline    int64  // end of the grace period; 0 unless stopping
 	stopRevision    uint64 // revision of the PowerOrder that has set stopDeadline, or 0
+	killedAt        int64  // when Kill was last ordered
 	shutdownOrdered bool   // Stop was ordered for a shutdown of the host
 }
 
@@ -219,6 +220,10 @@ func (u *Unit) Observe(now int64, r Report) {
 func (u *Unit) Finish(now int64, d Done) {
 	if u.build.id != 0 && d.Action == u.build.id {
 		u.finishBuild(now, d)
+		return
+	}
+	if u.replica.inspectID != 0 && d.Action == u.replica.inspectID {
+		u.finishInspect(now, d)
 		return
 	}
 	if u.health.probeID != 0 && d.Action == u.health.probeID {
@@ -407,7 +412,7 @@ func (u *Unit) Observation() *logv1.Observation {
 		Phase: u.status.phase, Reason: u.status.reason, Message: u.status.message, ExitCode: u.status.exitCode, Failures: u.failures,
 		Lease: lease.class, LeaseMs: lease.ms, Removed: u.Removed(), AssignmentRevision: u.Want.GetRevision(),
 		BuildMessage: u.build.failed.message, Health: u.health.state, HealthMessage: u.health.message,
-		Migration: u.migrationReport(), LastFailure: u.status.lastFailure,
+		Migration: u.migrationReport(), LastFailure: u.status.lastFailure, Replica: u.replicaState(),
 		Snapshots: u.snapshotResults(), Restored: u.restoredIndex, MissingDisks: u.disks.missing, NeverRun: u.neverRun(), Finished: u.finished,
 	}
 	if u.hasIncarnation(u.Want.GetIncarnation()) { // otherwise the disks still belong to the previous incarnation

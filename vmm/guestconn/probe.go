@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm"
 	"github.com/blixard/blixard/vmm/guest/agent"
 )
 
@@ -38,6 +39,21 @@ func (a *Agents) CheckHealth(ctx context.Context, h *logv1.Health, run string, d
 		return probeHTTP(ctx, p.Http, dial)
 	}
 	return fmt.Errorf("this version does not support the probe %T: %w", h.GetProbe(), errHostSide)
+}
+
+// Inspect executes a Probe with Inspect, for the VM in a run directory.
+func (a *Agents) Inspect(ctx context.Context, action vmm.Action, run string) vmm.Done {
+	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
+	defer cancel()
+	d := vmm.Done{Action: action.ID, UID: action.Instance.UID}
+	if err := a.WithConn(ctx, run, func(c *agent.Client) error {
+		s, err := c.ListSockets(ctx)
+		d.Sockets = vmm.Sockets(s)
+		return err
+	}); err != nil {
+		d.Err = err.Error()
+	}
+	return d
 }
 
 // ErrNoCommand marks a check whose command the agent has not started, perhaps because the guest still boots.

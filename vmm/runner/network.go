@@ -53,6 +53,7 @@ func (h *Host) openRouter() error {
 	h.router, err = router.Open(router.Config{
 		Identity: router.Identity{Node: node, Mode: mode, Key: key},
 		Dir:      h.paths.routerDir(), Cgroup: h.cfg.Spawner.Cgroup, Detail: why, Log: h.cfg.Log,
+		Routed: func(revision uint64) { h.sendObservation(vmm.Observed{Routed: revision}) },
 		Report: h.reportNetwork,
 	})
 	return err

@@ -24,6 +24,10 @@ import (
 
 // runProbe executes a Probe action and reports the result.
 func (h *Host) runProbe(a vmm.Action) {
+	if a.Inspect {
+		h.sendObservation(vmm.Observed{Done: []vmm.Done{h.agents.Inspect(h.ctx, a, h.paths.runOf(a.Instance.UID))}})
+		return
+	}
 	timeout := time.Duration(a.Health.GetTimeoutMs()) * time.Millisecond
 	ctx, cancel := context.WithTimeout(h.ctx, timeout)
 	defer cancel()

@@ -61,6 +61,7 @@ const (
 	opSignal    = "signal"
 	opStop      = "stop"
 	opProcesses = "processes"
+	opSockets   = "sockets"
 	opSecrets   = "secrets"
 )
 
@@ -74,9 +75,10 @@ type request struct {
 }
 
 type result struct {
-	Error  string `json:"error,omitempty"`
-	Exit   Exit   `json:"exit,omitzero"`
-	StepMS int64  `json:"step_ms,omitempty"`
+	Error   string  `json:"error,omitempty"`
+	Exit    Exit    `json:"exit,omitzero"`
+	StepMS  int64   `json:"step_ms,omitempty"`
+	Sockets Sockets `json:"sockets,omitzero"`
 }
 
 // control is a signal or a new size of the terminal.

@@ -129,6 +129,8 @@ func (s *Server) handleRequest(st *stream, payload []byte) (res result, err erro
 		if lines, err = encodeProcesses(os.DirFS("/")); err == nil {
 			_, err = streamWriter{st, kindData}.Write(lines)
 		}
+	case r.Op == opSockets:
+		res.Sockets = readSockets(os.DirFS("/"))
 	case r.Op == opPack:
 		w := bufio.NewWriterSize(streamWriter{st, kindData}, maxPayload)
 		if err = archive.Pack(w, r.Copy.Path, r.Copy.FollowLink); err == nil {

@@ -36,7 +36,7 @@ func (s *server) handleSync(m *logv1.Sync) {
 			v.hasAliveVMs, v.aliveVMs = true, m.Alive
 		}
 		if n.Host.BootId == m.BootId {
-			v.ownerSyncAt = l.now.Boot
+			v.ownerSyncAt, v.routedRevision = l.now.Boot, m.RoutedRevision
 		}
 		if n.Host.BootId == m.BootId || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE {
 			v.lastSyncAt = l.now.Boot
@@ -205,7 +205,7 @@ func (l *leader) grantOrRefuse(m *logv1.Sync) {
 		}
 		v.assignmentRevision = g.To
 		g.Disposals, g.Shutdown = l.state.Disposals(m.NodeId, m.Found), h.Shutdown
-		g.Network = l.nextNetworkPage(v, m.NetworkCursor)
+		g.Network, g.Withdrawn = l.nextNetworkPage(v, m.NetworkCursor), l.confirmWithdrawals(m, h)
 		l.answerSync(m, g)
 	}
 }

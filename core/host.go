@@ -111,6 +111,7 @@ func (h *host) handleObserved(o Observed) {
 	if o.Network != nil {
 		h.network.report, h.needsGrant = o.Network, true
 	}
+	h.takeRouted(o.Routed)
 	if o.Prepared != nil {
 		h.prepared = o.Prepared
 		h.needsGrant = true
@@ -205,6 +206,7 @@ func (h *host) planVM(uid string) {
 	}
 	h.nextPlanAt = min(h.nextPlanAt, u.Due())
 	h.needsGrant = h.needsGrant || u.ShouldAskDisposal()
+	h.trackWithdrawal(uid, u.AwaitsWithdrawal())
 	if u.Idle() {
 		delete(h.units, uid)
 		delete(h.observations, uid)
@@ -278,6 +280,9 @@ func (h *host) maybeSync() {
 	if h.refused {
 		renew = min(renew, refusedRetryInterval)
 	}
+	if len(h.network.withdrawing) > 0 {
+		renew = min(renew, withdrawalSyncInterval)
+	}
 	if h.hasShutdownNews() {
 		renew = min(renew, shutdownSyncInterval)
 	}
@@ -303,7 +308,7 @@ func (h *host) maybeSync() {
 		Observations: h.unackedObservations(), Lapsed: h.lapsed, Address: h.ownAddress(),
 		PrepareRevision: h.prepareRevision, Prepared: h.prepared, News: news, VolumeRevision: h.volumeRevision, Volumes: h.volumes,
 		SnapshotRevision: h.snapshotRevision, SnapshotsKept: h.appliedSnapshotRevision, SnapshotsMissing: h.missingSnapshots,
-		Found: h.unclaimedVMs(), Searched: true, Shutdown: h.shutdownReport(),
+		Found: h.unclaimedVMs(), Searched: true, Shutdown: h.shutdownReport(), RoutedRevision: h.network.routedRevision, Withdrawing: h.network.withdrawing,
 	}
 	if h.epoch == 0 {
 		s.Alive = h.aliveVMs()
@@ -465,6 +470,7 @@ func (h *host) handleGrant(from uint64, g *logv1.Grant) {
 	h.takeVolumeOrders(g)
 	h.takeAssignments(g)
 	h.takeDisposals(g)
+	h.takeWithdrawn(g, sent)
 	h.takePreparations(g)
 	h.takeSnapshotList(g)
 	if !late {

@@ -54,6 +54,7 @@ type hostView struct {
 	id                 uint64
 	volumeRevision     uint64               // last sent or announced to the host
 	networkCursor      *logv1.NetworkCursor // the end of the last page that was sent, if it was complete
+	routedRevision     uint64               // as in the last Sync
 
 	otherBoots      map[string]int64 // first Sync of each boot that does not own the epoch
 	cloneProposedAt int64

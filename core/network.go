@@ -21,12 +21,16 @@ type hostNetwork struct {
 	table  nettable.Receiver
 	// leaseDeadline is the last Output.LeaseDeadline.
 	leaseDeadline int64
+	// The router has carried out routedRevision of the table. A replica may wait for awaitedRevision.
+	routedRevision, awaitedRevision uint64
+	withdrawing                     []string // sorted uids
 }
 
 // emitNetwork adds the changes of the table and of the lease to the output. A host with a lease defends the
 // floating addresses of its table, so the lease waits for missing pages.
 func (h *host) emitNetwork() {
 	h.out.Network = h.network.table.Take()
+	h.noteWithdrawals(h.out.Network)
 	if d := h.leaseDeadline(h.settings.GetLeaseMs()); d != 0 && d != h.network.leaseDeadline && h.network.table.IsComplete() {
 		h.out.LeaseDeadline, h.network.leaseDeadline = d, d
 	}

@@ -44,6 +44,7 @@ func (tx *tx) applyCommand() *logv1.Response {
 	resp.Revision = tx.index
 	tx.placePending()
 	repairCopies(tx)
+	deleteStandIns(tx)
 	tx.advanceDrains()
 	repairCopies(tx)
 	if tx.holdersChanged || tx.cmd.GetSettle() != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/core/owndisk"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -203,10 +204,8 @@ func (tx *tx) drainNode(n *logv1.Node, r *room) {
 				}
 				continue
 			}
-			if vm.Run {
-				if _, _, ok := r.claimHost(vm); !ok {
-					continue
-				}
+			if vm.Run && !prepareLeave(tx, vm, r) {
+				continue
 			}
 			leaving++
 			vm = copyVM(vm)
@@ -318,12 +317,13 @@ type room struct {
 	claimedPorts map[uint64][]schedule.Taken
 	// Number of claimed devices, by host and kind.
 	claimedDevices map[uint64]map[string]int
+	replicas       map[string][]schedule.Replica // by service
 }
 
 // newRoom returns the free capacity of the schedulable hosts except beside. Capacity for the VMs
 // that are already leaving is claimed.
 func (s *State) newRoom(beside ...uint64) *room {
-	r := &room{s: s, claimedPorts: map[uint64][]schedule.Taken{}, claimedDevices: map[uint64]map[string]int{}}
+	r := &room{s: s, claimedPorts: map[uint64][]schedule.Taken{}, claimedDevices: map[uint64]map[string]int{}, replicas: map[string][]schedule.Replica{}}
 	for h := range s.emptiestFirst(schedule.Need{}) {
 		if !slices.Contains(beside, h.ID) {
 			r.hosts = append(r.hosts, h)
@@ -345,7 +345,7 @@ func (r *room) claimHost(vm *logv1.VM) (h *schedule.Host, need schedule.Need, ok
 		return nil, need, false
 	}
 	holds := vm.GetRunner().GetNodes()
-	if h, ok = r.claimMatching(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) }); ok {
+	if h, ok = r.claimMatching(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) && len(need.Replicas) == 0 }); ok {
 		return h, need, true
 	}
 	if h, ok = r.claimMatching(vm, need, func(*schedule.Host) bool { return true }); !ok {
@@ -357,6 +357,7 @@ func (r *room) claimHost(vm *logv1.VM) (h *schedule.Host, need schedule.Need, ok
 // claimMatching claims need on the emptiest host that fits and that the filter will accepts.
 func (r *room) claimMatching(vm *logv1.VM, need schedule.Need, will func(*schedule.Host) bool) (h *schedule.Host, ok bool) {
 	r.updateAvailability(need, vm.Uid)
+	need.Assume(r.replicas[vm.Spec.GetService()])
 	id, _, ok := schedule.Choose(func(yield func(*schedule.Host) bool) {
 		for _, h := range r.hosts {
 			if will(h) && !yield(h) {
@@ -370,7 +371,9 @@ func (r *room) claimMatching(vm *logv1.VM, need schedule.Need, will func(*schedu
 	i := slices.IndexFunc(r.hosts, func(h *schedule.Host) bool { return h.ID == id })
 	h = r.hosts[i]
 	h.Used = h.Used.Add(need.Resources)
-	h.Instances++
+	if h.Instances++; vm.Spec.GetService() != "" {
+		r.replicas[vm.Spec.Service] = append(r.replicas[vm.Spec.Service], schedule.Replica{UID: vm.Uid, Host: id, Zone: h.Labels[schedule.ZoneLabel]})
+	}
 	for _, p := range need.Ports {
 		r.claimedPorts[id] = append(r.claimedPorts[id], schedule.Taken{Port: p, By: vm.Name})
 	}
@@ -474,11 +477,11 @@ func (s *State) predictNodeDrain(r *room, n *logv1.Node, stopLocal bool, beside 
 				break
 			}
 			h, need, ok := r.claimHost(vm)
-			if ok {
-				m.Node, m.Message = s.Node(h.ID).Name, text.WouldMove.With(s.Node(h.ID).Name, lost)
-				break
+			if relief := service.ReliefFor(vm, otherReplicas(s, vm)); ok {
+				m.Node, m.Message = s.Node(h.ID).Name, text.WouldMove.With(s.Node(h.ID).Name, lost)+relief.Clause()
+			} else if m.Message = r.whyNoHost(beside, need, nil) + lost; !relief.Relieved {
+				m.Step = logv1.DrainStep_DRAIN_STEP_WAITS
 			}
-			m.Step, m.Message = logv1.DrainStep_DRAIN_STEP_WAITS, r.whyNoHost(beside, need, nil)+lost
 		case logv1.DrainStep_DRAIN_STEP_STAYS:
 			m.Message = text.PlanStays.With(s.notLiveClause(vm, noRoom))
 		case logv1.DrainStep_DRAIN_STEP_STOPPING:

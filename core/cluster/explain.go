@@ -116,6 +116,8 @@ func (s *State) explainPlacement(vm *logv1.VM, fits, hosts int) string {
 		why = text.CameLive.With(m.From, node.GetName(), m.Id)
 	} else if l := s.vmNeed(vm).Local; len(l) > 0 {
 		why = text.PlacedForLocal.With(node.GetName(), p.Incarnation.GetIndex(), l[0].What)
+	} else if name := vm.Spec.GetService(); name != "" {
+		why = text.PlacedSpread.With(node.GetName(), p.Incarnation.GetIndex(), name)
 	}
 	switch {
 	case vm.Deleting:

@@ -199,6 +199,7 @@ func (s *State) liveNeed(vm *logv1.VM) schedule.Need {
 	if k := hypervisor.Get(records.HypervisorOf(vm)); k != nil {
 		n.Accept = []schedule.Choice{candidate.Choice(k)}
 	}
+	n.Replicas = replicaPlaces(s, vm)
 	const migrates = logv1.Capability_CAPABILITY_MIGRATE
 	n.Wants = append(n.Wants, schedule.Want{Bit: uint64(hypervisor.Of(migrates)), Name: hypervisor.Name(migrates)})
 	return n
@@ -226,7 +227,7 @@ func (s *State) liveTarget(r *room, vm *logv1.VM, to *logv1.Node) (*schedule.Hos
 			return h, true
 		}
 	}
-	if holds := vm.GetRunner().GetNodes(); len(holds) > 1 {
+	if holds := vm.GetRunner().GetNodes(); len(holds) > 1 && len(need.Replicas) == 0 {
 		if h, ok := r.claimMatching(vm, need, func(h *schedule.Host) bool { return slices.Contains(holds, h.ID) && fits(h) }); ok {
 			return h, true
 		}

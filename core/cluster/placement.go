@@ -71,7 +71,7 @@ func (s *State) vmNeed(vm *logv1.VM) schedule.Need {
 	n := s.specNeed(vm.Spec)
 	s.addVolumeNeeds(&n, vm.Spec, vm)
 	s.addDiskNeeds(&n, vm)
-	n.Only = vm.Restore.GetNodeId()
+	n.Only, n.Replicas = vm.Restore.GetNodeId(), replicaPlaces(s, vm)
 	if k := hypervisor.Get(vm.GetRunner().GetHypervisor()); k != nil { // the built runner determines the hypervisor
 		n.Accept = []schedule.Choice{candidate.Choice(k)}
 		if vm.Runner.NeedsKvm {
@@ -186,8 +186,8 @@ func (s *State) chooseHost(vm *logv1.VM, n schedule.Need) (id uint64, hv int32, 
 			return id, hv, ok
 		}
 	}
-	// Prefer hosts with the Nix runner, to avoid copying it.
-	if id, hv, ok = schedule.Choose(beside(slices.Values(s.hostsWithRunner(vm, n))), n); ok {
+	// Prefer hosts with the Nix runner, to avoid copying it. The spread of replicas matters more.
+	if id, hv, ok = schedule.Choose(beside(slices.Values(s.hostsWithRunner(vm, n))), n); ok && len(n.Replicas) == 0 {
 		return id, hv, ok
 	}
 	return schedule.Choose(beside(s.emptiestFirst(n)), n)

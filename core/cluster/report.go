@@ -5,6 +5,7 @@ import (
 	"github.com/blixard/blixard/core/epoch"
 	"github.com/blixard/blixard/core/records"
 	"github.com/blixard/blixard/core/reserve"
+	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
@@ -89,7 +90,7 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	st := &logv1.VMStatus{
 		Phase: o.Phase, Reason: o.Reason, Message: o.Message, Attempt: o.Attempt,
 		ExitCode: o.ExitCode, Failures: o.Failures, ChangeTime: tx.wallTime(), Sequence: o.Sequence,
-		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage,
+		SpecGeneration: o.SpecGeneration, BuiltGeneration: o.BuiltGeneration, BuildMessage: o.BuildMessage, Replica: service.Observe(vm.Status, o),
 		Health: o.Health, HealthMessage: o.HealthMessage, Boot: o.Boot, LastFailure: vm.GetStatus().GetLastFailure(),
 		BootedMemoryMib: o.BootedMemoryMib, MemoryMib: o.MemoryMib, MemoryMessage: o.MemoryMessage, Warm: o.Warm, AssignmentRevision: o.AssignmentRevision,
 	}
@@ -109,8 +110,8 @@ func (tx *tx) observeVM(n *logv1.Node, o *logv1.Observation) {
 	tx.handleStartFailure(n, vm, o, st)
 	tx.observeMigration(n, vm, o)
 	describe.Stop(st, vm, records.IsMigratingOffline(vm), StoppedForMigration(vm), vm.Searching || copySite(tx.State).AwaitsWriter(vm))
-	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil || n.Host.Shutdown != nil {
-		tx.retryDrains() // a running VM can migrate live, and one that a shutdown has stopped can leave
+	if st.Phase == logv1.Phase_PHASE_RUNNING && vm.Status.GetPhase() != st.Phase && n.Drain != nil || n.Host.Shutdown != nil || vm.Spec.GetService() != "" {
+		tx.retryDrains() // a running VM can migrate live, one that a shutdown has stopped can leave, and a replica can relieve another
 	}
 	if records.HasFinished(vm) { // the host now reports the order to stop, and no longer how the VM has ended
 		st = clone(vm.Status)

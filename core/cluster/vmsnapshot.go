@@ -449,7 +449,7 @@ func (tx *tx) restoreSnapshot(op *logv1.RestoreSnapshotOp) *logv1.Response {
 	return vmResponse(vm)
 }
 
-// cloneSnapshot creates a VM from a snapshot. Ports and aliases are omitted, because the original VM
+// cloneSnapshot creates a VM from a snapshot. Ports, aliases and the service are omitted, because the original VM
 // may use them.
 func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 	p := tx.Snapshot(op.Name)
@@ -460,6 +460,7 @@ func (tx *tx) cloneSnapshot(op *logv1.CloneSnapshotOp) *logv1.Response {
 		return resp
 	}
 	spec := vmspec.WithoutOwnMounts(clone(p.Spec))
+	spec.Service = ""
 	for _, n := range spec.Networks {
 		n.Address, n.Mac, n.Ports, n.Aliases = "", "", nil, nil
 		if op.Memory && tx.Network(n.Network).GetSpec().GetBridge() != "" { // a routed network drops packets with the old addresses

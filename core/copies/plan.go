@@ -8,11 +8,9 @@ import (
 	"github.com/blixard/blixard/core/reserve"
 	"github.com/blixard/blixard/core/text"
 
+	"github.com/blixard/blixard/core/schedule"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
-
-// zoneLabel is the label of hosts that can fail together.
-const zoneLabel = "zone"
 
 // maxMirrors leaves room for the replacement of a copy, and for the target of a live move.
 const maxMirrors = 5
@@ -231,8 +229,8 @@ func (s Site) chooseNewHost(g Group, edits []*Edit, hosts, existing []uint64) (b
 			slices.ContainsFunc(edits, func(e *Edit) bool { return hasOtherFile(e.Volume, n) }) {
 			continue
 		}
-		zone := s.Labels(n)[zoneLabel]
-		if zone == "" || !slices.ContainsFunc(hosts, func(id uint64) bool { return s.Labels(s.Node(id))[zoneLabel] == zone }) {
+		zone := s.Labels(n)[schedule.ZoneLabel]
+		if zone == "" || !slices.ContainsFunc(hosts, func(id uint64) bool { return s.Labels(s.Node(id))[schedule.ZoneLabel] == zone }) {
 			return n.Id
 		}
 		best = cmp.Or(best, n.Id)

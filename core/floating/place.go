@@ -72,7 +72,10 @@ func (s Site) Place(now *timestamppb.Timestamp) (changes []Change) {
 		for _, decide := range []func(*logv1.FloatingAddress) (Change, bool){s.recordProbe, s.move} {
 			if c, ok := decide(s.Addresses[i]); ok {
 				if c.Address.NodeId != s.Addresses[i].NodeId {
-					c.Address.MoveTime = now
+					c.Address.MoveTime, c.Address.PreviousNodeId = now, 0
+					if old := s.Addresses[i]; old.Verified && standing(s.Node(old.NodeId)) > unresponsive {
+						c.Address.PreviousNodeId = old.NodeId
+					}
 				}
 				s.Addresses[i], changes = c.Address, append(changes, c)
 			}

@@ -45,7 +45,7 @@ func (x *Index) Attach(vm *logv1.VM, networks Networks) ([]*logv1.Attachment, *l
 	if list = append(list, unused...); len(list) > MaxAttachments {
 		return nil, errState("", text.TooManyAddresses, vm.Name, len(list), MaxAttachments)
 	}
-	return list, nil
+	return list, x.attachService(vm, list, networks)
 }
 
 // fixedPart is the scarcest part of an attachment that an interface chooses itself.
@@ -140,6 +140,8 @@ func describeOwner(o Owner, vm *logv1.VM) string {
 	switch {
 	case o.Floating:
 		return text.AFloatingAddress.With()
+	case o.Service != "":
+		return text.TheService.With(o.Service)
 	case o.Node != 0:
 		return text.AHost.With()
 	case o.VM == "" || o.VM == vm.Name:

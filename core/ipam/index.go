@@ -24,25 +24,34 @@ type Index struct {
 	conflicts sorted.Map[string, []*logv1.PortConflict] // VM uid, node -> what the host has reported
 	members   sorted.Map[string, int]                   // by memberKey -> number of placed VMs
 	portCount int                                       // of all published ranges
+
+	services sorted.Map[string, serviceAddress] // service, network
+	replicas sorted.Map[string, struct{}]       // service, name of a VM
+	standIns sorted.Map[string, struct{}]       // name of a VM
 }
 
-// Owner is the VM or the host that has an address, or the cluster for a floating one.
+// Owner is the VM, the service or the host that has an address, or the cluster for a floating one.
 type Owner struct {
 	// VM is a name; empty for a host.
 	VM       string
 	Node     uint64
 	Floating bool
+	Service  string
 }
 
 // Copy returns an independent copy in constant time.
 func (x *Index) Copy() Index {
-	return Index{*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy(), x.portCount}
+	return Index{
+		*x.owners.Copy(), *x.runs.Copy(), *x.macs.Copy(), *x.users.Copy(), *x.published.Copy(), *x.conflicts.Copy(), *x.members.Copy(), x.portCount,
+		*x.services.Copy(), *x.replicas.Copy(), *x.standIns.Copy(),
+	}
 }
 
 // String returns all entries, for comparisons in tests.
 func (x *Index) String() string {
 	return fmt.Sprint(x.owners.Keys(), x.owners.Values(), x.runs.Keys(), x.runs.Values(), x.macs.Keys(), x.macs.Values(), x.users.Keys(), x.users.Values(),
-		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount)
+		x.published.Keys(), x.published.Values(), x.conflicts.Keys(), x.conflicts.Values(), x.members.Keys(), x.members.Values(), x.portCount,
+		x.services.Keys(), x.services.Values(), x.replicas.Keys(), x.standIns.Keys())
 }
 
 // UpdateVM replaces the entries of the record old with those of now. Either may be nil.
@@ -64,6 +73,10 @@ func (x *Index) UpdateVM(old, now *logv1.VM) {
 				x.take(numberOf(a.Address), Owner{VM: now.Name})
 			}
 		}
+	}
+	if !sameAddresses || old.GetSpec() != now.GetSpec() || old.GetStandInFor() != now.GetStandInFor() {
+		x.countReplica(old, -1)
+		x.countReplica(now, +1)
 	}
 	if !sameAddresses || old.GetPlacement().GetNodeId() != now.GetPlacement().GetNodeId() || old.GetSpec() != now.GetSpec() {
 		x.countMember(old, -1)

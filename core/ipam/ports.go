@@ -45,8 +45,8 @@ func allWanted(vm *logv1.VM) (list []*logv1.PortForward) {
 
 // publication is a range of ports that the VM with a name has published.
 type publication struct {
-	vm    string
-	ports *logv1.PortForward
+	vm, service string
+	ports       *logv1.PortForward
 }
 
 // String leaves out the pointer, which differs between equal indexes.
@@ -54,7 +54,8 @@ func (p publication) String() string {
 	return p.vm + " " + vmspec.FormatPorts(vmspec.HostPorts(p.ports))
 }
 
-// portKey sorts by protocol, address and port. The ranges of one protocol and address don't overlap.
+// portKey sorts by protocol, address and port. The ranges of one protocol and address overlap only within a service.
+// The name of the VM follows the key.
 func portKey(protocol logv1.Protocol, address string, port uint32) string {
 	return fmt.Sprintf("%d %s %05d", protocol, address, port)
 }
@@ -62,20 +63,25 @@ func portKey(protocol logv1.Protocol, address string, port uint32) string {
 func (x *Index) updatePorts(old, now *logv1.VM) {
 	x.portCount += countPorts(allPublished(now)) - countPorts(allPublished(old))
 	for _, p := range allPublished(old) {
-		x.published.Delete(portKey(p.Protocol, p.Address, p.HostPort))
+		x.published.Delete(portKey(p.Protocol, p.Address, p.HostPort) + old.Name)
 	}
 	for _, p := range allPublished(now) {
-		x.published.Set(portKey(p.Protocol, p.Address, p.HostPort), publication{now.Name, p})
+		x.published.Set(portKey(p.Protocol, p.Address, p.HostPort)+now.Name, publication{now.Name, now.Spec.Service, p})
 	}
 }
 
-// findOverlap returns a publication that overlaps p, and is not one of the VM with a name.
-func (x *Index) findOverlap(p *logv1.PortForward, vm string) (found publication, ok bool) {
+// findOverlap returns a publication that overlaps p, and is not one of a VM or its service. The VM may be nil.
+func (x *Index) findOverlap(p *logv1.PortForward, vm *logv1.VM) (found publication, ok bool) {
 	for address := range x.publishedAddresses(p.Protocol) {
-		x.published.Descend(portKey(p.Protocol, address, vmspec.LastPort(vmspec.HostPorts(p))), func(_ string, o publication) bool {
+		below := "" // the service of the first range below p; an earlier range of that service may be longer
+		x.published.Descend(portKey(p.Protocol, address, vmspec.LastPort(vmspec.HostPorts(p))+1), func(_ string, o publication) bool {
 			overlaps := o.ports.Address == address && vmspec.ForwardsOverlap(o.ports, p)
-			found, ok = o, overlaps && o.vm != vm
-			return overlaps && !ok
+			found, ok = o, overlaps && o.vm != vm.GetName() && (o.service == "" || o.service != vm.GetSpec().GetService())
+			if overlaps {
+				return !ok
+			}
+			below = cmp.Or(below, o.service)
+			return below != "" && below == o.service
 		})
 		if ok {
 			break
@@ -147,12 +153,12 @@ func (x *Index) CheckPorts(vm, old *logv1.VM, rules PortRules) *logv1.Error {
 				return errState(field, text.PortsOnBridge, w.GetNetwork())
 			case spec.GetInternal():
 				return errState(field, text.PortsOnInternal, w.GetNetwork())
-			case isOld && !isStart:
+			case isOld && !isStart && old.Spec.Service == vm.Spec.Service:
 				continue
 			case !isOld && p.HostPort < rules.Lowest:
 				return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, field, text.PortIsPrivileged, p.HostPort, rules.Lowest)
 			}
-			if o, taken := x.findOverlap(p, vm.Name); taken && !vm.Deallocated {
+			if o, taken := x.findOverlap(p, vm); taken && !vm.Deallocated {
 				return errPublished(field, p, o)
 			}
 			if err := cmp.Or(rules.checkNodes(field, p), rules.checkAllowed(field, p)); err != nil {
@@ -191,7 +197,7 @@ func (r PortRules) checkAllowed(field string, p *logv1.PortForward) *logv1.Error
 // CheckHostPorts returns an error if a VM has published one of the valid ports that a network is to connect to.
 func (x *Index) CheckHostPorts(ranges []*logv1.PortRange) *logv1.Error {
 	for _, r := range ranges {
-		if o, taken := x.findOverlap(forwardOf(r), ""); taken {
+		if o, taken := x.findOverlap(forwardOf(r), nil); taken {
 			return errPublished("", forwardOf(r), o)
 		}
 	}

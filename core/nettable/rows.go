@@ -7,6 +7,7 @@ import (
 
 	"github.com/blixard/blixard/core/ipam"
 	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/service"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 )
 
@@ -47,6 +48,9 @@ func Stamp(old, record proto.Message, index uint64) {
 
 // sameEndpoint compares pointers first, because nearly every entry of the log stores a VM.
 func sameEndpoint(a, b *logv1.VM) bool {
+	if len(b.Attachments) > 0 && service.StateOf(a) != service.StateOf(b) {
+		return false
+	}
 	if a != nil && a.Spec == b.Spec && slices.Equal(a.Attachments, b.Attachments) && a.Deleting == b.Deleting && isStopped(a) == isStopped(b) &&
 		a.Deallocated == b.Deallocated && a.Placement.GetNodeId() == b.Placement.GetNodeId() {
 		return true
@@ -55,12 +59,16 @@ func sameEndpoint(a, b *logv1.VM) bool {
 }
 
 func samePeer(a, b *logv1.Node) bool {
-	if a.Host.GetTunnelAddress() != b.Host.GetTunnelAddress() {
+	if a.Host.GetTunnelAddress() != b.Host.GetTunnelAddress() || isSuspect(a) != isSuspect(b) {
 		return false
 	}
 	return a.Host.GetNetwork() == b.Host.GetNetwork() && a.Name == b.Name && a.Address == b.Address && a.Lost == b.Lost &&
 		slices.Equal(a.MachineAddresses, b.MachineAddresses) ||
 		proto.Equal(peerOf(a, nil), peerOf(b, nil))
+}
+
+func isSuspect(n *logv1.Node) bool {
+	return !n.Lost && n.Host.GetEpoch() != 0 && (n.Host.Suspect || n.Host.EpochState != logv1.EpochState_EPOCH_STATE_ACTIVE)
 }
 
 func isStopped(vm *logv1.VM) bool {
@@ -70,17 +78,24 @@ func isStopped(vm *logv1.VM) bool {
 // endpointOf returns the row of a VM, or nil if it has no interface on a network.
 func endpointOf(vm *logv1.VM) *logv1.Endpoint {
 	var list []*logv1.EndpointInterface
+	releasesPorts := vm.GetDeleting() && !vm.Deallocated && vm.Spec.GetService() != ""
 	for i, a := range vm.GetAttachments() {
 		row := &logv1.EndpointInterface{Network: a.Network, Mac: a.Mac, Address: a.Address, Address6: a.Address6, Detached: true}
 		if current := vm.Spec.GetNetworks(); i < len(current) {
 			row.Aliases, row.Ports, row.Detached = current[i].Aliases, ipam.Published(vm, current[i]), false
+			if row.ServiceAddress, row.ServiceAddress6 = a.ServiceAddress, a.ServiceAddress6; releasesPorts {
+				row.Ports = current[i].Ports
+			}
 		}
 		list = append(list, row)
 	}
 	if list == nil {
 		return nil
 	}
-	return &logv1.Endpoint{Uid: vm.Uid, Name: vm.Name, NodeId: vm.Placement.GetNodeId(), Interfaces: list, Stopped: isStopped(vm)}
+	return &logv1.Endpoint{
+		Uid: vm.Uid, Name: vm.Name, NodeId: vm.Placement.GetNodeId(), Interfaces: list, Stopped: isStopped(vm),
+		Service: vm.Spec.GetService(), Replica: service.StateOf(vm), PortsReleased: releasesPorts,
+	}
 }
 
 // peerOf returns the row of a node. Without the default network, the row has no tunnel addresses.
@@ -90,7 +105,7 @@ func peerOf(n *logv1.Node, defaultNetwork *logv1.NetworkSpec) *logv1.Peer {
 	if n.Lost {
 		return p
 	}
-	p.Addresses = ipam.MachineAddresses(n)
+	p.Addresses, p.Suspect = ipam.MachineAddresses(n), isSuspect(n)
 	p.Mode, p.PublicKey, p.Port = report.GetMode(), report.GetPublicKey(), report.GetPort()
 	if a := n.Host.GetTunnelAddress(); a != "" && defaultNetwork != nil {
 		p.TunnelAddress, p.TunnelAddress6 = a, ipam.HostAddress6(defaultNetwork, a)

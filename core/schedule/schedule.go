@@ -166,6 +166,8 @@ type Need struct {
 	Only uint64
 	// Require lists labels that the host must have, with exactly these values.
 	Require map[string]string
+	// Replicas are the other VMs of its service. They rule out no host.
+	Replicas []Replica
 }
 
 // Local is a disk or volume on a specific host.
@@ -235,17 +237,25 @@ func (h *Host) Key() string {
 	return string(b[:])
 }
 
-// Choose returns the first host that fits, and the hypervisor to use there.
+// Choose returns the first host that fits, and the hypervisor to use there. For a replica, that is the first
+// of the hosts with the fewest replicas, and then with the fewest in their zones.
 // Hosts must come in the order of their keys.
 func Choose(hosts iter.Seq[*Host], need Need) (id uint64, hypervisor int32, ok bool) {
 	var buf [8]Obstacle
+	least, left := [2]int{}, len(need.Replicas)+spreadHosts
 	for h := range hosts {
-		if len(Obstacles(buf[:0], h, need)) == 0 {
+		if len(Obstacles(buf[:0], h, need)) > 0 {
+			continue
+		}
+		if counts := need.crowding(h); !ok || slices.Compare(counts[:], least[:]) < 0 {
 			hypervisor, _ = chooseHypervisor(h, need)
-			return h.ID, hypervisor, true
+			id, least, ok = h.ID, counts, true
+		}
+		if left--; left == 0 || least == [2]int{} {
+			break
 		}
 	}
-	return 0, 0, false
+	return id, hypervisor, ok
 }
 
 // chooseHypervisor returns the first accepted hypervisor that can run the VM on h.

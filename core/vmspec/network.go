@@ -232,3 +232,12 @@ func checkAttached(field string, w *logv1.Interface) *logv1.Error {
 	}
 	return nil
 }
+
+func checkService(s *logv1.VMSpec) *logv1.Error {
+	for _, part := range strings.SplitN(s.Service, "/", 2) {
+		if s.Service != "" && ValidateName(part) != nil {
+			return invalidField("spec.service", text.ServiceInvalid, s.Service)
+		}
+	}
+	return nil
+}

@@ -59,7 +59,7 @@ func ValidateVM(name string, spec *logv1.VMSpec) *logv1.Error {
 	}
 	for _, check := range []func(*logv1.VMSpec) *logv1.Error{
 		checkEnums, checkSize, checkCopies, CheckInterfaces, checkVolumes, checkDevices, checkShares, checkGuestMounts, checkFiles, checkWarm,
-		checkSecrets, checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkLabels, checkTimes, checkHealth,
+		checkSecrets, checkHypervisor, checkSource, checkSlots, checkProgramDisks, checkLabels, checkTimes, checkHealth, checkService,
 	} {
 		if err := check(spec); err != nil {
 			return err

@@ -64,7 +64,9 @@ func (s networkService) GetNetwork(ctx context.Context, req *blixardv1.GetNetwor
 		if len(n.Status.Addresses) == maxPage {
 			break
 		}
-		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{Address: address, Vm: owner.VM, Node: view.Node(owner.Node).GetName()})
+		n.Status.Addresses = append(n.Status.Addresses, &blixardv1.NetworkAddress{
+			Address: address, Vm: owner.VM, Node: view.Node(owner.Node).GetName(), Service: owner.Service,
+		})
 	}
 	return n, nil
 }

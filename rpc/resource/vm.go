@@ -11,6 +11,7 @@ import (
 
 	"github.com/blixard/blixard/core/describe"
 	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/service"
 	"github.com/blixard/blixard/core/text"
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
@@ -87,9 +88,12 @@ func vmStatus(vm *logv1.VM, nodeName func(uint64) string) *blixardv1.VMStatus {
 	}
 	for i, a := range vm.Attachments {
 		if i < len(vm.GetSpec().GetNetworks()) { // the others were of earlier specs
-			out.Interfaces = append(out.Interfaces, &blixardv1.VMInterface{Network: a.Network, Address: a.Address, Address6: a.Address6, Mac: a.Mac})
+			out.Interfaces = append(out.Interfaces, &blixardv1.VMInterface{
+				Network: a.Network, Address: a.Address, Address6: a.Address6, Mac: a.Mac, ServiceAddress: a.ServiceAddress, ServiceAddress6: a.ServiceAddress6,
+			})
 		}
 	}
+	out.InService, out.StandInFor = service.InService(vm), vm.StandInFor
 	out.PortConflicts = Each(vm.PortConflicts, portConflict)
 	for _, v := range vm.Volumes {
 		out.Volumes = append(out.Volumes, &blixardv1.VMVolume{Volume: v.Volume, Uid: v.Uid, ReadOnly: v.ReadOnly,

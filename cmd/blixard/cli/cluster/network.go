@@ -126,6 +126,8 @@ func (c *networkGetCmd) Run(s *session.Session) error {
 		owner := cmp.Or(a.GetVm(), "floating address")
 		if a.GetNode() != "" {
 			owner = "host " + a.GetNode()
+		} else if a.GetService() != "" {
+			owner = "service " + a.GetService()
 		}
 		tab.Notes = append(tab.Notes, a.GetAddress()+" "+owner)
 	}

@@ -52,7 +52,10 @@ func (c *restoreCmd) planRestore(s *session.Session, h *blixardv1.VMBackup) (*re
 		}
 		volumes = append(volumes, name)
 	}
-	p.spec = restoredSpec(h, volumes)
+	if p.spec = restoredSpec(h, volumes); p.spec.Service != "" && p.name != h.GetName() { // old data must not get a share of the clients
+		fmt.Fprintf(s.Err, "%s does not join the service %s, because the backup is of %s.\n", p.name, p.spec.Service, h.GetName())
+		p.spec.Service = ""
+	}
 	dropSharesOfUsers(s, p.name, p.spec)
 	_, err := s.API.VM.CreateVM(s.Context(), &blixardv1.CreateVMRequest{
 		Name: p.name, Labels: h.GetLabels(), Annotations: h.GetAnnotations(), Spec: withoutVolumes(p.spec), ValidateOnly: true, BeforeUpload: true})

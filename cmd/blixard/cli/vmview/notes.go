@@ -85,6 +85,9 @@ func networkNotes(vm *blixardv1.VM) (notes []string) {
 		a := vm.GetStatus().GetInterfaces()[i]
 		addresses := cmp.Or(strings.Join(strings.Fields(a.GetAddress()+" "+a.GetAddress6()), " and "), "DHCP")
 		note := fmt.Sprintf("eth%d: %s on network %s, %s", i, addresses, a.GetNetwork(), a.GetMac())
+		if a.GetServiceAddress() != "" {
+			note += fmt.Sprintf("; its service has %s and %s", a.ServiceAddress, a.ServiceAddress6)
+		}
 		if len(w.GetAliases()) > 0 {
 			note += "; also named " + strings.Join(w.GetAliases(), ", ")
 		}
@@ -95,6 +98,9 @@ func networkNotes(vm *blixardv1.VM) (notes []string) {
 			}
 		}
 		notes = append(notes, note)
+	}
+	if name := vm.GetEffectiveSpec().GetService(); name != "" {
+		notes = append(notes, "replica of "+name+map[bool]string{true: ": in service", false: ": not in service"}[vm.GetStatus().GetInService()])
 	}
 	return append(notes, NetworkWarnings(vm)...)
 }

@@ -1,0 +1,55 @@
+package cluster
+
+import (
+	"github.com/blixard/blixard/core/candidate"
+	"github.com/blixard/blixard/core/schedule"
+	"github.com/blixard/blixard/core/service"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// otherReplicas returns the other VMs of a VM's service, as Shown does.
+func otherReplicas(s *State, vm *logv1.VM) (list []*logv1.VM) {
+	for _, name := range s.addresses.Replicas(vm.Spec.GetService()) {
+		if name != vm.Name {
+			list = append(list, s.Shown(s.VM(name)))
+		}
+	}
+	return list
+}
+
+func replicaPlaces(s *State, vm *logv1.VM) []schedule.Replica {
+	return service.Places(otherReplicas(s, vm), func(id uint64) map[string]string { return candidate.Labels(s.Node(id)) })
+}
+
+// prepareLeave reports whether a drain may now stop a VM that is to run on another host.
+func prepareLeave(tx *tx, vm *logv1.VM, r *room) bool {
+	relief := service.ReliefFor(vm, otherReplicas(tx.State, vm))
+	if relief.Await != "" {
+		return false
+	}
+	if _, _, fits := r.claimHost(vm); !fits || relief.StandIn == nil {
+		return fits || relief.Relieved
+	}
+	if tx.cmd.GetPlace() == nil || tx.subjectVM != nil { // a uid needs an entry of its own, which the leader proposes
+		tx.retryPending()
+		return false
+	}
+	standIn := tx.createVM(relief.StandIn).GetVm()
+	if standIn != nil {
+		standIn = copyVM(standIn)
+		standIn.StandInFor = vm.Name
+		tx.putRecord(vmKey(standIn.Name), standIn)
+		tx.addEvent("VMStandsIn", standIn.Name, standIn.Placement.GetNode(), text.VMStandsIn.With(vm.Name))
+	}
+	return standIn == nil
+}
+
+// deleteStandIns deletes the stand-ins that are no longer needed.
+func deleteStandIns(tx *tx) {
+	for _, name := range tx.addresses.StandIns() {
+		if of := tx.One(tx.VM(name).StandInFor); !service.NeedsStandIn(tx.VM(name), of.VM, of.Node) {
+			tx.deleteVM(&logv1.DeleteVMOp{Name: name})
+		}
+	}
+}

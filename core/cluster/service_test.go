@@ -1,0 +1,131 @@
+package cluster
+
+import (
+	"testing"
+
+	"github.com/blixard/blixard/core/service"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+var asServing = fields{"Replica": logv1.ReplicaState_REPLICA_STATE_SERVING}
+
+func replicaSpec(name string, ports ...*logv1.PortForward) *logv1.VMSpec {
+	spec := statelessSpec(fields{"Service": name, "Vcpus": 1})
+	spec.Networks = publishedSpec(ports...).Networks
+	return spec
+}
+
+func TestServiceKeepsItsAddress(t *testing.T) {
+	s := newScene(t, "ant")
+	addressOf := func(vm, name string) string { return s.addVM(vm, replicaSpec(name)).Attachments[0].ServiceAddress }
+	remove := func(vm string) {
+		s.accept(&logv1.DeleteVMOp{Name: vm})
+		s.observe(vm, asRemoved)
+	}
+	want := addressOf("web", "shop/web")
+	wantEqual(t, addressOf("web-2", "shop/web"), want)
+	wantEqual(t, addressOf("other", "blog/web") == want, false)
+	remove("web")
+	thief := publishedSpec()
+	thief.Networks[0].Address = want
+	s.refuseField(createCmd("thief", thief), codePrecondition, "spec.networks[0].address", text.AddressInUse, want, text.TheService.With("shop/web"))
+	remove("web-2")
+	wantEqual(t, s.Addresses().IsTaken(want), false)
+	wantEqual(t, addressOf("web", "shop/web"), want)
+	s.refuseField(createCmd("bad", replicaSpec("a/b/c")), codeInvalid, "spec.service", text.ServiceInvalid, "a/b/c")
+}
+
+func TestOnlyReplicasSharePorts(t *testing.T) {
+	const field = "spec.networks[0].ports[0]"
+	s := newScene(t, "ant")
+	s.addVM("web-1", replicaSpec("web", edited(tcpPort(8000), fields{"Count": 10})))
+	s.addVM("web-2", replicaSpec("web", tcpPort(8002)))
+	for _, other := range []string{"", "blog"} {
+		s.refuseField(createCmd("other", replicaSpec(other, tcpPort(8005))), codePrecondition, field, text.PortIsPublished, "8005/tcp", "web-1")
+		s.refuseField(updateCmd("web-2", replicaSpec(other, tcpPort(8002))), codePrecondition, field, text.PortIsPublished, "8002/tcp", "web-1")
+	}
+}
+
+func TestEditorCannotJoinPrivilegedService(t *testing.T) {
+	s := newScene(t, "ant")
+	s.lastTx().putRecord(userPrefix+"eve", &logv1.User{Name: "eve", Key: "eve", Role: logv1.Role_ROLE_EDITOR})
+	eve := fields{"Credential": &logv1.Credential{Key: "eve"}}
+	s.addVM("web-1", replicaSpec("web", tcpPort(80)))
+	s.addVM("blog-1", replicaSpec("blog", tcpPort(8080)))
+	s.accept(edited(createCmd("mine", replicaSpec("blog", tcpPort(8080))), eve))
+	for _, cmd := range []*logv1.Command{createCmd("web-2", replicaSpec("web")), updateCmd("mine", replicaSpec("web"))} {
+		s.refuseField(edited(cmd, eve), logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, "web", "web-1", 1024)
+	}
+}
+
+func TestReplicasAreSpreadOverHostsAndZones(t *testing.T) {
+	s := newScene(t, "ant", "bee", "cat")
+	s.addVM("load", statelessSpec(onlyOn("cat"), fields{"MemoryMib": 4000}))
+	for host, zone := range map[string]string{"ant": "a", "bee": "a", "cat": "c"} {
+		s.changeFacts(host, fields{"Labels": map[string]string{"zone": zone}})
+	}
+	for _, want := range [][2]string{{"web-1", "ant"}, {"web-2", "cat"}, {"web-3", "bee"}, {"web-4", "cat"}} {
+		s.addVM(want[0], replicaSpec("web"))
+		s.wantHost(want[0], want[1])
+	}
+	s.wantPlan("cat", false, planned{"load", stepWaits, "", s.DrainMoves(false, s.NodeByName("cat"))[0].Message},
+		planned{"web-2", stepNext, "ant", text.WouldMove.With("ant", "")}, planned{"web-4", stepNext, "bee", text.WouldMove.With("bee", "")})
+}
+
+// drainReplicas drains the host of replicas that can't move live, because they run an older spec.
+func drainReplicas(t *testing.T, names ...string) scene {
+	s := newScene(t, "ant")
+	for _, name := range names {
+		s.addVM(name, replicaSpec("web", tcpPort(80)))
+		s.observe(name, asServing)
+		s.accept(updateCmd(name, edited(replicaSpec("web", tcpPort(80)), fields{"Priority": 1})))
+	}
+	s.addHost("bee")
+	s.accept(&logv1.DrainOp{Name: "ant"})
+	return s
+}
+
+func TestDrainWaitsForAnotherReplica(t *testing.T) {
+	s := drainReplicas(t, "web-1", "web-2")
+	s.observe("web-1", asRemoved)
+	s.observe("web-1", fields{"Replica": logv1.ReplicaState_REPLICA_STATE_UNCHECKED})
+	s.wantPlan("ant", false, planned{"web-2", stepNext, "bee", text.WouldMove.With("bee", "") + "; " + text.AwaitsReplica.With("web-1")})
+	s.observe("web-1", asServing)
+	s.wantVM("web-2", fields{"Placement.Leaving": true})
+}
+
+func TestDrainStartsStandInForOnlyReplica(t *testing.T) {
+	s := drainReplicas(t, "web")
+	wantEqual(t, s.Meta().PlaceMore, true)
+	s.accept(&logv1.PlaceOp{})
+	standIn := s.Addresses().StandIns()[0]
+	s.wantVM("web", fields{"Placement.Leaving": false})
+
+	cancelled := s.fork()
+	cancelled.accept(&logv1.RestoreNodeOp{Name: "ant"})
+	cancelled.wantVM(standIn, fields{"Deleting": true})
+
+	s.observe(standIn, asServing)
+	s.observe("web", asRemoved)
+	s.wantHost("web", "bee")
+	s.wantVM(standIn, fields{"Deleting": false})
+	s.observe("web", asServing)
+	s.wantVM(standIn, fields{"Deleting": true})
+}
+
+func TestReplicaStaysInServiceUntilItsNextStart(t *testing.T) {
+	s := webScene(t, replicaSpec("web"))
+	asStarting := fields{"Replica": logv1.ReplicaState_REPLICA_STATE_STARTING}
+	s.observe("web", asServing)
+	s.observe("web", asStarting) // a restarted daemon
+	wantEqual(t, service.InService(s.VM("web")), true)
+	s.accept(&logv1.PowerOp{Name: "web", Run: true, Restart: true})
+	wantEqual(t, service.InService(s.VM("web")), false)
+	s.observe("web", asStarting, fields{"Attempt": 9})
+	wantEqual(t, service.InService(s.VM("web")), false)
+	s.observe("web", asServing, fields{"Attempt": 9})
+	wantEqual(t, service.InService(s.VM("web")), true)
+	s.suspect("ant", true)
+	wantEqual(t, service.InService(s.Shown(s.VM("web"))), false)
+}

@@ -1,0 +1,79 @@
+// Package service makes the cluster's decisions about replicas: the VMs that have one VMSpec.service.
+//
+//	host's report ──► Observe ──► VMStatus.replica ──► StateOf ──► the table of all hosts
+//
+// Package ipam gives a service its addresses, and package netplan chooses the replicas that get connections. A host
+// withdraws a replica before it stops the guest: see vmm/service.go.
+//
+// The package does no I/O.
+package service
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/records"
+	"github.com/blixard/blixard/core/text"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+const (
+	down      = logv1.ReplicaState_REPLICA_STATE_DOWN
+	withdrawn = logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
+	starting  = logv1.ReplicaState_REPLICA_STATE_STARTING
+	unchecked = logv1.ReplicaState_REPLICA_STATE_UNCHECKED
+	portless  = logv1.ReplicaState_REPLICA_STATE_PORTLESS
+	serving   = logv1.ReplicaState_REPLICA_STATE_SERVING
+)
+
+// Observe returns VMStatus.replica after a report. A restarted daemon and the target of a live move have not checked
+// the guest yet, so the earlier result stays until they have one.
+func Observe(old *logv1.VMStatus, o *logv1.Observation) logv1.ReplicaState {
+	if (o.Replica == starting || o.Replica == unchecked) && o.Attempt == old.GetAttempt() {
+		return max(o.Replica, old.GetReplica())
+	}
+	return o.Replica
+}
+
+// StateOf returns the state by which hosts treat a VM, which may be nil.
+func StateOf(vm *logv1.VM) logv1.ReplicaState {
+	switch st := vm.GetStatus(); {
+	case vm.GetSpec().GetService() == "":
+		return logv1.ReplicaState_REPLICA_STATE_UNSPECIFIED
+	case !vm.Run || records.HasFinished(vm) || vm.Placement == nil || vm.Placement.Held || st.GetPhase() == logv1.Phase_PHASE_FAILED:
+		return down
+	case st.GetReplica() < down || st.Replica > serving || st.Phase == logv1.Phase_PHASE_PENDING:
+		return starting
+	default:
+		return st.Replica
+	}
+}
+
+// IsWithdrawn reports whether a host with the VM's current row leads no new connection to the VM.
+func IsWithdrawn(vm *logv1.VM) bool { return StateOf(vm) <= withdrawn }
+
+// InService reports whether a VM is a healthy replica for which no stop or restart is ordered. The result considers
+// the VM's host only for a VM from State.Shown.
+func InService(vm *logv1.VM) bool {
+	if StateOf(vm) < portless {
+		return false
+	}
+	st, mark := vm.Status, vm.RestartMark
+	restarts := vm.RestartWhenBuilt && st.SpecGeneration != vm.SpecGeneration ||
+		mark.GetIncarnation() == vm.Placement.Incarnation.GetIndex() && (st.Attempt <= mark.GetAttempt() || st.AssignmentRevision < mark.GetRevision())
+	leaves := vm.Placement.Leaving || records.IsMigrating(vm) && vm.Migration.Offline
+	return !restarts && !leaves && !vm.Paused && st.Phase != logv1.Phase_PHASE_UNREACHABLE
+}
+
+// CheckJoin returns an error if only an admin may add a VM to the service of some replicas. The VM would get a share of
+// their connections. lowestPort is the lowest port that the caller may publish.
+func CheckJoin(replicas []*logv1.VM, lowestPort uint32, reachesHost func(*logv1.VMSpec) bool) *logv1.Error {
+	isPrivileged := func(i *logv1.Interface) bool {
+		return slices.ContainsFunc(i.Ports, func(p *logv1.PortForward) bool { return p.HostPort < lowestPort })
+	}
+	for _, r := range replicas {
+		if reachesHost(r.Spec) || slices.ContainsFunc(r.Spec.Networks, isPrivileged) {
+			return text.Error(logv1.ErrorCode_ERROR_CODE_PERMISSION_DENIED, "spec.service", text.ServiceIsPrivileged, r.Spec.Service, r.Name, lowestPort)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,68 @@
+package core
+
+import (
+	"slices"
+
+	"github.com/blixard/blixard/core/service"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+)
+
+// This file confirms the withdrawal of replicas: see vmm/service.go. Nothing of it is stored, and a new leader
+// gets all facts with the hosts' next Syncs.
+
+// withdrawalSyncInterval is the time between the Syncs of a host that waits for a confirmation.
+const withdrawalSyncInterval = 200 * milli
+
+// noteWithdrawals makes the host report at once when its router has carried out a change for which a stop may wait.
+func (h *host) noteWithdrawals(change *logv1.NetworkTable) {
+	if slices.ContainsFunc(change.GetEndpoints(), func(e *logv1.Endpoint) bool {
+		return e.Service != "" && e.Replica <= logv1.ReplicaState_REPLICA_STATE_WITHDRAWN
+	}) {
+		h.network.awaitedRevision = change.Revision
+	}
+}
+
+func (h *host) takeRouted(revision uint64) {
+	if n := &h.network; revision != 0 {
+		h.hasUnsent = h.hasUnsent || n.routedRevision < n.awaitedRevision
+		n.routedRevision = revision
+	}
+}
+
+// trackWithdrawal keeps the list for Sync.withdrawing. Sent messages share the list, so a change copies it.
+func (h *host) trackWithdrawal(uid string, waits bool) {
+	switch at, listed := slices.BinarySearch(h.network.withdrawing, uid); {
+	case waits && !listed:
+		h.network.withdrawing = slices.Insert(slices.Clone(h.network.withdrawing), at, uid)
+	case listed && !waits:
+		h.network.withdrawing = slices.Delete(slices.Clone(h.network.withdrawing), at, at+1)
+	}
+}
+
+// takeWithdrawn passes on the confirmations in the answer to a Sync that was sent at askedAt.
+func (h *host) takeWithdrawn(g *logv1.Grant, askedAt int64) {
+	for _, uid := range g.Withdrawn {
+		if u := h.units[uid]; u != nil {
+			u.ConfirmWithdrawal(h.now.Boot, askedAt)
+			h.planVM(uid)
+		}
+	}
+}
+
+// confirmWithdrawals returns Grant.withdrawn. The state must have the host's reports, because an earlier one
+// could put a replica back in service.
+func (l *leader) confirmWithdrawals(m *logv1.Sync, h *logv1.HostState) []string {
+	if len(m.Withdrawing) == 0 || slices.ContainsFunc(m.Observations, func(o *logv1.Observation) bool { return o.Sequence > h.Sequence }) {
+		return nil
+	}
+	routed := l.state.Revision()
+	for n := range l.state.Nodes {
+		if n.Host.GetEpochState() == logv1.EpochState_EPOCH_STATE_ACTIVE && !n.Host.Suspect && !n.Lost && !n.Host.Shutdown.GetComplete() {
+			routed = min(routed, l.viewOfHost(n.Id).routedRevision)
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(m.Withdrawing), func(uid string) bool {
+		vm := l.state.VMByUID(uid)
+		return !service.IsWithdrawn(vm) || vm.GetEndpointRevision() > routed
+	})
+}

@@ -9,6 +9,7 @@ import (
 	"github.com/blixard/blixard/sim/client"
 	"github.com/blixard/blixard/sim/coverage"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/services"
 	"github.com/blixard/blixard/sim/watcher"
 	"github.com/blixard/blixard/sim/world"
 )
@@ -46,8 +47,8 @@ var Names = []string{
 	"access", "acknowledged", "addresses", "artifacts", "boots", "capacity", "conditions", "contract", "convergence", "copies",
 	"delays", "devices", "disks", "drains", "drills", "effects", "events", "floating", "grace", "histories", "hostkeys", "images",
 	"layers", "leaders", "leases", "levels", "logs", "memory", "migrations", "placed", "policy", "queries", "quiet",
-	"quorum", "replicas", "requests", "roots", "routes", "secrets", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states", "status",
-	"texts", "undisturbed", "updates", "volumes", "votes", "warmstarts", "watch", "witness",
+	"quorum", "replicas", "requests", "roots", "routes", "secrets", "services", "shares", "shutdowns", "snapshots", "specs", "spread", "starts", "states",
+	"status", "texts", "undisturbed", "updates", "volumes", "votes", "warmstarts", "watch", "witness",
 }
 
 // New subscribes all checkers to a new world. patience, if set, overrides how long a healed world may
@@ -68,6 +69,7 @@ func New(w *world.World, clients *client.Pool, patience time.Duration) *Checkers
 	} {
 		c.subscribe(e)
 	}
+	services.Subscribe(w, func() { e.checks["services"]++ }, func(g *world.Guest) bool { return shouldKeepRunning(e, g.Machine, g.Dir) })
 	return &Checkers{e}
 }
 

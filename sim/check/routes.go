@@ -13,6 +13,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/services"
 	"github.com/blixard/blixard/sim/world"
 	"github.com/blixard/blixard/vmm/netplan"
 )
@@ -21,7 +22,7 @@ import (
 //   - No plan has an address for two VMs or hosts.
 //   - A host accepts no packet from a placement that had ended at the revision of its table, and none from a
 //     host that was removed as lost.
-//   - No two VMs publish the same port.
+//   - No two VMs publish the same port, unless they are replicas of one service.
 //   - No placement separates the VMs of a network that all reach each other.
 //
 // tableMismatches adds that the plans of a healed world equal the state. The checker derives its expectations
@@ -123,7 +124,9 @@ func forwardsOf(vm *logv1.VM) (list []netplan.Forward) {
 			for _, family := range [][2]string{{"0.0.0.0", vm.Attachments[i].Address}, {"::", vm.Attachments[i].Address6}} {
 				listen, to := netip.MustParseAddr(cmp.Or(p.Address, family[0])), netip.MustParseAddr(family[1])
 				if listen.Is4() == to.Is4() {
-					list = append(list, netplan.Forward{UID: vm.Uid, Listen: listen, Ports: ports, To: netip.AddrPortFrom(to, uint16(p.GuestPort))})
+					list = append(list, netplan.Forward{
+						UID: vm.Uid, Listen: listen, Ports: ports, To: netip.AddrPortFrom(to, uint16(p.GuestPort)), Service: vm.Spec.Service,
+					})
 				}
 			}
 		}
@@ -135,7 +138,7 @@ func checkPublished(w *env, n *newest.State, vm *logv1.VM) {
 	for _, f := range forwardsOf(vm) {
 		for _, other := range world.SortedValues(n.VMs) {
 			if other != vm && slices.ContainsFunc(forwardsOf(other), func(o netplan.Forward) bool {
-				return o.Protocol == f.Protocol && o.First <= f.Last && f.First <= o.Last &&
+				return o.Protocol == f.Protocol && o.First <= f.Last && f.First <= o.Last && (f.Service == "" || f.Service != o.Service) &&
 					(o.Listen == f.Listen || o.Listen.Is4() == f.Listen.Is4() && (o.Listen.IsUnspecified() || f.Listen.IsUnspecified()))
 			}) {
 				w.FailRun(onePort, "index %d: %s and %s both publish a port of %v", n.Index, vm.Name, other.Name, f)
@@ -204,7 +207,7 @@ func (w *env) tableMismatches(v *cluster.State, m *world.Machine) (why []string)
 			why = append(why, fmt.Sprintf("%s leaves out port %d of %s, and the VM does not show it", m.Name, c.Port, c.VmUid))
 		}
 	}
-	return why
+	return append(why, services.Mismatches(w.World, m)...)
 }
 
 // entries is a plan as a set of lines.

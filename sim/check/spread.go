@@ -6,11 +6,12 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	"github.com/blixard/blixard/sim/fit"
 	"github.com/blixard/blixard/sim/newest"
+	"github.com/blixard/blixard/sim/services"
 	"github.com/blixard/blixard/sim/world"
 )
 
 // spreadChecker checks that a VM goes to the suitable host with the lowest load. A host that has the
-// VM's Nix build comes first.
+// VM's Nix build comes first. For a replica among others, the hosts and zones with the fewest of them come first.
 //
 // The checker covers process VMs and nixos VMs without disks, in entries that change no other VM.
 type spreadChecker struct{}
@@ -30,12 +31,16 @@ func (ck *spreadChecker) onEntry(w *env, n *newest.State) {
 	}
 	w.checks["spread"]++
 	chosen := n.Nodes[p.NodeId]
+	isSpread := slices.ContainsFunc(world.SortedValues(n.Nodes), func(o *logv1.Node) bool { return services.Crowding(n, vm, o) > 0 })
 	rank := func(o *logv1.Node, without *logv1.Placement) float64 {
 		c, a := o.Host.Facts.Capacity, o.Host.Allocated
 		load := max(
 			float64(a.GetVcpus()-without.GetVcpus())*1000/float64(c.Vcpus*n.Meta.Settings.VcpuOvercommitMilli),
 			float64(a.GetMemoryMib()-without.GetMemoryMib())/float64(c.MemoryMib),
 			float64(a.GetDiskMib())/float64(c.DiskMib))
+		if isSpread {
+			return load + services.Crowding(n, vm, o)
+		}
 		if slices.Contains(vm.Runner.GetNodes(), o.Id) {
 			return load - 1
 		}

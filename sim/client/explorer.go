@@ -106,6 +106,7 @@ var vocabulary = map[protoreflect.FullName][]string{
 	"sysctls":                                        {"vm.swappiness=1"},
 	"blixard.log.v1.ContainerImage.volumes":          {"/mnt/a", "/cache"},
 	"blixard.log.v1.SecretMount.mode":                {"0400"},
+	"service":                                        {"shop/web", "db"},
 	"working_dir":                                    {"/srv", "/tmp"},
 }
 
@@ -202,6 +203,7 @@ func NewOperation(op proto.Message) *Operation {
 // operations have no sequential model.
 func IsExplored(name string) bool {
 	return slices.Contains(explored["vm"], name) || strings.HasPrefix(name, generatedPrefix) || strings.HasPrefix(name, "app-") ||
+		strings.Contains(name, "-standin-") ||
 		strings.HasPrefix(name, copiedPrefix)
 }
 

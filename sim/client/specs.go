@@ -137,6 +137,7 @@ func DrawSpec(r *rand.Rand, client int, name string, lease uint32, mix *Workload
 	drawWarm(s, name, mark, mix)
 	drawDisks(s, mark)
 	drawRouted(s, name, mark)
+	drawService(s, name, mark)
 	switch r.IntN(10) {
 	case 0, 1:
 		s.Restart = logv1.RestartPolicy_RESTART_POLICY_NEVER
@@ -232,6 +233,16 @@ func drawRouted(s *logv1.VMSpec, name string, mark uint64) {
 		w.Ports = []*logv1.PortForward{{HostPort: 20_000 + 4*uint32(n), GuestPort: 80, Count: uint32(lot >> 10 % 4)}}
 	}
 	s.Networks = append(s.Networks, w)
+}
+
+// drawService makes half of the VMs replicas of one of two services. Those of one service share a port. The choices derive from mark.
+func drawService(s *logv1.VMSpec, name string, mark uint64) {
+	s.Service = []string{"", "", "", "shop/web", "shop/web", "blog/web"}[chance.Scramble(mark^0x6969)%6]
+	for _, w := range s.Networks {
+		if w.Network == vmspec.DefaultNetwork && s.Service == "shop/web" && strings.HasPrefix(name, "vm") {
+			w.Ports = append(w.Ports, &logv1.PortForward{HostPort: 19_000, GuestPort: 80})
+		}
+	}
 }
 
 // LabelLossUnset is the label of specs whose author has not set on_host_loss.

@@ -20,6 +20,10 @@ type probe struct {
 
 func (d *Daemon) startProbe(a vmm.Action) {
 	m, w := d.Machine, d.Machine.w
+	if a.Inspect {
+		d.RunLater(chance.Uniform(m.Rand, 0, 100*time.Millisecond), func() { d.inspectGuest(a) })
+		return
+	}
 	timeout := time.Duration(float64(a.Health.GetTimeoutMs()) * 1e6 / m.Clock.Rate) // the timer runs on the clock of the host
 	after := chance.Uniform(m.Rand, 100*time.Microsecond, timeout/2)
 	dir, ok := m.Dirs.Get(a.Instance.UID)
@@ -28,6 +32,19 @@ func (d *Daemon) startProbe(a vmm.Action) {
 		after = int64(timeout)
 	}
 	w.push(queued{at: w.Now + after, kind: evProbed, m: m, owner: d.PID, ref: probe{a, w.Now, w.Now + int64(timeout), fails}})
+}
+
+// Listens reports whether the program of a guest has opened its port, which takes up to 3 s.
+func (g *Guest) Listens() bool {
+	return g.Ready && (g.MigratedIn || g.Machine.BootTime()-g.ReadyAt >= g.ForkedAt%4*int64(time.Second))
+}
+
+func (d *Daemon) inspectGuest(a vmm.Action) {
+	done := vmm.Done{Action: a.ID, UID: a.Instance.UID}
+	if dir, ok := d.Machine.Dirs.Get(done.UID); ok && dir.Guest != nil && dir.Guest.Listens() {
+		done.Sockets = vmm.Sockets{Listening: []uint16{80}, Connections: d.Machine.Rand.IntN(3)}
+	}
+	d.sendObservation(core.Observed{Done: []vmm.Done{done}})
 }
 
 // finishProbe reports the result of a health probe. The adapter detects a short pause of its own

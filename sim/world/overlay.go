@@ -53,7 +53,9 @@ func (d *Daemon) updateRouter(out core.Output) {
 		m.Floating.Leave()
 	}
 	if out.Network != nil {
-		m.reportNetwork()
+		if m.reportNetwork(); m.Table.Plan.Services.Len() > 0 { // only replicas wait for it
+			d.RunLater(0, func() { d.sendObservation(core.Observed{Routed: out.Network.Revision}) })
+		}
 	}
 }
 

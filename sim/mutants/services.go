@@ -1,0 +1,40 @@
+package mutants
+
+import (
+	"time"
+
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/sim"
+	"github.com/blixard/blixard/sim/client"
+	"github.com/blixard/blixard/sim/fault"
+	"github.com/blixard/blixard/sim/services"
+)
+
+// serviceBugs are the bugs of services and their replicas.
+var serviceBugs = []Mutant{
+	{Name: "ServiceAddressChanges", What: "each replica gets another address for its service", Caught: []string{services.KeepsAddress}},
+	{Name: "ReplicaServesAtOnce", What: "a replica gets connections before it listens", Caught: []string{services.OnlyHealthy}},
+	{Name: "ReplicaStateIsNotRouted", What: "hosts don't receive that a replica has become healthy", Caught: []string{atRest, services.Withdrawn}},
+	{Name: "ReplicasAreNotSpread", What: "a replica goes to the emptiest host, which has another one", Caught: []string{"a VM goes to the emptiest host"}},
+	{Name: "ConnectionsAreCut", What: "a replica stops while it has open connections", Caught: []string{services.Withdrawn}, Story: restartAndDrainReplica},
+	{Name: "SlowHostIsIgnored", What: "a replica stops before all hosts have withdrawn it", Caught: []string{services.Withdrawn}, Story: restartAndDrainReplica},
+	{Name: "DrainStopsLastReplica", What: "a drain does not wait for another replica", Caught: []string{services.KeepsLast}, Story: restartAndDrainReplica},
+}
+
+// The only replica can't move live. It restarts while the daemon of another host hangs, and then its host is drained.
+func restartAndDrainReplica(s *sim.Story) {
+	spec := sim.ReplaceVM()
+	spec.Service, spec.Hypervisor, spec.Source = "web", logv1.Hypervisor_HYPERVISOR_CLOUD_HYPERVISOR, &logv1.VMSpec_Nixos{Nixos: &logv1.Nixos{}}
+	s.MustDo(client.Create, "web", spec)
+	_, host := s.AwaitRunning("web")
+	for range 5 {
+		s.Wait(time.Minute)
+		s.Inject(fault.Pause{Node: s.Another(host, s.Leader()).Number(), For: 5 * time.Second})
+		s.MustDo(client.Restart, "web", nil)
+	}
+	s.Wait(time.Minute)
+	s.Do(client.NewOperation(&logv1.DrainOp{Name: host.Name}))
+	s.Until("a stand-in exists", time.Minute, func() bool { return services.HasStandIn(&s.Newest, s.Newest.VMs["web"]) })
+	s.Heal()
+	s.CheckEnd()
+}

@@ -46,11 +46,11 @@ var layers = []string{
 	"rpc/api",
 	"rpc/hostapi",
 	"rpc/gate",
-	"rpc/backend rpc/client/* rpc/compose",
+	"rpc/backend rpc/client/* rpc/compose rpc/deploy",
 	"rpc/client rpc/peer rpc/resource rpc/specfile rpc/specfile/spectest",
 	"rpc/apierr rpc/chunk rpc/hostkey rpc/mtls rpc/socket",
 
-	"core/bolt core/disktest core/rehearse",
+	"core/bolt core/disktest core/rehearse core/rollout",
 	"core",
 	"core/cluster",
 	"core/candidate core/owndisk core/secrets",
@@ -98,7 +98,7 @@ var forbiddenImports = []struct{ from, to, reason string }{
 var purePackages = []string{
 	"core", "core/cluster", "core/copies", "core/epoch", "core/floating", "core/backup", "core/command", "core/describe", "core/permit", "core/policy",
 	"core/votes", "core/rekey", "core/candidate", "core/owndisk", "core/records", "core/secrets",
-	"core/ipam", "core/nettable", "core/rehearse", "core/reserve", "core/schedule", "core/service", "core/sorted", "core/text", "core/vmspec",
+	"core/ipam", "core/nettable", "core/rehearse", "core/rollout", "core/reserve", "core/schedule", "core/service", "core/sorted", "core/text", "core/vmspec",
 	"vmm", "vmm/bootspec", "vmm/holder", "vmm/hypervisor", "vmm/netplan", "vmm/replica", "vmm/shim", "vmm/storage/diskimage",
 }
 
@@ -167,7 +167,7 @@ func TestPurePackagesArePure(t *testing.T) {
 	for _, p := range loadPackages(t, packages.NeedSyntax|packages.NeedTypes|packages.NeedTypesInfo|packages.NeedFiles, purePackages...) {
 		for imported := range p.Imports {
 			path, inModule := strings.CutPrefix(imported, module)
-			if slices.Contains(impureImports, imported) || inModule && !slices.Contains(purePackages, path) && path != "proto/blixard/log/v1" {
+			if slices.Contains(impureImports, imported) || inModule && !slices.Contains(purePackages, path) && !matchesAny("proto/blixard/log/v1 proto/blixard/v1", path) {
 				t.Errorf("%s must not import %s", p.PkgPath, imported)
 			}
 		}

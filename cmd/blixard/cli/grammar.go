@@ -48,7 +48,7 @@ type rootCmd struct {
 	Tag    storage.TagCmd    `cmd:"" docker:"" group:"Images:" help:"Give a container image one more name."`
 	Rmi    storage.RmiCmd    `cmd:"" docker:"" group:"Images:" help:"Delete images that no VM uses."`
 
-	Deploy   fleet.DeployCmd     `cmd:"" group:"Resources:" help:"Create and update all NixOS VMs of a flake."`
+	Deploy   fleet.DeployCmd     `cmd:"" group:"Resources:" help:"Create and update the VMs of a compose file, a flake or spec files."`
 	VM       vm.Cmd              `cmd:"" name:"vm" group:"Resources:" help:"Manage VMs: create, update, explain, move, console, ..."`
 	Node     cluster.NodeCmd     `cmd:"" group:"Resources:" help:"Show nodes, and prepare them for maintenance."`
 	Events   cluster.EventsCmd   `cmd:"" group:"Resources:" help:"Show events of VMs and nodes."`

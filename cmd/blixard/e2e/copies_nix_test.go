@@ -43,15 +43,15 @@ func testCopiesOfAFlake(t *testing.T, isNew bool) {
 	}
 	var r *roamer
 	if isNew {
-		c.Fails(failure.ExitUsage, []string{`the VM uses "mail", which can't have copies`}, "deploy", flake("copies = 2;", `{ source = "mail"; }`))
-		c.mustPrint([]string{"roamer new 1 vCPU, 192 MiB, 2 copies start on"}, "--timeout", "300s", "deploy", flake("copies = 2;", `{ source = builtins.storeDir; }`))
+		c.Fails(failure.ExitUsage, []string{`the VM uses "mail", which can't have copies`}, "deploy", "-y", flake("copies = 2;", `{ source = "mail"; }`))
+		c.mustPrint([]string{"roamer new 1 vCPU, 192 MiB, 2 copies start on"}, "--timeout", "300s", "deploy", "-y", flake("copies = 2;", `{ source = builtins.storeDir; }`))
 		r = watchRoamer(c.Cluster)
 	} else {
-		c.Must("--timeout", "300s", "deploy", flake("", ""))
+		c.Must("--timeout", "300s", "deploy", "-y", flake("", ""))
 		r = watchRoamer(c.Cluster)
 		r.awaitCounting(c.HostOf("roamer").Name)
-		c.mustPrint([]string{"roamer changed copies", "restart"}, "--timeout", "300s", "deploy", flake("copies = 2;", ""))
-		c.mustPrint([]string{"Nothing to change."}, "deploy", flake("", ""))
+		c.mustPrint([]string{"roamer changed copies", "restart"}, "--timeout", "300s", "deploy", "-y", flake("copies = 2;", ""))
+		c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", flake("", ""))
 	}
 	writer, mirror, runner := c.HostOf("roamer"), r.awaitCopy(), c.runnerPath("roamer")
 	r.awaitCounting(writer.Name)

@@ -19,7 +19,7 @@ func guestLine(name, boot, microvm string) string {
 
 const writableVolume = `volumes = [ { image = "data.img"; size = 32; } ];`
 
-func (c *nixCluster) expectStarts(want string, names ...string) {
+func (c *Cluster) expectStarts(want string, names ...string) {
 	c.t.Helper()
 	if got := c.countStarts(names...); got != want {
 		c.t.Fatalf("generations and starts: %s, want %s", got, want)
@@ -31,15 +31,15 @@ func TestDeployRollsBackGuestInEmergencyMode(t *testing.T) {
 	t.Parallel()
 	c := startNixCluster(t, 1)
 	good := c.fleetFlake(guestLine("a", "booted", "")+guestLine("b", "booted", ""), sleepingLines...)
-	c.mustPrint([]string{"a has booted on n1. b has booted on n1."}, "deploy", good)
+	c.mustPrint([]string{"a has booted on n1. b has booted on n1."}, "deploy", "-y", good)
 
 	bad := c.fleetFlake(guestLine("a", "emergency", "")+guestLine("b", "emergency", ""), sleepingLines...)
 	c.Fails(failure.ExitError, []string{
 		"VM a has not booted", "data.mount", "| [FAILED] Failed to mount /data.\n", "| You are in emergency mode.",
 		"a was rolled back to generation 1, and has booted on n1.", "b was not restarted, and has its earlier spec again",
-	}, "deploy", bad)
+	}, "deploy", "-y", bad)
 	c.expectStarts("a 3/3, b 3/1", "a", "b")
-	c.mustPrint([]string{"a unchanged b unchanged Nothing to change."}, "deploy", good)
+	c.mustPrint([]string{"a unchanged b unchanged Nothing to change."}, "deploy", "-y", good)
 }
 
 func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
@@ -50,8 +50,8 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 		return c.fleetFlake(guestLine("db", boot, writableVolume)+guestLine("web", boot, ""), sleepingLines...)
 	}
 	good, bad := flake("booted"), flake("emergency")
-	c.Must("deploy", good)
-	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --restart'"}, "deploy", bad)
+	c.Must("deploy", "-y", good)
+	c.Fails(failure.ExitError, []string{"db was not rolled back", "'blixard vm rollback db --to 1 --restart'"}, "deploy", "-y", bad)
 	c.mustPrint([]string{"db n1 BootFailed", "failed units: data.mount"}, "vm", "get", "db")
 	c.mustPrint([]string{"ago BootFailed - db", "ago Up - web"}, "ps")
 	c.mustPrint([]string{"but the guest is in emergency mode"}, "vm", "explain", "db")
@@ -64,15 +64,15 @@ func TestDeployKeepsGuestWithDataAndStopsThereAgain(t *testing.T) {
 		return v.GetStatus().GetChangeTime().AsTime().After(killed) && v.Status.Reason == "BootFailed"
 	})
 
-	c.Fails(failure.ExitError, []string{"The deploy has stopped at db", "--skip db"}, "deploy", bad)
+	c.Fails(failure.ExitError, []string{"The deploy has stopped at db", "--skip db"}, "deploy", "-y", bad)
 	c.expectStarts("db 2/2, web 3/1", "db", "web")
 	c.Must("vm", "rollback", "db", "--to", "1", "--restart")
-	c.Must("deploy", good)
+	c.Must("deploy", "-y", good)
 
 	// A new VM is checked before any other restarts, whatever its name.
-	c.Fails(failure.ExitError, []string{"The deploy has stopped at z", "db was not restarted"}, "deploy",
+	c.Fails(failure.ExitError, []string{"The deploy has stopped at z", "db was not restarted"}, "deploy", "-y",
 		c.fleetFlake(guestLine("db", "degraded", writableVolume)+guestLine("z", "emergency", ""), sleepingLines...))
-	c.mustPrint([]string{"web has started on n1; its boot was not checked."}, "deploy", bad, "--only", "web", "--no-boot-check")
+	c.mustPrint([]string{"web has started on n1; its boot was not checked."}, "deploy", "-y", bad, "--only", "web", "--no-boot-check")
 }
 
 func TestDeployRemembersFailure(t *testing.T) {
@@ -83,12 +83,12 @@ func TestDeployRemembersFailure(t *testing.T) {
 		return c.fleetFlake(guestLine("db1", boot, writableVolume)+guestLine("db2", boot, writableVolume), sleepingLines...)
 	}
 	good, degraded := flake("booted"), flake("degraded")
-	c.Must("deploy", good)
+	c.Must("deploy", "-y", good)
 	for _, bad := range []string{degraded, degraded, flake("emergency")} {
-		c.Fails(failure.ExitError, []string{"The deploy has stopped at db1", "rollback db1 --to 1 --restart"}, "deploy", bad)
+		c.Fails(failure.ExitError, []string{"The deploy has stopped at db1", "rollback db1 --to 1 --restart"}, "deploy", "-y", bad)
 	}
 	c.Must("vm", "rollback", "db1", "--to", "1", "--restart")
-	c.mustPrint([]string{"db1 unchanged db2 unchanged Nothing to change."}, "deploy", good)
+	c.mustPrint([]string{"db1 unchanged db2 unchanged Nothing to change."}, "deploy", "-y", good)
 	c.Fails(failure.ExitConflict, []string{"has not booted"}, "vm", "rollback", "db1", "--restart")
 }
 
@@ -99,13 +99,13 @@ func TestDeployRejectsGuestThatNeverWasUp(t *testing.T) {
 	flake := func(boot, settings string) string {
 		return c.fleetFlake(guestLine("a", boot, "")+"blixard.vms.a = {"+settings+"};", sleepingLines...)
 	}
-	c.Fails(failure.ExitError, []string{"has ended before it has booted"}, "deploy", flake("ends", `restartPolicy = "on-failure";`))
-	if r := c.Fails(failure.ExitError, []string{"emergency mode"}, "deploy", flake("emergency", "")); strings.Contains(r.err, "rolled back") {
+	c.Fails(failure.ExitError, []string{"has ended before it has booted"}, "deploy", "-y", flake("ends", `restartPolicy = "on-failure";`))
+	if r := c.Fails(failure.ExitError, []string{"emergency mode"}, "deploy", "-y", flake("emergency", "")); strings.Contains(r.err, "rolled back") {
 		t.Errorf("the VM returns to a system that never booted: %v", r)
 	}
-	c.Fails(failure.ExitTimeout, []string{"stopped at a"}, "deploy", flake("booted", `health.tcp = { host = "127.0.0.1"; port = 1; };`), "--timeout", "30s")
-	c.Must("deploy", flake("booted", ""))
-	c.mustPrint([]string{"Nothing to change."}, "deploy", flake("booted", ""))
+	c.Fails(failure.ExitTimeout, []string{"stopped at a"}, "deploy", "-y", flake("booted", `health.tcp = { host = "127.0.0.1"; port = 1; };`), "--timeout", "30s")
+	c.Must("deploy", "-y", flake("booted", ""))
+	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", flake("booted", ""))
 }
 
 func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
@@ -115,16 +115,16 @@ func TestDeployRollsBackEachKindOfFailedBoot(t *testing.T) {
 	flake := func(boot, microvm string) string {
 		return c.fleetFlake(guestLine("a", boot, microvm), sleepingLines...)
 	}
-	c.Must("deploy", flake("booted", ""))
+	c.Must("deploy", "-y", flake("booted", ""))
 	const back = "a was rolled back to generation"
 	// The console has the report of the earlier boot.
-	c.Fails(failure.ExitError, []string{"has not booted within 2s", "A start job is running", back}, "deploy", flake("hangs", ""), "--boot-timeout", "2s")
-	c.Fails(failure.ExitTimeout, []string{"A start job is running", back}, "deploy", flake("hangs", ""), "--timeout", "45s")
-	c.Fails(failure.ExitError, []string{"3 times in a row", "| Kernel panic", back}, "deploy", flake("crashes", ""))
-	c.Fails(failure.ExitError, []string{"grafana.service", "--allow-failed-units", back}, "deploy", flake("degraded", ""))
+	c.Fails(failure.ExitError, []string{"has not booted within 2s", "A start job is running", back}, "deploy", "-y", flake("hangs", ""), "--boot-timeout", "2s")
+	c.Fails(failure.ExitTimeout, []string{"A start job is running", back}, "deploy", "-y", flake("hangs", ""), "--timeout", "45s")
+	c.Fails(failure.ExitError, []string{"3 times in a row", "| Kernel panic", back}, "deploy", "-y", flake("crashes", ""))
+	c.Fails(failure.ExitError, []string{"grafana.service", "--allow-failed-units", back}, "deploy", "-y", flake("degraded", ""))
 
-	c.mustPrint([]string{"failed units: grafana.service", "a n1 Degraded"}, "deploy", flake("degraded", ""), "--allow-failed-units")
-	c.Must("deploy", flake("degraded", "mem = 128;")) // the unit has failed before
+	c.mustPrint([]string{"failed units: grafana.service", "a n1 Degraded"}, "deploy", "-y", flake("degraded", ""), "--allow-failed-units")
+	c.Must("deploy", "-y", flake("degraded", "mem = 128;")) // the unit has failed before
 }
 
 func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
@@ -137,14 +137,14 @@ func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 	}
 	// Each of these fits alone.
 	c.Fails(failure.ExitConflict, []string{"cannot deploy the VM", "nothing was changed", "port 1/tcp", "--skip"},
-		"deploy", c.fleetFlake(shop+port("a")+port("b")+port("c"), sleepingLines...))
-	c.Fails(failure.ExitConflict, []string{"zone=moon"}, "deploy", c.fleetFlake(port("a"), sleepingLines...), "--on", "zone=moon", "--dry-run")
+		"deploy", "-y", c.fleetFlake(shop+port("a")+port("b")+port("c"), sleepingLines...))
+	c.Fails(failure.ExitConflict, []string{"zone=moon"}, "deploy", "-y", c.fleetFlake(port("a"), sleepingLines...), "--on", "zone=moon", "--dry-run")
 	if names := c.Must("vm", "list", "-o", "name"); names != "" {
 		t.Fatalf("the refused deploys have created %q", names)
 	}
 
 	a, b, old := guestLine("a", "booted", ""), guestLine("b", "booted", ""), guestLine("old", "booted", "")
-	planned := regexp.MustCompile(`(\w+) +new .* start on (n\d)`).FindAllStringSubmatch(c.Must("deploy", c.fleetFlake(shop+a+b+old, sleepingLines...)), -1)
+	planned := regexp.MustCompile(`(\w+) +new .* start on (n\d)`).FindAllStringSubmatch(c.Must("deploy", "-y", c.fleetFlake(shop+a+b+old, sleepingLines...)), -1)
 	if len(planned) != 3 || planned[0][2] == planned[1][2] {
 		t.Fatalf("the plan has the hosts %q", planned)
 	}
@@ -155,16 +155,16 @@ func TestDeployPlansHostsAndLeavesOutVMs(t *testing.T) {
 	}
 
 	crosvm := c.fleetFlake(shop+a+guestLine("b", "booted", `hypervisor = "crosvm";`), sleepingLines...)
-	c.Fails(failure.ExitConflict, []string{"crosvm", "--skip NAME"}, "deploy", crosvm)
-	c.Fails(failure.ExitNotFound, []string{`"odl"`}, "deploy", crosvm, "--skip", "b,odl", "--prune")
-	c.Fails(failure.ExitUsage, []string{"--only needs"}, "deploy", crosvm, "--only", "", "--prune")
-	c.mustPrint([]string{"a unchanged b skipped old skipped Nothing to change."}, "deploy", crosvm, "--only", "a", "--prune")
-	c.mustPrint([]string{"Nothing to change."}, "deploy", crosvm, "--skip", "b", "--skip", "old", "--prune")
+	c.Fails(failure.ExitConflict, []string{"crosvm", "--skip NAME"}, "deploy", "-y", crosvm)
+	c.Fails(failure.ExitNotFound, []string{`"odl"`}, "deploy", "-y", crosvm, "--skip", "b,odl", "--prune")
+	c.Fails(failure.ExitUsage, []string{"--only needs"}, "deploy", "-y", crosvm, "--only", "", "--prune")
+	c.mustPrint([]string{"a unchanged b skipped old skipped Nothing to change."}, "deploy", "-y", crosvm, "--only", "a", "--prune")
+	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", crosvm, "--skip", "b", "--skip", "old", "--prune")
 	broken := c.fleetFlake(shop+a+`nixosConfigurations.host = throw "typo";`, sleepingLines...)
-	c.mustPrint([]string{"b skipped old skipped Nothing to change."}, "deploy", broken, "--skip", "host")
-	c.Fails(failure.ExitError, []string{"typo"}, "deploy", broken, "--only", "b")
-	c.Fails(failure.ExitError, []string{"nixosConfigurations.host can't be evaluated"}, "deploy", broken, "--skip", "host", "--prune")
-	c.mustPrint([]string{"b skipped old no longer in the flake delete"}, "deploy", crosvm, "--skip", "b", "--prune")
+	c.mustPrint([]string{"b skipped old skipped Nothing to change."}, "deploy", "-y", broken, "--skip", "host")
+	c.Fails(failure.ExitError, []string{"typo"}, "deploy", "-y", broken, "--only", "b")
+	c.Fails(failure.ExitError, []string{"nixosConfigurations.host can't be evaluated"}, "deploy", "-y", broken, "--skip", "host", "--prune")
+	c.mustPrint([]string{"b skipped old no longer in the flake delete"}, "deploy", "-y", crosvm, "--skip", "b", "--prune")
 	if names := strings.Fields(c.Must("vm", "list", "-o", "name")); strings.Join(names, " ") != "a b" {
 		t.Errorf("after --prune: %q", names)
 	}

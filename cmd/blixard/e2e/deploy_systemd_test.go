@@ -57,7 +57,7 @@ func TestSystemdReportsItsBootToDeploy(t *testing.T) {
 	}
 	flake := c.fleetFlake(guests, append(bootingLines(t), "initrd="+dir+"/${BLIXARD_NAME:-}")...)
 	for _, tc := range cases {
-		args := []string{"deploy", flake, "--only", tc.name}
+		args := []string{"deploy", "-y", flake, "--only", tc.name}
 		if tc.name == "initrd-only" {
 			args = append(args, "--boot-timeout", "40s")
 		}

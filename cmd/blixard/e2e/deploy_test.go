@@ -30,7 +30,7 @@ func (c *nixCluster) fleetFlake(outputs string, lines ...string) string {
 }
 
 // mustPrint runs a command, and looks for phrases in its output, with any spacing.
-func (c *nixCluster) mustPrint(phrases []string, args ...string) {
+func (c *Cluster) mustPrint(phrases []string, args ...string) {
 	c.t.Helper()
 	out := c.Must(args...)
 	c.t.Logf("blixard %s\n%s", strings.Join(args, " "), out)
@@ -42,7 +42,7 @@ func (c *nixCluster) mustPrint(phrases []string, args ...string) {
 }
 
 // countStarts returns "NAME GENERATION/STARTS" for VMs.
-func (c *nixCluster) countStarts(names ...string) string {
+func (c *Cluster) countStarts(names ...string) string {
 	var list []string
 	for _, name := range names {
 		vm, _ := c.VM(name)
@@ -69,37 +69,37 @@ func TestDeployChangesOnlyWhatTheFlakeChanges(t *testing.T) {
 	first := c.fleetFlake(shop+db+mail+old, sleepingLines...)
 	c.Fails(failure.ExitUsage, []string{"the flake sets microvm.mem to 192, and the spec has 64"}, "vm", "create", "manual", "--flake", first+"#mail", "--memory", "64")
 	c.Must("vm", "create", "manual", "--no-wait", "--flake", first+"#mail")
-	c.mustPrint([]string{"db new 2 vCPU, 96 MiB start on n", "mail new 1 vCPU, 192 MiB start on n", "its boot can't be checked"}, "deploy", first)
+	c.mustPrint([]string{"db new 2 vCPU, 96 MiB start on n", "mail new 1 vCPU, 192 MiB start on n", "its boot can't be checked"}, "deploy", "-y", first)
 	c.Await("manual", time.Minute, "runs", runsGeneration(1))
 	if vm, _ := c.VM("db"); vm.Placement.MemoryMib != 96 || vm.Placement.Vcpus != 2 || vm.Placement.DiskMib != 32 || vm.Spec.Priority != 7 || vm.Spec.Restart.String() != "RESTART_POLICY_ON_FAILURE" {
 		t.Errorf("db has %v with %v", vm.Placement, vm.Spec)
 	}
-	c.mustPrint([]string{"db unchanged mail unchanged old unchanged Nothing to change."}, "deploy", first)
+	c.mustPrint([]string{"db unchanged mail unchanged old unchanged Nothing to change."}, "deploy", "-y", first)
 	expectStarts("db 1/1, mail 1/1, manual 1/1")
 
 	newMail := strings.Replace(mail, `"nginx-1.28.0"`, `"nginx-1.28.1" "curl-8.1"`, 1)
 	second := c.fleetFlake(shop+db+newMail, sleepingLines...)
-	c.mustPrint([]string{"db unchanged mail changed nginx 1.28.0 → 1.28.1 restart old no longer in the flake kept; --prune deletes it"}, "deploy", second)
+	c.mustPrint([]string{"db unchanged mail changed nginx 1.28.0 → 1.28.1 restart old no longer in the flake kept; --prune deletes it"}, "deploy", "-y", second)
 	expectStarts("db 1/1, mail 2/2, manual 1/1")
 	c.mustPrint([]string{"GENERATION 2 curl - 8.1 nginx 1.28.0 1.28.1 Runners:"}, "vm", "diff", "mail")
 	c.Fails(failure.ExitNotFound, []string{"no generation 9"}, "vm", "diff", "mail", "9")
 
 	other := c.fleetFlake(old, sleepingLines...)
-	c.Fails(failure.ExitUsage, []string{"--prune needs a name"}, "deploy", other, "--prune")
-	c.Fails(failure.ExitConflict, []string{"old belongs to the fleet shop"}, "deploy", other, "--fleet", "blog")
-	c.Fails(failure.ExitConflict, []string{"no deploy has created it"}, "deploy", c.fleetFlake(`nixosConfigurations.manual = guest { };`))
-	c.mustPrint([]string{"Nothing to change."}, "deploy", "--prune", c.fleetFlake(`blixard.fleet = "blog";`))
+	c.Fails(failure.ExitUsage, []string{"--prune needs a name"}, "deploy", "-y", other, "--prune")
+	c.Fails(failure.ExitConflict, []string{"old belongs to the fleet shop"}, "deploy", "-y", other, "--fleet", "blog")
+	c.Fails(failure.ExitConflict, []string{"no deploy has created it"}, "deploy", "-y", c.fleetFlake(`nixosConfigurations.manual = guest { };`))
+	c.mustPrint([]string{"Nothing to change."}, "deploy", "-y", "--prune", c.fleetFlake(`blixard.fleet = "blog";`))
 
 	// One failed build keeps all VMs as they are, also the one to be pruned.
 	broken := c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+strings.Replace(mail, "zlib", "broken", 1), sleepingLines...)
-	c.Fails(failure.ExitError, []string{"could not be built", "db was not restarted, and has its earlier spec again"}, "deploy", broken, "--prune")
-	c.mustPrint([]string{"db unchanged mail unchanged old no longer in the flake delete"}, "deploy", second, "--prune")
+	c.Fails(failure.ExitError, []string{"could not be built", "db was not restarted, and has its earlier spec again"}, "deploy", "-y", broken, "--prune")
+	c.mustPrint([]string{"db unchanged mail unchanged old no longer in the flake delete"}, "deploy", "-y", second, "--prune")
 	expectStarts("db 3/1, mail 4/2, manual 1/1")
 	if names := c.Must("vm", "list", "-o", "name"); names != "db\nmail\nmanual\n" {
 		t.Errorf("after --prune: %q", names)
 	}
 
-	c.Must("deploy", c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+mail, sleepingLines...))
+	c.Must("deploy", "-y", c.fleetFlake(shop+strings.Replace(db, "96", "128", 1)+mail, sleepingLines...))
 	state := orPanic(stateOf(testContext(t), c.Client()))
 	var ordered time.Time
 	state.Events(0, func(e *logv1.Event) bool {
@@ -125,18 +125,18 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 	}))
 	defer server.Close()
 	if n, address := c.Node(1), server.Listener.Addr().String(); !slices.Contains(n.Env, "BLIXARD_ALLOW_INPUTS=any") {
-		c.Fails(failure.ExitError, []string{"--allow-input " + address}, "deploy", server.URL+"/flake.tar")
+		c.Fails(failure.ExitError, []string{"--allow-input " + address}, "deploy", "-y", server.URL+"/flake.tar")
 		thief := t.TempDir()
 		putFile(t, thief+"/flake.nix", `{ inputs.tls = { url = "path:`+n.DataDir+`/tls"; flake = false; };
 			outputs = { tls, ... }: throw (builtins.readFile "${tls}/key.pem"); }`)
-		c.Fails(failure.ExitError, []string{"--allow-input PATH", "Permission denied"}, "deploy", thief)
+		c.Fails(failure.ExitError, []string{"--allow-input PATH", "Permission denied"}, "deploy", "-y", thief)
 		n.Kill()
 		n.Flags = append(n.Flags, "--allow-input", address, "--allow-input", filepath.Dir(c.real))
 		n.Start().Await()
 		c.AwaitReady()
 	}
 	c.Must("node", "label", "n1", "zone=a")
-	c.Must("deploy", server.URL+"/flake.tar", "--on", "zone=a")
+	c.Must("deploy", "-y", server.URL+"/flake.tar", "--on", "zone=a")
 	if vm, _ := c.VM("web"); !strings.Contains(vm.Spec.GetFlake().GetRef(), "narHash=") || vm.Spec.Require["zone"] != "a" {
 		t.Errorf("the spec: %v", vm.Spec)
 	}
@@ -144,7 +144,7 @@ func TestDeployLocksRemoteFlakesAndUploadsLocalBuilds(t *testing.T) {
 	c.takeCalls(c.Node(1))
 	local := c.fleetFlake(strings.Replace(web, "1.28.0", "1.28.1", 1), sleepingLines...)
 	for _, want := range []string{"nginx 1.28.0 → 1.28.1", "Nothing to change."} {
-		cmd := c.Command(t.Context(), "deploy", local, "--build-here", "--nix", filepath.Join(c.real, "nix"))
+		cmd := c.Command(t.Context(), "deploy", "-y", local, "--build-here", "--nix", filepath.Join(c.real, "nix"))
 		cmd.Env = append(cmd.Env, c.nixEnv()...)
 		if r := runAndCapture(t, cmd, ""); r.code != 0 || !strings.Contains(r.out, want) {
 			t.Fatalf("want %q: %v", want, r)
@@ -177,7 +177,7 @@ func TestTakenOverDirectorySurvivesMoveDrainAndLoss(t *testing.T) {
 			n.Env = append(n.Env, "PATH="+dir+"/bin:"+os.Getenv("PATH"))
 		}
 	})
-	deploy := []string{"deploy", c.fleetFlake(`nixosConfigurations.db = guest { };`, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
+	deploy := []string{"deploy", "-y", c.fleetFlake(`nixosConfigurations.db = guest { };`, "boots=no", "marks=yes"), "--take-over", "n2:" + dir + "/microvms"}
 	put("microvm@db.service", "ActiveState=active\n")
 	c.Fails(failure.ExitError, []string{"microvm@db.service is active"}, deploy...)
 	put("microvm@db.service", "ActiveState=inactive\nUnitFileState=static\nWantedBy=microvms.target\n")

@@ -24,6 +24,8 @@ const (
 	ExitTimeout  = 6
 	ExitPartial  = 7
 	ExitDenied   = 8
+	// ExitWouldChange is for 'deploy --dry-run --exit-code'.
+	ExitWouldChange = 9
 	// ExitNotRun is for all errors of commands that exit with the code of a program, as in Docker.
 	ExitNotRun = 125
 	// ExitInterrupted is the code that shells report for SIGINT.

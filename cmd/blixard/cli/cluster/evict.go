@@ -217,7 +217,7 @@ func stepsAfterNewKeys(s *session.Session, r *blixardv1.Authority, holder string
 	if err != nil {
 		return "", err
 	}
-	nodes, err := session.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+	nodes, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
 		return s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageToken: token})
 	})
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
 
 // NodeCmd is 'blixard node'.
@@ -67,7 +68,7 @@ func getNode(s *session.Session, name string) (*blixardv1.Node, error) {
 
 // vmsOn returns the names of the VMs on a node.
 func vmsOn(s *session.Session, node string, stale bool) ([]string, error) {
-	all, err := session.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+	all, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
 		return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token, Node: node, Stale: stale})
 	})
 	return session.Names(all.GetVms()), err

@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
 
 type nodeTopCmd struct {
@@ -21,7 +22,7 @@ type nodeTopCmd struct {
 func (c *nodeTopCmd) Run(s *session.Session) error {
 	var nodes []*blixardv1.Node
 	return session.Top(s, c.Interval, c.Once, func() (*blixardv1.ListVMStatsResponse, error) {
-		r, err := session.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+		r, err := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
 			return s.API.Node.ListNodes(s.Context(), &blixardv1.ListNodesRequest{PageToken: token, Stale: true})
 		})
 		if err != nil {

@@ -1,146 +1,168 @@
 package fleet
 
 import (
-	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/blixard/blixard/cmd/blixard/cli/draft"
-	"github.com/blixard/blixard/cmd/blixard/cli/output"
 	"github.com/blixard/blixard/cmd/blixard/cli/session"
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	"github.com/blixard/blixard/cmd/blixard/local"
-	"github.com/blixard/blixard/core/vmspec"
+	"github.com/blixard/blixard/core/rollout"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
-	"github.com/blixard/blixard/vmm/nix"
 )
 
 // DeployCmd is 'blixard deploy'.
 type DeployCmd struct {
-	Flake     string            `arg:"" optional:"" default:"." help:"Directory or reference of the flake (default: this directory)." predictor:"file"`
-	On        map[string]string `placeholder:"KEY=VALUE" help:"Label that the hosts of all VMs must have. Repeatable."`
-	Fleet     string            `placeholder:"NAME" help:"Name of the fleet (default: blixard.fleet of the flake)."`
-	Only      []string          `placeholder:"NAME" help:"Deploy only this VM, and leave the others as they are. Repeatable."`
-	Skip      []string          `placeholder:"NAME" help:"Leave this VM as it is. Repeatable."`
-	Prune     bool              `help:"Delete the fleet's VMs that are no longer in the flake, with their disks."`
-	DryRun    bool              `help:"Show the plan, and change no VM."`
-	TakeOver  string            `placeholder:"NODE[:DIR]" help:"Start new VMs on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
-	BuildHere bool              `help:"Evaluate and build on this machine, and upload the results."`
-	Nix       string            `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for --build-here (default: found in PATH)." predictor:"file"`
+	Source string   `arg:"" optional:"" help:"Directory, file, or reference of a flake (default: this directory)." predictor:"file"`
+	File   []string `short:"f" sep:"none" placeholder:"FILE" help:"Compose file, spec file or flake.nix. Repeatable." predictor:"file"`
+	Fleet  string   `short:"p" placeholder:"NAME" help:"Name of the fleet (default: that of the project, or blixard.fleet of the flake)."`
 
-	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each guest has reached the default target of systemd."`
-	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one guest (default 5m)."`
-	AllowFailedUnits bool          `help:"Continue if a guest boots with units that have newly failed."`
+	DryRun   bool `help:"Show the plan, and change no VM."`
+	ExitCode bool `help:"With --dry-run: exit with 9 if the deploy would change something."`
+	Rollback bool `help:"Return the VMs that the last deploy has changed to their earlier specs."`
+	Down     bool `help:"Delete the fleet's VMs, networks and secrets. Volumes and disks are kept."`
+	Prune    bool `aliases:"remove-orphans" help:"Delete the VMs of services that are no longer in the source."`
+	Volumes  bool `help:"Also delete the fleet's unused volumes, and the disks of deleted VMs."`
+
+	Copies *uint32           `placeholder:"N" help:"Number of hosts that keep the data of each service (default 2 for images on three hosts)."`
+	On     map[string]string `placeholder:"KEY=VALUE" help:"Label that the hosts of all VMs must have. Repeatable."`
+	Only   []string          `placeholder:"NAME" help:"Deploy only this service, and leave the others as they are. Repeatable."`
+	Skip   []string          `placeholder:"NAME" help:"Leave this service as it is. Repeatable."`
+
+	Pull      bool     `help:"Pull the images again, and follow moved tags."`
+	Profile   []string `placeholder:"NAME" help:"Also deploy the services with this profile. Repeatable."`
+	EnvFile   []string `sep:"none" placeholder:"FILE" help:"File with variables for the compose file (default .env). Repeatable." predictor:"file"`
+	AllowPath []string `sep:"none" placeholder:"PATH" help:"Path outside the project's directory that the files may use. Repeatable." predictor:"file"`
+
+	TakeOver         string        `placeholder:"NODE[:DIR]" help:"Start new NixOS VMs on this host, with a copy of DIR/NAME (default /var/lib/microvms)."`
+	BuildHere        bool          `help:"Evaluate and build the flake on this machine, and upload the results."`
+	Nix              string        `env:"BLIXARD_NIX" placeholder:"FILE" help:"The program nix for --build-here (default: found in PATH)." predictor:"file"`
+	BootCheck        bool          `negatable:"" default:"true" help:"Wait until each NixOS guest has reached the default target of systemd."`
+	BootTimeout      time.Duration `default:"5m" placeholder:"DURATION" help:"Time for the boot of one NixOS guest (default 5m)."`
+	AllowFailedUnits bool          `help:"Continue if a NixOS guest boots with units that have newly failed."`
 }
 
 func (*DeployCmd) LocalNode() local.Demand { return local.Demand{Policy: local.StartAlways} }
 
-func (c *DeployCmd) Run(s *session.Session) (err error) {
+// usesServices reports whether the command needs more of its source than the name.
+func (c *DeployCmd) usesServices() bool { return !c.Down && !c.Rollback }
+
+func (c *DeployCmd) checkFlags(flags *session.Flags) error {
 	switch {
-	case s.Flags.RequestID != "" || !s.Flags.Wait:
+	case flags.RequestID != "" || !flags.Wait:
 		return failure.Usagef("deploy makes several changes in order, so it supports neither --request-id nor --no-wait; repeating it is safe")
-	case strings.Contains(c.Flake, "#"):
-		return failure.Usagef("deploy takes a whole flake; use 'blixard vm create --flake %s' or 'blixard vm update' for one VM", c.Flake)
+	case strings.Contains(c.Source, "#"):
+		return failure.Usagef("deploy takes a whole flake; use 'blixard vm create --flake %s' or 'blixard vm update' for one VM", c.Source)
+	case c.Source != "" && len(c.File) > 0:
+		return failure.Usagef("both %s and -f name a source: remove one of them", c.Source)
 	case c.BootTimeout <= 0:
 		return failure.Usagef("--boot-timeout is %s: use a positive time, or --no-boot-check", c.BootTimeout)
 	case slices.Contains(c.Only, "") || c.Only != nil && len(c.Only) == 0:
-		return failure.Usagef("--only needs the name of a VM")
+		return failure.Usagef("--only needs the name of a service")
 	case slices.ContainsFunc(c.Only, func(name string) bool { return slices.Contains(c.Skip, name) }):
-		return failure.Usagef("--only and --skip name the same VM: remove one of them")
+		return failure.Usagef("--only and --skip name the same service: remove one of them")
+	case c.ExitCode && !c.DryRun:
+		return failure.Usagef("--exit-code requires --dry-run")
+	case c.Rollback && (c.Down || c.Volumes || c.Prune):
+		return failure.Usagef("--rollback can't be combined with --down, --volumes or --prune")
+	case !c.usesServices() && (len(c.Only)+len(c.Skip)+len(c.On) > 0 || c.Copies != nil || c.Pull || c.TakeOver != ""):
+		return failure.Usagef("--down and --rollback apply to the whole fleet as it is: remove --only, --skip, --on, --copies, --pull and --take-over")
+	}
+	return draft.CopiesFlag(new(uint32), "--copies", c.Copies)
+}
+
+func (c *DeployCmd) Run(ctx context.Context, flags *session.Flags, open session.Opener) error {
+	if err := c.checkFlags(flags); err != nil {
+		return err
+	}
+	src, err := c.openSource(ctx)
+	if err != nil {
+		return err
+	}
+	defer src.close()
+	s, err := open()
+	if err != nil {
+		return err
 	}
 	s.ExtendTimeout(session.BuildTimeout)
-	var local *localNix
-	if c.BuildHere {
-		if local, err = openLocalNix(c.Nix); err != nil {
+	if src.flake != "" {
+		if err := c.readFlake(s, src); err != nil {
 			return err
 		}
-		defer local.close()
 	}
-	e, err := c.evaluateFlake(s, local)
-	if err == nil {
-		err = c.checkFleet(e)
+	if name := src.fleet.Name; name != "" && !rollout.ValidName(name) {
+		return failure.Usagef("the name of the fleet is %q: use at most 63 letters, digits and hyphens", name)
 	}
+	if c.DryRun {
+		return c.deploy(ctx, s, src, 0)
+	}
+	return s.WithLock(rollout.Lock(src.fleet.Name), func(held context.Context, id uint64) error { return c.deploy(held, s, src, id) })
+}
+
+func (c *DeployCmd) deploy(ctx context.Context, s *session.Session, src *source, lock uint64) error {
+	if err := c.resolve(s, src); err != nil {
+		return err
+	}
+	plan, text, err := c.propose(s, src, nil)
 	if err != nil {
 		return err
 	}
-	plan, err := c.planDeploy(s, e)
-	if err == nil {
-		err = c.rehearsePlan(s, plan)
-	}
-	if err != nil {
-		return err
-	}
-	out := s.Err
-	if s.Format.IsTable() {
-		out = s.Out
-	}
-	printPlan(out, plan)
-	if err := firstObstacle(plan); err != nil {
-		return err
-	}
-	switch {
-	case !slices.ContainsFunc(plan, func(st *step) bool { return st.changesCluster() || st.recheck }):
-		fmt.Fprintln(out, "Nothing to change.")
-	case !c.DryRun:
-		if err := (&rollout{c, s, out, plan}).run(local); err != nil {
+	if !c.DryRun && text.Changes && c.usesServices() {
+		if err := src.provide(s, plan); err != nil {
 			return err
 		}
-		return showDeployed(s, plan)
+		// The new images may declare volumes, and the cluster may have changed during the question and the builds.
+		if plan, text, err = c.propose(s, src, text); err != nil {
+			return err
+		}
 	}
-	if s.Format.IsTable() {
+	if !c.DryRun {
+		if err := execute(ctx, s, lock, plan); err != nil {
+			return err
+		}
+	}
+	if err := c.printResult(s, plan, text); err != nil || !c.ExitCode || !text.Changes {
+		return err
+	}
+	return failure.ProgramExit(failure.ExitWouldChange)
+}
+
+// propose makes a plan, prints it, and asks. A plan after a confirmed one is printed only if it differs.
+func (c *DeployCmd) propose(s *session.Session, src *source, confirmed *blixardv1.DeployPlan) (*rollout.Plan, *blixardv1.DeployPlan, error) {
+	s.RenewTimeout(session.BuildTimeout)
+	plan, text, err := c.plan(s, src)
+	if err != nil || proto.Equal(text, confirmed) {
+		return plan, text, err
+	}
+	if confirmed != nil {
+		fmt.Fprintln(textOutput(s), "The plan, now that the cluster has all images:")
+	}
+	c.printPlan(textOutput(s), src, text)
+	if err = firstObstacle(plan); err == nil && text.Changes && !c.DryRun && (confirmed == nil || !slices.Equal(text.Warnings, confirmed.Warnings)) {
+		err = confirm(s, text)
+	}
+	return plan, text, err
+}
+
+// printResult prints the VMs after a change, or the plan with its VMs as data.
+func (c *DeployCmd) printResult(s *session.Session, plan *rollout.Plan, text *blixardv1.DeployPlan) error {
+	if s.Format.IsTable() && (c.DryRun || c.Down || !text.Changes) {
 		return nil
 	}
-	return showDeployed(s, plan)
-}
-
-func showDeployed(s *session.Session, plan []*step) error {
-	list := &blixardv1.ListVMsResponse{}
-	for _, st := range plan {
-		if st.spec != nil && st.vm != nil {
-			list.Vms = append(list.Vms, st.vm)
-		}
+	all, err := s.ListVMs(nil, false)
+	if err != nil {
+		return err
 	}
-	return s.Print(list, vmview.Table(list.Vms...))
-}
-
-func (c *DeployCmd) evaluateFlake(s *session.Session, local *localNix) (draft.EvaluatedFlake, error) {
-	if local != nil {
-		return local.evaluateFlake(s.Context(), c.Flake, c.selection())
-	}
-	d := draft.New("")
-	if err := d.SetFlake("deploy", c.Flake); err != nil {
-		return draft.EvaluatedFlake{}, err
-	}
-	if err := d.ResolveImages(s); err != nil {
-		return draft.EvaluatedFlake{}, err
-	}
-	return draft.EvaluateFlake(s, &blixardv1.EvaluateFlakeRequest{
-		Flake: d.Spec.GetFlake(), Require: c.On, Selection: &blixardv1.VMSelection{Only: c.Only, Skip: c.Skip}})
-}
-
-func (c *DeployCmd) selection() nix.Selection { return nix.Selection{Only: c.Only, Skip: c.Skip} }
-
-// checkFleet sets the name of the fleet, and checks it.
-func (c *DeployCmd) checkFleet(e draft.EvaluatedFlake) error {
-	switch c.Fleet = cmp.Or(c.Fleet, e.Fleet); {
-	case e.Fleet != "" && e.Fleet != c.Fleet:
-		return failure.Usagef("--fleet is %s, and blixard.fleet of the flake is %q: leave out --fleet", c.Fleet, e.Fleet)
-	case c.Fleet != "" && vmspec.ValidateDNSLabel(c.Fleet) != nil:
-		return failure.Usagef("the name of the fleet is %q: use lowercase letters, digits and hyphens", c.Fleet)
-	case c.Prune && c.Fleet == "":
-		return &failure.Failure{Code: failure.ExitUsage, What: "--prune needs a name for the fleet",
-			Why:  "without one, a flake would delete the VMs of other flakes",
-			Next: `set blixard.fleet = "NAME" in the flake, or use --fleet NAME`}
-	case c.Prune && len(e.Unreadable) > 0:
-		return &failure.Failure{Code: failure.ExitError, What: "--prune needs the names of all VMs in the flake",
-			Why:  "nixosConfigurations." + output.OneLine(e.Unreadable[0]) + " can't be evaluated, and may contain VMs",
-			Next: "correct it, or leave out --prune; nothing was changed"}
-	case len(e.Vms)+len(e.Skipped)+len(e.Unreadable) == 0 && e.Fleet == "":
-		return &failure.Failure{Code: failure.ExitNotFound, What: "the flake " + c.Flake + " has no VMs",
-			Next: "add them to blixard.vms, to microvm.vms of a host, or to nixosConfigurations with the module of microvm.nix"}
-	}
-	return nil
+	changes := plan.Changes()
+	text.Vms = slices.DeleteFunc(all.Vms, func(vm *blixardv1.VM) bool {
+		return !slices.ContainsFunc(changes, func(c *rollout.Change) bool { return c.Name == vm.Name })
+	})
+	return s.Print(text, vmview.Table(text.Vms...))
 }

@@ -1,6 +1,5 @@
-// Package fleet has 'blixard deploy', which makes a cluster run all VMs of a flake, and 'blixard modules'.
+// Package fleet has 'blixard deploy' and 'blixard modules'.
 //
-// A deploy evaluates the flake, compares its VMs with those of the cluster, and prints a plan. The hosts
-// then build all new specs, and only afterwards do existing VMs restart, one at a time. A deploy
-// stores no progress: repeating it completes an interrupted one.
+// A deploy reads a compose file, spec files or a flake, prints the plan, asks, and shows the progress.
+// Package core/rollout makes its decisions, and rpc/deploy sends its requests.
 package fleet

@@ -6,35 +6,10 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
-
-// page is one response of a paginated list call.
-type page[T any] interface {
-	*T
-	proto.Message
-	GetNextPageToken() string
-}
-
-// AllPages returns all pages of a list as one message. get returns the page of a token.
-func AllPages[T any, P page[T]](get func(token string) (*T, error)) (*T, error) {
-	all := new(T)
-	for token := ""; ; {
-		r, err := get(token)
-		if err != nil {
-			return nil, err
-		}
-		token = P(r).GetNextPageToken()
-		m := P(r).ProtoReflect()
-		m.Clear(m.Descriptor().Fields().ByName("next_page_token"))
-		proto.Merge(P(all), P(r))
-		if token == "" {
-			return all, nil
-		}
-	}
-}
 
 // GetVM returns the VM with a name.
 func (s *Session) GetVM(name string) (*blixardv1.VM, error) {
@@ -44,7 +19,7 @@ func (s *Session) GetVM(name string) (*blixardv1.VM, error) {
 // ListVMs returns all VMs that have the labels. With stale, this and the other lists come from the
 // local copy of a server.
 func (s *Session) ListVMs(labels map[string]string, stale bool) (*blixardv1.ListVMsResponse, error) {
-	return AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+	return client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
 		return s.API.VM.ListVMs(s.ctx, &blixardv1.ListVMsRequest{PageToken: token, Stale: stale, Labels: labels})
 	})
 }
@@ -60,35 +35,35 @@ func (s *Session) ListGenerations(vm string) ([]*blixardv1.VMGeneration, error) 
 
 // ListImages returns all images.
 func (s *Session) ListImages(stale bool) (*blixardv1.ListImagesResponse, error) {
-	return AllPages(func(token string) (*blixardv1.ListImagesResponse, error) {
+	return client.AllPages(func(token string) (*blixardv1.ListImagesResponse, error) {
 		return s.API.Image.ListImages(s.ctx, &blixardv1.ListImagesRequest{PageToken: token, Stale: stale})
 	})
 }
 
 // ListNetworks returns all networks.
 func (s *Session) ListNetworks(stale bool) (*blixardv1.ListNetworksResponse, error) {
-	return AllPages(func(token string) (*blixardv1.ListNetworksResponse, error) {
+	return client.AllPages(func(token string) (*blixardv1.ListNetworksResponse, error) {
 		return s.API.Network.ListNetworks(s.ctx, &blixardv1.ListNetworksRequest{PageToken: token, Stale: stale})
 	})
 }
 
 // ListNodes returns all nodes.
 func (s *Session) ListNodes(stale bool) (*blixardv1.ListNodesResponse, error) {
-	return AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+	return client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
 		return s.API.Node.ListNodes(s.ctx, &blixardv1.ListNodesRequest{PageToken: token, Stale: stale})
 	})
 }
 
 // ListSnapshots returns the snapshots of a VM, or all if vm is empty.
 func (s *Session) ListSnapshots(vm string, stale bool) (*blixardv1.ListSnapshotsResponse, error) {
-	return AllPages(func(token string) (*blixardv1.ListSnapshotsResponse, error) {
+	return client.AllPages(func(token string) (*blixardv1.ListSnapshotsResponse, error) {
 		return s.API.Snapshot.ListSnapshots(s.ctx, &blixardv1.ListSnapshotsRequest{PageToken: token, Vm: vm, Stale: stale})
 	})
 }
 
 // ListVolumes returns all volumes.
 func (s *Session) ListVolumes(stale bool) (*blixardv1.ListVolumesResponse, error) {
-	return AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
+	return client.AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
 		return s.API.Volume.ListVolumes(s.ctx, &blixardv1.ListVolumesRequest{PageToken: token, Stale: stale})
 	})
 }

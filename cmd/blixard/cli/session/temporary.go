@@ -3,6 +3,7 @@ package session
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"connectrpc.com/connect"
@@ -14,7 +15,7 @@ import (
 // sessionRenewal is a quarter of the time after which the cluster ends a session.
 const sessionRenewal = 5 * time.Second
 
-var errSessionEnded = errors.New("the command did not reach the cluster for 20 s, so the cluster ended its pause or temporary data")
+var errSessionEnded = errors.New("the command did not reach the cluster for 20 s, so the cluster ended its lock, pause or temporary data")
 
 // WithClusterSession runs do with the id of a session in the cluster. A pause, a
 // snapshot or a volume that belongs to the session ends when do returns, or when this
@@ -25,12 +26,7 @@ func (s *Session) WithClusterSession(do func(id uint64) error) error {
 		return err
 	}
 	id := r.GetId()
-	defer func() {
-		ctx, cancel := s.cleanupContext()
-		defer cancel()
-		// If the cluster can't be reached now, it ends the session by itself.
-		_, _ = s.API.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id})
-	}()
+	defer s.endClusterSession(id)
 	outer := s.ctx
 	ctx, cancel := context.WithCancelCause(outer)
 	defer cancel(nil)
@@ -44,6 +40,36 @@ func (s *Session) WithClusterSession(do func(id uint64) error) error {
 		return err
 	}
 	return nil
+}
+
+func (s *Session) endClusterSession(id uint64) {
+	ctx, cancel := s.cleanupContext()
+	defer cancel()
+	// If the cluster can't be reached now, it ends the session by itself.
+	_, _ = s.API.Session.DeleteSession(ctx, &blixardv1.DeleteSessionRequest{Id: id})
+}
+
+// WithLock waits for a lock of the cluster, and runs do with the id of the session that has it. held ends with that session.
+func (s *Session) WithLock(lock string, do func(held context.Context, id uint64) error) error {
+	r, err := s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
+	if refusal := err; connect.CodeOf(err) == connect.CodeAlreadyExists {
+		fmt.Fprintf(s.Err, "Waiting: %s. A killed command releases it after 20 s.\n", failure.AsFailure(err).What)
+		for connect.CodeOf(err) == connect.CodeAlreadyExists {
+			time.Sleep(time.Second)
+			r, err = s.API.Session.CreateSession(s.ctx, &blixardv1.CreateSessionRequest{Lock: lock})
+		}
+		if err != nil && s.IsTimeUp(err) && s.parent.Err() == nil {
+			return refusal
+		}
+	}
+	if err != nil {
+		return err
+	}
+	defer s.endClusterSession(r.Id)
+	held, cancel := context.WithCancelCause(s.parent)
+	defer cancel(nil)
+	go s.renewSession(held, cancel, r.Id)
+	return do(held, r.Id)
 }
 
 // renewSession renews a cluster session until ctx ends, and calls lost if the session has expired.

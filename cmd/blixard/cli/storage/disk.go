@@ -10,6 +10,7 @@ import (
 	"github.com/blixard/blixard/cmd/blixard/cli/vmview"
 	"github.com/blixard/blixard/cmd/blixard/failure"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
 )
 
 // DiskCmd is 'blixard disk'.
@@ -25,7 +26,7 @@ type diskListCmd struct {
 
 func (c *diskListCmd) Run(s *session.Session) error {
 	if !c.Left {
-		all, err := session.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		all, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
 			return s.API.VM.ListVMs(s.Context(), &blixardv1.ListVMsRequest{PageToken: token})
 		})
 		if err != nil {

@@ -23,37 +23,49 @@ import (
 
 // LogsCmd is 'blixard logs'.
 type LogsCmd struct {
-	Name       string `arg:"" help:"Name of the VM." predictor:"vm"`
+	Name       string `arg:"" optional:"" help:"Name of the VM." predictor:"vm"`
+	Fleet      string `placeholder:"NAME" help:"Show the output of all VMs of this fleet instead."`
 	Follow     bool   `short:"f" help:"Show new output until the VM ends."`
 	Tail       string `short:"n" default:"all" placeholder:"LINES" help:"Number of lines to show from the end (default: all)."`
 	Timestamps bool   `short:"t" help:"Begin each line with its time."`
 	Since      string `placeholder:"TIME" help:"Only lines since a time such as 2026-01-02T13:23:37Z, or of the last 42m."`
 	Until      string `placeholder:"TIME" help:"Only lines before a time, or older than 42m."`
+
+	lines        int
+	since, until time.Time
 }
 
 func (c *LogsCmd) Run(s *session.Session) error {
+	if (c.Name == "") == (c.Fleet == "") {
+		return docker.Misuse{Failure: failure.Usagef("logs requires either the name of a VM or --fleet NAME")}
+	}
 	tail, err := strconv.Atoi(c.Tail)
 	if c.Tail == "all" || tail < 0 {
 		tail = math.MaxInt
 	} else if err != nil {
 		return failure.Usagef("--tail %s: want a number or all", c.Tail)
 	}
-	out := &docker.LogWriter{
-		Stdout: output.FilterEscapes(s.Out, output.ColorEscapes), Stderr: output.FilterEscapes(s.Err, output.ColorEscapes), Timestamps: c.Timestamps,
-	}
-	if err := cmp.Or(docker.ParseTime(&out.Since, "--since", c.Since), docker.ParseTime(&out.Until, "--until", c.Until)); err != nil {
+	if err := cmp.Or(docker.ParseTime(&c.since, "--since", c.Since), docker.ParseTime(&c.until, "--until", c.Until)); err != nil {
 		return err
 	}
+	if c.lines = tail; c.Fleet != "" {
+		return c.showFleet(s)
+	}
+	return c.show(s, c.Name, output.FilterEscapes(s.Out, output.ColorEscapes), output.FilterEscapes(s.Err, output.ColorEscapes))
+}
+
+func (c *LogsCmd) show(s *session.Session, name string, stdout, stderr io.Writer) error {
+	out := &docker.LogWriter{Stdout: stdout, Stderr: stderr, Timestamps: c.Timestamps, Since: c.since, Until: c.until}
 	var log bytes.Buffer // a host keeps only some MiB of a log
-	req := &blixardv1.StreamVMLogsRequest{Name: c.Name, Timestamps: true, MarkStderr: true}
-	if err := copyLog(s.Context(), s, &log, req); connect.CodeOf(err) == connect.CodeFailedPrecondition && wasNeverStarted(s, c.Name) {
+	req := &blixardv1.StreamVMLogsRequest{Name: name, Timestamps: true, MarkStderr: true}
+	if err := copyLog(s.Context(), s, &log, req); connect.CodeOf(err) == connect.CodeFailedPrecondition && wasNeverStarted(s, name) {
 		return nil
 	} else if err != nil {
 		return err
 	}
 	lines := slices.Collect(bytes.Lines(log.Bytes()))
-	out.Skip(bytes.Join(lines[:max(len(lines)-tail, 0)], nil))
-	if _, err := out.Write(bytes.Join(lines[max(len(lines)-tail, 0):], nil)); err != nil || !c.Follow {
+	out.Skip(bytes.Join(lines[:max(len(lines)-c.lines, 0)], nil))
+	if _, err := out.Write(bytes.Join(lines[max(len(lines)-c.lines, 0):], nil)); err != nil || !c.Follow {
 		return err
 	}
 	running, ended := context.WithCancel(s.CommandContext())
@@ -62,13 +74,13 @@ func (c *LogsCmd) Run(s *session.Session) error {
 		defer time.AfterFunc(time.Until(out.Until), ended).Stop()
 	}
 	go func() {
-		for ; running.Err() == nil; time.Sleep(time.Second) { // WaitVM fails at once for a VM that always restarts
-			if _, err := s.WaitVM(running, &blixardv1.WaitVMRequest{Name: c.Name, Condition: session.VMStopped}); err == nil {
+		for ; running.Err() == nil && c.Fleet == ""; time.Sleep(time.Second) { // WaitVM fails at once for a VM that always restarts
+			if _, err := s.WaitVM(running, &blixardv1.WaitVMRequest{Name: name, Condition: session.VMStopped}); err == nil {
 				ended()
 			}
 		}
 	}()
-	err = s.FollowLogs(running, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
+	err := s.FollowLogs(running, req, func(m *blixardv1.StreamVMLogsResponse) error { return writeLogChunk(out, req, m) })
 	if running.Err() == nil || s.CommandContext().Err() != nil {
 		return cmp.Or(s.CommandContext().Err(), err)
 	}

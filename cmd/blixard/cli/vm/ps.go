@@ -17,6 +17,7 @@ type PsCmd struct {
 	All     bool     `short:"a" help:"Also list VMs that have ended."`
 	Quiet   bool     `short:"q" help:"Print only the names."`
 	Filter  []string `short:"f" sep:"none" placeholder:"KEY=VALUE" help:"Only VMs with this name, label, status, exit code (exited), ... Repeatable."`
+	Fleet   string   `placeholder:"NAME" help:"Only the VMs of this fleet."`
 	Format  string   `placeholder:"TEMPLATE" help:"Go template with Docker's fields, such as '{{.Names}} {{.Status}}', or json."`
 	Last    uint     `short:"n" placeholder:"N" help:"List the newest N VMs, in any state."`
 	Latest  bool     `short:"l" help:"List the newest VM, in any state."`
@@ -57,6 +58,9 @@ func (c *PsCmd) Run(s *session.Session) error {
 
 // selectVMs returns the VMs that the flags select, the newest first.
 func (c *PsCmd) selectVMs(vms []*blixardv1.VM) ([]*blixardv1.VM, error) {
+	if c.Fleet != "" {
+		vms = keepFleet(vms, c.Fleet)
+	}
 	if c.Latest {
 		c.Last = cmp.Or(c.Last, 1)
 	}

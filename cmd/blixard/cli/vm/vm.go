@@ -18,6 +18,7 @@ type Cmd struct {
 	Migrate  migrateCmd    `cmd:"" aliases:"move" help:"Move VMs to another host."`
 	Update   updateCmd     `cmd:"" help:"Change a VM's spec. The change takes effect at the next start."`
 	Rollback rollbackCmd   `cmd:"" help:"Return a VM to an earlier spec."`
+	Unshare  unshareCmd    `cmd:"" help:"Stop a VM, copy its live shares into volumes, and start it again."`
 	Build    buildCmd      `cmd:"" help:"Wait for the Nix build of VMs, or rebuild them."`
 	History  historyCmd    `cmd:"" help:"Show earlier specs of a VM."`
 	Diff     diffCmd       `cmd:"" help:"Compare the specs and packages of two generations of a VM."`

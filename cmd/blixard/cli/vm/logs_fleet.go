@@ -1,0 +1,100 @@
+package vm
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/cli/output"
+	"github.com/blixard/blixard/cmd/blixard/cli/session"
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	"github.com/blixard/blixard/core/rollout"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+func keepFleet(vms []*blixardv1.VM, fleet string) []*blixardv1.VM {
+	return slices.DeleteFunc(vms, func(vm *blixardv1.VM) bool { return !rollout.IsMember(vm, fleet) })
+}
+
+// showFleet shows the logs of all VMs of a fleet. With --follow, it also finds those that a later deploy creates.
+func (c *LogsCmd) showFleet(s *session.Session) error {
+	all, err := s.ListVMs(nil, false)
+	if err != nil {
+		return err
+	}
+	vms, width := keepFleet(all.Vms, c.Fleet), 0
+	if len(vms) == 0 {
+		return &failure.Failure{Code: failure.ExitNotFound, What: "the fleet " + c.Fleet + " has no VMs", Next: "check the name, or run 'blixard deploy'"}
+	}
+	for _, vm := range vms {
+		width = max(width, len(vm.Name))
+	}
+	var mu sync.Mutex
+	show := func(name string) error {
+		prefix := fmt.Sprintf("%-*s | ", width, name)
+		stdout, stderr := &linePrefixer{mu: &mu, prefix: prefix}, &linePrefixer{mu: &mu, prefix: prefix}
+		stdout.w, stderr.w = output.FilterEscapes(s.Out, output.ColorEscapes), output.FilterEscapes(s.Err, output.ColorEscapes)
+		defer stdout.flush()
+		defer stderr.flush()
+		return c.show(s, name, stdout, stderr)
+	}
+	if !c.Follow {
+		return s.ForEachName(session.Names(vms), show)
+	}
+	s.SuspendTimeout()
+	var followed sync.Map // by uid
+	for {
+		for _, vm := range vms {
+			if vm.Status.StartCount == 0 || vm.Status.Phase == blixardv1.VMPhase_VM_PHASE_UNREACHABLE {
+				continue
+			}
+			if _, ok := followed.LoadOrStore(vm.Uid, true); !ok {
+				go func() {
+					if show(vm.Name) != nil { // the host may respond later
+						followed.Delete(vm.Uid)
+					}
+				}()
+			}
+		}
+		select {
+		case <-s.Context().Done():
+			return context.Cause(s.Context())
+		case <-time.After(2 * time.Second):
+		}
+		all, _ = s.ListVMs(nil, true) // the logs continue during an outage
+		vms = keepFleet(all.GetVms(), c.Fleet)
+	}
+}
+
+// maxLine is the length at which a linePrefixer breaks a line.
+const maxLine = 64 << 10
+
+// linePrefixer writes whole lines with a prefix, so that the lines of several VMs don't mix.
+type linePrefixer struct {
+	mu     *sync.Mutex
+	w      io.Writer
+	prefix string
+	line   []byte
+}
+
+func (l *linePrefixer) Write(p []byte) (int, error) {
+	for part := range bytes.Lines(p) {
+		if l.line = append(l.line, part...); part[len(part)-1] == '\n' || len(l.line) >= maxLine {
+			l.flush()
+		}
+	}
+	return len(p), nil
+}
+
+func (l *linePrefixer) flush() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.line) > 0 {
+		fmt.Fprintf(l.w, "%s%s\n", l.prefix, bytes.TrimRight(l.line, "\r\n"))
+	}
+	l.line = nil
+}

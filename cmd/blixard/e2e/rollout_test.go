@@ -1,0 +1,139 @@
+package e2e
+
+import (
+	"bufio"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/blixard/blixard/cmd/blixard/failure"
+	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
+	"github.com/blixard/blixard/vmm/testtier"
+)
+
+// writeWorkers writes a spec file with replicas of a program, which fails in the version "bad".
+func writeWorkers(t *testing.T, dir, version string, replicas int) {
+	putFile(t, dir+"/web.blixard.yaml", fmt.Sprintf(`name: web
+replicas: %d
+memory: 32MiB
+restart_policy: never
+process: {argv: [/bin/sh, -c, 'echo version $V; [ $V != bad ] && exec sleep 1000'], env: {V: %s}}
+---
+kind: volume
+name: %s-data
+size: 16MiB
+`, replicas, version, dir[strings.LastIndex(dir, "/")+1:]))
+}
+
+func TestRolloutOfSpecFiles(t *testing.T) {
+	t.Parallel()
+	c, dir := startCluster(t, 1), t.TempDir()+"/shop"
+	writeWorkers(t, dir, "one", 2)
+	c.Fails(failure.ExitWouldChange, nil, "deploy", dir, "--dry-run", "--exit-code")
+	c.mustPrint([]string{"web new", "2 replicas on n1", "volume shop-data new", "web-2 running after"}, "deploy", dir)
+	c.mustPrint([]string{`"changes": false`, `"name": "web-2"`}, "deploy", dir, "--dry-run", "--exit-code", "-o", "json")
+	c.mustPrint([]string{"web-1 | version one web-2 | version one"}, "logs", "--fleet", "shop")
+
+	writeWorkers(t, dir, "bad", 2)
+	t.Log(c.Fails(failure.ExitError, []string{"| version bad", "web-1 was rolled back to generation 1"}, "deploy", dir))
+	c.expectStarts("web-1 3/3, web-2 1/1", "web-1", "web-2")
+	c.Fails(failure.ExitConflict, []string{"has no live share"}, "vm", "unshare", "web-1")
+
+	c.mustPrint([]string{"shop-data is no longer used, and is kept", "web-2 deleted"}, "deploy", dir, "--down")
+	c.Fails(failure.ExitConflict, []string{"shop-data is deleted", "--yes"}, "deploy", "--fleet", "shop", "--down", "--volumes")
+	c.Must("deploy", "--fleet", "shop", "--down", "--volumes", "--yes")
+	c.expectOutput(`^$`, "volume", "list", "-o", "name")
+}
+
+func TestRolloutsExcludeEachOther(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	c, dir, copied, blog := startCluster(t, 1), t.TempDir()+"/shop", t.TempDir()+"/shop", t.TempDir()+"/blog"
+	writeWorkers(t, dir, "one", 3)
+	writeWorkers(t, blog, "one", 1)
+	c.Must("deploy", dir)
+	c.Must("deploy", blog)
+	c.expectOutput(`^blog-web-1\n$`, "ps", "-q", "--fleet", "blog")
+	follower := c.Command(testContext(t), "logs", "-f", "--fleet", "shop", "--timeout", "10m")
+	lines := bufio.NewScanner(orPanic(follower.StdoutPipe()))
+	orPanic(0, follower.Start())
+
+	writeWorkers(t, dir, "two", 3)
+	killed := c.Command(t.Context(), "deploy", dir)
+	orPanic(0, killed.Start())
+	c.Await("web-1", time.Minute, "is updated", runsGeneration(2))
+	orPanic(0, killed.Process.Kill())
+	_ = killed.Wait()
+	c.Fails(failure.ExitConflict, []string{"has the lock fleet/shop"}, "deploy", dir, "--timeout", "3s")
+	c.mustPrint([]string{"web changed process.env.V"}, "deploy", dir, "--timeout", "3m")
+	c.expectStarts("web-1 2/2, web-2 2/2, web-3 2/2", "web-1", "web-2", "web-3")
+	c.mustPrint([]string{"3 replicas, one at a time"}, "deploy", dir, "--rollback")
+	c.mustPrint([]string{"Nothing to change."}, "deploy", dir, "--rollback")
+
+	writeWorkers(t, copied, "one", 4)
+	c.Fails(failure.ExitConflict, []string{"was last deployed by", dir, "--yes"}, "deploy", copied)
+	c.mustPrint([]string{"web changed replicas 3 → 4 start 1 on n1"}, "deploy", copied, "--yes")
+	for lines.Text() != "web-4 | version one" {
+		if !lines.Scan() {
+			t.Fatal("logs -f has not shown the new replica")
+		}
+	}
+	orPanic(0, follower.Process.Kill())
+	_ = follower.Wait()
+	putFile(t, dir+"/compose.yaml", "services: {}")
+	c.Fails(failure.ExitUsage, []string{"several sources", "-f " + dir + "/compose.yaml"}, "deploy", dir)
+}
+
+// A project begins on one machine, with a live share. Two machines join.
+func TestComposeGrowsFromOneMachineToThree(t *testing.T) {
+	testtier.SkipUnlessSlow(t)
+	t.Parallel()
+	dir := newWorkDir(t) + "/shop"
+	c := upForImages(t, 1, longLease)
+	c.importImage("debian:12")
+	c.env = append(c.env, "BLIXARD_SERVER="+c.Node(1).Socket(), "BLIXARD_TOKEN=", "BLIXARD_TIMEOUT=15m")
+	const file = `services:
+  migrate: {image: "debian:12", command: "true", mem_limit: 64m}
+  app:
+    image: debian:12
+    command: sh -c 'cat /run/secrets/key | tee -a /work/log >>/cache/log; exec sleep 10000'
+    init: true
+    mem_limit: 64m
+    volumes: [./work:/work, /cache]
+    secrets: [key]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+secrets: {key: {file: key.txt}}
+`
+	putFile(t, dir+"/compose.yaml", file)
+	putFile(t, dir+"/key.txt", "a")
+	c.mustPrint([]string{"app new debian:12 n1, 1 vCPU, 64 MiB", "Reads " + dir + "/key.txt", "migrate has run on n1"}, "deploy", dir)
+	c.mustPrint([]string{"Nothing to change."}, "deploy", dir)
+	putFile(t, dir+"/compose.yaml", strings.Replace(file, ", /cache", "", 1))
+	c.Fails(failure.ExitConflict, []string{"unnamed volume of app at /cache"}, "deploy", dir)
+	putFile(t, dir+"/compose.yaml", file)
+
+	for range 2 {
+		c.Add("--disk", "102400").Start().Await().Join(c.Node(1))
+	}
+	c.AwaitReady()
+	putFile(t, dir+"/key.txt", "b")
+	c.mustPrint([]string{"app would not survive the loss of its host", "blixard vm unshare app"}, "deploy", dir)
+	c.awaitOutput(`^abab$`, "exec", "app", "cat", "/work/log", "/cache/log")
+	c.Must("vm", "unshare", "app")
+	c.awaitOutput(`^abb$`, "exec", "app", "cat", "/work/log")
+	c.Fails(failure.ExitConflict, []string{"live share"}, "deploy", dir, "--rollback")
+	c.mustPrint([]string{"app survives the loss of a host: its data have 2 copies"}, "deploy", dir)
+	c.mustPrint([]string{"Nothing to change."}, "deploy", dir)
+	c.Await("app", time.Minute, "has copies", func(vm *logv1.VM, _ string) bool { return vm.Spec.Copies == 2 })
+	c.Prints([]string{"can take over with all its data"}, "vm", "explain", "app")
+
+	c.mustPrint([]string{"network shop_default removed"}, "deploy", dir, "--down")
+	c.expectOutput(`^$`, "secret", "list", "-o", "name")
+	c.Must("deploy", dir)
+	c.awaitOutput(`^abbbbabbbb$`, "exec", "app", "cat", "/work/log", "/cache/log")
+	if log := orPanic(os.ReadFile(dir + "/work/log")); string(log) != "ab" {
+		t.Errorf("the local directory has %q", log)
+	}
+}

@@ -1,0 +1,134 @@
+// Package rollout decides what a deploy changes, and in which order.
+//
+// [NewPlan] compares a fleet with the cluster. [Rollout.Next] turns the answer to one request into the next request.
+// Both use the messages of the public API. Package rpc/deploy sends the requests, and so does the simulator.
+//
+// A deploy stores its progress only in a [Record] on each VM, and writes it with the change that it describes.
+// The plan of the next deploy therefore completes an interrupted one.
+package rollout
+
+import (
+	"fmt"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// Fleet is the state that a source describes.
+type Fleet struct {
+	// Name may be empty for a flake. Such a fleet consists only of the VMs of its services.
+	Name     string
+	Services []*Service
+	Volumes  []Resource[*blixardv1.CreateVolumeRequest]
+	Networks []Resource[*blixardv1.CreateNetworkRequest]
+	Secrets  []Resource[*blixardv1.CreateSecretRequest]
+	// Skipped names the services whose VMs stay as they are. With Partial, so do all that Services lacks.
+	Skipped []string
+	Partial bool
+}
+
+// Resource is a volume, a network or a secret, as the request that creates it.
+type Resource[T any] struct {
+	Create T
+	// External means that the resource must exist, and is never changed or deleted.
+	External bool
+	// PerReplica means that each VM gets its own volume.
+	PerReplica bool
+}
+
+// Service is a number of VMs with one spec.
+type Service struct {
+	Name string
+	// Position is the file and the line, for errors.
+	Position            string
+	Spec                *blixardv1.VMSpec
+	Labels, Annotations map[string]string
+	// Replicas is nil for one VM without a number in its name.
+	Replicas  *uint32
+	DependsOn []Dependency
+	Update    UpdateConfig
+	TakeOver  *blixardv1.TakeOver
+	// BuildInputs are as in FlakeVM.
+	BuildInputs []string
+}
+
+// Condition is a state of a service. The values are those of compose files.
+type Condition string
+
+// The conditions of a Dependency.
+const (
+	Started   Condition = "service_started"
+	Healthy   Condition = "service_healthy"
+	Completed Condition = "service_completed_successfully"
+)
+
+// Dependency is a service that must reach a condition before another one starts or restarts.
+type Dependency struct {
+	Service   string
+	Condition Condition
+	Optional  bool // a failure of that service does not hold back this one
+	Restart   bool // an update of that service also restarts this one
+}
+
+// UpdateConfig describes how the replicas of a service are updated.
+type UpdateConfig struct {
+	Parallelism        uint32 // 0 means 1
+	DelayMs, MonitorMs int64
+	NoRollback         bool
+	// StartFirst adds a replica for the time of the update.
+	StartFirst bool
+}
+
+// Cluster is what a deploy has read from the cluster.
+type Cluster struct {
+	VMs      []*blixardv1.VM
+	Nodes    []*blixardv1.Node
+	Volumes  []*blixardv1.Volume
+	Networks []*blixardv1.Network
+	Secrets  []*blixardv1.Secret
+	// Generations has those of the fleet's VMs, by their names.
+	Generations map[string][]*blixardv1.VMGeneration
+	// Images has the container images of the services that the cluster has, by their references.
+	Images map[string]*blixardv1.Image
+	// CurrentSecrets has the version with the wanted value, by the name of the secret. See [IsVersionOf].
+	CurrentSecrets map[string]string
+}
+
+// Options are the choices of the user.
+type Options struct {
+	Owner
+	// Down deletes the fleet, and Rollback undoes its last deploy. Both ignore Fleet.Services.
+	Down, Rollback bool
+	// Prune deletes the VMs of services that the fleet no longer has.
+	Prune bool
+	// DeleteData deletes the disks of deleted VMs, and the volumes that the fleet no longer has.
+	DeleteData bool
+	// Copies replaces the number of copies of each service with data, unless it is 0.
+	Copies uint32
+	// BuildHere means that the caller uploads the builds of flakes.
+	BuildHere bool
+
+	NoBootCheck, AllowFailedUnits bool
+	// BootTimeoutMs limits the time from the start of a hypervisor until its guest has booted.
+	BootTimeoutMs int64
+}
+
+// Error is the refusal of a plan, or the failure of a rollout.
+type Error struct {
+	What, Why, Next string
+	// Cause is the error of a request. What and Why are empty then.
+	Cause error
+}
+
+func (e *Error) Error() string {
+	if e.Cause != nil {
+		return e.Cause.Error()
+	}
+	return e.What
+}
+
+func refuse(next, format string, args ...any) error {
+	return &Error{What: fmt.Sprintf(format, args...), Next: next + "; nothing was changed"}
+}
+
+// Lock returns the lock of the session in which a deploy must read the cluster and send all changes.
+func Lock(fleet string) string { return fmt.Sprintf("fleet/%.57s", fleet) }

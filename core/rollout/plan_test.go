@@ -1,0 +1,200 @@
+package rollout
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// fake is a cluster in which each request succeeds at once. The simulator has the failures.
+type fake struct {
+	Cluster
+	t *testing.T
+}
+
+func newFake(t *testing.T, hosts int) *fake {
+	c := &fake{t: t}
+	for range hosts {
+		c.Nodes = append(c.Nodes, &blixardv1.Node{Status: &blixardv1.NodeStatus{Host: true, Server: true}})
+	}
+	return c
+}
+
+func (c *fake) apply(req proto.Message) (vm *blixardv1.VM, line string) {
+	name := req.(interface{ GetName() string }).GetName()
+	vm = proto.CloneOf(named(c.VMs, name))
+	c.VMs = filter(c.VMs, func(o *blixardv1.VM) bool { return o.Name != name })
+	switch req := req.(type) {
+	case *blixardv1.CreateVMRequest:
+		vm = &blixardv1.VM{Name: name, Spec: req.Spec, Annotations: req.Annotations, Generation: 1, DesiredState: blixardv1.DesiredState_DESIRED_STATE_RUNNING,
+			Status: &blixardv1.VMStatus{Phase: blixardv1.VMPhase_VM_PHASE_RUNNING, InService: true, Generation: 1, Node: "n1"}}
+		line = "+" + name
+	case *blixardv1.UpdateVMRequest:
+		if vm.Annotations = req.Annotations; req.Spec != nil {
+			vm.Spec, vm.Generation = req.Spec, vm.Generation+1
+		}
+	case *blixardv1.RestartVMRequest:
+		vm.Status.Generation, line = vm.Generation, "restart:"+name
+	case *blixardv1.DeleteVMRequest:
+		vm.DesiredState = blixardv1.DesiredState_DESIRED_STATE_DELETED
+		return vm, "-" + name
+	case *blixardv1.CreateVolumeRequest:
+		c.Volumes, line = append(c.Volumes, &blixardv1.Volume{Name: name, Spec: req.Spec, Annotations: req.Annotations}), "+"+name
+	case *blixardv1.DeleteVolumeRequest:
+		line = "-" + name
+	case *blixardv1.PrefetchImageRequest:
+		line = "fetch:" + name
+	}
+	if vm != nil {
+		c.VMs = append(c.VMs, vm)
+	}
+	return vm, line
+}
+
+// expect deploys a fleet, and compares its requests, pauses and the VMs that are reported as up.
+func (c *fake) expect(f *Fleet, o Options, want string) *Plan {
+	c.t.Helper()
+	p, err := NewPlan(f, &c.Cluster, o)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	var lines []string
+	for r, res := New(p), (Result{}); ; res.NowMs += 1000 {
+		step, line := r.Next(res), ""
+		for _, e := range filter(step.Events, func(e Event) bool { return e.Text != "deleted" }) {
+			lines = append(lines, "up:"+e.VM)
+		}
+		if step.Request == nil {
+			break
+		} else if step.PauseMs > pollMs {
+			lines = append(lines, "pause")
+		}
+		res.VM, line = c.apply(step.Request)
+		lines = append(lines, strings.Fields(line)...)
+	}
+	if got := strings.Join(lines, " "); got != want {
+		c.t.Fatalf("\n got %s\nwant %s", got, want)
+	}
+	return p
+}
+
+func (c *fake) refuses(f *Fleet, want string) {
+	c.t.Helper()
+	if _, err := NewPlan(f, &c.Cluster, Options{}); !strings.Contains(fmt.Sprint(err), want) {
+		c.t.Errorf("got %v, want %q", err, want)
+	}
+}
+
+func service(name, image string, volumes ...string) *Service {
+	s := &Service{Name: name, Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Image{Image: &blixardv1.ContainerImage{Reference: image}}}}
+	for _, v := range volumes {
+		s.Spec.Volumes = append(s.Spec.Volumes, &blixardv1.VolumeMount{Volume: v, MountPoint: "/" + v})
+	}
+	return s
+}
+
+func shop(services ...*Service) *Fleet {
+	return &Fleet{Name: "shop", Services: services, Volumes: []Resource[*blixardv1.CreateVolumeRequest]{{Create: &blixardv1.CreateVolumeRequest{Name: "data"}}}}
+}
+
+func TestRolloutFollowsDependenciesAndUpdateConfig(t *testing.T) {
+	c, web, db := newFake(t, 1), service("web", "w:1"), service("db", "d:1")
+	web.Replicas, web.DependsOn = new(uint32(3)), []Dependency{{Service: "db", Condition: Healthy, Restart: true}}
+	c.expect(shop(web, db), Options{}, "+data +db +web-1 +web-2 +web-3 up:db up:web-1 up:web-2 up:web-3")
+	web.Update = UpdateConfig{Parallelism: 2, DelayMs: 5000}
+	db = service("db", "d:2")
+	db.Update.StartFirst = true
+	c.expect(shop(web, db), Options{}, "fetch:d:2 +db-2 up:db-2 restart:db up:db restart:web-1 restart:web-2 up:web-1 up:web-2 pause restart:web-3 up:web-3 -db-2")
+	if c.expect(shop(web, db), Options{}, "").HasChanges() {
+		t.Error("a second deploy has changes")
+	}
+	named(c.VMs, "web-3").Status.InService = false
+	web.Spec.Vcpus = 2
+	if p, _ := NewPlan(shop(web, db), &c.Cluster, Options{}); p.Submissions()[0].Name != "web-3" {
+		t.Error("the replica that is down is not the first")
+	}
+	db.DependsOn = []Dependency{{Service: "web"}}
+	c.refuses(shop(web, db), "cycle")
+}
+
+func TestRolloutKeepsVolumesWhileScaling(t *testing.T) {
+	c, db := newFake(t, 1), service("db", "d:1", "data")
+	f := shop(db)
+	c.expect(f, Options{}, "+data +db up:db")
+	c.refuses(shop(db, service("backup", "b:1", "data")), "db and backup can't both use")
+	db.Replicas = new(uint32(2))
+	c.refuses(f, "db and db-2 can't both use")
+	f.Volumes[0].PerReplica = true
+	c.expect(f, Options{}, "+data-db-2 +db-2 up:db-2")
+	*db.Replicas = 0
+	c.expect(f, Options{}, "-db -db-2")
+	*db.Replicas = 2
+	c.expect(f, Options{}, "+db-1 +db-2 up:db-1 up:db-2")
+	c.expect(shop(service("renamed", "d:1", "data")), Options{Prune: true}, "-db-1 +renamed up:renamed -db-2")
+}
+
+func TestRolloutKeepsUnnamedVolumesByPath(t *testing.T) {
+	c := newFake(t, 1)
+	image := func(path string) *blixardv1.Image {
+		return &blixardv1.Image{Spec: &blixardv1.ImageSpec{Container: &blixardv1.ContainerConfig{Volumes: []string{path}}}}
+	}
+	c.Images = map[string]*blixardv1.Image{"d:1": image("/data"), "d:2": image("/data/"), "d:3": image("/other")}
+	c.expect(shop(service("db", "d:1")), Options{}, "+data +shop_db-1_bd47413b +db up:db")
+	c.expect(shop(service("db", "d:2")), Options{}, "restart:db up:db")
+	c.refuses(shop(service("db", "d:3")), "unnamed volume of db at /data")
+	c.refuses(shop(service("db", "d:2", "data")), "unnamed volume of db at /data")
+}
+
+func TestRolloutChangesOnlyItsFleet(t *testing.T) {
+	c, ann := newFake(t, 1), Options{Owner: Owner{"ann", "/a"}}
+	c.expect(shop(service("web", "w:1")), ann, "+data +web up:web")
+	blog := shop(service("web", "w:1", "data"))
+	blog.Name = "blog"
+	c.refuses(blog, "belongs to the fleet shop")
+	blog.Volumes[0].External = true
+	c.expect(blog, ann, "+blog-web up:blog-web")
+	for owner, want := range map[Owner]int{ann.Owner: 0, {"bob", "/a"}: 1, {"ann", "/b"}: 1} {
+		if p, _ := NewPlan(shop(), &c.Cluster, Options{Owner: owner, Down: true}); len(p.Warnings) != want {
+			t.Errorf("%v gets the warnings %q", owner, p.Warnings)
+		}
+	}
+	all := Options{Down: true, DeleteData: true}
+	c.expect(shop(), all, "-web")
+	c.expect(&Fleet{Name: "blog"}, all, "-blog-web")
+	c.expect(shop(), all, "-data")
+
+	flake := []*Service{{Name: "mail", Spec: &blixardv1.VMSpec{Source: &blixardv1.VMSpec_Flake{Flake: &blixardv1.Flake{}}}}}
+	c.expect(&Fleet{Services: flake}, ann, "+mail up:mail")
+	c.Generations = map[string][]*blixardv1.VMGeneration{"mail": {{Generation: 1, Spec: flake[0].Spec}}}
+	c.expect(&Fleet{Name: "post", Services: flake}, ann, "")
+	c.refuses(&Fleet{Name: "blog", Services: flake}, "belongs to the fleet post")
+	c.VMs[0].Annotations = nil
+	c.refuses(&Fleet{Name: "post", Services: flake}, "no deploy has created it")
+}
+
+func TestRolloutPlanNamesWhatWouldNotSurvive(t *testing.T) {
+	shared, pinned := service("shared", "a"), service("pinned", "a")
+	shared.Spec.Shares, pinned.Spec.Require = []*blixardv1.Share{{Source: "/src", User: "0"}}, map[string]string{"gpu": "yes"}
+	for _, c := range []struct {
+		hosts, copies int
+		service       *Service
+		want          string
+	}{
+		{2, 0, service("db", "a", "data"), "0 UNSPECIFIED [No service would survive"},
+		{3, 0, service("db", "a", "data"), "2 UNSPECIFIED [db survives"},
+		{3, 1, service("db", "a", "data"), "1 UNSPECIFIED [db would not survive the loss of its host: its disks have one copy"},
+		{3, 3, service("web", "a"), "0 REPLACE [web survives"},
+		{3, 2, shared, "0 UNSPECIFIED [shared would not survive the loss of its host: it shares /src live"},
+		{3, 0, pinned, "0 UNSPECIFIED [pinned would not survive the loss of its host: no other host"},
+	} {
+		p, _ := NewPlan(shop(c.service), &newFake(t, c.hosts).Cluster, Options{Copies: uint32(c.copies)})
+		spec := p.Changes()[0].Spec
+		if got := strings.Replace(fmt.Sprint(spec.Copies, spec.OnHostLoss, p.Notes), "ON_HOST_LOSS_", "", 1); !strings.HasPrefix(got, c.want) {
+			t.Errorf("got %s, want %s", got, c.want)
+		}
+	}
+}

@@ -1,0 +1,153 @@
+package rollout
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+)
+
+// The annotations of all that a deploy creates. Only admins may set them: see package permit.
+const (
+	// FleetAnnotation has the name of the fleet.
+	FleetAnnotation = "blixard/fleet"
+	// RecordAnnotation has a Record as JSON.
+	RecordAnnotation = "blixard/deploy"
+)
+
+// Owner is the user of a deploy, and the place of its files. An empty Source matches any.
+type Owner struct {
+	User   string `json:"user,omitzero"`
+	Source string `json:"source,omitzero"`
+}
+
+// Release is the part of a deploy that concerns one VM.
+type Release struct {
+	Owner
+	// Number counts the deploys of the fleet.
+	Number uint32 `json:"number,omitzero"`
+	// From is the generation to which a rollback returns, or 0.
+	From uint32 `json:"from,omitzero"`
+	// Created means that the deploy has created the VM, and Deleted that it has deleted others.
+	Created bool `json:"created,omitzero"`
+	Deleted bool `json:"deleted,omitzero"`
+}
+
+// Record is what deploys store on a VM. Other resources have only an Owner.
+type Record struct {
+	Release
+	Service string `json:"service,omitzero"`
+	Replica int    `json:"replica,omitzero"`
+	// Order and Job are the place of the service among its dependencies, for a rollback without the source.
+	Order int  `json:"order,omitzero"`
+	Job   bool `json:"job,omitzero"`
+	// Pending is the generation that no deploy has accepted yet, or 0. A user's later change ends that state.
+	Pending uint32 `json:"pending,omitzero"`
+	// With Pending: the release before this one, and the units that had failed then.
+	Prior       Release  `json:"prior,omitzero"`
+	FailedUnits []string `json:"failedUnits,omitzero"`
+}
+
+// RecordOf returns the record in some annotations, or an empty one.
+func RecordOf(annotations map[string]string) (r Record) {
+	if json.Unmarshal([]byte(annotations[RecordAnnotation]), &r) != nil {
+		return Record{}
+	}
+	return r
+}
+
+// accepted returns the record without its pending state.
+func (r Record) accepted() Record {
+	r.Pending, r.Prior, r.FailedUnits = 0, Release{}, nil
+	return r
+}
+
+// annotate returns a copy of the user's annotations, with those of a fleet.
+func (r Record) annotate(fleet string, own map[string]string) map[string]string {
+	text, _ := json.Marshal(r) // all fields have plain types
+	all := map[string]string{}
+	maps.Copy(all, own)
+	all[FleetAnnotation], all[RecordAnnotation] = fleet, string(text)
+	return all
+}
+
+// IsMember reports whether a deploy of a fleet has created a VM. A restored copy has the annotations, but another name.
+func IsMember(vm *blixardv1.VM, fleet string) bool {
+	r := RecordOf(vm.Annotations)
+	numbered := fmt.Sprint(r.Service, "-", r.Replica)
+	return vm.Annotations[FleetAnnotation] == fleet && r.Replica > 0 &&
+		slices.Contains([]string{r.Service, numbered, fleet + "-" + r.Service, fleet + "-" + numbered}, vm.Name)
+}
+
+func shouldRun(vm *blixardv1.VM) bool {
+	return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_RUNNING
+}
+
+func isDeleted(vm *blixardv1.VM) bool {
+	return vm.GetDesiredState() == blixardv1.DesiredState_DESIRED_STATE_DELETED
+}
+
+func isRunning(vm *blixardv1.VM) bool {
+	return vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_RUNNING
+}
+
+func hasFailed(vm *blixardv1.VM) bool {
+	return vm.GetStatus().GetPhase() == blixardv1.VMPhase_VM_PHASE_FAILED
+}
+
+// isUp reports whether a VM runs, and has passed all its checks.
+func isUp(vm *blixardv1.VM) bool {
+	st := vm.GetStatus()
+	return isRunning(vm) && (st.Boot == nil || st.Boot.State == blixardv1.BootState_BOOT_STATE_BOOTED) && isServing(vm)
+}
+
+func isServing(vm *blixardv1.VM) bool {
+	st := vm.Status
+	return (st.Health == 0 || st.Health == blixardv1.HealthState_HEALTH_STATE_HEALTHY) && (vm.Spec.Service == "" || st.InService)
+}
+
+// isDown reports whether a VM that should run is not up, and has not ended by itself without a failure.
+func isDown(vm *blixardv1.VM) bool {
+	return shouldRun(vm) && !isUp(vm) && (!vm.Status.GetFinished() || hasFailed(vm))
+}
+
+// isNix reports whether the host builds a spec.
+func isNix(spec *blixardv1.VMSpec) bool { return spec.GetFlake() != nil || spec.GetNixos() != nil }
+
+// hasOwnData reports whether the deletion of a VM would delete more than the layer of a container image.
+func hasOwnData(spec *blixardv1.VMSpec) bool {
+	return spec.GetFlake() != nil && !spec.GetFlake().GetConfig().GetStateless() ||
+		slices.ContainsFunc(spec.GetNixos().GetDisks(), func(d *blixardv1.NixosDisk) bool { return !d.ReadOnly }) ||
+		slices.ContainsFunc(spec.GetBoot().GetDisks(), func(d *blixardv1.Disk) bool { return !d.ReadOnly })
+}
+
+func writesDisks(spec *blixardv1.VMSpec) bool {
+	return hasOwnData(spec) || slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return !m.ReadOnly })
+}
+
+// writesData reports whether a guest can change data that a rollback would not restore.
+func writesData(spec *blixardv1.VMSpec) bool {
+	return writesDisks(spec) || len(spec.GetDevices()) > 0 || slices.ContainsFunc(spec.GetShares(), func(s *blixardv1.Share) bool { return !s.ReadOnly })
+}
+
+func mounts(spec *blixardv1.VMSpec, volume string) bool {
+	return slices.ContainsFunc(spec.GetVolumes(), func(m *blixardv1.VolumeMount) bool { return m.Volume == volume })
+}
+
+// find returns the first element for which f is true, or the zero value.
+func find[T any](list []T, f func(T) bool) (found T) {
+	if i := slices.IndexFunc(list, f); i >= 0 {
+		return list[i]
+	}
+	return found
+}
+
+func named[T interface{ GetName() string }](list []T, name string) T {
+	return find(list, func(x T) bool { return x.GetName() == name })
+}
+
+func filter[T any](list []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(list), func(x T) bool { return !keep(x) })
+}

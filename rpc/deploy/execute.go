@@ -1,0 +1,154 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/blixard/blixard/core/rollout"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+)
+
+// Observer shows the progress of a rollout, and sets its time limits.
+type Observer interface {
+	// BeginStep returns the context for a request and its repetitions. recovers is set after a failure.
+	BeginStep(req proto.Message, recovers bool) context.Context
+	Event(rollout.Event)
+	// Waiting gets the state of a VM after each part of a wait.
+	Waiting(*blixardv1.VM)
+	Copying(*blixardv1.PrefetchImageRequest, *blixardv1.PrefetchImageResponse)
+	// Output gets the end of the log of a VM that has failed.
+	Output(vm string, log []byte, err error)
+}
+
+// ErrUnfinished is part of the error of a rollout that has ended without a recovery. Repeating the deploy completes it.
+var ErrUnfinished = errors.New("the deploy has not finished")
+
+// Execute runs a rollout until its end, and returns its failure. The session must have held rollout.Lock since before the plan.
+func Execute(ctx context.Context, api client.API, session uint64, r *rollout.Rollout, o Observer) error {
+	var stepCtx context.Context
+	var res rollout.Result
+	for began := time.Now(); ; res.NowMs = time.Since(began).Milliseconds() {
+		step := r.Next(res)
+		for _, e := range step.Events {
+			o.Event(e)
+		}
+		if step.Request == nil && r.Failure != nil {
+			return r.Failure
+		} else if step.Request == nil {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Duration(step.PauseMs) * time.Millisecond):
+		}
+		if !step.Repeated {
+			stepCtx = client.IfSession(o.BeginStep(step.Request, r.Failure != nil), session)
+		}
+		isUnknown := false
+		switch req := step.Request.(type) {
+		case *blixardv1.WaitVMRequest:
+			if res = wait(stepCtx, api, req); res.VM.GetStatus() != nil {
+				o.Waiting(res.VM)
+			}
+		case *blixardv1.PrefetchImageRequest:
+			res = rollout.Result{Err: prefetch(stepCtx, api, req, o)}
+		case *blixardv1.StreamVMLogsRequest:
+			log, err := readLog(stepCtx, api, req)
+			o.Output(req.Name, log, err)
+			res = rollout.Result{}
+		default:
+			vm, err := call(stepCtx, api, req)
+			res = rollout.Result{VM: vm, Err: err}
+			detail := client.ErrorDetail(err)
+			isUnknown = err != nil && (detail == nil || connect.CodeOf(err) == connect.CodeUnavailable)
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("%w: %w", ErrUnfinished, context.Cause(ctx))
+		} else if isUnknown {
+			return fmt.Errorf("%w: %w", ErrUnfinished, res.Err)
+		}
+	}
+}
+
+func call(ctx context.Context, api client.API, req proto.Message) (_ *blixardv1.VM, err error) {
+	switch req := req.(type) {
+	case *blixardv1.GetVMRequest:
+		return api.VM.GetVM(ctx, req)
+	case *blixardv1.CreateVMRequest:
+		return api.VM.CreateVM(ctx, req)
+	case *blixardv1.UpdateVMRequest:
+		return api.VM.UpdateVM(ctx, req)
+	case *blixardv1.RestartVMRequest:
+		return api.VM.RestartVM(ctx, req)
+	case *blixardv1.RollbackVMRequest:
+		return api.VM.RollbackVM(ctx, req)
+	case *blixardv1.DeleteVMRequest:
+		return api.VM.DeleteVM(ctx, req)
+	case *blixardv1.CreateVolumeRequest:
+		_, err = api.Volume.CreateVolume(ctx, req)
+	case *blixardv1.UpdateVolumeRequest:
+		_, err = api.Volume.UpdateVolume(ctx, req)
+	case *blixardv1.DeleteVolumeRequest:
+		_, err = api.Volume.DeleteVolume(ctx, req)
+	case *blixardv1.CreateNetworkRequest:
+		_, err = api.Network.CreateNetwork(ctx, req)
+	case *blixardv1.UpdateNetworkRequest:
+		_, err = api.Network.UpdateNetwork(ctx, req)
+	case *blixardv1.DeleteNetworkRequest:
+		_, err = api.Network.DeleteNetwork(ctx, req)
+	case *blixardv1.CreateSecretRequest:
+		_, err = api.Secret.CreateSecret(ctx, req)
+	case *blixardv1.DeleteSecretRequest:
+		_, err = api.Secret.DeleteSecret(ctx, req)
+	default:
+		err = fmt.Errorf("a deploy can't send a %T", req)
+	}
+	return nil, err
+}
+
+// wait waits for a moment. The wait continues while the cluster has no leader.
+func wait(ctx context.Context, api client.API, req *blixardv1.WaitVMRequest) rollout.Result {
+	req.Timeout = durationpb.New(500 * time.Millisecond)
+	vm, err := api.VM.WaitVM(ctx, req)
+	switch code := connect.CodeOf(err); {
+	case err != nil && ctx.Err() != nil:
+		return rollout.Result{Err: fmt.Errorf("VM %s: %w: %w", req.Name, context.Cause(ctx), ctx.Err())}
+	case code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded:
+		vm, _ = api.VM.GetVM(ctx, &blixardv1.GetVMRequest{Name: req.Name}) // the next WaitVM reports an error
+		return rollout.Result{VM: vm, TimedOut: true}
+	}
+	return rollout.Result{VM: vm, Err: err}
+}
+
+func prefetch(ctx context.Context, api client.API, req *blixardv1.PrefetchImageRequest, o Observer) error {
+	stream, err := api.Image.PrefetchImage(ctx, req)
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	for stream.Receive() {
+		o.Copying(req, stream.Msg())
+	}
+	return stream.Err()
+}
+
+func readLog(ctx context.Context, api client.API, req *blixardv1.StreamVMLogsRequest) (log []byte, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second) // the recovery waits for this
+	defer cancel()
+	stream, err := api.VM.StreamVMLogs(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	defer stream.Close()
+	for uint64(len(log)) < 2*req.TailBytes && stream.Receive() { // the guest may keep writing
+		log = append(log, stream.Msg().Data...)
+	}
+	return log, stream.Err()
+}

@@ -1,0 +1,203 @@
+// Package deploy plans and executes a deploy through the public API. Package core/rollout makes all decisions.
+// Nothing here needs a terminal or a local file.
+package deploy
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/blixard/blixard/core/rollout"
+	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
+	"github.com/blixard/blixard/rpc/client"
+	"github.com/blixard/blixard/rpc/specfile"
+)
+
+// FleetOf converts a fleet of compose or spec files. The result shares its specs with f.
+func FleetOf(f *specfile.Fleet) *rollout.Fleet {
+	out := &rollout.Fleet{Name: f.Name, Skipped: f.Inactive}
+	for _, s := range f.Services {
+		u := s.Update
+		service := &rollout.Service{
+			Name: s.Name, Spec: s.Spec, Labels: s.Labels, Annotations: s.Annotations, Replicas: s.Replicas,
+			Position: specfile.Position{File: s.Position.File, Line: s.Position.Line}.String(),
+			Update: rollout.UpdateConfig{
+				Parallelism: u.Parallelism, DelayMs: u.Delay.Milliseconds(), MonitorMs: u.Monitor.Milliseconds(), NoRollback: u.NoRollback, StartFirst: u.StartFirst},
+		}
+		for _, d := range s.DependsOn {
+			service.DependsOn = append(service.DependsOn,
+				rollout.Dependency{Service: d.Service, Condition: rollout.Condition(d.Condition), Optional: d.Optional, Restart: d.Restart})
+		}
+		out.Services = append(out.Services, service)
+	}
+	for _, v := range f.Volumes {
+		out.Volumes = append(out.Volumes, rollout.Resource[*blixardv1.CreateVolumeRequest]{External: v.External, PerReplica: v.PerReplica,
+			Create: &blixardv1.CreateVolumeRequest{Name: v.Name, Labels: v.Labels, Annotations: v.Annotations, Spec: v.Spec}})
+	}
+	for _, n := range f.Networks {
+		out.Networks = append(out.Networks, rollout.Resource[*blixardv1.CreateNetworkRequest]{External: n.External,
+			Create: &blixardv1.CreateNetworkRequest{Name: n.Name, Labels: n.Labels, Annotations: n.Annotations, Spec: n.Spec}})
+	}
+	for _, s := range f.Secrets {
+		out.Secrets = append(out.Secrets, rollout.Resource[*blixardv1.CreateSecretRequest]{External: s.External,
+			Create: &blixardv1.CreateSecretRequest{Name: s.Name, Labels: s.Labels, Annotations: s.Annotations, Spec: &blixardv1.SecretSpec{Value: s.Value}}})
+	}
+	return out
+}
+
+// Plan compares a fleet with the cluster, and has the cluster try the changes on a copy of its state. Nothing changes.
+// The caller must not execute a plan in which [Blocked] finds a VM.
+func Plan(ctx context.Context, api client.API, f *rollout.Fleet, o rollout.Options) (*rollout.Plan, error) {
+	caller, err := api.Access.CheckAccess(ctx, &blixardv1.CheckAccessRequest{Verb: "administer"})
+	if err != nil {
+		return nil, err
+	}
+	o.User = caller.Principal
+	cluster, err := listResources(ctx, api)
+	if err == nil {
+		err = readDetails(ctx, api, f, cluster)
+	}
+	if err != nil {
+		return nil, err
+	}
+	p, err := rollout.NewPlan(f, cluster, o)
+	if err != nil {
+		return nil, err
+	}
+	return p, rehearse(ctx, api, p)
+}
+
+func listResources(ctx context.Context, api client.API) (*rollout.Cluster, error) {
+	vms, err := client.AllPages(func(token string) (*blixardv1.ListVMsResponse, error) {
+		return api.VM.ListVMs(ctx, &blixardv1.ListVMsRequest{PageToken: token})
+	})
+	if err != nil {
+		return nil, err
+	}
+	nodes, nodesErr := client.AllPages(func(token string) (*blixardv1.ListNodesResponse, error) {
+		return api.Node.ListNodes(ctx, &blixardv1.ListNodesRequest{PageToken: token})
+	})
+	volumes, volumesErr := client.AllPages(func(token string) (*blixardv1.ListVolumesResponse, error) {
+		return api.Volume.ListVolumes(ctx, &blixardv1.ListVolumesRequest{PageToken: token})
+	})
+	networks, networksErr := client.AllPages(func(token string) (*blixardv1.ListNetworksResponse, error) {
+		return api.Network.ListNetworks(ctx, &blixardv1.ListNetworksRequest{PageToken: token})
+	})
+	secrets, err := api.Secret.ListSecrets(ctx, &blixardv1.ListSecretsRequest{})
+	return &rollout.Cluster{VMs: vms.Vms, Nodes: nodes.GetNodes(), Volumes: volumes.GetVolumes(), Networks: networks.GetNetworks(), Secrets: secrets.GetSecrets()},
+		cmp.Or(nodesErr, volumesErr, networksErr, err)
+}
+
+func readDetails(ctx context.Context, api client.API, f *rollout.Fleet, c *rollout.Cluster) error {
+	c.Generations, c.Images, c.CurrentSecrets = map[string][]*blixardv1.VMGeneration{}, map[string]*blixardv1.Image{}, map[string]string{}
+	for _, vm := range c.VMs {
+		if rollout.IsMember(vm, f.Name) || rollout.IsMember(vm, "") {
+			r, err := api.VM.ListVMGenerations(ctx, &blixardv1.ListVMGenerationsRequest{Name: vm.Name})
+			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+				return err
+			}
+			c.Generations[vm.Name] = r.GetGenerations()
+		}
+	}
+	for _, s := range f.Services {
+		if reference := s.Spec.GetImage().GetReference(); reference != "" {
+			image, err := api.Image.GetImage(ctx, &blixardv1.GetImageRequest{Name: reference})
+			if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+				return err
+			} else if image.GetSpec().GetContainer() != nil {
+				c.Images[reference] = image
+			}
+		}
+	}
+	// A server compares the values, because a stored hash would let viewers guess a password.
+	for _, s := range f.Secrets {
+		for _, version := range c.Secrets {
+			if s.External || s.Create.Spec.GetValue() == nil || !rollout.IsVersionOf(version, f.Name, s.Create.Name) {
+				continue
+			}
+			outcomes, err := try(ctx, api, asChange(&blixardv1.CreateSecretRequest{Name: version.Name, Spec: s.Create.Spec, Replace: true}))
+			if err != nil {
+				return err
+			} else if outcomes[0].Unchanged {
+				c.CurrentSecrets[s.Create.Name] = version.Name
+			}
+		}
+	}
+	return nil
+}
+
+func try(ctx context.Context, api client.API, changes ...*blixardv1.VMChange) ([]*blixardv1.VMOutcome, error) {
+	resp, err := api.VM.PlanVMs(ctx, &blixardv1.PlanVMsRequest{Changes: changes, BeforeUpload: true})
+	if err == nil && len(resp.Outcomes) != len(changes) {
+		err = fmt.Errorf("the server has planned %d changes instead of %d", len(resp.Outcomes), len(changes))
+	}
+	return resp.GetOutcomes(), err
+}
+
+// asChange returns a request in the form for PlanVMs, or nil if PlanVMs can't try it.
+func asChange(req proto.Message) *blixardv1.VMChange {
+	switch req := proto.Clone(req).(type) {
+	case *blixardv1.CreateVMRequest:
+		return &blixardv1.VMChange{Request: &blixardv1.VMChange_Create{Create: req}}
+	case *blixardv1.UpdateVMRequest:
+		return &blixardv1.VMChange{Request: &blixardv1.VMChange_Update{Update: req}}
+	case *blixardv1.CreateVolumeRequest:
+		return &blixardv1.VMChange{Request: &blixardv1.VMChange_CreateVolume{CreateVolume: req}}
+	case *blixardv1.CreateNetworkRequest:
+		return &blixardv1.VMChange{Request: &blixardv1.VMChange_CreateNetwork{CreateNetwork: req}}
+	case *blixardv1.CreateSecretRequest:
+		return &blixardv1.VMChange{Request: &blixardv1.VMChange_CreateSecret{CreateSecret: req}}
+	}
+	return nil
+}
+
+// rehearse tries all changes together, in the order of the rollout, and sets their outcomes.
+func rehearse(ctx context.Context, api client.API, p *rollout.Plan) error {
+	var changes []*blixardv1.VMChange
+	var resources []*blixardv1.DeployItem
+	for _, req := range p.Setup {
+		if change := asChange(req); change != nil {
+			changes, resources = append(changes, change), append(resources, describeResource(req))
+		}
+	}
+	var vms []*rollout.Change
+	for _, c := range p.Submissions() {
+		if change := asChange(p.Request(c)); change != nil {
+			if spec := cmp.Or(change.GetCreate().GetSpec(), change.GetUpdate().GetSpec()); spec != nil && len(c.Replaces) > 0 {
+				spec.Volumes, spec.Interfaces = nil, nil // the cluster would find them in use
+				if config := spec.GetFlake().GetConfig(); config != nil {
+					config.Ports = nil
+				}
+			}
+			changes, vms = append(changes, change), append(vms, c)
+		}
+	}
+	outcomes, err := try(ctx, api, changes...)
+	if err != nil {
+		return err
+	}
+	for i, item := range resources {
+		if r := outcomes[i].Refusal; r != nil {
+			return &rollout.Error{What: fmt.Sprintf("cannot create the %s %s; nothing was changed", item.Kind, item.Name), Why: r.Message, Next: r.Advice}
+		}
+	}
+	for i, c := range vms {
+		if c.Outcome = outcomes[len(resources)+i]; len(c.Replaces) > 0 { // the deletion also frees memory
+			c.Outcome = &blixardv1.VMOutcome{Refusal: c.Outcome.Refusal}
+		}
+	}
+	return nil
+}
+
+// Blocked returns the first VM of a service that the cluster would refuse, or has no host for. The result may be nil.
+func Blocked(g *rollout.Group) *rollout.Change {
+	for _, c := range g.VMs {
+		if c.Outcome.GetRefusal() != nil || c.Outcome.GetNoHostReason() != "" {
+			return c
+		}
+	}
+	return nil
+}

@@ -131,7 +131,7 @@ func TestLossFollowsEachKindOfVM(t *testing.T) {
 	if l.Survives() || !l.Quorum || !slices.Equal(l.Critical, []string{"n1", "n2"}) {
 		t.Errorf("the loss is %+v", l)
 	}
-	if got := fmt.Sprint(Survey(s.state.Freeze())); got != "{[] [n3] [n3] [] 3 true}" {
+	if got := fmt.Sprint(Survey(s.state.Freeze())); got != "{[] [n3] [n3] [] [] 3 true}" {
 		t.Errorf("the survey is %s", got)
 	}
 	if s.state.Freeze().Hash() != hash {
@@ -223,4 +223,14 @@ func TestLossReplacesCopiesBeforeLateFence(t *testing.T) {
 	s.cordon(true, "n3")
 	s.create("mail", 128, withDisk, func(spec *logv1.VMSpec) { spec.GetImage().Disks[0].SizeMib = 3 << 17 })
 	s.wantVMs(s.forecast("n3"), VM{"web", "n3", "", NoHost, NoHostFits, 0})
+}
+
+func TestSurveyReportsVMThatIsDownAlready(t *testing.T) {
+	s := newSite(t, 1, 1, 1, 1024, 1)
+	s.create("db", 128, withDisk)
+	s.suspect("n4")
+	s.suspect("n5")
+	if got := Survey(s.state.Freeze()).Awaited; !slices.Equal(got, []string{"n4"}) {
+		t.Errorf("VMs wait for %v", got)
+	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/blixard/blixard/core/records"
 )
 
-// Summary is the result of losing each responding node, one at a time. Each list has the names of the nodes
+// Summary is the result of losing each node, one at a time. Each list has the names of the nodes
 // whose loss has that effect. A loss that ends the quorum is only in NoQuorum.
 type Summary struct {
 	NoQuorum []string
@@ -15,20 +15,25 @@ type Summary struct {
 	NoHost, Waits []string
 	// NoAddress: a floating address finds no host.
 	NoAddress []string
+	// Awaited has the nodes that do not respond now, and for which a VM is down already.
+	Awaited []string
 	// MostDown is the largest number of VMs that are down after one loss with a quorum.
 	MostDown int
 	// HasPolicyWaits is set if a VM waits for its host because its spec asks for that.
 	HasPolicyWaits bool
 }
 
-// Survey rehearses the loss of each responding node of a frozen state.
+// Survey rehearses the loss of each node of a frozen state.
 func Survey(frozen *cluster.State) (s Summary) {
 	b := NewBaseline(frozen)
 	for n := range frozen.Nodes {
+		l := b.Lose(n)
 		if !records.Responds(n) {
+			if slices.ContainsFunc(l.VMs, VM.IsDown) {
+				s.Awaited = append(s.Awaited, n.Name)
+			}
 			continue
 		}
-		l := b.Lose(n)
 		if !l.Quorum {
 			s.NoQuorum = append(s.NoQuorum, n.Name)
 			continue

@@ -102,7 +102,8 @@ func groupNodes(view *cluster.State, key string) map[string][]*logv1.Node {
 	return groups
 }
 
-// rehearseEach returns a page with the loss of each responding node, or of each value of a label.
+// rehearseEach returns a page with the loss of each node, or of each value of a label. Nodes that do not
+// respond are left out, unless a VM waits for them.
 func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLossResponse, error) {
 	after, _, err := parsePageToken(token)
 	if err != nil {
@@ -119,14 +120,18 @@ func rehearseEach(view *cluster.State, key, token string) (*blixardv1.RehearseLo
 	start, bytes := time.Now(), 0
 	b, out := rehearse.NewBaseline(view), &blixardv1.RehearseLossResponse{Revision: view.Revision()}
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
-		if name <= after || !slices.ContainsFunc(groups[name], records.Responds) {
+		if name <= after {
 			continue
 		}
 		if len(out.Losses) > 0 && (time.Since(start) > lossPageTime || bytes > maxMessageBytes) {
 			out.NextPageToken = pageToken(after, out.Revision)
 			break
 		}
-		loss := resource.Loss(name, b.Lose(groups[name]...), b.Absent)
+		l := b.Lose(groups[name]...)
+		if !slices.ContainsFunc(groups[name], records.Responds) && !slices.ContainsFunc(l.VMs, rehearse.VM.IsDown) {
+			continue
+		}
+		loss := resource.Loss(name, l, b.Absent)
 		out.Losses, after, bytes = append(out.Losses, loss), name, bytes+proto.Size(loss)
 	}
 	return out, nil
@@ -171,6 +176,9 @@ func describeSurvey(r *backend.SurveyResult) string {
 	down := "1 VM"
 	if r.MostDown > 1 {
 		down = fmt.Sprintf("up to %d VMs", r.MostDown)
+	}
+	if len(r.Awaited) > 0 {
+		effects = append(effects, "VMs already wait for "+strings.Join(r.Awaited[:min(len(r.Awaited), 3)], ", "))
 	}
 	add(r.NoQuorum, "end the quorum")
 	add(slices.Concat(r.NoHost, r.Waits), "leave "+down+" down")

@@ -1,6 +1,8 @@
 package daemon
 
 import (
+	"slices"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/blixard/blixard/rpc/backend"
@@ -16,7 +18,8 @@ func collectSurvey(r *backend.SurveyResult, gauge func(*prometheus.Desc, float64
 	if r == nil {
 		return
 	}
-	for effect, nodes := range map[string][]string{"NoQuorum": r.NoQuorum, "NoHost": r.NoHost, "Waits": r.Waits, "NoAddress": r.NoAddress} {
+	waits := slices.Concat(r.Waits, r.Awaited)
+	for effect, nodes := range map[string][]string{"NoQuorum": r.NoQuorum, "NoHost": r.NoHost, "Waits": waits, "NoAddress": r.NoAddress} {
 		gauge(descCritical, float64(len(nodes)), effect)
 	}
 	gauge(descSurveyAge, r.Age.Seconds())

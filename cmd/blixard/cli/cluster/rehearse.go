@@ -87,23 +87,26 @@ func (c *RehearseCmd) Run(open session.Opener) error {
 // checkLosses returns an error unless the cluster survives each loss.
 func checkLosses(losses []*blixardv1.Loss) error {
 	var names []string
-	hasProcesses, hasOthers := false, false
+	hasProcesses, hasOthers, hasVMs := false, false, false
 	for _, l := range losses {
 		if l.Survives {
 			continue
 		}
-		names = append(names, l.Name)
+		names, hasVMs = append(names, l.Name), hasVMs || l.Quorum && len(l.Vms) > 0
 		for _, vm := range l.Vms {
 			isProcess := strings.Contains(vm.Message, "--on-host-loss replace")
 			hasProcesses, hasOthers = hasProcesses || isProcess, hasOthers || vm.Reason == "OneCopy" && !isProcess
 		}
 	}
-	next := "'blixard node invite' adds a machine; "
+	next := "'blixard node invite' adds a machine"
 	if hasOthers {
-		next += "'blixard vm update NAME --copies 2' protects a VM's disks; "
+		next += "; 'blixard vm update NAME --copies 2' protects a VM's disks"
 	}
 	if hasProcesses {
-		next += "'blixard vm update NAME --on-host-loss replace' lets a process start elsewhere; "
+		next += "; 'blixard vm update NAME --on-host-loss replace' lets a process start elsewhere"
+	}
+	if hasVMs {
+		next += "; 'blixard vm update NAME --on-host-loss wait' accepts that it waits"
 	}
 	if len(names) == 0 {
 		return nil
@@ -111,7 +114,7 @@ func checkLosses(losses []*blixardv1.Loss) error {
 	return &failure.Failure{
 		Code: failure.ExitPartial, What: fmt.Sprintf("the cluster would not survive %d of %d losses", len(names), len(losses)),
 		Why:  "VMs, a floating address or the quorum depend on " + abbreviateNames(names),
-		Next: next + "'blixard vm update NAME --on-host-loss wait' accepts that it waits",
+		Next: next,
 	}
 }
 
@@ -150,7 +153,11 @@ func printEachLoss(w io.Writer, losses []*blixardv1.Loss) {
 	var survived, waiting []string
 	for _, l := range losses {
 		if !l.Survives {
-			fmt.Fprintf(w, "If %s is lost:\n", output.OneLine(l.Name))
+			heading := "If %s is lost:\n"
+			if slices.Contains(l.AbsentNodes, l.Name) {
+				heading = "While %s does not respond:\n"
+			}
+			fmt.Fprintf(w, heading, output.OneLine(l.Name))
 			printLoss(w, l)
 			fmt.Fprintln(w)
 			continue

@@ -10,6 +10,7 @@ import (
 	logv1 "github.com/blixard/blixard/proto/blixard/log/v1"
 	blixardv1 "github.com/blixard/blixard/proto/blixard/v1"
 	"github.com/blixard/blixard/rpc/backend"
+	"github.com/blixard/blixard/rpc/mtls"
 	"github.com/blixard/blixard/rpc/resource"
 )
 
@@ -31,7 +32,14 @@ func (s clusterService) describeOutage(ctx context.Context, status *blixardv1.Cl
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(st.Servers), func(n *logv1.Node) bool { return n.Id == st.Identity.ID })
-	responding, _ := backend.Responding(ctx, s.tls, others)
+	responding, subjects := backend.Responding(ctx, s.tls, others)
+	for i, r := range subjects {
+		if n := responding[i]; r.Kind == mtls.Server && r.Cluster == st.Identity.ClusterID && r.Generation > st.Identity.Generation {
+			status.Message = fmt.Sprintf("The cluster was restored, and %s has rejoined it. Run 'blixard cluster rejoin %s' on %s.",
+				n.Name, n.Address, st.Identity.Name)
+			return
+		}
+	}
 	var missing []string
 	voters, missingVoters := 0, 0
 	for _, n := range st.Servers {
@@ -67,7 +75,7 @@ func describeWayOut(self core.Identity, others []*logv1.Node) string {
 			"run 'blixard --context local cluster backup --stale last.backup', and then 'blixard cluster restore last.backup'.", self.Name)
 	}
 	if len(others) > 0 {
-		advice += " Before the restore, stop the daemon on " + strings.Join(resource.Each(others, (*logv1.Node).GetName), ", ") + "."
+		advice += " Before the restore, stop the daemon on " + strings.Join(resource.Each(others, (*logv1.Node).GetName), ", ") + ": blixard down --keep-vms."
 	}
-	return advice
+	return advice + " If the cluster was restored on another machine, don't restore it again: run the rejoin command that the restore printed."
 }

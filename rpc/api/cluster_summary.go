@@ -16,6 +16,7 @@ const thirdServer = "A small machine with 'blixard serve --role server' is enoug
 func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 	voters, learners, leader, leaving, absent := 0, 0, "", "", absentVoters(st, nodes)
 	spare := "" // a server that can take an open vote
+	third := thirdServer
 	for _, n := range nodes {
 		if n.Server == logv1.ServerState_SERVER_STATE_LEAVING && !n.Lost {
 			leaving = n.Name
@@ -26,6 +27,9 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 			if learners++; records.Responds(n) && n.Server != logv1.ServerState_SERVER_STATE_LEAVING {
 				spare = n.Name
 			}
+		}
+		if n.Server == logv1.ServerState_SERVER_STATE_UNSPECIFIED && records.Responds(n) && !n.Host.GetFacts().GetHostOnly() {
+			third = fmt.Sprintf("'blixard node promote %s' adds a third.", n.Name)
 		}
 		if n.Id == st.Leader {
 			leader = n.Name
@@ -49,12 +53,12 @@ func clusterSummary(st core.Status, nodes []*logv1.Node) string {
 		return fmt.Sprintf("There is a quorum only with %s, which is being removed. Keep it running until %s has returned or is removed.", leaving, absent[0])
 	case st.Quorum && voters == 1 && learners == 1:
 		return fmt.Sprintf("There is a quorum, but only one voting server: the loss of %s stops the cluster. "+
-			"The second server votes when a third has joined. %s", leader, thirdServer)
+			"The second server votes when a third has joined. %s", leader, third)
 	case st.Quorum && voters == 2 && spare != "":
 		return fmt.Sprintf("There is a quorum of 2 servers; %s leads. The loss of either stops the cluster, until %s votes: see 'blixard node list'.",
 			leader, spare)
 	case st.Quorum && voters == 2:
-		return fmt.Sprintf("There is a quorum of 2 servers; %s leads. The loss of either stops the cluster. %s", leader, thirdServer)
+		return fmt.Sprintf("There is a quorum of 2 servers; %s leads. The loss of either stops the cluster. %s", leader, third)
 	case st.Quorum && voters == 1:
 		return "There is a quorum, but only one voting server: its loss stops the cluster. Three servers survive the loss of one: " +
 			"'blixard node invite' adds a machine."

@@ -33,9 +33,13 @@ func (d *daemon) Restore(ctx context.Context, backup *cluster.State, hostsOff bo
 	if err != nil {
 		return 0, err
 	}
+	if newer := d.rejoinedNodes(ctx, backup, id); len(newer) > 0 {
+		return 0, failedPrecondition("the cluster has been restored already: "+strings.Join(newer, "; "),
+			"run 'blixard cluster rejoin ADDRESS' with a server of the restored cluster; if all of its servers are lost too, restore on a new machine")
+	}
 	if alive := d.oldServers(ctx, backup, id.ID); len(alive) > 0 {
 		return 0, failedPrecondition(fmt.Sprintf("the old cluster is still running: %s", strings.Join(alive, "; ")),
-			"stop all of its servers first, and start a surviving one again only for its 'blixard cluster rejoin': "+
+			"stop all of its servers first with 'blixard down --keep-vms', and start a surviving one again only for its 'blixard cluster rejoin': "+
 				"as long as one of them can lead, hosts continue to run their VMs, and each VM would run twice")
 	}
 	if !backup.HasOnly(id.ID) {
@@ -98,6 +102,17 @@ func (d *daemon) checkRestore(backup *cluster.State) (core.Identity, *liveNode, 
 			"the cluster has been restored already: 'blixard cluster status' shows it")
 	}
 	return id, was, nil
+}
+
+// rejoinedNodes returns a sentence for each node that has a newer generation than the backup, if self is a member.
+// The servers of that generation may be machines that the backup lacks.
+func (d *daemon) rejoinedNodes(ctx context.Context, backup *cluster.State, self core.Identity) []string {
+	if self.ClusterID != backup.Meta().GetClusterId() {
+		return nil
+	}
+	return d.describeResponding(ctx, slices.Collect(backup.Nodes), func(r mtls.Subject) bool {
+		return r.Cluster == self.ClusterID && r.Generation > backup.Meta().GetGeneration()
+	})
 }
 
 // oldServers returns a sentence for each node of the backup that responds as a server, except this node. A

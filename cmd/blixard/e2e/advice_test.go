@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -330,6 +331,37 @@ func TestSecondOfTwoMachinesShowsTheWayOut(t *testing.T) {
 	n1.follow(n1.refused(lines["rejoin"], "both of generation").next(0))
 	n2.follow(n2.refused("blixard cluster restore -y last.backup", "restored already").next(0))
 	n2.paste(strings.Replace(lines["remove"], "NODE", "-y n3", 1))
+}
+
+func TestLateServerRejoinsInsteadOfRestoringAgain(t *testing.T) {
+	ms := newMachines(t, 4)
+	n1, n2, n3, fresh := ms[0], ms[1], ms[2], ms[3]
+	n1.env = append(n1.env, "BLIXARD_ALLOW=process")
+	joinAll(n1, n2, n3)
+	n1.paste("blixard vm create web --process -- /bin/sleep 1000 && blixard cluster backup " + fresh.home + "/last.backup")
+	n2.PowerOff()
+	n3.PowerOff()
+	n1.AwaitOutput("There is no quorum", "cluster", "status")
+	n1.follow(n1.refused("blixard down", "runs VMs").next(0))
+	if len(n1.node.RunningVMs()) != 1 {
+		t.Error("the VM has ended with its daemon")
+	}
+	n1.paste(regexp.MustCompile(`blixard cluster rejoin \S+`).FindString(fresh.paste("blixard cluster restore -y last.backup").out))
+
+	n2.AwaitOutput("was restored", "cluster", "status")
+	n2.refused("blixard cluster restore -y "+fresh.home+"/last.backup", "restored already", "rejoin")
+	n2.follow(n2.paste("blixard cluster status").out)
+}
+
+func TestEvictionNamesHostThatIsLost(t *testing.T) {
+	ms := newMachines(t, 4)
+	n1 := ms[0]
+	joinAll(n1, ms[1:]...)
+	ms[3].PowerOff()
+	n1.AwaitOutput("Lost", "node", "list")
+	if out := n1.paste("blixard cluster remove -y --evict n3").out; !strings.Contains(out, "do not respond: n4.") {
+		t.Error(out)
+	}
 }
 
 func TestMachineThatHasTriedBlixardRestores(t *testing.T) {

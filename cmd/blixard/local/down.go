@@ -15,21 +15,21 @@ import (
 	"github.com/blixard/blixard/vmm/network/router"
 )
 
-// Down stops the VMs and the daemon. The next start runs these VMs again.
-func (m *Machine) Down(ctx context.Context) error {
+// Down stops the daemon, and the VMs unless keepVMs is set. The next start runs these VMs again.
+func (m *Machine) Down(ctx context.Context, keepVMs bool) error {
 	lock, err := m.lockExisting(ctx, "stop")
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	if !m.IsRunning() && len(m.Node.RunningVMs()) > 0 { // only a daemon can shut guests down
+	if !keepVMs && !m.IsRunning() && len(m.Node.RunningVMs()) > 0 { // only a daemon can shut guests down
 		if err := m.start(ctx, Demand{NoInit: true}); err != nil {
 			return err
 		}
 	}
 	state := m.readState()
 	state.Starting = false
-	if m.IsRunning() {
+	if !keepVMs && m.IsRunning() {
 		err = m.stop(ctx, &state)
 	} else {
 		err = m.stopDaemon(ctx)
@@ -38,8 +38,11 @@ func (m *Machine) Down(ctx context.Context) error {
 		return err
 	}
 	state.Down = true
+	if err = errors.Join(m.Service.disable(ctx), writeJSON(m.stateFile(), state)); keepVMs {
+		return err
+	}
 	// A daemon that is only stopped leaves its router, and VMs may not have stopped in time.
-	return errors.Join(m.Service.disable(ctx), writeJSON(m.stateFile(), state), m.Node.KillVMs(), daemon.EndRouters(ctx, m.Node.RunDir, router.Leave))
+	return errors.Join(err, m.Node.KillVMs(), daemon.EndRouters(ctx, m.Node.RunDir, router.Leave))
 }
 
 // stop shuts the VMs down, then ends the daemon.
@@ -56,8 +59,11 @@ func (m *Machine) stop(ctx context.Context, state *machineState) error {
 	}
 	if !isOnlyNode(self) { // the VMs of other machines must continue
 		if name := self.GetStatus().GetNode(); len(m.Node.RunningVMs()) > 0 {
-			return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines",
-				Next: "blixard node drain --stop-local " + name}
+			next := "blixard node drain --stop-local " + name
+			if !self.GetStatus().GetQuorum() {
+				next = "no VM can move without a quorum, but 'blixard down --keep-vms' stops only the daemon"
+			}
+			return &failure.Failure{Code: failure.ExitConflict, What: "the node " + name + " runs VMs of a cluster with other machines", Next: next}
 		}
 		return m.stopDaemon(ctx)
 	}

@@ -259,7 +259,9 @@ type rejoinCmd struct {
 	CA string `name:"ca-fingerprint" placeholder:"FINGERPRINT" help:"Trust the CA with this fingerprint, from 'blixard cluster ca fingerprint' on a server."`
 }
 
-func (*rejoinCmd) LocalNode() local.Demand { return local.Demand{NoInit: true} }
+func (*rejoinCmd) LocalNode() local.Demand {
+	return local.Demand{Policy: local.StartIfExists, NoInit: true}
+}
 
 func (c *rejoinCmd) Run(s *session.Session) error {
 	before, err := getCluster(s)

@@ -238,6 +238,7 @@ func stepsAfterNewKeys(s *session.Session, r *blixardv1.Authority, holder string
 		}
 		return lines
 	}
+	fmt.Fprintf(&b, "\nSwitch the machine of %s off, if it still runs.\n", holder)
 	step("Save a new backup, and the new secrets.key of a server. An older backup restores the old keys, and the rights of "+holder+":",
 		"blixard cluster backup FILE")
 	step("Send each other user this command. Programs need a new token, and the new certificate of the CA:", "blixard context trust "+r.Fingerprint)
@@ -252,7 +253,7 @@ func stepsAfterNewKeys(s *session.Session, r *blixardv1.Authority, holder string
 	}
 	step("Remove each of these that you do not know, and check 'blixard node list'. A server can add users and nodes:", members...)
 	for _, n := range nodes.GetNodes() {
-		if n.GetStatus().GetPhase() == blixardv1.NodePhase_NODE_PHASE_UNREACHABLE {
+		if n.GetStatus().GetPhase() != blixardv1.NodePhase_NODE_PHASE_READY && n.Name != holder {
 			absent = append(absent, n.Name)
 		}
 	}

@@ -63,6 +63,9 @@ func (c *LoginCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal
 	if err := store.Add(name, pending, l); err != nil {
 		return err
 	}
+	if len(servers) == 1 {
+		fmt.Fprintln(t.Err, "The cluster has one server. After others have joined, run any command here, so that this context stores their addresses.")
+	}
 	return t.PrintText(r.User, name, fmt.Sprintf("Logged in as %s, with the role %s. %s\n", output.OneLine(l.User),
 		roleText(r.User.GetRole()), describeCurrent(name)))
 }

@@ -86,12 +86,14 @@ Ctrl-C ends everything, VMs included.
 }
 
 // DownCmd stops the local cluster.
-type DownCmd struct{}
+type DownCmd struct {
+	KeepVMs bool `name:"keep-vms" help:"Stop only the daemon. The VMs run until their leases expire."`
+}
 
 func (c *DownCmd) Run(ctx context.Context, g *session.Flags, t *output.Terminal) error {
 	limited, cancel := context.WithTimeout(ctx, g.TimeLimit())
 	defer cancel()
-	if err := session.LocalMachine(t).Down(limited); err != nil {
+	if err := session.LocalMachine(t).Down(limited, c.KeepVMs); err != nil {
 		return err
 	}
 	fmt.Fprintln(t.Err, "The node of this machine is stopped, and does not start at boot. 'blixard run' or 'blixard start' starts it again.")
